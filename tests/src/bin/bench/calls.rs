@@ -1,6 +1,7 @@
 //! Loads of unary calls: each caller makes one call after the other.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
@@ -9,20 +10,30 @@ use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
-    TxnResponse,
+    LeaseRevokeRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, TxnResponse,
 };
 
-use crate::connection::Caller;
+use crate::connection::{self, Address, Caller};
+use crate::written::{Write, key};
 
 /// The puts cycle through this many keys.
 const KEYS_PUT: u64 = 100_000;
 const KEYS_READ: u64 = 1_000;
+const READ_BYTES: usize = 100;
 const KEYS_LISTED: u64 = 10_000;
 /// Bytes of each listed value: a small Kubernetes object.
 const LISTED_BYTES: usize = 512;
+/// Pods are created in one namespace after the other, so that those of a list do not lie together.
+const NAMESPACES: u64 = 20;
+const PODS_EACH: u64 = 500;
+const POD_BYTES: usize = 1024;
 /// Puts in flight while the keys to read are created.
 const PREPARED_AT_ONCE: u64 = 64;
+
+const READ: &str = "get/";
+const LISTED: &str = "list/";
+const PODS: &str = "pods/";
 
 const LEASE_SECONDS: i64 = 60;
 
@@ -42,6 +53,10 @@ pub(crate) enum Call {
     Get { serializable: bool },
     /// Reads `keys` keys in one request.
     List { keys: i64 },
+    /// Reads the pods of a namespace.
+    ListPods,
+    /// Reads one key four times in five, or else puts it.
+    Mixed,
     /// Creates a key if it does not exist, as Kubernetes creates an object.
     Create,
     /// Reads a key and puts it if it has not changed, as Kubernetes updates an object.
@@ -56,10 +71,13 @@ impl Call {
     /// Creates the keys that are read.
     pub(crate) async fn prepare(client: &Client) {
         let value = |bytes| Bytes::from(vec![b'v'; bytes]);
-        let read = (0..KEYS_READ).map(|number| (read_key(number), value(100)));
-        let listed = (0..KEYS_LISTED).map(|number| (listed_key(number), value(LISTED_BYTES)));
+        let read = (0..KEYS_READ).map(|number| (key((READ, number)), value(READ_BYTES)));
+        let listed = (0..KEYS_LISTED).map(|number| (key((LISTED, number)), value(LISTED_BYTES)));
+        let pods = (0..NAMESPACES * PODS_EACH)
+            .map(|number| number % NAMESPACES * PODS_EACH + number / NAMESPACES);
+        let pods = pods.map(|number| (key((PODS, number)), value(POD_BYTES)));
         let mut puts = tokio::task::JoinSet::new();
-        for (key, value) in read.chain(listed) {
+        for (key, value) in read.chain(listed).chain(pods) {
             if puts.len() as u64 >= PREPARED_AT_ONCE {
                 puts.join_next()
                     .await
@@ -73,159 +91,203 @@ impl Call {
             done.expect("no panic");
         }
     }
+
+    /// Repeats it with so many callers until `end`. Returns how long each operation took, and adds the acknowledged writes
+    /// with their revisions to `written`.
+    pub(crate) fn repeat(
+        self,
+        addresses: &[Address],
+        in_flight: usize,
+        end: Instant,
+        written: &mut Vec<(i64, Write)>,
+    ) -> Vec<Duration> {
+        let callers = (0..in_flight).map(|_| Repeated {
+            call: self,
+            step: self.first_step(),
+            written: Vec::new(),
+        });
+        let mut callers: Vec<_> = callers.collect();
+        let latencies = connection::run_all(addresses, &mut callers, end);
+        written.extend(callers.into_iter().flat_map(|caller| caller.written));
+        latencies
+    }
+
+    fn first_step(self) -> Step {
+        // Created keys and all values must be new in every round.
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let write = |key, bytes| Write { key, number, bytes };
+        let get = |number, serializable| Step::Get {
+            number,
+            serializable,
+        };
+        match self {
+            Call::Put { bytes } => Step::Put(write(("put/", number % KEYS_PUT), bytes)),
+            Call::Get { serializable } => get(number % KEYS_READ, serializable),
+            Call::Mixed if number.is_multiple_of(5) => {
+                Step::Put(write((READ, number / 5 % KEYS_READ), 256))
+            }
+            Call::Mixed => get(number % KEYS_READ, false),
+            Call::List { keys } => Step::List {
+                prefix: LISTED,
+                numbers: (0, KEYS_LISTED),
+                limit: keys,
+                bytes: keys as usize * LISTED_BYTES,
+            },
+            Call::ListPods => {
+                let first = number % NAMESPACES * PODS_EACH;
+                Step::List {
+                    prefix: PODS,
+                    numbers: (first, first + PODS_EACH),
+                    limit: 0,
+                    bytes: PODS_EACH as usize * POD_BYTES,
+                }
+            }
+            Call::Create => Step::Swap(write(("create/", number), LISTED_BYTES), 0),
+            Call::Update => Step::Look(write((LISTED, number % KEYS_LISTED), LISTED_BYTES)),
+            Call::Lease | Call::Renew => Step::Grant(number),
+        }
+    }
 }
 
 /// One caller, and how far its operation has come.
-pub(crate) struct Repeated {
+struct Repeated {
     call: Call,
     step: Step,
+    written: Vec<(i64, Write)>,
 }
 
+/// One call of an operation.
+#[derive(Clone, Copy)]
 enum Step {
-    /// Nothing is under way.
-    Start,
-    /// The answer is all that is missing.
-    Last,
-    /// The key is being read that will be changed.
-    Read(u64),
-    /// A lease is being granted.
-    Granted(u64),
-    /// A key is being attached to this lease.
-    Attached(i64),
-    /// A lease to renew is being granted.
-    ToRenew,
-    /// This lease is being renewed.
-    Renewed(i64),
+    Put(Write),
+    Get {
+        number: u64,
+        serializable: bool,
+    },
+    /// Reads a range of keys, whose values have `bytes` in all.
+    List {
+        prefix: &'static str,
+        numbers: (u64, u64),
+        limit: i64,
+        bytes: usize,
+    },
+    /// Reads the key that will be changed.
+    Look(Write),
+    /// Puts a key if its last change has this revision.
+    Swap(Write, i64),
+    /// Grants a lease for the key with this number.
+    Grant(u64),
+    /// Attaches that key to the lease.
+    Attach(u64, i64),
+    Revoke(i64),
+    Renew(i64),
 }
 
 impl Repeated {
-    pub(crate) fn new(call: Call) -> Repeated {
-        let step = Step::Start;
-        Repeated { call, step }
-    }
-
-    fn begin(&mut self) -> (&'static str, Vec<u8>) {
-        // Created keys must be new in every round.
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        self.step = Step::Last;
-        match self.call {
-            Call::Put { bytes } => {
-                let key = format!("put/{:08}", number % KEYS_PUT);
-                (PUT, put(key, vec![b'v'; bytes], 0).encode_to_vec())
+    /// Checks an answer. Returns the step that follows it, unless a new operation begins.
+    fn take(&mut self, answer: &[u8]) -> Option<Step> {
+        match self.step {
+            Step::Put(write) => {
+                let header = PutResponse::decode(answer).expect("a put").header;
+                self.written
+                    .push((header.expect("a header").revision, write));
             }
-            Call::Get { serializable } => {
-                let request = RangeRequest {
-                    key: read_key(number % KEYS_READ).into(),
-                    serializable,
-                    ..Default::default()
-                };
-                (RANGE, request.encode_to_vec())
+            // Looking into each would cost more than the calls.
+            Step::Get { .. } => assert!(answer.len() > READ_BYTES, "the key exists"),
+            Step::List { bytes, .. } => assert!(answer.len() > bytes, "all keys exist"),
+            Step::Look(write) => {
+                let found = RangeResponse::decode(answer).expect("a range");
+                return Some(Step::Swap(write, found.kvs[0].mod_revision));
             }
-            Call::List { keys } => {
-                let request = RangeRequest {
-                    key: "list/".into(),
-                    range_end: "list0".into(),
-                    limit: keys,
-                    ..Default::default()
-                };
-                (RANGE, request.encode_to_vec())
+            Step::Swap(write, revision) => {
+                let answer = TxnResponse::decode(answer).expect("a txn");
+                if !answer.succeeded {
+                    assert_ne!(revision, 0, "no created key exists before");
+                    return Some(Step::Look(write));
+                }
+                self.written
+                    .push((answer.header.expect("a header").revision, write));
             }
-            Call::Create => {
-                let key = format!("create/{}/{number:08}", std::process::id());
-                (TXN, txn(key, 0, vec![]))
+            Step::Grant(number) => {
+                let id = LeaseGrantResponse::decode(answer).expect("a lease").id;
+                return Some(match self.call {
+                    Call::Renew => Step::Renew(id),
+                    _ => Step::Attach(number, id),
+                });
             }
-            Call::Update => {
-                let number = number % KEYS_LISTED;
-                self.step = Step::Read(number);
-                (RANGE, get(number).encode_to_vec())
-            }
-            Call::Lease => {
-                self.step = Step::Granted(number);
-                (GRANT, grant())
-            }
-            Call::Renew => {
-                self.step = Step::ToRenew;
-                (GRANT, grant())
+            Step::Attach(_, id) => return Some(Step::Revoke(id)),
+            Step::Revoke(_) => {}
+            Step::Renew(_) => {
+                let renewed = LeaseKeepAliveResponse::decode(answer).expect("a renewal");
+                assert_eq!(renewed.ttl, LEASE_SECONDS, "no lease ends");
+                return Some(self.step);
             }
         }
-    }
-
-    fn renew(&mut self, id: i64) -> (&'static str, Vec<u8>) {
-        self.step = Step::Renewed(id);
-        (KEEP_ALIVE, LeaseKeepAliveRequest { id }.encode_to_vec())
-    }
-
-    /// Whether an answer has what it must have. Looking into each would cost more than the calls.
-    fn check(&self, answer: &Bytes) {
-        match self.call {
-            Call::Get { .. } | Call::List { .. } => {
-                assert!(answer.len() > 100, "every key that is read exists");
-            }
-            Call::Create => {
-                let answer = TxnResponse::decode(answer.clone()).expect("a txn");
-                assert!(answer.succeeded, "no created key exists before");
-            }
-            _ => {}
-        }
+        None
     }
 }
 
 impl Caller for Repeated {
-    fn next(&mut self, answer: Option<Bytes>) -> (&'static str, Vec<u8>) {
-        let Some(answer) = answer else {
-            return self.begin();
-        };
+    fn next(&mut self) -> (&'static str, Vec<u8>) {
         match self.step {
-            Step::Start | Step::Last => {
-                self.check(&answer);
-                self.begin()
-            }
-            Step::Read(number) => {
-                let found = RangeResponse::decode(answer).expect("a range");
-                let read_again = RequestOp {
-                    request: Some(Operation::RequestRange(get(number))),
+            Step::Put(write) => (PUT, put(&write).encode_to_vec()),
+            Step::Get {
+                number,
+                serializable,
+            } => {
+                let request = RangeRequest {
+                    serializable,
+                    ..get((READ, number))
                 };
-                self.step = Step::Last;
-                let revision = found.kvs[0].mod_revision;
-                (TXN, txn(listed_key(number), revision, vec![read_again]))
+                (RANGE, request.encode_to_vec())
             }
-            Step::Granted(number) => {
-                let granted = LeaseGrantResponse::decode(answer).expect("a lease");
-                self.step = Step::Attached(granted.id);
-                let put = put(format!("lease/{number:08}"), vec![b'v'], granted.id);
-                (PUT, put.encode_to_vec())
+            Step::List {
+                prefix,
+                numbers: (first, end),
+                limit,
+                ..
+            } => {
+                let request = RangeRequest {
+                    range_end: key((prefix, end)),
+                    limit,
+                    ..get((prefix, first))
+                };
+                (RANGE, request.encode_to_vec())
             }
-            Step::Attached(id) => {
-                self.step = Step::Last;
-                (REVOKE, LeaseRevokeRequest { id }.encode_to_vec())
+            Step::Look(write) => (RANGE, get(write.key).encode_to_vec()),
+            Step::Swap(write, revision) => (TXN, txn(&write, revision)),
+            Step::Grant(_) => (GRANT, grant()),
+            Step::Attach(number, lease) => {
+                let request = PutRequest {
+                    key: key(("lease/", number)),
+                    value: "v".into(),
+                    lease,
+                    ..Default::default()
+                };
+                (PUT, request.encode_to_vec())
             }
-            Step::ToRenew => {
-                let granted = LeaseGrantResponse::decode(answer).expect("a lease");
-                self.renew(granted.id)
-            }
-            Step::Renewed(id) => {
-                let renewed = LeaseKeepAliveResponse::decode(answer).expect("a renewal");
-                assert_eq!(renewed.ttl, LEASE_SECONDS, "no lease ends");
-                self.renew(id)
-            }
+            Step::Revoke(id) => (REVOKE, LeaseRevokeRequest { id }.encode_to_vec()),
+            Step::Renew(id) => (KEEP_ALIVE, LeaseKeepAliveRequest { id }.encode_to_vec()),
         }
     }
 
-    fn is_at_start(&self) -> bool {
-        matches!(self.step, Step::Start | Step::Last | Step::Renewed(_))
+    fn answered(&mut self, answer: &[u8]) -> bool {
+        let next = self.take(answer);
+        let is_complete = next.is_none() || self.goes_on();
+        self.step = next.unwrap_or_else(|| self.call.first_step());
+        is_complete
     }
 
     fn goes_on(&self) -> bool {
-        matches!(self.step, Step::Renewed(_))
+        matches!(self.step, Step::Renew(_))
     }
 }
 
-fn put(key: String, value: Vec<u8>, lease: i64) -> PutRequest {
+fn put(write: &Write) -> PutRequest {
     PutRequest {
-        key: key.into(),
-        value: value.into(),
-        lease,
+        key: key(write.key),
+        value: write.value(),
         ..Default::default()
     }
 }
@@ -238,36 +300,30 @@ fn grant() -> Vec<u8> {
     request.encode_to_vec()
 }
 
-fn get(number: u64) -> RangeRequest {
+fn get(which: (&str, u64)) -> RangeRequest {
     RangeRequest {
-        key: listed_key(number).into(),
+        key: key(which),
         ..Default::default()
     }
 }
 
-/// Puts `key` if its last change has `revision`.
-fn txn(key: String, revision: i64, failure: Vec<RequestOp>) -> Vec<u8> {
-    let put = put(key.clone(), vec![b'v'; LISTED_BYTES], 0);
+/// Puts a key if its last change has `revision`. An update that fails reads it instead.
+fn txn(write: &Write, revision: i64) -> Vec<u8> {
+    let read_again = (revision != 0).then(|| RequestOp {
+        request: Some(Operation::RequestRange(get(write.key))),
+    });
     let request = TxnRequest {
         compare: vec![Compare {
-            key: key.into(),
+            key: key(write.key),
             result: CompareResult::Equal.into(),
             target: CompareTarget::Mod.into(),
             target_union: Some(TargetUnion::ModRevision(revision)),
             range_end: Bytes::new(),
         }],
         success: vec![RequestOp {
-            request: Some(Operation::RequestPut(put)),
+            request: Some(Operation::RequestPut(put(write))),
         }],
-        failure,
+        failure: read_again.into_iter().collect(),
     };
     request.encode_to_vec()
-}
-
-fn read_key(number: u64) -> String {
-    format!("get/{number:08}")
-}
-
-fn listed_key(number: u64) -> String {
-    format!("list/{number:08}")
 }

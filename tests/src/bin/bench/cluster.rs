@@ -12,12 +12,14 @@ use holdfast_tests::tools::EtcdVersion;
 use crate::calls::Call;
 use crate::housekeeping::fill;
 use crate::measured::{self, Measured};
-use crate::{CONNECTIONS_MAX, Options, calls_until, connections};
+use crate::{CONNECTIONS_MAX, Options, connections, written};
 
 /// The number of leaders killed one after the other.
 const FAILOVERS: usize = 20;
 /// Bytes of each value that a new member must receive.
 const VALUE_BYTES: usize = 64 << 10;
+/// With the short ones of the tests, a full load causes elections.
+const DEFAULT_TIMES: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
 
 /// The members that callers connect to.
 #[derive(Clone, Copy)]
@@ -32,13 +34,13 @@ const LOADS: [(&str, usize, Through, Call); 8] = [
         "3 members: put, one client",
         1,
         Through::All,
-        Call::Put { bytes: 100 },
+        Call::Put { bytes: 256 },
     ),
     (
         "3 members: put, 64 in flight",
         64,
         Through::All,
-        Call::Put { bytes: 100 },
+        Call::Put { bytes: 256 },
     ),
     (
         "3 members: put 1 KiB, 512",
@@ -84,14 +86,16 @@ const LOADS: [(&str, usize, Through, Call); 8] = [
 
 /// Measures both products, in alternation.
 pub(crate) async fn run(options: &Options) {
-    let mut clusters = Vec::new();
-    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
-        clusters.push(start(product).await);
-    }
-    measured::print_head("etcd 3.7");
     let loads = LOADS
         .iter()
         .filter(|(name, ..)| name.contains(&options.only));
+    if loads.clone().next().is_none() {
+        return;
+    }
+    let mut clusters = Vec::new();
+    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
+        clusters.push(start(product, &DEFAULT_TIMES).await);
+    }
     for (name, in_flight, through, call) in loads {
         let mut measured = [Measured::default(), Measured::default()];
         for round in 0..options.rounds {
@@ -109,23 +113,28 @@ pub(crate) async fn run(options: &Options) {
         }
         measured::print_load(name, &mut measured);
     }
-    for cluster in &mut clusters {
-        between(cluster).await;
-        failover(cluster).await;
-        catch_up(cluster, options.cluster).await;
+}
+
+/// Measures the traffic between members, failovers, and a new member that needs so many MiB.
+pub(crate) async fn changes(mebibytes: u64) {
+    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
+        let mut cluster = start(product, &[]).await;
+        between(&cluster).await;
+        failover(&mut cluster).await;
+        catch_up(&mut cluster, mebibytes).await;
     }
 }
 
-async fn start(product: Product) -> Cluster {
+async fn start(product: Product, times: &[&str]) -> Cluster {
     let flags = ["--quota-backend-bytes", "8589934592", "--log-level", "warn"];
-    let cluster = Cluster::start(&[product; 3], &flags).await;
+    let cluster = Cluster::start(&[product; 3], &[&flags, times].concat()).await;
     Call::prepare(&cluster.leader().await.client()).await;
     cluster
 }
 
 /// Runs each load once, without measuring it.
 pub(crate) async fn rehearse(seconds: u64) {
-    let cluster = start(Product::subject()).await;
+    let cluster = start(Product::subject(), &DEFAULT_TIMES).await;
     for (_, in_flight, through, call) in LOADS {
         let load = (in_flight, through, call);
         one_turn(&cluster, load, seconds, &mut Measured::default()).await;
@@ -135,7 +144,6 @@ pub(crate) async fn rehearse(seconds: u64) {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 async fn one_turn(
     cluster: &Cluster,
     (in_flight, through, call): (usize, Through, Call),
@@ -159,14 +167,11 @@ async fn one_turn(
             .flat_map(|(_, member)| connections(member, in_flight))
             .collect(),
     };
-    let before = cpu_time(cluster);
-    let start = Instant::now();
-    let end = start + Duration::from_secs(seconds);
-    let latencies = calls_until(end, &addresses, in_flight, call);
-    measured.latencies.extend(latencies);
-    measured.time += start.elapsed();
-    measured.server_time += cpu_time(cluster) - before;
-    measured.resident = cluster.members.iter().map(Member::resident).sum();
+    let mut written = Vec::new();
+    let calls = async |end| call.repeat(&addresses, in_flight, end, &mut written);
+    measured.add(&cluster.members, seconds, calls).await;
+    let follower = &cluster.members[(leader + 1) % cluster.members.len()];
+    written::check(&follower.client(), written).await;
 }
 
 fn cpu_time(cluster: &Cluster) -> Duration {

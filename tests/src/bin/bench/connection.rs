@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use foldhash::fast::RandomState;
 
 use crate::tls;
 
@@ -18,6 +19,8 @@ const PAYLOAD_BYTES_MAX: usize = 16_384;
 const WINDOW_MAX: u32 = u32::MAX >> 1;
 /// Received bytes after which the server may send as many more.
 const WINDOW_STEP: u32 = 1 << 24;
+/// What is read at once.
+const READ_BYTES: usize = 256 << 10;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -32,11 +35,11 @@ const END_HEADERS: u8 = 4;
 
 /// Makes one call after the other.
 pub(crate) trait Caller: Send {
-    /// The next call: path and message. `answer` is that to the last one, if there was any.
-    fn next(&mut self, answer: Option<Bytes>) -> (&'static str, Vec<u8>);
+    /// The next call: path and message.
+    fn next(&mut self) -> (&'static str, Vec<u8>);
 
-    /// Whether the last call, once it is answered, completes an operation.
-    fn is_at_start(&self) -> bool;
+    /// Takes the answer to the last call. Returns whether that completes an operation.
+    fn answered(&mut self, answer: &[u8]) -> bool;
 
     /// Whether the last call is a message of a stream, which takes the next ones too.
     fn goes_on(&self) -> bool {
@@ -60,10 +63,10 @@ impl<S: Read + Write> Socket for S {}
 /// # Panics
 /// If a call fails.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-pub(crate) fn run<C: Caller>(address: &Address, callers: Vec<C>, end: Instant) -> Vec<Duration> {
+pub(crate) fn run<C: Caller>(address: &Address, callers: &mut [C], end: Instant) -> Vec<Duration> {
     let mut connection = Connection::open(address);
     let mut latencies = Vec::new();
-    let mut open: HashMap<u32, Call<C>> = HashMap::new();
+    let mut open: Calls<'_, C> = HashMap::default();
     let now = Instant::now();
     for caller in callers {
         let call = Call {
@@ -72,55 +75,86 @@ pub(crate) fn run<C: Caller>(address: &Address, callers: Vec<C>, end: Instant) -
             answer: Vec::new(),
             stream: None,
         };
-        connection.begin(&mut open, call, None);
+        connection.begin(&mut open, call);
     }
     let mut ended = Vec::new();
     while !open.is_empty() {
         connection.exchange(&mut open, &mut ended);
         let now = Instant::now();
         for mut call in ended.drain(..) {
-            let answer = std::mem::take(&mut call.answer);
-            assert!(answer.len() >= PREFIX_BYTES, "a call failed");
-            if call.caller.is_at_start() {
+            assert_eq!(
+                whole_message(&call.answer),
+                Some(call.answer.len()),
+                "a call failed"
+            );
+            if call.caller.answered(&call.answer[PREFIX_BYTES..]) {
                 latencies.push(now - call.begun);
                 call.begun = now;
                 if now >= end {
                     continue;
                 }
             }
-            connection.begin(
-                &mut open,
-                call,
-                Some(Bytes::from(answer).slice(PREFIX_BYTES..)),
-            );
+            call.answer.clear();
+            connection.begin(&mut open, call);
         }
     }
     latencies
 }
 
-/// Opens a stream, sends these messages, and gives `hear` each answer until it returns false.
+/// Opens so many streams, spreads these messages over them, and gives `hear` each answer until it returns false.
 pub(crate) fn listen(
     address: &Address,
-    path: &'static str,
+    (path, streams): (&'static str, usize),
     messages: impl IntoIterator<Item = Vec<u8>>,
     mut hear: impl FnMut(Bytes) -> bool,
 ) {
     let mut connection = Connection::open(address);
-    let stream = connection.begin_stream(path);
-    for message in messages {
-        connection.put_message(stream, &message, false);
+    let streams: Vec<u32> = (0..streams)
+        .map(|_| connection.begin_stream(path))
+        .collect();
+    for (message, stream) in messages.into_iter().zip(streams.iter().cycle()) {
+        connection.put_message(*stream, &message, false);
     }
-    let (mut answers, mut goes_on) = (BytesMut::new(), true);
+    let mut answers: HashMap<u32, BytesMut, RandomState> = HashMap::default();
+    let mut goes_on = true;
     while goes_on {
         connection.receive(|frame| {
-            if frame.kind == DATA {
-                answers.extend_from_slice(frame.payload);
+            let ends = matches!(frame.kind, RESET | GO_AWAY) || frame.flags & END_STREAM != 0;
+            assert!(!ends, "the server ends a stream: {:?}", frame.payload);
+            if frame.kind != DATA {
+                return;
+            }
+            let answers = answers.entry(frame.stream).or_default();
+            answers.extend_from_slice(frame.payload);
+            while goes_on && let Some(length) = whole_message(answers) {
+                goes_on = hear(answers.split_to(length).freeze().slice(PREFIX_BYTES..));
             }
         });
-        while goes_on && let Some(length) = whole_message(&answers) {
-            goes_on = hear(answers.split_to(length).freeze().slice(PREFIX_BYTES..));
-        }
     }
+}
+
+/// Spreads the callers over connections to these addresses, each with a thread of its own, and lets them call until `end`.
+/// Returns how long each operation took.
+///
+/// # Panics
+/// If a call fails.
+pub(crate) fn run_all<C: Caller>(
+    addresses: &[Address],
+    mut callers: &mut [C],
+    end: Instant,
+) -> Vec<Duration> {
+    std::thread::scope(|scope| {
+        let running = addresses.iter().enumerate().map(|(number, address)| {
+            let share = callers.len() / (addresses.len() - number);
+            let callers = callers.split_off_mut(..share).expect("a part of them");
+            scope.spawn(move || run(address, callers, end))
+        });
+        let running: Vec<_> = running.collect();
+        let ended = running.into_iter().map(|thread| thread.join());
+        ended
+            .flat_map(|latencies| latencies.expect("no call fails"))
+            .collect()
+    })
 }
 
 /// The length of the first message, with the bytes before it, if all of it is there.
@@ -130,8 +164,11 @@ fn whole_message(bytes: &[u8]) -> Option<usize> {
     (bytes.len() >= length).then_some(length)
 }
 
-struct Call<C> {
-    caller: C,
+/// The calls in flight, by their streams.
+type Calls<'c, C> = HashMap<u32, Call<'c, C>, RandomState>;
+
+struct Call<'c, C> {
+    caller: &'c mut C,
     begun: Instant,
     answer: Vec<u8>,
     /// The stream that takes the next call too.
@@ -141,6 +178,8 @@ struct Call<C> {
 struct Connection {
     socket: Box<dyn Socket>,
     input: Vec<u8>,
+    /// Bytes at the beginning of `input` that are no whole frame yet.
+    left: usize,
     output: Vec<u8>,
     next_stream: u32,
     received: u32,
@@ -163,20 +202,16 @@ impl Connection {
         put_frame(&mut output, WINDOW_UPDATE, 0, 0, &more);
         Connection {
             socket,
-            input: Vec::new(),
+            input: vec![0; READ_BYTES],
+            left: 0,
             output,
             next_stream: 1,
             received: 0,
         }
     }
 
-    fn begin<C: Caller>(
-        &mut self,
-        open: &mut HashMap<u32, Call<C>>,
-        mut call: Call<C>,
-        answer: Option<Bytes>,
-    ) {
-        let (path, message) = call.caller.next(answer);
+    fn begin<'c, C: Caller>(&mut self, open: &mut Calls<'c, C>, mut call: Call<'c, C>) {
+        let (path, message) = call.caller.next();
         let stream = match call.stream {
             Some(stream) => stream,
             None => self.begin_stream(path),
@@ -192,7 +227,9 @@ impl Connection {
         self.next_stream += 2;
         // POST, http, the path as it is, and three fields that the first request adds to the table.
         let length = u8::try_from(path.len()).expect("a short path");
-        let mut block = [&[0x83, 0x86, 0x04, length][..], path.as_bytes()].concat();
+        let mut block = Vec::with_capacity(128);
+        block.extend([0x83, 0x86, 0x04, length]);
+        block.extend_from_slice(path.as_bytes());
         if stream == 1 {
             put_field(&mut block, b":authority", b"localhost");
             put_field(&mut block, b"content-type", b"application/grpc");
@@ -216,7 +253,7 @@ impl Connection {
     }
 
     /// Sends what is ready, and receives until calls have ended.
-    fn exchange<C>(&mut self, open: &mut HashMap<u32, Call<C>>, ended: &mut Vec<Call<C>>) {
+    fn exchange<'c, C>(&mut self, open: &mut Calls<'c, C>, ended: &mut Vec<Call<'c, C>>) {
         while ended.is_empty() {
             self.receive(|frame| {
                 let mut has_ended = frame.flags & END_STREAM != 0;
@@ -246,12 +283,14 @@ impl Connection {
             .write_all(&self.output)
             .expect("the server reads");
         self.output.clear();
-        let mut piece = [0; 1 << 16];
-        let read = self.socket.read(&mut piece).expect("an answer");
+        let read = self
+            .socket
+            .read(&mut self.input[self.left..])
+            .expect("an answer");
         assert!(read > 0, "the server has closed the connection");
-        self.input.extend_from_slice(&piece[..read]);
+        let end = self.left + read;
         let mut taken = 0;
-        while let Some(frame) = self.input.get(taken..).and_then(Frame::read) {
+        while let Some(frame) = Frame::read(&self.input[taken..end]) {
             taken += HEAD_BYTES + frame.payload.len();
             match frame.kind {
                 SETTINGS if frame.flags & ACK == 0 => {
@@ -267,7 +306,8 @@ impl Connection {
                 self.received += frame.payload.len() as u32;
             }
         }
-        self.input.drain(..taken);
+        self.input.copy_within(taken..end, 0);
+        self.left = end - taken;
         if self.received >= WINDOW_STEP {
             let more = self.received.to_be_bytes();
             put_frame(&mut self.output, WINDOW_UPDATE, 0, 0, &more);

@@ -15,18 +15,18 @@ mod housekeeping;
 mod measured;
 mod prefixes;
 mod tls;
-
-use std::time::{Duration, Instant};
+mod written;
 
 use clap::Parser as _;
 use holdfast_tests::folder::Folder;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::tools::EtcdVersion;
 
-use crate::calls::{Call, Repeated};
+use crate::calls::Call;
 use crate::connection::Address;
 use crate::fan_out::FanOut;
 use crate::measured::Measured;
+use crate::prefixes::Watched;
 
 /// Calls share at most this many connections, as in real clients.
 const CONNECTIONS_MAX: usize = 4;
@@ -39,13 +39,13 @@ enum Load {
     Encrypted(&'static str, usize, Call),
     /// Puts of a key with this many watchers.
     Watch(&'static str, usize),
-    /// Puts, with this many in flight, of keys that each have one watcher.
-    Prefixes(&'static str, usize),
+    /// Puts, with this many in flight, under prefixes that are watched.
+    Prefixes(&'static str, usize, Watched),
 }
 
-const LOADS: [Load; 17] = [
-    Load::Calls("put 100 B, one client", 1, Call::Put { bytes: 100 }),
-    Load::Calls("put 100 B, 64 in flight", 64, Call::Put { bytes: 100 }),
+const LOADS: [Load; 20] = [
+    Load::Calls("put 256 B, one client", 1, Call::Put { bytes: 256 }),
+    Load::Calls("put 256 B, 64 in flight", 64, Call::Put { bytes: 256 }),
     Load::Calls("put 1 KiB, 512 in flight", 512, Call::Put { bytes: 1024 }),
     Load::Calls(
         "linearizable get, 64 in flight",
@@ -59,7 +59,8 @@ const LOADS: [Load; 17] = [
         64,
         Call::Get { serializable: true },
     ),
-    Load::Encrypted("put over TLS, 64 in flight", 64, Call::Put { bytes: 100 }),
+    Load::Calls("80 % gets, 20 % puts, 64", 64, Call::Mixed),
+    Load::Encrypted("put over TLS, 64 in flight", 64, Call::Put { bytes: 256 }),
     Load::Encrypted(
         "linearizable get over TLS, 64",
         64,
@@ -67,7 +68,12 @@ const LOADS: [Load; 17] = [
             serializable: false,
         },
     ),
-    Load::Calls("list of 500, 8 in flight", 8, Call::List { keys: 500 }),
+    Load::Calls("list of 500 x 1 KiB, 64 in flight", 64, Call::ListPods),
+    Load::Calls(
+        "page of 500 of 10,000, 8 in flight",
+        8,
+        Call::List { keys: 500 },
+    ),
     Load::Calls(
         "list of 10,000, 2 in flight",
         2,
@@ -80,7 +86,24 @@ const LOADS: [Load; 17] = [
     Load::Watch("events to 1 watcher", 1),
     Load::Watch("events to 100 watchers", 100),
     Load::Watch("events to 10,000 watchers", 10_000),
-    Load::Prefixes("puts to 200 watched prefixes, 64", 64),
+    Load::Prefixes(
+        "events to 200 streams, 4 writers",
+        4,
+        Watched {
+            prefixes: 1,
+            streams: 50,
+            value_bytes: 1024,
+        },
+    ),
+    Load::Prefixes(
+        "puts to 200 watched prefixes, 64",
+        64,
+        Watched {
+            prefixes: 200,
+            streams: 1,
+            value_bytes: 256,
+        },
+    ),
 ];
 
 /// Compare holdfast with real etcd on this host. The parts that have a size run only if it is set.
@@ -110,7 +133,7 @@ struct Options {
     /// Measure this many updates, with compactions between them
     #[arg(long, value_name = "N", default_value_t = 0)]
     updates: u64,
-    /// Measure clusters of three, and add a member when they hold this many MiB
+    /// Measure failovers in clusters of three, and add a member when they hold this many MiB
     #[arg(long, value_name = "MIB", default_value_t = 0)]
     cluster: u64,
 }
@@ -152,8 +175,9 @@ async fn main() {
         measured::print_load(load.name(), &mut measured);
     }
     drop(members);
+    cluster::run(&options).await;
     if options.cluster > 0 {
-        cluster::run(&options).await;
+        cluster::changes(options.cluster).await;
     }
 }
 
@@ -186,71 +210,43 @@ impl Load {
             Load::Calls(name, ..)
             | Load::Encrypted(name, ..)
             | Load::Watch(name, _)
-            | Load::Prefixes(name, _) => name,
+            | Load::Prefixes(name, ..) => name,
         }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 async fn run(
     load: &Load,
     (member, encrypted): &(Member, String),
     seconds: u64,
     measured: &mut Measured,
 ) {
-    let duration = Duration::from_secs(seconds);
-    match load {
+    let members = std::slice::from_ref(member);
+    match *load {
         Load::Calls(_, in_flight, call) | Load::Encrypted(_, in_flight, call) => {
-            let before = member.cpu_time();
-            let start = Instant::now();
-            let mut addresses = connections(member, *in_flight);
+            let mut addresses = connections(member, in_flight);
             if matches!(load, Load::Encrypted(..)) {
                 addresses.fill(Address::Encrypted(encrypted.clone()));
             }
-            let latencies = calls_until(start + duration, &addresses, *in_flight, *call);
-            measured.latencies.extend(latencies);
-            measured.time += start.elapsed();
-            measured.server_time += member.cpu_time() - before;
+            let mut written = Vec::new();
+            let calls = async |end| call.repeat(&addresses, in_flight, end, &mut written);
+            measured.add(members, seconds, calls).await;
+            written::check(&member.client(), written).await;
         }
-        Load::Prefixes(_, in_flight) => {
-            let before = member.cpu_time();
-            let start = Instant::now();
-            let addresses = connections(member, *in_flight);
-            let latencies = prefixes::run(&addresses, *in_flight, start + duration);
-            measured.latencies.extend(latencies);
-            measured.time += start.elapsed();
-            measured.server_time += member.cpu_time() - before;
+        Load::Prefixes(_, in_flight, watched) => {
+            let addresses = connections(member, in_flight);
+            let puts = async |end| prefixes::run(&addresses, in_flight, watched, end);
+            measured.add(members, seconds, puts).await;
         }
         Load::Watch(_, watchers) => {
-            let mut watchers = FanOut::open(member, *watchers).await;
-            let before = member.cpu_time();
-            let start = Instant::now();
-            let latencies = watchers.run_until(start + duration, member).await;
-            measured.latencies.extend(latencies);
-            measured.time += start.elapsed();
-            measured.server_time += member.cpu_time() - before;
+            let mut watchers = FanOut::open(member, watchers).await;
+            let puts = async |end| watchers.run_until(end, member).await;
+            measured.add(members, seconds, puts).await;
         }
     }
-    measured.resident = member.resident();
 }
 
 /// The addresses of the connections to one member that share so many calls.
 fn connections(member: &Member, in_flight: usize) -> Vec<Address> {
     vec![Address::Plain(member.endpoint()); in_flight.min(CONNECTIONS_MAX)]
-}
-
-/// Spreads the callers over connections to these addresses, each with a thread of its own.
-fn calls_until(end: Instant, addresses: &[Address], in_flight: usize, call: Call) -> Vec<Duration> {
-    std::thread::scope(|scope| {
-        let running = addresses.iter().enumerate().map(|(number, address)| {
-            let callers = (number..in_flight).step_by(addresses.len());
-            let callers = callers.map(|_| Repeated::new(call)).collect();
-            scope.spawn(move || connection::run(address, callers, end))
-        });
-        let running: Vec<_> = running.collect();
-        let ended = running.into_iter().map(|thread| thread.join());
-        ended
-            .flat_map(|latencies| latencies.expect("no call fails"))
-            .collect()
-    })
 }

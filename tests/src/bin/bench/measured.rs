@@ -1,27 +1,55 @@
 //! The figures of one load on one server, and the comparison of two servers.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use holdfast_tests::member::Member;
+use nix::time::ClockId;
 
 /// The result of one load on one server, over all rounds.
 #[derive(Default)]
 pub(crate) struct Measured {
     /// The latency of each operation.
-    pub(crate) latencies: Vec<Duration>,
+    latencies: Vec<Duration>,
     /// The total duration of the load.
-    pub(crate) time: Duration,
+    time: Duration,
     /// The processor time that the server used during the load.
-    pub(crate) server_time: Duration,
+    server_time: Duration,
+    /// That of this program.
+    client_time: Duration,
     /// The server's resident memory at the end, in bytes.
-    pub(crate) resident: u64,
+    resident: u64,
 }
 
 impl Measured {
+    /// Adds a round on these members. `load` runs until the time that it is given, and returns its latencies.
+    #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
+    pub(crate) async fn add(
+        &mut self,
+        members: &[Member],
+        seconds: u64,
+        load: impl AsyncFnOnce(Instant) -> Vec<Duration>,
+    ) {
+        let servers = || members.iter().map(Member::cpu_time).sum::<Duration>();
+        let client = || Duration::from(ClockId::CLOCK_PROCESS_CPUTIME_ID.now().expect("a clock"));
+        let (start, servers_before, client_before) = (Instant::now(), servers(), client());
+        let latencies = load(start + Duration::from_secs(seconds)).await;
+        self.time += start.elapsed();
+        self.server_time += servers() - servers_before;
+        self.client_time += client() - client_before;
+        self.latencies.extend(latencies);
+        self.resident = members.iter().map(Member::resident).sum();
+    }
+
     fn rate(&self) -> f64 {
         self.latencies.len() as f64 / self.time.as_secs_f64()
     }
 
     fn server_microseconds(&self) -> f64 {
-        self.server_time.as_secs_f64() * 1e6 / self.latencies.len() as f64
+        self.microseconds_each(self.server_time)
+    }
+
+    fn microseconds_each(&self, time: Duration) -> f64 {
+        time.as_secs_f64() * 1e6 / self.latencies.len() as f64
     }
 
     fn resident_mebibytes(&self) -> f64 {
@@ -42,13 +70,13 @@ pub(crate) fn print_head(etcd: &str) {
     let command: Vec<String> = std::env::args().skip(1).collect();
     println!(
         "`{}` on {}:\n",
-        format!("make bench {}", command.join(" ")).trim_end(),
+        format!("target/release/bench {}", command.join(" ")).trim_end(),
         hardware()
     );
     println!(
-        "| load | calls/s | {etcd} | CPU µs/call | {etcd} | CPU saved | p50 ms | {etcd} | p99 ms | {etcd} | MiB | {etcd} |"
+        "| load | calls/s | {etcd} | CPU µs/call | {etcd} | CPU saved | p50 ms | {etcd} | p99 ms | {etcd} | MiB | {etcd} | client µs |"
     );
-    println!("|---|{}", "--:|".repeat(11));
+    println!("|---|{}", "--:|".repeat(12));
 }
 
 /// Such as "2 x Intel Xeon, 23 GiB of memory".
@@ -77,7 +105,7 @@ pub(crate) fn print_load(name: &str, measured: &mut [Measured; 2]) {
     }
     let [ours, theirs] = measured;
     println!(
-        "| {name} | {:.0} | {:.0} | {:.1} | {:.1} | **{:.1}x** | {:.2} | {:.2} | {:.2} | {:.2} | {:.0} | {:.0} |",
+        "| {name} | {:.0} | {:.0} | {:.1} | {:.1} | **{:.1}x** | {:.2} | {:.2} | {:.2} | {:.2} | {:.0} | {:.0} | {:.1} |",
         ours.rate(),
         theirs.rate(),
         ours.server_microseconds(),
@@ -89,5 +117,6 @@ pub(crate) fn print_load(name: &str, measured: &mut [Measured; 2]) {
         theirs.percentile(99),
         ours.resident_mebibytes(),
         theirs.resident_mebibytes(),
+        ours.microseconds_each(ours.client_time),
     );
 }

@@ -1,54 +1,69 @@
-//! Watches of different prefixes on a few streams: each put reaches one of them.
+//! Watches of prefixes, while several callers put keys under them.
 
 use std::sync::Barrier;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 
 use crate::connection::{self, Address, Caller};
 
-/// The number of watches, each on a prefix of its own.
 const WATCHES: usize = 200;
-const VALUE_BYTES: usize = 100;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// Puts with so many callers until `end`, while the watches are spread over a stream for each address. Returns how long it
-/// took from the beginning of each put to its event.
+/// How the watches are spread, and what they hear.
+#[derive(Clone, Copy)]
+pub(crate) struct Watched {
+    /// Each has as many of the watches.
+    pub(crate) prefixes: usize,
+    /// Streams on each connection.
+    pub(crate) streams: usize,
+    pub(crate) value_bytes: usize,
+}
+
+/// Puts with so many callers until `end`, while the watches are spread over a connection for each address. Returns how long
+/// it took from the beginning of each put to each of its events.
 ///
 /// # Panics
 /// If a watch misses an event.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-pub(crate) fn run(addresses: &[Address], in_flight: usize, end: Instant) -> Vec<Duration> {
+pub(crate) fn run(
+    addresses: &[Address],
+    in_flight: usize,
+    watched: Watched,
+    end: Instant,
+) -> Vec<Duration> {
     let zero = Instant::now();
     let created = Barrier::new(addresses.len() + 1);
+    let writers = |count, zero| -> Vec<Writer> {
+        (0..count)
+            .map(|next| Writer {
+                watched,
+                next,
+                zero,
+            })
+            .collect()
+    };
     std::thread::scope(|scope| {
         let listeners = addresses.iter().enumerate().map(|(number, address)| {
             let watches = (number..WATCHES).step_by(addresses.len());
+            let watches = watches.map(move |watch| watch % watched.prefixes);
             let created = &created;
-            scope.spawn(move || listen(address, watches, zero, created))
+            scope.spawn(move || listen(address, watched.streams, watches, zero, created))
         });
         let listeners: Vec<_> = listeners.collect();
         created.wait();
-        let writers = addresses.iter().enumerate().map(|(number, address)| {
-            let callers = (number..in_flight).step_by(addresses.len());
-            let callers = callers.map(|number| Writer::new(number, zero)).collect();
-            scope.spawn(move || connection::run(address, callers, end).len())
-        });
-        let writers: Vec<_> = writers.collect();
-        let put = writers.into_iter().map(|writer| writer.join());
-        let put: usize = put.map(|count| count.expect("no put fails")).sum();
-        let last = (0..WATCHES).map(Last).collect();
-        connection::run(&addresses[0], last, Instant::now());
+        let puts = connection::run_all(addresses, &mut writers(in_flight, Some(zero)), end).len();
+        connection::run(&addresses[0], &mut writers(watched.prefixes, None), zero);
         let heard = listeners.into_iter().map(|listener| listener.join());
         let heard: Vec<_> = heard
             .flat_map(|heard| heard.expect("no watch fails"))
             .collect();
-        assert_eq!(heard.len(), put, "each put has an event");
+        let events = puts * WATCHES / watched.prefixes;
+        assert_eq!(heard.len(), events, "each put reaches its watches");
         heard
     })
 }
@@ -56,13 +71,14 @@ pub(crate) fn run(addresses: &[Address], in_flight: usize, end: Instant) -> Vec<
 /// Creates the watches, and hears their events up to the last of each. Returns how long they took.
 fn listen(
     address: &Address,
+    streams: usize,
     watches: impl ExactSizeIterator<Item = usize>,
     zero: Instant,
     created: &Barrier,
 ) -> Vec<Duration> {
     let (mut uncreated, mut open) = (watches.len(), watches.len());
     let mut heard = Vec::new();
-    connection::listen(address, WATCH, watches.map(create), |answer| {
+    connection::listen(address, (WATCH, streams), watches.map(create), |answer| {
         let answer = WatchResponse::decode(answer).expect("an answer");
         if answer.created {
             uncreated -= 1;
@@ -84,10 +100,10 @@ fn listen(
     heard
 }
 
-fn create(watch: usize) -> Vec<u8> {
+fn create(prefix: usize) -> Vec<u8> {
     let create = WatchCreateRequest {
-        key: format!("prefix/{watch:03}/").into(),
-        range_end: format!("prefix/{watch:03}0").into(),
+        key: format!("prefix/{prefix:03}/").into(),
+        range_end: format!("prefix/{prefix:03}0").into(),
         ..Default::default()
     };
     let request = WatchRequest {
@@ -96,52 +112,32 @@ fn create(watch: usize) -> Vec<u8> {
     request.encode_to_vec()
 }
 
-/// A put that one of the watches hears. Its value begins with its time.
-fn put(number: usize, nanoseconds: u64) -> (&'static str, Vec<u8>) {
-    let mut value = nanoseconds.to_be_bytes().to_vec();
-    value.resize(VALUE_BYTES, b'v');
-    let request = PutRequest {
-        key: format!("prefix/{:03}/{:05}", number % WATCHES, number % 10_000).into(),
-        value: value.into(),
-        ..Default::default()
-    };
-    (PUT, request.encode_to_vec())
-}
-
 /// Puts under one prefix after the other.
 struct Writer {
+    watched: Watched,
     next: usize,
-    zero: Instant,
-}
-
-impl Writer {
-    fn new(number: usize, zero: Instant) -> Writer {
-        Writer { next: number, zero }
-    }
+    /// A value begins with the time since then. Without it, the time is 0, which tells the watches that nothing follows.
+    zero: Option<Instant>,
 }
 
 impl Caller for Writer {
-    fn next(&mut self, _answer: Option<Bytes>) -> (&'static str, Vec<u8>) {
+    fn next(&mut self) -> (&'static str, Vec<u8>) {
+        let now = self.zero.map_or(0, |zero| zero.elapsed().as_nanos().max(1));
+        let now = u64::try_from(now).expect("not centuries");
+        let mut value = now.to_be_bytes().to_vec();
+        value.resize(self.watched.value_bytes, b'v');
+        let prefix = self.next % self.watched.prefixes;
+        let request = PutRequest {
+            key: format!("prefix/{prefix:03}/{:05}", self.next % 10_000).into(),
+            value: value.into(),
+            ..Default::default()
+        };
         // Prime, so that each writer gets to all prefixes.
         self.next += 7_919;
-        let now = self.zero.elapsed().as_nanos();
-        put(self.next, u64::try_from(now).expect("not centuries").max(1))
+        (PUT, request.encode_to_vec())
     }
 
-    fn is_at_start(&self) -> bool {
-        true
-    }
-}
-
-/// Puts once more under a prefix, and tells its watch that nothing follows.
-struct Last(usize);
-
-impl Caller for Last {
-    fn next(&mut self, _answer: Option<Bytes>) -> (&'static str, Vec<u8>) {
-        put(self.0, 0)
-    }
-
-    fn is_at_start(&self) -> bool {
+    fn answered(&mut self, _answer: &[u8]) -> bool {
         true
     }
 }
