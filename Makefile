@@ -48,7 +48,7 @@ test: ready ## Each part of the product, in 15 minutes on two processors: the sh
 	@BRIEF=yes $(TIMED) "a host in a container" $(MAKE) BUILD=debug test-host
 
 .PHONY: test-all
-test-all: ready ## The other tests: long ones, hosts and images, and chosen tests of etcd and Kubernetes
+test-all: ready grpc-clients ## The other tests: long ones, hosts and images, and chosen tests of etcd and Kubernetes
 	@$(TIMED) "long tests" tests/tools/run-tests long
 	@$(TIMED) "images and other hosts" $(MAKE) BUILD=debug test-hosts
 	@$(TIMED) "suites of etcd and Kubernetes" $(MAKE) test-selected-suites
@@ -180,7 +180,7 @@ clippy: $(if $(BUILT_BY_CLIPPY),ready) ## Check the code with clippy; a warning 
 
 # Many tests wait for members, so one more runs than there are processors.
 .PHONY: test-code
-test-code: ## All tests of the code, short and long: unit, property, crash, interchange with real etcd, golden files
+test-code: grpc-clients ## All tests of the code, short and long: unit, property, crash, interchange with real etcd, golden files
 	tests/tools/run-tests all
 
 SUITES ?= common,e2e,kubernetes
@@ -272,6 +272,10 @@ etcdctl:
 .PHONY: clients
 clients: ## Install the clients that tests run, from PyPI and npm: target/clients
 	@tests/tools/install-clients
+
+.PHONY: grpc-clients
+grpc-clients: ## Build h2spec and callers in Go and Java for the long tests: target/grpc-clients
+	@tests/tools/install-grpc-clients
 
 .PHONY: help
 help: ## This list

@@ -9,12 +9,6 @@ use holdfast_tests::tools::checkout;
 
 const PAGE: &str = "docs/compatibility.md";
 
-/// Rules without a test, with the reason.
-const NOT_TESTED: [(&str, &str); 1] = [(
-    "ERR-2",
-    "the client library reports it by itself, without the server's response",
-)];
-
 #[test]
 fn every_rule_is_named_by_a_test() {
     let rules = rules();
@@ -24,10 +18,9 @@ fn every_rule_is_named_by_a_test() {
         .flat_map(|file| labels_in(&tests_in(file), &rules))
         .map(|(_, label)| label)
         .collect();
-    let untested = |rule: &&Rule| NOT_TESTED.iter().any(|(label, _)| *label == rule.label);
     let missing: Vec<&str> = rules
         .iter()
-        .filter(|rule| !named.contains(&rule.label) && !untested(rule))
+        .filter(|rule| !named.contains(&rule.label))
         .map(|rule| &rule.line[..])
         .collect();
     assert!(
@@ -35,14 +28,6 @@ fn every_rule_is_named_by_a_test() {
         "no test names these rules of {PAGE}:\n{}",
         missing.join("\n")
     );
-    for rule in rules.iter().filter(untested) {
-        let is_named = named.contains(&rule.label);
-        assert!(
-            !is_named,
-            "listed as untested, but a test names it:\n{}",
-            rule.line
-        );
-    }
 }
 
 #[test]

@@ -15,6 +15,8 @@ mod documents;
 mod durability;
 mod faults;
 mod gateway;
+mod grpc_libraries;
+mod h2spec;
 mod imports;
 mod interchange;
 mod kv;

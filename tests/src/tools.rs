@@ -123,6 +123,20 @@ pub fn etcd_program(version: EtcdVersion, name: &str) -> PathBuf {
     program
 }
 
+/// A file or folder that `make grpc-clients` builds.
+///
+/// # Panics
+/// If it is missing.
+pub fn grpc_client(name: &str) -> PathBuf {
+    let path = checkout().join("target/grpc-clients").join(name);
+    assert!(
+        path.exists(),
+        "{} is missing: run `make grpc-clients` first",
+        path.display()
+    );
+    path
+}
+
 /// The server under test: `HOLDFAST_BIN`, or the binary built next to this test.
 ///
 /// # Panics

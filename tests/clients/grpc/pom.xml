@@ -1,0 +1,14 @@
+<!-- The libraries of Caller.java. -->
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>test.holdfast</groupId>
+  <artifactId>caller</artifactId>
+  <version>0</version>
+  <dependencies>
+    <dependency>
+      <groupId>io.grpc</groupId>
+      <artifactId>grpc-netty-shaded</artifactId>
+      <version>1.85.1</version>
+    </dependency>
+  </dependencies>
+</project>

@@ -1,0 +1,254 @@
+//! Our HTTP/2 with the gRPC libraries of Go, Java and Python, whose calls end early at any point.
+//!
+//! Each has a caller in `tests/clients/grpc`, which reads lines such as this:
+//!
+//! ```text
+//! /etcdserverpb.KV/Put unary deadline 100 2500
+//! ```
+//!
+//! For each number it makes a call, all at once, with the content of the file `message`. A `stream` stays open after its
+//! message. After so many microseconds the call reaches its `deadline`, or the caller does `cancel` it. When all have ended,
+//! the caller prints a line with the code of each and the bytes in its answers, such as `4:0 0:28`.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::SocketAddr;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::Duration;
+
+use holdfast_tests::client::Client;
+use holdfast_tests::cluster::retry;
+use holdfast_tests::http;
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::tools::{checkout, grpc_client};
+use prost::Message;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest,
+    WatchRequest,
+};
+use proto::v3lockpb::LockRequest;
+use tempfile::TempDir;
+use tokio::net::{TcpListener, TcpStream};
+use tonic::{Code, Status};
+
+const PUT: &str = "/etcdserverpb.KV/Put unary";
+const RANGE: &str = "/etcdserverpb.KV/Range unary";
+const LOCK: &str = "/v3lockpb.Lock/Lock unary";
+const WATCH: &str = "/etcdserverpb.Watch/Watch stream";
+const RENEW: &str = "/etcdserverpb.Lease/LeaseKeepAlive stream";
+
+/// Calls at once. So many large values are more than the window of a connection.
+const CALLS: u32 = 48;
+const LARGE_BYTES: usize = 512 << 10;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_of_grpc_go_end_early_and_leave_nothing() {
+    check(Command::new(grpc_client("go/caller"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_of_grpc_java_end_early_and_leave_nothing() {
+    let classes = format!("{0}:{0}/*", grpc_client("java").display());
+    let mut java = Command::new("java");
+    java.args(["-cp", &classes, "Caller"]);
+    check(java).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_of_grpc_python_end_early_and_leave_nothing() {
+    let mut python = Command::new(checkout().join("target/clients/python/bin/python"));
+    python.arg(checkout().join("tests/clients/grpc/caller.py"));
+    check(python).await;
+}
+
+/// [ERR-2]
+async fn check(program: Command) {
+    let member = Member::start(Product::subject()).await;
+    let client = member.client();
+    let (answered, endless) = (answered_calls(), endless_calls(&client).await);
+    let mut caller = Caller::start(program, one_connection_to(&member).await);
+    caller.expect_answers(&answered);
+
+    // From before a call has left until after its answer has arrived: up to a second, and most of them early.
+    let early: Vec<_> = (1..=CALLS)
+        .map(|number| Duration::from_micros(9) * number.pow(3))
+        .collect();
+    for (ending, expected) in [
+        ("deadline", Code::DeadlineExceeded),
+        ("cancel", Code::Cancelled),
+    ] {
+        for (method, message, bytes_min) in &answered {
+            for (code, bytes) in caller.call(method, message, ending, &early) {
+                let is_whole = code == Code::Ok && bytes >= *bytes_min;
+                assert!(
+                    is_whole || code == expected,
+                    "{method}, {ending}: {code:?} with {bytes} bytes"
+                );
+            }
+        }
+        for (method, message) in &endless {
+            for (code, _) in caller.call(method, message, ending, &early) {
+                assert_eq!(code, expected, "{method}, {ending}");
+            }
+        }
+        caller.expect_answers(&answered);
+        retry(async || nothing_is_left(&member, &client).await).await;
+    }
+}
+
+/// Methods and messages, with the least size of their answers.
+fn answered_calls() -> [(&'static str, Vec<u8>, usize); 5] {
+    let put = |key: &'static str, bytes| PutRequest {
+        key: key.into(),
+        value: vec![b'v'; bytes].into(),
+        ..Default::default()
+    };
+    [
+        (PUT, put("key/small", 100).encode_to_vec(), 1),
+        (PUT, put("key/large", LARGE_BYTES).encode_to_vec(), 1),
+        (RANGE, range("key/small", "").encode_to_vec(), 100),
+        (RANGE, range("key/large", "").encode_to_vec(), LARGE_BYTES),
+        (RANGE, range("key/", "key0").encode_to_vec(), LARGE_BYTES),
+    ]
+}
+
+/// Methods and messages of calls that the server never ends. `client` takes the lock that one of them waits for.
+async fn endless_calls(client: &Client) -> [(&'static str, Vec<u8>); 3] {
+    let (holder, waiter) = (1, 2);
+    for id in [holder, waiter] {
+        let grant = LeaseGrantRequest { id, ttl: 3600 };
+        let granted = client.lease.clone().lease_grant(grant).await;
+        granted.expect("a lease");
+    }
+    let lock = |lease| LockRequest {
+        name: "lock".into(),
+        lease,
+    };
+    let locked = client.lock.clone().lock(lock(holder)).await;
+    locked.expect("the lock is free");
+    let watch = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: "key/small".into(),
+            start_revision: 1,
+            ..Default::default()
+        })),
+    };
+    [
+        (WATCH, watch.encode_to_vec()),
+        (RENEW, LeaseKeepAliveRequest { id: holder }.encode_to_vec()),
+        (LOCK, lock(waiter).encode_to_vec()),
+    ]
+}
+
+fn range(key: &'static str, end: &'static str) -> RangeRequest {
+    RangeRequest {
+        key: key.into(),
+        range_end: end.into(),
+        ..Default::default()
+    }
+}
+
+/// Fails as long as the member holds anything for a call.
+async fn nothing_is_left(member: &Member, client: &Client) -> Result<(), Status> {
+    let candidates = client.range(range("lock/", "lock0")).await?.count;
+    let page = http::request("GET", &member.endpoint(), "/metrics").body;
+    let sum = |name: &str| {
+        let lines = page.lines().filter(|line| line.starts_with(name));
+        let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        values.reduce(|sum, value| sum + value).expect(name) as i64
+    };
+    let calls = sum("grpc_server_started_total") - sum("grpc_server_handled_total");
+    let left = [
+        ("calls", calls),
+        ("proposals", sum("etcd_server_proposals_pending")),
+        ("streams", sum("etcd_debugging_mvcc_watch_stream_total")),
+        ("watchers", sum("etcd_debugging_mvcc_watcher_total")),
+        ("candidates for the lock", candidates - 1),
+    ];
+    match left.iter().all(|(_, count)| *count == 0) {
+        true => Ok(()),
+        false => Err(Status::unknown(format!("left: {left:?}"))),
+    }
+}
+
+/// An address that leads to the member once. Libraries would hide a broken connection by opening another.
+async fn one_connection_to(member: &Member) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let endpoint = member.endpoint();
+    tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await?;
+        drop(listener);
+        let mut server = TcpStream::connect(endpoint).await?;
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        tokio::io::copy_bidirectional(&mut client, &mut server).await
+    });
+    address
+}
+
+/// A running program of `tests/clients/grpc`.
+struct Caller {
+    child: Child,
+    output: BufReader<ChildStdout>,
+    folder: TempDir,
+}
+
+impl Caller {
+    fn start(mut program: Command, address: SocketAddr) -> Caller {
+        let folder = TempDir::new().expect("a folder");
+        program.arg(address.to_string()).current_dir(&folder);
+        let child = program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = child.expect("the caller runs: `make clients grpc-clients` installs it");
+        let output = BufReader::new(child.stdout.take().expect("a pipe"));
+        Caller {
+            child,
+            output,
+            folder,
+        }
+    }
+
+    /// Makes a call for each of `times`. Returns their codes, and the bytes in their answers.
+    fn call(
+        &mut self,
+        method: &str,
+        message: &[u8],
+        ending: &str,
+        times: &[Duration],
+    ) -> Vec<(Code, usize)> {
+        fs::write(self.folder.path().join("message"), message).expect("a file");
+        let words: Vec<_> = times.iter().map(|it| it.as_micros().to_string()).collect();
+        let input = self.child.stdin.as_mut().expect("a pipe");
+        writeln!(input, "{method} {ending} {}", words.join(" ")).expect("the caller reads");
+        let mut line = String::new();
+        self.output.read_line(&mut line).expect("a line");
+        let results = line.split_whitespace().filter_map(|word| {
+            let (code, bytes) = word.split_once(':')?;
+            Some((Code::from_i32(code.parse().ok()?), bytes.parse().ok()?))
+        });
+        let results: Vec<_> = results.collect();
+        assert_eq!(results.len(), times.len(), "{method}: {line:?}");
+        results
+    }
+
+    /// Whoever waits gets a whole answer.
+    fn expect_answers(&mut self, calls: &[(&str, Vec<u8>, usize)]) {
+        for (method, message, bytes_min) in calls {
+            let times = [PATIENCE; CALLS as usize];
+            for (code, bytes) in self.call(method, message, "deadline", &times) {
+                assert_eq!(code, Code::Ok, "{method}");
+                assert!(bytes >= *bytes_min, "{method}: {bytes} bytes");
+            }
+        }
+    }
+}
+
+impl Drop for Caller {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,40 @@
+//! Our HTTP/2 under h2spec, the published suite for the protocol and its header compression.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::tools::grpc_client;
+
+/// The same port serves HTTP/1, which answers what does not begin like HTTP/2.
+const EXPECTED_FAILURE: &str = "2: Sends invalid connection preface";
+/// A server may answer before a request is complete. h2spec counts that as a failure when the answer is faster than the
+/// faulty frame of a case, so a case has failed only if it does in so many runs.
+const RUNS_MAX: usize = 10;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_cases_pass_but_that_of_the_preface() {
+    let member = Member::start(Product::subject()).await;
+    let mut failed = failures(&member);
+    for _ in 1..RUNS_MAX {
+        if failed.len() > 1 {
+            failed = &failed & &failures(&member);
+        }
+    }
+    assert_eq!(Vec::from_iter(failed), [EXPECTED_FAILURE]);
+    assert!(member.client().answers().await);
+}
+
+/// The cases that fail in one run.
+fn failures(member: &Member) -> BTreeSet<String> {
+    let endpoint = member.endpoint();
+    let (host, port) = endpoint.split_once(':').expect("a port");
+    let output = Command::new(grpc_client("go/h2spec"))
+        .args(["--host", host, "--port", port])
+        .output()
+        .expect("h2spec can be run");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(said.contains("145 tests, "), "{said}");
+    let failed = said.lines().filter_map(|line| line.split_once("× "));
+    failed.map(|(_, case)| case.to_owned()).collect()
+}
