@@ -29,6 +29,7 @@ pub mod commit_thread;
 mod compaction_report;
 pub mod compaction_thread;
 pub mod entry;
+mod gathering;
 mod inbox;
 pub mod inputs;
 pub mod lease_expiry;

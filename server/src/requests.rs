@@ -1,6 +1,5 @@
 //! Matches requests in the log with the callers that wait for their results.
 
-use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,6 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::clock;
 use crate::entry::Entry;
+use crate::gathering::{self, Gathering};
 use crate::inbox::Inbox;
 use crate::inputs::{Proposal, RaftInput};
 use crate::metrics::{Metrics, RequestKind};
@@ -256,18 +256,23 @@ impl Requests {
             as_leader_in,
             trace,
         };
-        if let Some(proposal) = gathered(proposal) {
+        if let Some(proposal) = gathering::keep(proposal) {
             self.give(RaftInput::Propose(proposal))?;
         }
         Ok(Pending { place, receiver })
     }
 
     /// Calls `work`. The requests that it submits on this thread go to `raft_thread` together, which then writes them
-    /// with one sync.
+    /// with one sync. Its reads share one answer of a quorum.
     pub(crate) fn together(&self, work: &mut dyn FnMut()) {
         let gathering = Gathering::begin();
         work();
-        self.give_all(gathering.end());
+        let (proposals, reader) = gathering.end();
+        if let Some(reader) = reader {
+            // If it is refused, each read asks for itself, and learns why.
+            let _ = self.give(RaftInput::Read(reader));
+        }
+        self.give_all(proposals);
     }
 
     fn new_id(&self) -> RequestId {
@@ -303,11 +308,16 @@ impl Requests {
         self.lock().waiting.contains_key(&id)
     }
 
-    /// Requests the index that a linearizable read must see applied. Without a leader, none arrives.
-    pub(crate) fn ask_read(&self) -> Result<oneshot::Receiver<Index>, NoAnswer> {
-        let (sender, receiver) = oneshot::channel();
-        self.give(RaftInput::Read(sender))?;
-        Ok(receiver)
+    /// Waits for the index that a linearizable read must see applied. Without a leader, none arrives.
+    pub(crate) async fn read_index(&self) -> Result<Index, NoAnswer> {
+        if let Some(shared) = gathering::join_reads()
+            && let Ok(index) = shared.await
+        {
+            return Ok(index);
+        }
+        let (reader, index) = oneshot::channel();
+        self.give(RaftInput::Read(reader))?;
+        index.await.map_err(|_| NoAnswer::Stopped)
     }
 
     /// Sends an input to `raft_thread`.
@@ -401,46 +411,6 @@ impl Caller {
     }
 }
 
-thread_local! {
-    /// The proposals of [`Requests::together`].
-    static GATHERED: RefCell<Option<Vec<Proposal>>> = const { RefCell::new(None) };
-    /// How many there were last time: there will probably be as many.
-    static EXPECTED: Cell<usize> = const { Cell::new(0) };
-}
-
-/// Keeps the proposals of this thread back until it ends, even by a panic.
-struct Gathering;
-
-impl Gathering {
-    fn begin() -> Gathering {
-        GATHERED.set(Some(Vec::with_capacity(EXPECTED.get())));
-        Gathering
-    }
-
-    fn end(self) -> Vec<Proposal> {
-        let gathered = GATHERED.take().unwrap_or_default();
-        EXPECTED.set(gathered.len());
-        gathered
-    }
-}
-
-impl Drop for Gathering {
-    fn drop(&mut self) {
-        GATHERED.set(None);
-    }
-}
-
-/// Keeps a proposal for later, or returns it if that is not wanted.
-fn gathered(proposal: Proposal) -> Option<Proposal> {
-    GATHERED.with_borrow_mut(|gathered| match gathered {
-        None => Some(proposal),
-        Some(gathered) => {
-            gathered.push(proposal);
-            None
-        }
-    })
-}
-
 /// A request on its way through the log.
 pub struct Pending<'r> {
     place: Place<'r>,
@@ -502,6 +472,8 @@ pub fn first_request_id(member: u64, unix_milliseconds: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+    use futures_util::future::BoxFuture;
     use mvcc::Revision;
     use state_machine::Answer;
 
@@ -546,6 +518,51 @@ mod tests {
         let (applied, ()) = tokio::join!(requests.submit(None, empty()), answer);
         assert_eq!(applied.expect("answered").revision, Revision(7));
         assert_eq!(requests.pending(), 0);
+    }
+
+    fn reads_together(requests: &Requests) -> [BoxFuture<'_, Result<Index, NoAnswer>>; 3] {
+        let mut reads = [(); 3].map(|()| requests.read_index().boxed());
+        requests.together(&mut || {
+            for read in &mut reads {
+                assert_eq!(read.now_or_never(), None);
+            }
+        });
+        reads
+    }
+
+    #[test]
+    fn reads_share_an_index_only_with_those_that_came_with_them() {
+        let (requests, mut raft) = requests(8, Duration::from_secs(60));
+        let [given_up, second, third] = reads_together(&requests);
+        let mut later = reads_together(&requests);
+        let [
+            Some(RaftInput::Read(first)),
+            Some(RaftInput::Read(next)),
+            None,
+        ] = [(); 3].map(|()| raft.try_recv())
+        else {
+            panic!("not one reader for each group");
+        };
+        drop(given_up);
+        first.send(Index(7)).expect("the others wait");
+        assert_eq!(second.now_or_never(), Some(Ok(Index(7))));
+        assert_eq!(third.now_or_never(), Some(Ok(Index(7))));
+        assert!(later.iter_mut().all(|read| read.now_or_never().is_none()));
+        drop(later);
+        assert!(next.is_closed());
+    }
+
+    #[test]
+    fn reads_that_came_together_learn_why_they_are_refused() {
+        let (requests, raft) = requests(1, Duration::from_secs(60));
+        let waiting = reads_together(&requests);
+        for read in reads_together(&requests) {
+            assert_eq!(read.now_or_never(), Some(Err(NoAnswer::TooManyRequests)));
+        }
+        drop(raft);
+        for read in waiting {
+            assert_eq!(read.now_or_never(), Some(Err(NoAnswer::Stopped)));
+        }
     }
 
     /// [KV-46], [KV-47]

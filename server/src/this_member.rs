@@ -212,8 +212,7 @@ impl Member {
         }
         let confirmed = async {
             let asked = clock::monotonic();
-            let index = self.requests.ask_read()?.await;
-            let index = index.map_err(|_| NoAnswer::Stopped)?;
+            let index = self.requests.read_index().await?;
             let told = clock::monotonic();
             trace::note(|trace| trace.add(Stage::Quorum, told - asked));
             let state = self.views.applied(index).await;
