@@ -85,8 +85,8 @@ impl PeerHandler {
 }
 
 impl Handler for PeerHandler {
-    fn step(&self, envelope: Envelope) {
-        self.give(RaftInput::Step(envelope));
+    fn step(&self, envelopes: Vec<Envelope>) {
+        self.raft.offer(envelopes.into_iter().map(RaftInput::Step));
     }
 
     fn unreachable(&self, id: NodeId) {

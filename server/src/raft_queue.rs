@@ -73,13 +73,15 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add(&self, mut state: MutexGuard<'_, State>, input: RaftInput) {
-        match &input {
-            RaftInput::Propose(_) => state.proposals += 1,
-            RaftInput::ProposeAll(proposals) => state.proposals += proposals.len(),
-            _ => state.has_others = true,
+    fn add(&self, mut state: MutexGuard<'_, State>, inputs: impl IntoIterator<Item = RaftInput>) {
+        for input in inputs {
+            match &input {
+                RaftInput::Propose(_) => state.proposals += 1,
+                RaftInput::ProposeAll(proposals) => state.proposals += proposals.len(),
+                _ => state.has_others = true,
+            }
+            state.inputs.push_back(input);
         }
-        state.inputs.push_back(input);
         if state.awaited.is_some_and(|awaited| state.has(awaited)) {
             state.awaited = None;
             drop(state);
@@ -107,7 +109,7 @@ impl RaftSender {
         if state.inputs.len() >= self.0.length_max {
             return Err(NotTaken::Full);
         }
-        self.0.add(state, input);
+        self.0.add(state, [input]);
         Ok(())
     }
 
@@ -116,7 +118,16 @@ impl RaftSender {
     pub fn send(&self, input: RaftInput) {
         let state = self.0.lock();
         if !state.has_ended {
-            self.0.add(state, input);
+            self.0.add(state, [input]);
+        }
+    }
+
+    /// Gives the thread as many inputs as have room, all at once, and drops the others.
+    pub fn offer(&self, inputs: impl Iterator<Item = RaftInput>) {
+        let state = self.0.lock();
+        if !state.has_ended {
+            let room = self.0.length_max.saturating_sub(state.inputs.len());
+            self.0.add(state, inputs.take(room));
         }
     }
 }
@@ -232,6 +243,20 @@ mod tests {
         assert!(matches!(empty, Err(RecvTimeoutError::Timeout)));
         drop(receiver);
         assert_eq!(sender.try_send(numbered(4)), Err(NotTaken::Stopped));
+    }
+
+    #[test]
+    fn of_many_inputs_the_first_are_taken_that_have_room() {
+        let (sender, mut receiver) = raft_queue(3);
+        sender.offer((0..2).map(numbered));
+        sender.offer((2..9).map(numbered));
+        sender.send(numbered(3));
+        sender.offer((4..9).map(numbered));
+        for number in 0..4 {
+            let input = receiver.try_recv().expect("an input");
+            assert!(matches!(input, RaftInput::Unreachable(NodeId(n)) if n == number));
+        }
+        assert!(receiver.try_recv().is_none());
     }
 
     /// Each of these waits would take long if it missed what it waits for.

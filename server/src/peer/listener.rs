@@ -192,7 +192,7 @@ async fn message(shared: &Shared, request: Request<RequestBody>) -> Response<Box
     }
     match is_welcome(shared, &envelope) {
         true => {
-            shared.handler.step(envelope);
+            shared.handler.step(vec![envelope]);
             no_content()
         }
         false => text(
@@ -251,7 +251,7 @@ async fn snapshot(shared: &Shared, request: Request<RequestBody>) -> Response<Bo
                 "download-took" = ?took,
                 "received and saved database snapshot"
             );
-            shared.handler.step(envelope);
+            shared.handler.step(vec![envelope]);
             no_content()
         }
         Err(why) => {

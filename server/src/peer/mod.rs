@@ -15,6 +15,7 @@ mod client;
 mod connect;
 mod listener;
 mod posts;
+mod queue;
 mod streams;
 mod transport;
 
@@ -68,8 +69,8 @@ pub struct Settings {
 
 /// Handles messages and requests of other members.
 pub trait Handler: Send + Sync + 'static {
-    /// Handles a received message. Must not block; it may drop messages when its queue is full.
-    fn step(&self, envelope: Envelope);
+    /// Handles messages that were received together. Must not block; it may drop messages when its queue is full.
+    fn step(&self, envelopes: Vec<Envelope>);
     /// Reports that a message to the member `id` was lost.
     fn unreachable(&self, id: NodeId);
     /// Reports that the host of the member `id` refuses connections.

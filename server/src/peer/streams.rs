@@ -14,10 +14,11 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::connect::{DialError, Reason, authority};
+use super::queue::{Receiver, Sender, queue};
 use super::transport::{Peer, Shared};
 use super::{
     BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO,
@@ -61,19 +62,19 @@ impl Kind {
 /// The queue of a stream that another member opened, if there is one.
 #[derive(Default)]
 pub(super) struct Outlet {
-    queue: Mutex<Option<mpsc::Sender<Envelope>>>,
+    queue: Mutex<Option<Sender<Envelope>>>,
     opened: Notify,
 }
 
 impl Outlet {
     /// The sender of the open stream, if there is one.
-    pub(super) fn sender(&self) -> Option<mpsc::Sender<Envelope>> {
+    pub(super) fn sender(&self) -> Option<Sender<Envelope>> {
         self.queue().clone().filter(|sender| !sender.is_closed())
     }
 
     /// Replaces the previous stream with a new one.
-    pub(super) fn attach(&self) -> mpsc::Receiver<Envelope> {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+    pub(super) fn attach(&self) -> Receiver<Envelope> {
+        let (sender, receiver) = queue(WAITING_MAX);
         *self.queue() = Some(sender);
         self.opened.notify_one();
         receiver
@@ -93,7 +94,7 @@ impl Outlet {
         self.queue().take();
     }
 
-    fn queue(&self) -> MutexGuard<'_, Option<mpsc::Sender<Envelope>>> {
+    fn queue(&self) -> MutexGuard<'_, Option<Sender<Envelope>>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -121,7 +122,7 @@ pub(super) fn write(shared: Arc<Shared>, peer: &Arc<Peer>, kind: Kind) -> BoxBod
 struct Writer {
     kind: Kind,
     appends: AppendWriter,
-    messages: mpsc::Receiver<Envelope>,
+    messages: Receiver<Envelope>,
 }
 
 impl Writer {
@@ -138,7 +139,7 @@ impl Writer {
                         Kind::Messages => write_sized(&envelope, &mut out),
                     }
                     next = match out.len() < TOGETHER_BYTES_MAX {
-                        true => self.messages.try_recv().ok(),
+                        true => self.messages.try_recv(),
                         false => None,
                     };
                 }
@@ -274,27 +275,28 @@ async fn take_in(shared: &Shared, peer: &Peer, kind: Kind, mut body: Incoming) -
         };
         shared.settings.metrics.peers.received(peer.id, bytes.len());
         received.extend_from_slice(&bytes);
-        loop {
+        let mut envelopes = Vec::new();
+        let nonsense = loop {
             let read: Result<_, MalformedMessage> = match kind {
                 Kind::Appends => appends.read(&mut received),
                 Kind::Messages => read_sized(&mut received),
             };
             match read {
-                Ok(None) => break,
+                Ok(None) => break None,
                 Ok(Some(Frame::Heartbeat)) => {}
                 // A snapshot must not be applied without its database.
                 Ok(Some(Frame::Envelope(envelope)))
                     if envelope.kind() == EnvelopeKind::Snapshot =>
                 {
-                    return makes_no_sense(
-                        shared,
-                        peer,
-                        "a snapshot without a database".to_owned(),
-                    );
+                    break Some("a snapshot without a database".to_owned());
                 }
-                Ok(Some(Frame::Envelope(envelope))) => shared.handler.step(envelope),
-                Err(error) => return makes_no_sense(shared, peer, error.to_string()),
+                Ok(Some(Frame::Envelope(envelope))) => envelopes.push(envelope),
+                Err(error) => break Some(error.to_string()),
             }
+        };
+        shared.handler.step(envelopes);
+        if let Some(why) = nonsense {
+            return makes_no_sense(shared, peer, why);
         }
     }
 }

@@ -52,8 +52,8 @@ impl Inbox {
 }
 
 impl Handler for Inbox {
-    fn step(&self, envelope: Envelope) {
-        self.stepped.lock().unwrap().push(envelope);
+    fn step(&self, envelopes: Vec<Envelope>) {
+        self.stepped.lock().unwrap().extend(envelopes);
         self.changed.notify_waiters();
     }
 

@@ -81,25 +81,18 @@ impl Transport {
     /// Sends messages, each over the appropriate stream or by POST. Of several append responses to a member, only the
     /// last one is sent, as it includes the earlier ones. Never blocks: if a queue is full, the message is dropped and
     /// reported.
-    pub fn send(&self, envelopes: Vec<Envelope>) {
-        let last_answers: HashMap<NodeId, usize> = envelopes
-            .iter()
-            .enumerate()
-            .filter(|(_, envelope)| envelope.kind() == EnvelopeKind::AppendResponse)
-            .map(|(place, envelope)| (envelope.to(), place))
-            .collect();
+    pub fn send(&self, mut envelopes: Vec<Envelope>) {
+        let is_answer = |envelope: &Envelope| envelope.kind() == EnvelopeKind::AppendResponse;
         let mut lost = Vec::new();
         let peers = self.shared.peers();
-        for (place, envelope) in envelopes.into_iter().enumerate() {
-            let is_answer = envelope.kind() == EnvelopeKind::AppendResponse;
-            if is_answer && last_answers.get(&envelope.to()) != Some(&place) {
-                continue;
+        // What is left in the end is for removed members.
+        for peer in peers.values() {
+            let mut own: Vec<_> = envelopes.extract_if(.., |it| it.to() == peer.id).collect();
+            if let Some(last) = own.iter().rposition(is_answer) {
+                own.extract_if(..last, |it| is_answer(it)).for_each(drop);
             }
-            // Skip removed members.
-            if let Some(peer) = peers.get(&envelope.to())
-                && !peer.send(envelope)
-            {
-                lost.push(peer.id);
+            if !own.is_empty() {
+                lost.extend(std::iter::repeat_n(peer.id, peer.send(own)));
             }
         }
         // Release the lock: the handler may query the members.
@@ -282,14 +275,21 @@ impl Shared {
 }
 
 impl Peer {
-    /// Queues a message; returns false if it is lost.
-    fn send(&self, envelope: Envelope) -> bool {
-        let appends = self.appends.sender().filter(|_| envelope.is_append());
-        let way = appends.or_else(|| self.messages.sender());
-        way.as_ref()
-            .unwrap_or(&self.posts)
-            .try_send(envelope)
-            .is_ok()
+    /// Queues messages; returns how many are lost.
+    fn send(&self, mut envelopes: Vec<Envelope>) -> usize {
+        let appends_lost = self.appends.sender().map_or(0, |stream| {
+            stream.send(envelopes.extract_if(.., |it| it.is_append()).collect())
+        });
+        let others_lost = match self.messages.sender() {
+            Some(stream) => stream.send(envelopes),
+            None => {
+                let posted = envelopes
+                    .into_iter()
+                    .map(|it| self.posts.try_send(it).is_ok());
+                posted.filter(|is_queued| !is_queued).count()
+            }
+        };
+        appends_lost + others_lost
     }
 
     /// Its stream of this kind.

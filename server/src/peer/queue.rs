@@ -1,0 +1,102 @@
+//! The messages that wait for a stream.
+//!
+//! Those of one round of consensus enter together. One by one, the first would wake the writer and leave alone, and its
+//! receiver would sync the log for it alone.
+
+use std::sync::Arc;
+use std::vec;
+
+use tokio::sync::{Semaphore, mpsc};
+
+/// Adds messages.
+#[derive(Clone)]
+pub(super) struct Sender<M> {
+    batches: mpsc::UnboundedSender<Vec<M>>,
+    /// Has a permit for each message that still fits.
+    room: Arc<Semaphore>,
+}
+
+/// Takes them in order.
+pub(super) struct Receiver<M> {
+    batches: mpsc::UnboundedReceiver<Vec<M>>,
+    begun: vec::IntoIter<M>,
+    room: Arc<Semaphore>,
+}
+
+/// A queue for so many messages.
+pub(super) fn queue<M>(length_max: usize) -> (Sender<M>, Receiver<M>) {
+    let room = Arc::new(Semaphore::new(length_max));
+    let (batches, receiver) = mpsc::unbounded_channel();
+    let receiver = Receiver {
+        batches: receiver,
+        begun: vec::IntoIter::default(),
+        room: room.clone(),
+    };
+    (Sender { batches, room }, receiver)
+}
+
+impl<M> Sender<M> {
+    /// Adds as many as fit. Returns how many are lost.
+    pub(super) fn send(&self, mut messages: Vec<M>) -> usize {
+        let offered = messages.len();
+        let taken = self.room.forget_permits(offered);
+        messages.truncate(taken);
+        match taken > 0 && self.batches.send(messages).is_ok() {
+            true => offered - taken,
+            false => offered,
+        }
+    }
+
+    /// Whether the receiver is gone.
+    pub(super) fn is_closed(&self) -> bool {
+        self.batches.is_closed()
+    }
+}
+
+impl<M> Receiver<M> {
+    /// Waits for the next message; `None` when the senders are gone. Whoever stops waiting loses nothing.
+    pub(super) async fn recv(&mut self) -> Option<M> {
+        if self.begun.len() == 0 {
+            self.begun = self.batches.recv().await?.into_iter();
+        }
+        self.try_recv()
+    }
+
+    /// The next message, if there is one.
+    pub(super) fn try_recv(&mut self) -> Option<M> {
+        if self.begun.len() == 0 {
+            self.begun = self.batches.try_recv().ok()?.into_iter();
+        }
+        self.room.add_permits(1);
+        self.begun.next()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_limit_counts_messages_whatever_their_batches_are() {
+        let (sender, mut receiver) = queue(3);
+        assert_eq!(sender.send(vec![]), 0);
+        assert_eq!(receiver.try_recv(), None);
+        assert_eq!(sender.send(vec![1, 2]), 0);
+        assert_eq!(sender.send(vec![3, 4, 5]), 2);
+        assert_eq!(sender.send(vec![6]), 1);
+        assert_eq!(receiver.recv().await, Some(1));
+        assert_eq!(sender.send(vec![7, 8]), 1);
+        drop(sender);
+        assert_eq!(receiver.recv().await, Some(2));
+        assert_eq!(receiver.try_recv(), Some(3));
+        assert_eq!(receiver.recv().await, Some(7));
+        assert_eq!(receiver.recv().await, None);
+    }
+
+    #[test]
+    fn without_a_receiver_all_are_lost() {
+        let (sender, _) = queue(3);
+        assert!(sender.is_closed());
+        assert_eq!(sender.send(vec![1, 2]), 2);
+    }
+}
