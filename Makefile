@@ -237,7 +237,7 @@ bench: etcd release ## Measure against real etcd on this machine: the table of d
 	@$(CARGO_TARGET_DIR)/release/bench --seconds 3
 
 .PHONY: bench-all
-bench-all: bench ## Also clusters, large histories, starts with many keys; takes hours
+bench-all: bench ## Also failovers, large histories, starts with many keys; takes hours
 	@$(CARGO_TARGET_DIR)/release/bench --housekeeping 1024 --keys 1000000 --revisions 5000000 --updates 3600000 \
 	    --cluster 1024 --only nothing
 
