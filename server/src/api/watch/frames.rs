@@ -6,10 +6,13 @@
 //!          32 cancel_reason   38 fragment   5a event  5a event ...
 //! ```
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use tokio::sync::Notify;
 use watchers::Encoded;
 
 use crate::http::Answers;
@@ -156,6 +159,7 @@ pub(super) struct Frames {
     pieces: Vec<Bytes>,
     /// Bytes in `pieces`.
     bytes: usize,
+    late: Arc<Notify>,
 }
 
 impl Answers for Frames {
@@ -177,6 +181,10 @@ impl Answers for Frames {
 
     fn are_full(&self) -> bool {
         self.bytes + self.buffer.len() >= PIECE_BYTES
+    }
+
+    fn late(&self) -> &Arc<Notify> {
+        &self.late
     }
 }
 

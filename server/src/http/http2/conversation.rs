@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
 use bytes::{Buf, Bytes, BytesMut};
+use tokio::sync::Notify;
 use tokio::time::Sleep;
 use tonic::Status;
 use transport::{Connection, StreamId};
@@ -43,6 +44,9 @@ pub trait Answers {
 
     /// Whether the next answers should wait. Their stream is polled again when there is room.
     fn are_full(&self) -> bool;
+
+    /// Disconnects the client when notified: the argument for `MemoryPermit::sent_by`.
+    fn late(&self) -> &Arc<Notify>;
 }
 
 /// How a service answers a stream.
@@ -74,6 +78,8 @@ pub(super) struct Conversation {
     bell: Arc<Bell>,
     waker: Waker,
     end_waker: Waker,
+    /// Closes the connection when notified.
+    late: Arc<Notify>,
 }
 
 /// Tells the task of the connection that a stream has something to do.
@@ -115,6 +121,7 @@ impl Conversation {
         call: StreamCall,
         (stream, mailbox): (StreamId, &Arc<Mailbox>),
         connection: &mut Connection,
+        late: Arc<Notify>,
     ) -> Conversation {
         let kind = (&b"content-type"[..], &b"application/grpc"[..]);
         connection.head(stream, 200, [kind], false);
@@ -137,6 +144,7 @@ impl Conversation {
             waker: bell.clone().into(),
             end_waker: Arc::new(EndBell(bell.clone())).into(),
             bell,
+            late,
         }
     }
 
@@ -173,6 +181,7 @@ impl Conversation {
                 waiting: connection.waiting(self.stream),
                 connection,
                 call: &self.call,
+                late: &self.late,
             };
             let dialogue = &mut self.conversing.dialogue;
             let polled = dialogue.poll(&mut context, &mut answers);
@@ -322,6 +331,7 @@ struct Sending<'c> {
     waiting: usize,
     connection: &'c mut Connection,
     call: &'c StreamCall,
+    late: &'c Arc<Notify>,
 }
 
 impl Answers for Sending<'_> {
@@ -334,6 +344,10 @@ impl Answers for Sending<'_> {
 
     fn are_full(&self) -> bool {
         self.waiting >= WAITING_BYTES_MAX
+    }
+
+    fn late(&self) -> &Arc<Notify> {
+        self.late
     }
 }
 
@@ -423,8 +437,13 @@ mod tests {
                 remote: None,
             },
         );
-        let mut conversation =
-            Conversation::begin(conversing, call, (1, &mailbox), &mut connection);
+        let mut conversation = Conversation::begin(
+            conversing,
+            call,
+            (1, &mailbox),
+            &mut connection,
+            Arc::default(),
+        );
         let mut messages = Vec::new();
         for text in ["one", "two", "three"] {
             messages.extend([0, 0, 0, 0, text.len() as u8]);

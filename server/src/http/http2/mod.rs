@@ -555,7 +555,8 @@ where
             return;
         };
         let place = (stream, &self.mailbox);
-        let conversation = Conversation::begin(conversing, call, place, &mut self.connection);
+        let late = self.late.clone();
+        let conversation = Conversation::begin(conversing, call, place, &mut self.connection, late);
         self.conversations.insert(stream, conversation);
         self.go_on_with(stream, None);
     }
