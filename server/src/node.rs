@@ -7,7 +7,7 @@
 //! | `commit_thread` | the writing side of the database file       | `apply_thread`  |
 //! | `compaction`    | nothing: reads what a compaction examines   | `apply_thread`  |
 //! | `watch`         | which watcher gets which events             | no thread       |
-//! | tokio's, `http` | one connection or call each, nothing shared | all             |
+//! | the runtimes    | one connection or call each, nothing shared | all             |
 
 use std::io;
 use std::panic::AssertUnwindSafe;

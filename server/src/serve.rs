@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -106,13 +107,7 @@ pub fn run(mut config: Config) -> ExitCode {
         Some(_) => {}
         None => tracing::info!("failed to detect default host"),
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
-    let ended = runtime
-        .map_err(ServeError::system("start the runtime"))
-        .and_then(|runtime| runtime.block_on(serve(config)));
-    match ended {
+    match serve_on_runtimes(config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(ServeError::Removed(removed)) => {
             tracing::warn!("{removed}");
@@ -129,7 +124,35 @@ pub fn run(mut config: Config) -> ExitCode {
     }
 }
 
-async fn serve(config: Config) -> Result<(), ServeError> {
+/// The runtimes for clients. Tasks of one runtime wait for each other, so neither is the runtime of the control plane:
+/// peer traffic, the metrics listeners and the member's background work.
+struct ClientRuntimes {
+    /// Accepts connections, and runs TLS handshakes and HTTP/1, which includes health checks.
+    listeners: Handle,
+    /// Runs gRPC calls that have a task, and gateway requests.
+    calls: Handle,
+}
+
+fn serve_on_runtimes(config: Config) -> Result<(), ServeError> {
+    let control = runtime("control")?;
+    let listeners = runtime("listeners")?;
+    let calls = runtime("calls")?;
+    let runtimes = ClientRuntimes {
+        listeners: listeners.handle().clone(),
+        calls: calls.handle().clone(),
+    };
+    control.block_on(serve(config, &runtimes))
+}
+
+fn runtime(name: &str) -> Result<Runtime, ServeError> {
+    let runtime = Builder::new_multi_thread()
+        .thread_name(name)
+        .enable_all()
+        .build();
+    runtime.map_err(ServeError::system("start the runtime"))
+}
+
+async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeError> {
     pass_over_hangups()?;
     let notify =
         ServiceNotify::of_process().map_err(ServeError::system("reach the service manager"))?;
@@ -171,7 +194,7 @@ async fn serve(config: Config) -> Result<(), ServeError> {
     let ended = {
         let serving = async {
             listen_to_peers(&config, &member, &notify, &mut of_peers).await?;
-            listen_and_publish(&config, &member, &notify, &mut of_clients).await?;
+            listen_and_publish(&config, &member, &notify, runtimes, &mut of_clients).await?;
             Box::pin(go_on(&config, &member, &notify)).await
         };
         tokio::select! {
@@ -318,15 +341,15 @@ async fn listen_and_publish(
     config: &Config,
     member: &Arc<Member>,
     notify: &ServiceNotify,
+    runtimes: &ClientRuntimes,
     listeners: &mut Listeners,
 ) -> Result<(), ServeError> {
+    let lanes = Lanes::start(runtimes.calls.clone());
     let terms = Terms {
         tls: tls(config)?,
         slots: slots()?,
         limits: connection_limits(config),
-        lanes: Some(
-            Lanes::start().map_err(ServeError::system("start the threads for connections"))?,
-        ),
+        lanes: Some(lanes.map_err(ServeError::system("start the threads for connections"))?),
     };
     let pages: Arc<dyn Pages> = Arc::new(MemberPages::new(member.clone()));
     let http_urls = &config.listen_client_http_urls;
@@ -342,6 +365,10 @@ async fn listen_and_publish(
         let sockets = open(urls, &terms, notify).await?.into_iter();
         client_listeners.extend(sockets.map(|socket| (socket, serves)));
     }
+    let terms = Terms {
+        lanes: None,
+        ..terms
+    };
     for Socket { listening, urls } in open(&config.listen_metrics_urls, &terms, notify).await? {
         let until_end = listeners.until_end();
         listeners
@@ -370,7 +397,10 @@ async fn listen_and_publish(
         compared.map_err(ServeError::Corrupt)?;
     }
     for (Socket { listening, urls }, serves) in client_listeners {
-        let api = Api::new(member.clone());
+        let api = {
+            let _entered = runtimes.calls.enter();
+            Api::new(member.clone())
+        };
         let policy = Policy {
             serves,
             origins: config.cors.clone(),
@@ -379,14 +409,15 @@ async fn listen_and_publish(
             status_page: config.status_page,
         };
         let until_end = listeners.until_end();
-        listeners.tasks.spawn(http::serve(
+        let served = http::serve(
             listening,
             api.clone(),
             Some(api.unary()),
             pages.clone(),
             policy,
             until_end,
-        ));
+        );
+        listeners.tasks.spawn_on(served, &runtimes.listeners);
         let traffic = serves.name();
         if urls.contains("https://") || urls.contains("unixs://") {
             tracing::info!(traffic, address = urls, "serving client traffic securely");

@@ -19,6 +19,7 @@ mod grpc_libraries;
 mod h2spec;
 mod imports;
 mod interchange;
+mod isolation;
 mod kv;
 mod labels;
 mod lease;

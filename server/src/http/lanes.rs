@@ -17,7 +17,11 @@ use super::listener::{self, Connection};
 
 /// The threads; they end with the last clone of this.
 #[derive(Clone)]
-pub struct Lanes(Arc<[Lane]>);
+pub struct Lanes {
+    lanes: Arc<[Lane]>,
+    /// Runs the requests that may take long.
+    pub(super) calls: Handle,
+}
 
 struct Lane {
     runtime: Handle,
@@ -34,16 +38,16 @@ pub(super) struct Place {
 }
 
 impl Lanes {
-    /// Starts a thread for every second core: consensus and applying need the others.
+    /// Starts a thread for every second core: consensus and applying need the others. Requests that may take long run
+    /// on `calls`.
     ///
     /// # Errors
     /// Errors of the system.
-    pub fn start() -> io::Result<Lanes> {
+    pub fn start(calls: Handle) -> io::Result<Lanes> {
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        (0..cores.div_ceil(2))
-            .map(|_| Lane::start())
-            .collect::<io::Result<_>>()
-            .map(Lanes)
+        let lanes = (0..cores.div_ceil(2)).map(|_| Lane::start());
+        let lanes = lanes.collect::<io::Result<_>>()?;
+        Ok(Lanes { lanes, calls })
     }
 
     /// A place on the thread with the fewest connections. This connection then wakes that thread.
@@ -51,7 +55,7 @@ impl Lanes {
     /// # Errors
     /// Errors of the system. The connection is as before.
     pub(super) fn take(&self, connection: &mut Connection) -> io::Result<Place> {
-        let lanes = self.0.iter();
+        let lanes = self.lanes.iter();
         let lane = lanes.min_by_key(|lane| Arc::strong_count(&lane.connections));
         let lane = lane.expect("there is at least one");
         let place = Place {
@@ -102,7 +106,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_is_served_on_its_thread_until_the_caller_gives_up() {
-        let lanes = Lanes::start().unwrap();
+        let lanes = Lanes::start(Handle::current()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());

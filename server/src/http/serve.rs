@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 use tower_service::Service;
 
 use super::BoxError;
@@ -161,11 +162,17 @@ pub async fn serve<G, B>(
             remote: None,
         }),
     });
+    let calls = calls_runtime(listening.lanes.as_ref());
     let handle = move |request| {
         let (grpc, pages, policy) = (grpc.clone(), pages.clone(), policy.clone());
-        client_request(grpc, pages, policy, request)
+        client_request(grpc, pages, policy, calls.clone(), request)
     };
     accept_all(listening, shutdown, handle, unary).await;
+}
+
+/// The runtime for gRPC calls and gateway requests.
+fn calls_runtime(lanes: Option<&Lanes>) -> Handle {
+    lanes.map_or_else(Handle::current, |lanes| lanes.calls.clone())
 }
 
 /// Serves only metrics and health checks until `shutdown` completes.
@@ -185,6 +192,7 @@ async fn client_request<G, B>(
     mut grpc: G,
     pages: Arc<dyn Pages>,
     policy: Arc<Policy>,
+    calls: Handle,
     request: Request<RequestBody>,
 ) -> Response<Answer<B>>
 where
@@ -194,7 +202,7 @@ where
     B::Error: Into<BoxError> + Send + Sync,
 {
     if policy.serves == Serves::Pages || !is_grpc(request.headers()) {
-        return browser_request(grpc, &*pages, &policy, request).await;
+        return browser_request(grpc, pages, &policy, &calls, request).await;
     }
     let remote = call::remote(request.extensions());
     let (request, begun) = call::begin(request.map(Source::Client), remote, &*pages);
@@ -206,8 +214,9 @@ where
 /// Handles requests that are not gRPC calls.
 async fn browser_request<G, B>(
     grpc: G,
-    pages: &dyn Pages,
+    pages: Arc<dyn Pages>,
     policy: &Policy,
+    calls: &Handle,
     request: Request<RequestBody>,
 ) -> Response<Answer<B>>
 where
@@ -228,15 +237,16 @@ where
     let mut response = if request.method() == Method::OPTIONS {
         Response::new(Answer::Page(Full::default()))
     } else if policy.gateway && gateway::is_ours(request.uri().path()) {
-        gateway::serve(grpc, pages, request)
-            .await
-            .map(Answer::Gateway)
+        // Health checks share this runtime, and must not wait for the call or its JSON.
+        let served = calls.spawn(async move { gateway::serve(grpc, &*pages, request).await });
+        let served = AbortOnDropHandle::new(served).await;
+        served.unwrap_or_else(gateway::failed).map(Answer::Gateway)
     } else if policy.status_page
         && let Some(page) = status_page::answer(request.method(), request.uri().path())
     {
         page.map(|body| Answer::Page(Full::new(body)))
     } else {
-        page(pages, Audience::Clients, &request).await
+        page(&*pages, Audience::Clients, &request).await
     };
     if let Some(origin) = origin {
         pages::allow_origin(response.headers_mut(), origin);
@@ -395,7 +405,7 @@ impl Opening {
                 remote: self.from,
                 certificate,
             },
-            runtime: Handle::current(),
+            runtime: calls_runtime(self.lanes.as_ref()),
         }
     }
 }

@@ -185,7 +185,7 @@ fn listening(listener: TcpListener, slots: usize) -> Listening {
             keepalive_timeout: Duration::from_secs(20),
             write_stall_max: None,
         },
-        lanes: Some(Lanes::start().unwrap()),
+        lanes: Some(Lanes::start(tokio::runtime::Handle::current()).unwrap()),
     }
 }
 

@@ -18,6 +18,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Body, Frame};
 use prost_reflect::MethodDescriptor;
 use tokio::sync::mpsc;
+use tokio::task::JoinError;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
@@ -138,6 +139,12 @@ where
         }
         Err(text) => refused(&Status::invalid_argument(text), StatusCode::BAD_REQUEST),
     }
+}
+
+/// The response to a request whose task has panicked or was aborted.
+pub(super) fn failed(_: JoinError) -> Response<GatewayBody> {
+    let status = Status::internal("the request has failed; see the server's log");
+    refused(&status, StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// Reads the whole body of a request. Rejects it unread if its announced size is too large.
