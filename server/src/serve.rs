@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use crate::api::Api;
 use crate::config::{Address, Config, ListenTls, TlsSettings};
 use crate::failure::Failure;
-use crate::http::{self, ConnectionLimits, ConnectionSlots, Lanes, Pages, Policy, Serves, Tls};
+use crate::http::{self, ConnectionBudget, ConnectionLimits, Lanes, Pages, Policy, Serves, Tls};
 use crate::logging::size_text;
 use crate::member_pages::MemberPages;
 use crate::metrics::Metrics;
@@ -43,8 +43,6 @@ const START_EXTENSION: Duration = Duration::from_secs(30);
 const ADDRESS_PAUSE: Duration = Duration::from_secs(1);
 const ADDRESS_PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// Connections of other members, which must not wait for those of clients; a member needs about ten.
-const PEER_CONNECTIONS_MAX: usize = 128;
 /// A member that reads nothing for this long is dead or cut off; etcd's value.
 const PEER_WRITE_STALL_MAX: Duration = Duration::from_secs(5);
 /// How long a member continues after its removal; etcd's value.
@@ -193,8 +191,11 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
     let member = node.member().clone();
     let ended = {
         let serving = async {
-            listen_to_peers(&config, &member, &notify, &mut of_peers).await?;
-            listen_and_publish(&config, &member, &notify, runtimes, &mut of_clients).await?;
+            let slots = ConnectionBudget::of_process().map_err(io::Error::other);
+            let slots = slots.map_err(ServeError::system("serve"))?;
+            listen_to_peers(&config, &member, &notify, &slots, &mut of_peers).await?;
+            listen_and_publish(&config, &member, &notify, &slots, runtimes, &mut of_clients)
+                .await?;
             Box::pin(go_on(&config, &member, &notify)).await
         };
         tokio::select! {
@@ -256,13 +257,6 @@ impl Listeners {
     }
 }
 
-fn slots() -> Result<ConnectionSlots, ServeError> {
-    ConnectionSlots::of_process().map_err(|error| ServeError::System {
-        action: "serve".to_owned(),
-        source: io::Error::other(error),
-    })
-}
-
 fn connection_limits(config: &Config) -> ConnectionLimits {
     ConnectionLimits {
         streams: config.max_concurrent_streams,
@@ -315,11 +309,12 @@ async fn listen_to_peers(
     config: &Config,
     member: &Member,
     notify: &ServiceNotify,
+    slots: &ConnectionBudget,
     listeners: &mut Listeners,
 ) -> Result<(), ServeError> {
     let terms = Terms {
         tls: peer_tls(config)?,
-        slots: ConnectionSlots::new(PEER_CONNECTIONS_MAX),
+        slots: slots.peers.clone(),
         limits: ConnectionLimits {
             write_stall_max: Some(PEER_WRITE_STALL_MAX),
             ..connection_limits(config)
@@ -341,13 +336,14 @@ async fn listen_and_publish(
     config: &Config,
     member: &Arc<Member>,
     notify: &ServiceNotify,
+    slots: &ConnectionBudget,
     runtimes: &ClientRuntimes,
     listeners: &mut Listeners,
 ) -> Result<(), ServeError> {
     let lanes = Lanes::start(runtimes.calls.clone());
     let terms = Terms {
         tls: tls(config)?,
-        slots: slots()?,
+        slots: slots.clients.clone(),
         limits: connection_limits(config),
         lanes: Some(lanes.map_err(ServeError::system("start the threads for connections"))?),
     };
@@ -366,6 +362,7 @@ async fn listen_and_publish(
         client_listeners.extend(sockets.map(|socket| (socket, serves)));
     }
     let terms = Terms {
+        slots: slots.metrics.clone(),
         lanes: None,
         ..terms
     };

@@ -22,7 +22,7 @@ enum Seen {
 }
 
 /// A server process that is killed when the value is dropped.
-struct Server(Child);
+pub(crate) struct Server(pub(crate) Child);
 
 impl Drop for Server {
     fn drop(&mut self) {

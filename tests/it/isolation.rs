@@ -1,12 +1,16 @@
 //! Peer traffic, health checks and metrics are served while clients use up a member's CPU or connections.
 
-use std::io::Write;
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::folder::Folder;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product, free_port};
+
+use crate::configuration::Server;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -52,4 +56,65 @@ async fn probes_overtake_queued_client_requests() {
         assert_eq!(http::request("GET", endpoint, path).status, 200, "{path}");
         assert!(!queued.iter().all(has_response), "{path} has waited");
     }
+}
+
+/// A connection that has received a response; `None` if the server has refused or closed it.
+fn served_connection(endpoint: &str) -> Option<TcpStream> {
+    let mut stream = TcpStream::connect(endpoint).ok()?;
+    let timeout = Some(Duration::from_secs(60));
+    stream.set_read_timeout(timeout).expect("a socket option");
+    let request = b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n";
+    stream.write_all(request).ok()?;
+    let read = stream.read_exact(&mut [0]).map_err(|error| error.kind());
+    assert_ne!(
+        read,
+        Err(ErrorKind::WouldBlock),
+        "neither served nor refused"
+    );
+    read.ok().map(|()| stream)
+}
+
+/// [GR-9]
+#[test]
+fn connection_limit_refuses_clients_but_not_peers_or_monitoring() {
+    const FILES: usize = 200;
+    let folder = Folder::new();
+    let [client, peer, metrics] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
+    let log = folder.beside("log");
+    let mut command = Command::new("sh");
+    command
+        .args(["-c", &format!("ulimit -n {FILES} && exec \"$@\""), "-"])
+        .arg(Product::Holdfast.program())
+        .arg("--data-dir")
+        .arg(folder.data())
+        .arg(format!("--listen-client-urls=http://{client}"))
+        .arg(format!("--advertise-client-urls=http://{client}"))
+        .arg(format!("--listen-peer-urls=http://{peer}"))
+        .arg(format!("--listen-metrics-urls=http://{metrics}"))
+        .stderr(File::create(&log).expect("a file"));
+    let mut server = Server(command.spawn().expect("the server can be run"));
+    let logged = || fs::read_to_string(&log).expect("a log");
+    let mut wait_until_served = || {
+        loop {
+            if let Some(stream) = served_connection(&client) {
+                return stream;
+            }
+            let ended = server.0.try_wait().expect("the exit status of a child");
+            assert_eq!(ended, None, "{}", logged());
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    };
+
+    let mut held = vec![wait_until_served()];
+    held.extend((0..FILES).filter_map(|_| served_connection(&client)));
+    assert!(held.len() < FILES / 2, "{} connections", held.len());
+    for _ in 0..3 {
+        assert_eq!(http::request("GET", &metrics, "/livez").status, 200);
+        assert_eq!(http::request("GET", &peer, "/version").status, 200);
+    }
+    let warnings = logged().matches("too many connections").count();
+    assert!((1..FILES / 4).contains(&warnings), "{}", logged());
+
+    held.clear();
+    wait_until_served();
 }

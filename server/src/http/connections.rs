@@ -1,3 +1,5 @@
+//! Limits the number of connections, separately for clients, members and monitoring.
+
 use std::sync::Arc;
 
 use nix::sys::resource::{Resource, getrlimit};
@@ -7,6 +9,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const RESERVED_FILES: u64 = 150;
 /// A connection costs tens of kilobytes; no legitimate use needs more connections than this.
 const CONNECTIONS_MAX: u64 = 65_536;
+/// The peer listeners and the metrics listeners each get one slot in this many.
+const SHARE_DIVISOR: u64 = 16;
+/// A member needs about ten connections, and more while it forwards calls to the leader.
+const PEER_CONNECTIONS_MIN: u64 = 128;
+/// Enough for a supervisor, a load balancer and some scrapers.
+const METRICS_CONNECTIONS_MIN: u64 = 16;
 
 /// The file descriptor limit leaves none for clients.
 #[derive(Debug, thiserror::Error)]
@@ -18,8 +26,39 @@ pub struct TooFewFiles {
     limit: u64,
 }
 
-/// Limits the total number of connections of all listeners. Further clients wait in the kernel's queue until another
-/// one disconnects.
+/// The slots of each kind of listener, so that clients cannot lock out members or monitoring.
+#[derive(Debug)]
+pub struct ConnectionBudget {
+    /// For the client listeners.
+    pub clients: ConnectionSlots,
+    /// For the peer listeners.
+    pub peers: ConnectionSlots,
+    /// For the metrics listeners.
+    pub metrics: ConnectionSlots,
+}
+
+impl ConnectionBudget {
+    /// Divides what the file descriptor limit of the process allows, without the reserved descriptors.
+    ///
+    /// # Errors
+    /// If the limit leaves no connection.
+    pub fn of_process() -> Result<ConnectionBudget, TooFewFiles> {
+        let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
+        let available = limit.saturating_sub(RESERVED_FILES);
+        if available == 0 {
+            return Err(TooFewFiles { limit });
+        }
+        let share = available.min(CONNECTIONS_MAX) / SHARE_DIVISOR;
+        let slots = |count: u64| ConnectionSlots::new(count as usize);
+        Ok(ConnectionBudget {
+            clients: slots((available - 2 * share).min(CONNECTIONS_MAX)),
+            peers: slots(share.max(PEER_CONNECTIONS_MIN)),
+            metrics: slots(share.max(METRICS_CONNECTIONS_MIN)),
+        })
+    }
+}
+
+/// Limits the total number of connections of the listeners that share it.
 #[derive(Debug, Clone)]
 pub struct ConnectionSlots {
     free: Arc<Semaphore>,
@@ -27,18 +66,6 @@ pub struct ConnectionSlots {
 }
 
 impl ConnectionSlots {
-    /// As many slots as the file descriptor limit of the process allows, without the reserved ones.
-    ///
-    /// # Errors
-    /// If the limit leaves no connection.
-    pub fn of_process() -> Result<ConnectionSlots, TooFewFiles> {
-        let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
-        match limit.saturating_sub(RESERVED_FILES).min(CONNECTIONS_MAX) {
-            0 => Err(TooFewFiles { limit }),
-            slots => Ok(ConnectionSlots::new(slots as usize)),
-        }
-    }
-
     /// This number of slots.
     pub fn new(slots: usize) -> ConnectionSlots {
         ConnectionSlots {
@@ -52,12 +79,8 @@ impl ConnectionSlots {
         self.total
     }
 
-    /// Waits for a free slot, which is released when the permit is dropped.
-    pub(super) async fn take(&self) -> OwnedSemaphorePermit {
-        self.free
-            .clone()
-            .acquire_owned()
-            .await
-            .expect("the semaphore is never closed")
+    /// Takes a slot, which is released when the permit is dropped; `None` if none is free.
+    pub(super) fn take(&self) -> Option<OwnedSemaphorePermit> {
+        self.free.clone().try_acquire_owned().ok()
     }
 }

@@ -46,6 +46,14 @@ impl Listener {
         }
     }
 
+    /// The local address, for the log.
+    pub(super) fn address(&self) -> Option<String> {
+        match self {
+            Listener::Port(listener) => listener.local_addr().ok().map(|it| it.to_string()),
+            Listener::File(SocketFile(path), _) => Some(path.display().to_string()),
+        }
+    }
+
     /// The next connection with its remote address; `None` for Unix sockets.
     pub(super) async fn accept(&self) -> io::Result<(Connection, Option<SocketAddr>)> {
         match self {

@@ -22,7 +22,7 @@ mod write_timeout;
 
 pub use call::{CallBody, CallResponse};
 pub use client_certificate::ClientCertificate;
-pub use connections::{ConnectionSlots, TooFewFiles};
+pub use connections::{ConnectionBudget, ConnectionSlots, TooFewFiles};
 pub use gateway::gateway_frame;
 pub use http2::conversation::{Answers, Conversing, Dialogue};
 pub use http2::unary::{CallHead, Desk, Reply, Unary, UnaryAnswer, UnaryRequest};

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, ORIGIN};
@@ -17,9 +17,9 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -43,6 +43,7 @@ use super::request_body::RequestBody;
 use super::status_page;
 use super::tls::Tls;
 use super::write_timeout::WriteTimeout;
+use crate::clock;
 use crate::response_memory::MemoryPermit;
 
 /// Maximum size of the headers of a request; tokens are the largest.
@@ -54,6 +55,11 @@ const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// Refused connections of a listener that are closed gracefully at a time, and for how long; further ones are reset.
+const LINGERING_MAX: usize = 4;
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A listener at its limit of connections warns at most this often.
+const LIMIT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A listening socket with its settings.
 pub struct Listening {
@@ -61,7 +67,7 @@ pub struct Listening {
     pub listener: Listener,
     /// Whether TLS is used.
     pub encryption: Encryption,
-    /// The connection slots, shared by all listeners.
+    /// The connection slots, shared by the listeners of one kind.
     pub slots: ConnectionSlots,
     /// Limits for connections.
     pub limits: ConnectionLimits,
@@ -325,35 +331,52 @@ pub(crate) async fn accept_all<H, R, B>(
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     let mut shutdown = pin!(shutdown);
+    let mut warned: Option<Instant> = None;
+    let lingering = ConnectionSlots::new(LINGERING_MAX);
     loop {
         while tasks.try_join_next().is_some() {}
-        let next = async {
-            let slot = slots.take().await;
-            (slot, listener.accept().await)
-        };
-        tokio::select! {
+        let accepted = tokio::select! {
             () = &mut shutdown => break,
-            (slot, accepted) = next => match accepted {
-                Ok((stream, from)) => {
-                    let opening = Opening {
-                        from,
-                        newcomers: newcomers.clone(),
-                        encryption: encryption.clone(),
-                        stop: stopped.clone(),
-                        lanes: lanes.clone(),
-                    };
-                    let served = serve_socket(stream, opening, limits, handle.clone(), unary.clone());
-                    tasks.spawn(async move {
-                        served.await;
-                        drop(slot);
-                    });
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection; retrying");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
-                }
+            accepted = listener.accept() => accepted,
+        };
+        let (stream, from) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection; retrying");
+                tokio::time::sleep(ACCEPT_RETRY).await;
+                continue;
             }
-        }
+        };
+        // Closing the connection lets the client try another member at once.
+        let Some(slot) = slots.take() else {
+            let now = clock::monotonic();
+            if warned.is_none_or(|at| now - at >= LIMIT_WARNING_INTERVAL) {
+                warned = Some(now);
+                tracing::warn!(
+                    address = listener.address(),
+                    limit = slots.total(),
+                    "remote-addr" = from.map(|from| from.to_string()),
+                    "too many connections; refusing new ones; look for a client that leaks them, or \
+                     raise the file descriptor limit"
+                );
+            }
+            if let Some(slot) = lingering.take() {
+                tasks.spawn(close_gracefully(stream, slot));
+            }
+            continue;
+        };
+        let opening = Opening {
+            from,
+            newcomers: newcomers.clone(),
+            encryption: encryption.clone(),
+            stop: stopped.clone(),
+            lanes: lanes.clone(),
+        };
+        let served = serve_socket(stream, opening, limits, handle.clone(), unary.clone());
+        tasks.spawn(async move {
+            served.await;
+            drop(slot);
+        });
     }
     drop(listener);
     let _ = stop.send(true);
@@ -367,6 +390,16 @@ pub(crate) async fn accept_all<H, R, B>(
         );
         tasks.shutdown().await;
     }
+}
+
+/// Closes a connection and discards its input, so that the client reads the end instead of failing to write.
+async fn close_gracefully(mut stream: Connection, _slot: OwnedSemaphorePermit) {
+    let closed = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    // The connection is dropped in any case.
+    let _ = timeout(LINGER_TIMEOUT, closed).await;
 }
 
 /// The context of a connection during its handshake.

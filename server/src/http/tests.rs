@@ -679,33 +679,6 @@ async fn a_stop_ends_idle_connections_and_calls_that_hang() {
 }
 
 #[tokio::test]
-async fn a_client_beyond_the_limit_waits_for_a_slot() {
-    let server = clients(1).await;
-    let mut first = TcpStream::connect(server.address).await.expect("connect");
-    first
-        .write_all(b"GET /version HTTP/1.1\r\nhost: h\r\n\r\n")
-        .await
-        .expect("write");
-    let mut byte = [0];
-    within(first.read_exact(&mut byte))
-        .await
-        .expect("an answer");
-
-    let mut second = TcpStream::connect(server.address).await.expect("connect");
-    second
-        .write_all(b"GET /version HTTP/1.1\r\nhost: h\r\n\r\n")
-        .await
-        .expect("write");
-    let pages_served = tokio::time::timeout(Duration::from_millis(50), second.read(&mut byte));
-    assert!(pages_served.await.is_err(), "the second client must wait");
-    drop(first);
-    within(second.read_exact(&mut byte))
-        .await
-        .expect("an answer");
-    server.stop().await;
-}
-
-#[tokio::test]
 async fn oversized_headers_are_refused_and_the_server_goes_on() {
     let server = clients(8).await;
     let mut stream = TcpStream::connect(server.address).await.expect("connect");
