@@ -1,12 +1,12 @@
 //! The JSON gateway and the HTTP pages, called with curl on the server under test and on real etcd.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use holdfast_tests::curl::{Curled, curl};
 use holdfast_tests::folder::Folder;
-use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::{Value, json};
 
@@ -485,4 +485,60 @@ async fn http_may_have_a_listener_of_its_own() {
             "{product:?}"
         );
     }
+}
+
+/// [HT-20]
+#[tokio::test]
+async fn half_closed_requests_get_their_response() {
+    let [peer, metrics] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let flags = [
+        format!("--listen-peer-urls=http://{peer}"),
+        format!("--listen-metrics-urls=http://{metrics}"),
+    ];
+    let flags = flags.each_ref().map(String::as_str);
+    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let client = member.endpoint();
+    let put = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
+    let requests = [
+        (&client, "GET /health HTTP/1.0\r\n\r\n", 1),
+        (&client, put, 1),
+        (&client, &put.repeat(2), 2),
+        (&metrics, "GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n", 1),
+        (&peer, "GET /version HTTP/1.0\r\n\r\n", 1),
+    ];
+    for (endpoint, request, responses) in requests.repeat(10) {
+        let mut stream = TcpStream::connect(endpoint).expect("the server listens");
+        let timeout = Some(Duration::from_secs(20));
+        stream.set_read_timeout(timeout).expect("a timeout");
+        stream.write_all(request.as_bytes()).expect("sent");
+        stream.shutdown(Shutdown::Write).expect("half-closed");
+        let mut text = String::new();
+        stream.read_to_string(&mut text).expect("closed in time");
+        assert_eq!(text.matches(" 200 OK").count(), responses, "{request}");
+    }
+}
+
+/// [HT-20]
+#[tokio::test]
+async fn waiting_requests_end_with_their_client() {
+    let member = Member::start(Product::Holdfast).await;
+    let client = member.client();
+    assert_eq!(
+        post(&member, "/v3/lock/lock", r#"{"name":"bA=="}"#).status,
+        200
+    );
+    let mut watch = Lines::open(&member, "/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
+    watch.next();
+    let lock = Lines::open(&member, "/v3/lock/lock", r#"{"name":"bA=="}"#);
+    let wait_for_keys = async |count: usize| {
+        while client.everything().await.kvs.len() != count {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    wait_for_keys(2).await;
+    for mut stream in [watch.stream, lock.stream] {
+        stream.shutdown(Shutdown::Write).expect("half-closed");
+        stream.read_to_end(&mut Vec::new()).expect("closed in time");
+    }
+    wait_for_keys(1).await;
 }

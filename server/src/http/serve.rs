@@ -31,6 +31,7 @@ use super::client_certificate::ClientCertificate;
 use super::connections::ConnectionSlots;
 use super::gateway::{self, GatewayBody};
 use super::given_up::GivenUp;
+use super::half_close::{self, HalfClose};
 use super::head_timer::{HeadTimer, Heard};
 use super::http2::unary::{Unary, UnaryCalls};
 use super::http2::{self, Http2};
@@ -169,7 +170,10 @@ pub async fn serve<G, B>(
         }),
     });
     let calls = calls_runtime(listening.lanes.as_ref());
-    let handle = move |request| {
+    let handle = move |request: Request<RequestBody>| {
+        if !gateway::waits_indefinitely(&request) {
+            HalfClose::allow(&request);
+        }
         let (grpc, pages, policy) = (grpc.clone(), pages.clone(), policy.clone());
         client_request(grpc, pages, policy, calls.clone(), request)
     };
@@ -188,6 +192,7 @@ pub async fn serve_metrics(
     shutdown: impl Future<Output = ()>,
 ) {
     let handle = move |request| {
+        HalfClose::allow(&request);
         let pages = pages.clone();
         async move { page::<Full<Bytes>>(&*pages, Audience::Monitoring, &request).await }
     };
@@ -581,7 +586,10 @@ async fn serve_connection<S, H, R, B>(
             connection.leave();
             return connection.run().await.map_err(BoxError::from);
         }
-        let service = service_fn(move |request: Request<Incoming>| {
+        let half_close = stream.half_close.clone();
+        let of_requests = half_close.clone();
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            of_requests.begin(&mut request);
             let response = respond(request.map(RequestBody::Http1));
             async move { Ok::<_, Infallible>(response.await) }
         });
@@ -595,9 +603,11 @@ async fn serve_connection<S, H, R, B>(
         tokio::select! {
             ended = connection.as_mut() => return ended.map_err(BoxError::from),
             () = stopped(&mut stop) => {}
+            () = half_close.happened() => {}
         }
         connection.as_mut().graceful_shutdown();
-        connection.await.map_err(BoxError::from)
+        let ended = timeout(half_close::RESPONSE_TIMEOUT, connection).await?;
+        ended.map_err(BoxError::from)
     };
     tokio::select! {
         ended = served => {

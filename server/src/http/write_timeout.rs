@@ -1,14 +1,15 @@
-//! Fails connections whose peer stops reading, and counts received bytes.
+//! Fails connections whose peer stops reading. Also counts received bytes, and reports the end of input to [`HalfClose`].
 
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
+use super::half_close::HalfClose;
 use super::head_timer::Heard;
 
 /// A connection that fails if no pending data can be written for some time.
@@ -19,6 +20,7 @@ pub(super) struct WriteTimeout<S> {
     /// Runs while a write is blocked.
     end: Option<Pin<Box<Sleep>>>,
     heard: Heard,
+    pub(super) half_close: HalfClose,
 }
 
 impl<S> WriteTimeout<S> {
@@ -28,6 +30,7 @@ impl<S> WriteTimeout<S> {
             patience,
             end: None,
             heard,
+            half_close: HalfClose::default(),
         }
     }
 
@@ -56,9 +59,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
-        let read = Pin::new(&mut this.stream).poll_read(context, buffer);
-        this.heard.add(buffer.filled().len() - before);
-        read
+        let read = ready!(Pin::new(&mut this.stream).poll_read(context, buffer));
+        let bytes = buffer.filled().len() - before;
+        this.heard.add(bytes);
+        this.half_close.filter(read, bytes)
     }
 }
 

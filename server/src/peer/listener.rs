@@ -23,7 +23,7 @@ use super::{
 };
 use crate::clock;
 use crate::config::ETCD_VERSION;
-use crate::http::{Listening, RequestBody, accept_all};
+use crate::http::{HalfClose, Listening, RequestBody, accept_all};
 use crate::logging::size_text;
 
 /// Maximum size of a posted message; other members may accept larger requests than this one.
@@ -44,7 +44,13 @@ const VERSION_MIN: (u64, u64) = (3, 0);
 /// Serves the other members until `shutdown` completes.
 pub async fn serve(listening: Listening, transport: Transport, shutdown: impl Future<Output = ()>) {
     let shared = transport.shared.clone();
-    let handle = move |request| answer(shared.clone(), transport.clone(), request);
+    let handle = move |request: Request<RequestBody>| {
+        let is_stream = request.uri().path().starts_with("/raft/stream/");
+        if request.method() == Method::GET && !is_stream {
+            HalfClose::allow(&request);
+        }
+        answer(shared.clone(), transport.clone(), request)
+    };
     accept_all(listening, shutdown, handle, None).await;
 }
 

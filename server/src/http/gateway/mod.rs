@@ -83,6 +83,18 @@ pub(super) fn is_ours(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
 }
 
+/// Whether a request may wait without a time limit, so that it must end when its client disconnects.
+pub(super) fn waits_indefinitely(request: &Request<RequestBody>) -> bool {
+    const WAITING: [&str; 4] = ["Watch", "Observe", "Lock", "Campaign"];
+    let waits = |call: &calls::Call| WAITING.contains(&call.method.as_str());
+    websocket::is_asked_for(request.headers()) || call_of(request).is_some_and(waits)
+}
+
+fn call_of(request: &Request<RequestBody>) -> Option<&'static calls::Call> {
+    let path = Some(request.uri().path()).filter(|path| is_ours(path))?;
+    calls::at_gateway(&path.replacen("/v3beta/", "/v3/", 1))
+}
+
 /// Handles a request.
 pub(super) async fn serve<G, B>(
     grpc: G,
@@ -173,8 +185,7 @@ fn permitted(
                     used as expected";
         return Err(Box::new(plain(StatusCode::BAD_REQUEST, text)));
     }
-    let path = request.uri().path().replacen("/v3beta/", "/v3/", 1);
-    let found = calls::at_gateway(&path).ok_or_else(|| {
+    let found = call_of(request).ok_or_else(|| {
         let status = Status::not_found("Not Found");
         Box::new(refused(&status, StatusCode::NOT_FOUND))
     })?;

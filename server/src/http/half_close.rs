@@ -1,0 +1,62 @@
+//! HTTP/1 clients that close their sending side after the request, as `nc -N` and socat do.
+//!
+//! The server cannot distinguish them from clients that are gone. hyper either cancels every request at the end of
+//! input, or none; but a probe needs its response, while a watch or a waiting lock must end with its client. So the
+//! handler of each request decides, and the end of input is hidden from hyper if the request is to be completed.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use http::Request;
+use tokio::sync::Notify;
+
+/// How long a request may take after the end of input. This ends requests whose client is gone after all.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The state of one connection.
+#[derive(Clone, Default)]
+pub(crate) struct HalfClose(Arc<State>);
+
+#[derive(Default)]
+struct State {
+    is_allowed: AtomicBool,
+    happened: Notify,
+}
+
+impl HalfClose {
+    /// Lets `request` complete after the end of input. The handler must call this before it returns its future: hyper
+    /// reads again before it polls that.
+    pub(crate) fn allow<B>(request: &Request<B>) {
+        if let Some(HalfClose(state)) = request.extensions().get() {
+            state.is_allowed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Begins the next request, which the end of input cancels unless its handler calls [`HalfClose::allow`].
+    pub(super) fn begin<B>(&self, request: &mut Request<B>) {
+        self.0.is_allowed.store(false, Ordering::Relaxed);
+        request.extensions_mut().insert(self.clone());
+    }
+
+    /// The result of a read of `bytes` bytes as hyper is to see it.
+    pub(super) fn filter(&self, read: io::Result<()>, bytes: usize) -> Poll<io::Result<()>> {
+        let is_end = match &read {
+            Ok(()) => bytes == 0,
+            // TLS without a close_notify.
+            Err(error) => error.kind() == ErrorKind::UnexpectedEof,
+        };
+        if is_end && self.0.is_allowed.load(Ordering::Relaxed) {
+            self.0.happened.notify_one();
+            return Poll::Pending;
+        }
+        Poll::Ready(read)
+    }
+
+    /// Waits until the end of input was hidden. The caller must then close the connection after the response.
+    pub(super) async fn happened(&self) {
+        self.0.happened.notified().await;
+    }
+}
