@@ -223,3 +223,32 @@ async fn the_gateway_refuses_what_is_no_request() {
     }
     member.client().put("a", "1").await.expect("a put");
 }
+
+/// [GR-1]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_need_post_and_the_content_type_of_grpc() {
+    for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_5)] {
+        let member = Member::start(product).await;
+        let connection = tokio::net::TcpStream::connect(member.endpoint()).await;
+        let handshake = h2::client::handshake(connection.expect("the server listens")).await;
+        let (client, connection) = handshake.expect("the server speaks HTTP/2");
+        tokio::spawn(connection);
+        for (method, content_type, expected) in [
+            ("GET", "application/grpc", 405),
+            ("POST", "application/grpc-web", 415),
+            ("POST", "application/grpc+proto", 200),
+        ] {
+            let request = http::Request::builder()
+                .method(method)
+                .uri(format!("{}/etcdserverpb.Maintenance/Status", member.url()))
+                .header("content-type", content_type)
+                .body(())
+                .expect("a request");
+            let mut client = client.clone().ready().await.expect("a connection");
+            let (response, mut body) = client.send_request(request, false).expect("sent");
+            drop(body.send_data(framed(b"").into(), true));
+            let status = response.await.expect("a response").status();
+            assert_eq!(status, expected, "{product:?}: {method} {content_type}");
+        }
+    }
+}

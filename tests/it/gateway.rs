@@ -127,6 +127,20 @@ async fn the_gateway_answers_as_etcds_does() {
         ("/v3/lock/unlock", r#"{"key":"eA=="}"#),
         ("/v3/election/leader", r#"{"name":"ZQ=="}"#),
         ("/v3/election/proclaim", "{}"),
+        ("/v3/lease/grant", r#"{"TTL":"60.0","ID":"7.8e1"}"#),
+        ("/v3/lease/grant", r#"{"TTL":"600e-1","ID":"78"}"#),
+        (
+            "/v3/lease/grant",
+            r#"{"TTL":"6e1","ID":"9007199254740993.0"}"#,
+        ),
+        ("/v3/lease/revoke", r#"{"ID":"9007199254740993"}"#),
+        ("/v3/lease/grant", r#"{"TTL":"60.5"}"#),
+        ("/v3/lease/grant", r#"{"TTL":"1e30"}"#),
+        (
+            "/v3/kv/txn",
+            r#"{"success":[{"requestRange":{"key":"AA==","range_end":"AA==","sort_order":2.0,"limit":"1e0"}}]}"#,
+        ),
+        ("/v3/kv/range", r#"{"key":"Zm9v","sort_order":1.5}"#),
         ("/v3/kv/range", "{"),
         ("/v3/kv/range", "[]"),
         ("/v3/kv/range", r#"{"key":1}"#),
@@ -541,4 +555,35 @@ async fn waiting_requests_end_with_their_client() {
         stream.read_to_end(&mut Vec::new()).expect("closed in time");
     }
     wait_for_keys(1).await;
+}
+
+/// [HT-21]
+#[tokio::test]
+async fn unclean_paths_are_redirected() {
+    let member = Member::start(Product::Holdfast).await;
+    let check = |path: &str, expected: Option<&str>| {
+        let answer = curl(&["--path-as-is", &format!("{}{path}", member.url())]);
+        assert_eq!(answer.header("location"), expected, "{path}");
+        assert_eq!(answer.status == 307, expected.is_some(), "{path}");
+    };
+    check(
+        "//health?serializable=true",
+        Some("/health?serializable=true"),
+    );
+    check("/v3//kv/put", Some("/v3/kv/put"));
+    check("/a/../.././version", Some("/version"));
+    check("//livez//", Some("/livez/"));
+    check("//", Some("/"));
+    check("//\\host", Some("/%5chost"));
+    check("/", None);
+    check("/health/", None);
+
+    let url = format!("{}//v3/kv/put", member.url());
+    curl(&[
+        "--location",
+        "--data",
+        r#"{"key":"YQ==","value":"Yg=="}"#,
+        &url,
+    ]);
+    assert_eq!(member.client().value_of("a").await, Some("b".into()));
 }

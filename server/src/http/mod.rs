@@ -32,7 +32,7 @@ pub use lanes::Lanes;
 pub use listener::Listener;
 pub(crate) use listener::{Connection, dial};
 pub use pages::{Alarms, CallLimits, Check, Pages, Versions};
-pub(crate) use pages::{PROGRAM, is_program};
+pub(crate) use pages::{PROGRAM, is_program, redirect};
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::accept_all;
 pub use serve::{ConnectionLimits, Encryption, Listening, Policy, Serves, serve, serve_metrics};

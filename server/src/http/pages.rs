@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW,
-    CONTENT_TYPE, SERVER, X_CONTENT_TYPE_OPTIONS,
+    CONTENT_TYPE, LOCATION, SERVER, X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 
@@ -128,6 +128,34 @@ pub(super) fn misdirected(host: &str) -> Page {
     error(StatusCode::MISDIRECTED_REQUEST, &text)
 }
 
+/// The redirect for a path with empty, `.` or `..` segments, as from Go's `ServeMux`. Clients build such paths from an
+/// endpoint that ends in a slash.
+pub(crate) fn redirect(uri: &Uri) -> Option<Response<Bytes>> {
+    let path = uri.path();
+    let mut segments = Vec::new();
+    for segment in path.strip_prefix('/')?.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            name => segments.push(name),
+        }
+    }
+    if path.ends_with('/') {
+        segments.push("");
+    }
+    let clean = format!("/{}", segments.join("/"));
+    if clean == path {
+        return None;
+    }
+    // Browsers read `/\host` as the URL of another host.
+    let mut location = clean.replace('\\', "%5C");
+    if let Some(query) = uri.query() {
+        location = format!("{location}?{query}");
+    }
+    let response = Response::builder().status(StatusCode::TEMPORARY_REDIRECT);
+    response.header(LOCATION, location).body(Bytes::new()).ok()
+}
+
 /// Handles a request that is not a gRPC call.
 pub(super) async fn answer(
     pages: &dyn Pages,
@@ -135,6 +163,9 @@ pub(super) async fn answer(
     method: &Method,
     uri: &Uri,
 ) -> Page {
+    if let Some(redirect) = redirect(uri) {
+        return redirect;
+    }
     let path = uri.path();
     if path == "/metrics" {
         pages.refresh_metrics();

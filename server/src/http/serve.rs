@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, ORIGIN};
-use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::Full;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
@@ -23,6 +23,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
 use tower_service::Service;
 
 use super::BoxError;
@@ -141,9 +142,8 @@ pub struct Policy {
     pub status_page: bool,
 }
 
-/// Serves clients until `shutdown` completes; calls in flight then have three seconds to finish. Requests of type
-/// `application/grpc` go to `grpc`, all others to the gateway or to `pages`. Calls that `unary` takes go there, if they
-/// come over HTTP/2.
+/// Serves clients until `shutdown` completes; calls in flight then have three seconds to finish. HTTP/2 requests of
+/// type `application/grpc` go to `unary` if it takes them, or else to `grpc`; all others to the gateway or to `pages`.
 pub async fn serve<G, B>(
     listening: Listening,
     grpc: G,
@@ -212,8 +212,11 @@ where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<BoxError> + Send + Sync,
 {
-    if policy.serves == Serves::Pages || !is_grpc(request.headers()) {
+    if policy.serves == Serves::Pages || !is_grpc(&request) {
         return browser_request(grpc, pages, &policy, &calls, request).await;
+    }
+    if let Some(refusal) = malformed_call(&request) {
+        return refusal.map(Answer::Page);
     }
     let remote = call::remote(request.extensions());
     let (request, begun) = call::begin(request.map(Source::Client), remote, &*pages);
@@ -247,6 +250,9 @@ where
     let origin = policy.allowed_origin(request.headers());
     let mut response = if request.method() == Method::OPTIONS {
         Response::new(Answer::Page(Full::default()))
+    } else if let Some(redirect) = pages::redirect(request.uri()) {
+        gateway::drain(request.into_body()).await;
+        redirect.map(|body| Answer::Page(Full::new(body)))
     } else if policy.gateway && gateway::is_ours(request.uri().path()) {
         // Health checks share this runtime, and must not wait for the call or its JSON.
         let served = calls.spawn(async move { gateway::serve(grpc, &*pages, request).await });
@@ -297,10 +303,38 @@ fn host_of(request: &Request<RequestBody>) -> Option<String> {
     Some(parsed.host().trim_matches(['[', ']']).to_owned())
 }
 
-fn is_grpc(headers: &HeaderMap) -> bool {
-    headers
-        .get(CONTENT_TYPE)
-        .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
+/// What follows `application/grpc` in the content type.
+fn grpc_subtype(request: &Request<RequestBody>) -> Option<&[u8]> {
+    let content_type = request.headers().get(CONTENT_TYPE)?;
+    content_type.as_bytes().strip_prefix(b"application/grpc")
+}
+
+fn is_grpc(request: &Request<RequestBody>) -> bool {
+    request.version() == Version::HTTP_2 && grpc_subtype(request).is_some()
+}
+
+/// grpc-go's response to a related protocol such as gRPC-Web, or to a method other than POST.
+fn malformed_call(request: &Request<RequestBody>) -> Option<Response<Full<Bytes>>> {
+    let method = request.method();
+    let (code, status) = match grpc_subtype(request)? {
+        [] | [b'+' | b';', ..] if method == Method::POST => return None,
+        [] | [b'+' | b';', ..] => {
+            let text =
+                format!("Received a HEADERS frame with :method \"{method}\" which should be POST");
+            (StatusCode::METHOD_NOT_ALLOWED, Status::internal(text))
+        }
+        subtype => {
+            let subtype = String::from_utf8_lossy(subtype);
+            let text = format!("invalid gRPC request content-type \"application/grpc{subtype}\"");
+            (
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                Status::invalid_argument(text),
+            )
+        }
+    };
+    let mut response = status.into_http();
+    *response.status_mut() = code;
+    Some(response)
 }
 
 async fn page<B>(

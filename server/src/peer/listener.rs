@@ -23,7 +23,7 @@ use super::{
 };
 use crate::clock;
 use crate::config::ETCD_VERSION;
-use crate::http::{HalfClose, Listening, RequestBody, accept_all};
+use crate::http::{HalfClose, Listening, RequestBody, accept_all, redirect};
 use crate::logging::size_text;
 
 /// Maximum size of a posted message; other members may accept larger requests than this one.
@@ -59,6 +59,9 @@ async fn answer(
     transport: Transport,
     request: Request<RequestBody>,
 ) -> Response<BoxBody> {
+    if let Some(redirect) = redirect(request.uri()) {
+        return redirect.map(whole);
+    }
     let path = request.uri().path();
     let is_raft = ["/raft", "/raft/"].contains(&path)
         || path.starts_with("/raft/stream/")

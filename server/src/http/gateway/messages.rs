@@ -3,8 +3,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost_reflect::{
-    DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
+    DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };
+use serde_json::Value;
 
 use crate::calls;
 
@@ -45,12 +46,9 @@ pub(super) fn to_frame(
     if !has_few_values(value.as_bytes()) {
         return Err(format!("the request has more than {VALUES_MAX} values"));
     }
-    let mut deserializer = serde_json::Deserializer::from_str(value);
-    let options = DeserializeOptions::new().deny_unknown_fields(false);
     let message = match value.trim() {
         "null" => DynamicMessage::new(kind.clone()),
-        _ => DynamicMessage::deserialize_with_options(kind.clone(), &mut deserializer, &options)
-            .map_err(|error| error.to_string())?,
+        _ => parse(value, kind).map_err(|error| error.to_string())?,
     };
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
@@ -60,6 +58,65 @@ pub(super) fn to_frame(
         .encode(&mut frame)
         .expect("a BytesMut grows as needed");
     Ok(Some((frame.freeze(), taken)))
+}
+
+/// Parses a message. The rare notations of integers that only Go's parser accepts take a second attempt.
+fn parse(json: &str, kind: &MessageDescriptor) -> serde_json::Result<DynamicMessage> {
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
+    let mut deserializer = serde_json::Deserializer::from_str(json);
+    DynamicMessage::deserialize_with_options(kind.clone(), &mut deserializer, &options).or_else(
+        |_| {
+            let mut value = serde_json::from_str(json)?;
+            normalize_integers(&mut value, &Kind::Message(kind.clone()));
+            DynamicMessage::deserialize_with_options(kind.clone(), value, &options)
+        },
+    )
+}
+
+/// Rewrites integers such as `"6e1"`, and enum values such as `1.0`, without fraction and exponent.
+fn normalize_integers(value: &mut Value, kind: &Kind) {
+    let integer = match (&mut *value, kind) {
+        (Value::Array(items), _) => {
+            for item in items {
+                normalize_integers(item, kind);
+            }
+            None
+        }
+        (Value::Object(members), Kind::Message(message)) => {
+            for (name, member) in members {
+                let field = message.get_field_by_json_name(name);
+                if let Some(field) = field.or_else(|| message.get_field_by_name(name)) {
+                    normalize_integers(member, &field.kind());
+                }
+            }
+            None
+        }
+        (Value::Number(number), Kind::Enum(_)) => whole_number(&number.to_string()),
+        (Value::String(text), Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64) => {
+            whole_number(text)
+        }
+        _ => None,
+    };
+    if let Some(number) = integer.and_then(serde_json::Number::from_i128) {
+        *value = Value::Number(number);
+    }
+}
+
+/// The value of a JSON number if it is whole. It is exact: ids of leases and members do not fit an `f64`.
+fn whole_number(text: &str) -> Option<i128> {
+    text.parse::<serde_json::Number>().ok()?;
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let fraction = fraction.trim_end_matches('0');
+    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+    let exponent: i32 = exponent.parse().ok()?;
+    let shift = exponent.checked_sub(i32::try_from(fraction.len()).ok()?)?;
+    let scale = 10_i128.checked_pow(shift.unsigned_abs())?;
+    if shift >= 0 {
+        digits.checked_mul(scale)
+    } else {
+        (digits % scale == 0).then_some(digits / scale)
+    }
 }
 
 /// Whether valid JSON has at most [`VALUES_MAX`] values, counted by the commas and brackets outside of strings.

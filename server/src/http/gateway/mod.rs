@@ -110,10 +110,7 @@ where
     let method = match permitted(&request, pages) {
         Ok(found) => found,
         Err(response) => {
-            // Some clients treat a response before the end of their request as a broken connection.
-            let rest =
-                http_body_util::Limited::new(request.into_body(), DRAINED_BYTES_MAX).collect();
-            drop(tokio::time::timeout(DRAINING_MAX, rest).await);
+            drain(request.into_body()).await;
             return *response;
         }
     };
@@ -151,6 +148,12 @@ where
         }
         Err(text) => refused(&Status::invalid_argument(text), StatusCode::BAD_REQUEST),
     }
+}
+
+/// Discards a body: some clients treat a response before the end of their request as a broken connection.
+pub(super) async fn drain(body: RequestBody) {
+    let rest = http_body_util::Limited::new(body, DRAINED_BYTES_MAX).collect();
+    drop(tokio::time::timeout(DRAINING_MAX, rest).await);
 }
 
 /// The response to a request whose task has panicked or was aborted.
