@@ -79,7 +79,9 @@ fn open(output: &LogOutput) -> Result<(Target, bool), LogError> {
         }
         LogOutput::Stdout => Ok((Box::new(io::stdout()), false)),
         LogOutput::File(path) => {
-            let file = File::options().create(true).append(true).open(path);
+            let directory = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+            let file =
+                directory.and_then(|()| File::options().create(true).append(true).open(path));
             let file = file.map_err(|source| LogError::Output {
                 path: path.clone(),
                 source,

@@ -314,6 +314,7 @@ async fn listen_to_peers(
 ) -> Result<(), ServeError> {
     let terms = Terms {
         tls: peer_tls(config)?,
+        reuse_port: config.socket_reuse_port,
         slots: slots.peers.clone(),
         limits: ConnectionLimits {
             write_stall_max: Some(PEER_WRITE_STALL_MAX),
@@ -343,6 +344,7 @@ async fn listen_and_publish(
     let lanes = Lanes::start(runtimes.calls.clone());
     let terms = Terms {
         tls: tls(config)?,
+        reuse_port: config.socket_reuse_port,
         slots: slots.clients.clone(),
         limits: connection_limits(config),
         lanes: Some(lanes.map_err(ServeError::system("start the threads for connections"))?),

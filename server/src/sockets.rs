@@ -20,6 +20,7 @@ pub(crate) struct Terms {
     pub(crate) slots: ConnectionSlots,
     pub(crate) limits: ConnectionLimits,
     pub(crate) lanes: Option<Lanes>,
+    pub(crate) reuse_port: bool,
 }
 
 /// Opens one socket for each distinct address in `urls`.
@@ -34,7 +35,7 @@ pub(crate) async fn open(
     for (door, urls) in by_door(urls) {
         let names: Vec<&str> = urls.iter().map(|url| url.as_str()).collect();
         let names = names.join(", ");
-        let listener = match Listener::open(&door).await {
+        let listener = match Listener::open(&door, terms.reuse_port).await {
             Ok(listener) => listener,
             Err(error) => return Err((names, error)),
         };

@@ -32,12 +32,16 @@ impl Drop for Server {
     }
 }
 
-/// Starts a server with a file that consists of its ports and these lines.
+/// Starts a server with a file that consists of its ports and these lines, in which `$CLIENT` and `$PEER` stand for
+/// the ports.
 async fn start(product: Product, lines: &str, encode: fn(&str) -> Vec<u8>) -> Seen {
     let folder = Folder::new();
     let home = folder.beside("home");
     fs::create_dir(&home).expect("a folder");
     let (client, peer) = (free_port(), free_port());
+    let lines = lines
+        .replace("$CLIENT", &client.to_string())
+        .replace("$PEER", &peer.to_string());
     let text = format!(
         "data-dir: {}\nlisten-client-urls: http://127.0.0.1:{client}\n\
          advertise-client-urls: http://127.0.0.1:{client}\nlisten-peer-urls: http://127.0.0.1:{peer}\n\
@@ -124,5 +128,29 @@ async fn a_file_means_what_it_means_to_etcd() {
         let expected = start(ETCD_3_7, lines, encode).await;
         let found = start(Product::subject(), lines, encode).await;
         assert_eq!(found, expected, "{lines}");
+    }
+}
+
+/// Files from guides, charts and templates, on which at least one supported release of etcd starts.
+#[tokio::test]
+async fn published_configurations_start() {
+    let zoned = "http://[fe80::1%25lo]:$PEER";
+    let zoned =
+        format!("initial-advertise-peer-urls: '{zoned}'\ninitial-cluster: 'default={zoned}'");
+    let files = [
+        "initial-cluster: default=http://127.0.0.1:$PEER,",
+        "client-transport-security: {ca-file: ca.pem}\npeer-transport-security: {ca-file: ca.pem}",
+        "log-outputs: [logs/new/etcd.log]\nenable-log-rotation: true",
+        &zoned,
+        "listen-client-urls: 'http://[127.0.0.1]:$CLIENT'",
+        "socket-options: {reuse-port: true, reuse-address: true}\n\
+         listen-peer-urls: http://127.0.0.1:$PEER,http://0.0.0.0:$PEER",
+        "data-dir: both\nwal-dir: both",
+        "max-concurrent-streams: 0\nauth-token-ttl: 0",
+        "auth-token-ttl: 315360000\nmax-request-bytes: 4294967296\nmax-learners: 9999",
+    ];
+    for lines in files {
+        let seen = start(Product::Holdfast, lines, as_utf_8).await;
+        assert_ne!(seen, Seen::Ended, "{lines}");
     }
 }

@@ -1,7 +1,7 @@
 //! URLs of members: a scheme, and a host with a port or the path of a Unix socket.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Deref;
 use std::path::PathBuf;
 
@@ -98,7 +98,7 @@ pub struct Address {
 /// The target of a URL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Place {
-    /// A port of a host; an IPv6 address has no brackets here.
+    /// A port of a host; an IPv6 address has no brackets here, and may have a zone: `fe80::1%eth0`.
     Port(String, u16),
     /// A Unix socket. As in etcd, a relative path starts at the working directory.
     File(PathBuf),
@@ -130,7 +130,7 @@ impl Address {
                 if host.is_empty() {
                     return Err(AddressError::EmptyHost(owned()));
                 }
-                Place::Port(host.to_owned(), port)
+                Place::Port(host, port)
             }
             ("unix" | "unixs", path) => {
                 let path = path.unwrap_or(rest);
@@ -176,7 +176,7 @@ impl Address {
     /// first colon.
     pub fn host(&self) -> &str {
         match &self.place {
-            Place::Port(host, _) => host,
+            Place::Port(host, _) => host.split_once('%').map_or(host, |(address, _)| address),
             Place::File(path) => {
                 let name = path.file_name().and_then(|name| name.to_str());
                 let name = name.unwrap_or_default();
@@ -200,24 +200,32 @@ impl Address {
     }
 }
 
-/// Splits `host:port` and `[v6]:port`. Characters that are invalid in a host name, such as those of a user name or a
-/// query, are rejected.
-fn split_host_port(text: &str) -> Option<(&str, u16)> {
+/// Splits `host:port`, `[address]:port` and `[v6%25zone]:port` (RFC 6874). Characters that are invalid in a host name,
+/// such as those of a user name or a query, are rejected.
+fn split_host_port(text: &str) -> Option<(String, u16)> {
     let (host, port) = text.rsplit_once(':')?;
-    let host = match host.strip_prefix('[') {
-        Some(bracketed) => {
-            let address = bracketed.strip_suffix(']')?;
-            address.parse::<std::net::Ipv6Addr>().ok()?;
-            address
-        }
-        None => host,
+    let is_name = |name: &str| {
+        name.chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
     };
-    let v6 = text.starts_with('[');
-    let allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c) || (v6 && c == ':');
-    if !host.chars().all(allowed) || !port.bytes().all(|b| b.is_ascii_digit()) {
+    let (host, is_valid) = match host.strip_prefix('[') {
+        None => (host, is_name(host)),
+        Some(bracketed) => {
+            let host = bracketed.strip_suffix(']')?;
+            let is_valid = match host.split_once("%25") {
+                Some((address, zone)) => {
+                    address.parse::<Ipv6Addr>().is_ok() && !zone.is_empty() && is_name(zone)
+                }
+                // etcd 3.5 accepts an IPv4 address in brackets, and templates rely on that.
+                None => host.parse::<IpAddr>().is_ok(),
+            };
+            (host, is_valid)
+        }
+    };
+    if !is_valid || !port.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
-    Some((host, port.parse().ok()?))
+    Some((host.replace("%25", "%"), port.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -242,6 +250,8 @@ mod tests {
         check("http://[::1]:2380", "::1", port("[::1]:2380"));
         check("https://localhost:1", "localhost", port("127.0.0.1:1"));
         check("http://host-1.example.com:80", "host-1.example.com", None);
+        check("http://[127.0.0.1]:1", "127.0.0.1", port("127.0.0.1:1"));
+        check("http://[fe80::1%25eth0]:1", "fe80::1", None);
         check("unix://localhost:1234", "localhost", file("localhost:1234"));
         check("unix://tmp/etcd.sock", "etcd.sock", file("tmp/etcd.sock"));
         check("unixs:///run/a.sock:1", "a.sock", file("/run/a.sock:1"));
@@ -263,6 +273,8 @@ mod tests {
         assert!(reason("http://localhost:+1").contains("host:port"));
         assert!(reason("http://::1:2379").contains("host:port"));
         assert!(reason("http://[::1:2379").contains("host:port"));
+        assert!(reason("http://[name]:2379").contains("host:port"));
+        assert!(reason("http://[fe80::1%25]:2379").contains("host:port"));
         assert!(reason("http://user@localhost:1").contains("host:port"));
         assert!(reason("http://localhost:1?a").contains("host:port"));
         assert!(reason("http://:2379").contains("empty host"));

@@ -62,6 +62,8 @@ pub struct Config {
     pub advertise_client_urls: Vec<ClientUrl>,
     /// Addresses that accept connections from other members, never empty.
     pub listen_peer_urls: Vec<PeerUrl>,
+    /// Whether TCP listeners have the option `SO_REUSEPORT`.
+    pub socket_reuse_port: bool,
     /// URLs advertised to other members, never empty.
     pub initial_advertise_peer_urls: Vec<PeerUrl>,
     /// All members of the cluster; only used while the member has no data.
@@ -304,6 +306,7 @@ impl Config {
             listen_client_urls: urls(settings, flags::LISTEN_CLIENT_URLS, ClientUrl::to_listen)?,
             advertise_client_urls: advertise_client_urls(settings)?,
             listen_peer_urls: urls(settings, flags::LISTEN_PEER_URLS, PeerUrl::to_listen)?,
+            socket_reuse_port: flags::SOCKET_REUSE_PORT.read(settings)?,
             initial_cluster: initial_cluster(settings, &name, &initial_advertise_peer_urls)?,
             discovery_srv: discovery_srv(settings)?,
             peer_local_address: local_address(&initial_advertise_peer_urls, &gates),
@@ -315,7 +318,7 @@ impl Config {
             },
             discovery,
             strict_reconfig_check: flags::STRICT_RECONFIG_CHECK.read(settings)?,
-            max_learners: flags::MAX_LEARNERS.read_small(settings)? as usize,
+            max_learners: flags::MAX_LEARNERS.read_clamped(settings, &mut notes)? as usize,
             force_new_cluster: flags::FORCE_NEW_CLUSTER.read(settings)?,
             corruption_checks: corruption_checks(settings, &gates)?,
             quota: quota(settings, &mut notes)?,
@@ -337,7 +340,10 @@ impl Config {
             )?,
             enable_grpc_gateway: flags::ENABLE_GRPC_GATEWAY.read(settings)?,
             status_page: status_page(settings)?,
-            max_concurrent_streams: flags::MAX_CONCURRENT_STREAMS.read_small(settings)?,
+            max_concurrent_streams: match flags::MAX_CONCURRENT_STREAMS.read_small(settings)? {
+                0 => u32::MAX,
+                streams => streams,
+            },
             grpc_keepalive_interval: flags::GRPC_KEEPALIVE_INTERVAL.read(settings)?,
             grpc_keepalive_timeout: flags::GRPC_KEEPALIVE_TIMEOUT.read(settings)?,
             warning_apply_duration: flags::WARNING_APPLY_DURATION.read(settings)?,
@@ -557,7 +563,7 @@ fn quota(settings: &Settings, notes: &mut Vec<Note>) -> Result<Quota, Refusal> {
 }
 
 fn max_request_bytes(settings: &Settings, notes: &mut Vec<Note>) -> Result<u64, Refusal> {
-    let bytes = flags::MAX_REQUEST_BYTES.read(settings)?;
+    let bytes = flags::MAX_REQUEST_BYTES.read_clamped(settings, notes)?;
     if bytes > REQUEST_BYTES_RECOMMENDED_MAX {
         let recommended = REQUEST_BYTES_RECOMMENDED_MAX;
         notes.push(Note::RequestLimitAboveRecommended { bytes, recommended });
@@ -670,7 +676,11 @@ fn gates(settings: &Settings) -> Result<Gates, Refusal> {
 
 fn auth_token(settings: &Settings, notes: &mut Vec<Note>) -> Result<TokenSetting, Refusal> {
     let flag = flags::AUTH_TOKEN;
-    let lifetime = flags::AUTH_TOKEN_TTL.read(settings)?;
+    let ttl = flags::AUTH_TOKEN_TTL;
+    let lifetime = match ttl.read_clamped(settings, notes)? {
+        0 => ttl.default.parse().expect("the default is a number"),
+        seconds => seconds,
+    };
     let simple = TokenSetting::Simple(Duration::from_secs(lifetime));
     let Some(setting) = settings.get_even_if_empty(flag.name) else {
         return Ok(simple);

@@ -35,6 +35,12 @@ const SECTIONS: [(&str, &str); 2] = [
 /// etcd's section for the discovery service; some of its settings are in nested mappings.
 const DISCOVERY: &str = "discovery-config";
 
+/// etcd's section for socket options, whose flags have the prefix `socket-`.
+const SOCKET_OPTIONS: &str = "socket-options";
+
+/// Settings of older releases, which etcd ignores in a file. They resemble current ones, but are no typos.
+const FORMER: [&str; 2] = ["ca-file", "peer-ca-file"];
+
 /// Parses `text`, the content of the file `path`: its settings, and notes for the operator.
 pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Note>), Refusal> {
     let broken = |error: serde_saphyr::Error| {
@@ -82,6 +88,12 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Note>)
             (Value::Mapping(entries), _) if key.eq_ignore_ascii_case(DISCOVERY) => {
                 for (key, value) in discovery(entries) {
                     reader.add(&key, &key, &value, source.clone())?;
+                }
+            }
+            (Value::Mapping(entries), _) if key.eq_ignore_ascii_case(SOCKET_OPTIONS) => {
+                for (key, value) in entries {
+                    let name = format!("socket-{}", key.to_ascii_lowercase());
+                    reader.add(&key, &name, &value, source.clone())?;
                 }
             }
             (value, _) => reader.add(&key, &key.to_ascii_lowercase(), &value, source)?,
@@ -248,7 +260,7 @@ fn foreign_key(
     match foreign::meaning(name) {
         Foreign::Needed => refuse(foreign::NEEDED_ADVICE.to_owned()),
         _ if foreign::makes_a_proxy(name, &value.to_string()) => refuse(NO_PROXY.to_owned()),
-        Foreign::Unknown => match nearest(name) {
+        Foreign::Unknown => match nearest(name).filter(|_| !FORMER.contains(&name)) {
             Some(near) => refuse(format!(
                 "unknown setting; did you mean {near}? Remove it if it is not meant for this \
                  program"

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::duration;
+use super::note::Note;
 use super::refusal::{Refusal, Source};
 use super::typed::{self, Setting, Settings};
 
@@ -173,6 +174,24 @@ impl Flag<Boolean> {
 impl Flag<Number> {
     pub(super) fn read(&self, settings: &Settings) -> Result<u64, Refusal> {
         self.number(settings, self.value.min, self.value.max)
+    }
+
+    /// For a maximum that etcd does not have: a larger value is lowered to it, with a note.
+    pub(super) fn read_clamped(
+        &self,
+        settings: &Settings,
+        notes: &mut Vec<Note>,
+    ) -> Result<u64, Refusal> {
+        let (text, max) = (self.text(settings), self.value.max);
+        if parse_number(text).is_none_or(|number| number <= max.into()) {
+            return self.read(settings);
+        }
+        notes.push(Note::Adjusted {
+            name: self.name,
+            typed: text.to_owned(),
+            used: max.to_string(),
+        });
+        Ok(max)
     }
 
     /// For a flag whose maximum fits.

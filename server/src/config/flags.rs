@@ -11,8 +11,8 @@ const LEARNERS_MAX: u64 = 1_000;
 const REQUEST_BYTES_MAX: u64 = i32::MAX as u64 - (512 << 10);
 /// A higher value would not limit anything.
 const ANSWER_MEMORY_BYTES_MAX: u64 = 1 << 40;
-/// One year; a token with a longer lifetime would be a password.
-const TOKEN_SECONDS_MAX: u64 = 366 * 24 * 3600;
+/// A century, which cannot overflow the clock.
+const TOKEN_SECONDS_MAX: u64 = 100 * 366 * 24 * 3600;
 /// A gigabyte of pages in one commit.
 const SPACE_RETURN_PAGES_MAX: u64 = 1 << 18;
 
@@ -58,6 +58,8 @@ flags! {
             "serve the JSON gateway under /v3/";
         LISTEN_PEER_URLS: List = "listen-peer-urls" "URL,…" "http://localhost:2380",
             "addresses that accept connections from other members";
+        SOCKET_REUSE_PORT: Boolean = "socket-reuse-port" "BOOL" "false",
+            "set SO_REUSEPORT, so that listeners such as 127.0.0.1 and 0.0.0.0 can share a port";
     }
     "Cluster" {
         INITIAL_ADVERTISE_PEER_URLS: List = "initial-advertise-peer-urls" "URL,…" "http://localhost:2380",
@@ -116,8 +118,8 @@ flags! {
             "memory for responses in flight; 0 is a quarter of the machine's or cgroup's memory";
         MAX_TXN_OPS: Number(1, u64::MAX) = "max-txn-ops" "N" "128",
             "maximum operations in one transaction";
-        MAX_CONCURRENT_STREAMS: Number(1, u32::MAX as u64) = "max-concurrent-streams" "N" "4294967295",
-            "maximum concurrent calls on one connection";
+        MAX_CONCURRENT_STREAMS: Number(0, u32::MAX as u64) = "max-concurrent-streams" "N" "4294967295",
+            "maximum concurrent calls on one connection; 0 is the default";
     }
     "Compaction of old revisions" {
         AUTO_COMPACTION_MODE: Text = "auto-compaction-mode" "periodic|revision" "periodic",
@@ -182,8 +184,8 @@ flags! {
             "host names that http listeners accept in requests";
         AUTH_TOKEN: Text = "auth-token" "KIND" "simple",
             "authentication tokens: simple, or jwt,pub-key=F,priv-key=F,sign-method=RS256,ttl=10m";
-        AUTH_TOKEN_TTL: Number(1, TOKEN_SECONDS_MAX) = "auth-token-ttl" "SECONDS" "300",
-            "seconds that a simple token stays valid after its last use";
+        AUTH_TOKEN_TTL: Number(0, TOKEN_SECONDS_MAX) = "auth-token-ttl" "SECONDS" "300",
+            "seconds that a simple token stays valid after its last use; 0 is the default";
         BCRYPT_COST: Number(0, u64::MAX) = "bcrypt-cost" "N" "10",
             "bcrypt cost of password hashes, 4 to 31; each step doubles the time";
     }

@@ -50,7 +50,6 @@ const IGNORED: &[&str] = &[
     "proxy-write-timeout",
     "raft-read-timeout",
     "raft-write-timeout",
-    "socket-options",
     "v2-deprecation",
 ];
 
@@ -76,7 +75,6 @@ const IGNORED_BOOLEANS: &[&str] = &[
     "retry-interval",
     "snapshot",
     "socket-reuse-address",
-    "socket-reuse-port",
     "unsafe-no-fsync",
     "v",
     "vv",

@@ -124,14 +124,14 @@ pub(super) fn discovery_srv(settings: &Settings) -> Result<Option<DiscoverySrv>,
 }
 
 impl InitialMember {
-    /// Parses `NAME=URL,…`; a member with several URLs appears several times.
+    /// Parses `NAME=URL,…`; a member with several URLs appears several times. Empty parts are skipped, as in etcd.
     ///
     /// # Errors
     /// What is wrong with `text`.
     pub fn list(text: &str) -> Result<Vec<InitialMember>, String> {
         let mut members: Vec<InitialMember> = Vec::new();
         let mut seen = BTreeSet::new();
-        for part in text.split(',') {
+        for part in text.split(',').filter(|part| !part.trim().is_empty()) {
             let Some((name, url)) = part
                 .trim()
                 .split_once('=')
@@ -153,6 +153,9 @@ impl InitialMember {
                     peer_urls: vec![url],
                 }),
             }
+        }
+        if members.is_empty() {
+            return Err(format!("expected NAME=URL, not {text:?}"));
         }
         for member in &mut members {
             member.peer_urls.sort();

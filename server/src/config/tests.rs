@@ -69,6 +69,7 @@ fn without_settings_etcds_defaults_hold() {
         listen_client_urls: vec![client_url("http://localhost:2379")],
         advertise_client_urls: vec![client_url("http://localhost:2379")],
         listen_peer_urls: vec![peer_url("http://localhost:2380")],
+        socket_reuse_port: false,
         initial_advertise_peer_urls: vec![peer_url("http://localhost:2380")],
         initial_cluster: vec![InitialMember {
             name: "default".into(),
@@ -165,6 +166,9 @@ const ACCEPTED: &[Accepted] = &[
             });
         },
     ),
+    ("socket-reuse-port", "true", |c| c.socket_reuse_port = true),
+    ("max-concurrent-streams", "0", |_| {}),
+    ("auth-token-ttl", "0", |_| {}),
     ("auth-token-ttl", "60", |c| {
         c.auth_token = crate::auth::TokenSetting::Simple(Duration::from_secs(60));
     }),
@@ -475,7 +479,9 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ("auto-tls", "perhaps", "expected true or false"),
     ("key-file", "k", "KeyFile and CertFile must both be present"),
     ("auth-token", "bearer", "auth: invalid auth options"),
-    ("auth-token-ttl", "0", "from 1 to"),
+    ("auth-token-ttl", "-1", "from 0 to"),
+    ("socket-reuse-port", "perhaps", "expected true or false"),
+    ("initial-cluster", ",", "expected NAME=URL"),
     ("bcrypt-cost", "x", "whole number"),
     ("tls-min-version", "TLS1.1", "expected TLS1.2 or TLS1.3"),
     ("self-signed-cert-validity", "0", "should be greater than 0"),
@@ -486,7 +492,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ),
     ("enable-grpc-gateway", "perhaps", "expected true or false"),
     ("status-page", "perhaps", "expected true or false"),
-    ("max-concurrent-streams", "0", "from 1 to"),
+    ("max-concurrent-streams", "-1", "from 0 to"),
     ("grpc-keepalive-interval", "soon", "expected a time"),
     (
         "feature-gates",
@@ -602,11 +608,6 @@ const REFUSED: &[(&str, &str, &str)] = &[
     (
         "max-request-bytes",
         "0",
-        "expected a whole number from 1 to",
-    ),
-    (
-        "max-request-bytes",
-        "4294967296",
         "expected a whole number from 1 to",
     ),
     (

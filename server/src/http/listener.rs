@@ -35,13 +35,14 @@ pub struct SocketFile(PathBuf);
 pub(crate) type Connection = Either<TcpStream, UnixStream>;
 
 impl Listener {
-    /// Opens a socket. The wildcards `0.0.0.0` and `[::]` accept connections over IPv4 and IPv6.
+    /// Opens a socket. The wildcards `0.0.0.0` and `[::]` accept connections over IPv4 and IPv6. With
+    /// `reuse_port`, a TCP address may overlap with those of other such sockets.
     ///
     /// # Errors
     /// System errors, such as an address in use.
-    pub async fn open(door: &Door) -> io::Result<Listener> {
+    pub async fn open(door: &Door, reuse_port: bool) -> io::Result<Listener> {
         match door {
-            Door::Port(address) => listen(*address).map(Listener::Port),
+            Door::Port(address) => listen(*address, reuse_port).map(Listener::Port),
             Door::File(path) => listen_at(path).await,
         }
     }
@@ -136,19 +137,19 @@ async fn connect_from(local: IpAddr, host: &str, port: u16) -> io::Result<TcpStr
     Err(last)
 }
 
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     if !address.ip().is_unspecified() {
-        return listen_on(address);
+        return listen_on(address, reuse_port);
     }
     let both = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), address.port());
-    match listen_on(both) {
+    match listen_on(both, reuse_port) {
         // The system may have no IPv6, or the port may be in use there.
-        Err(_) if address.is_ipv4() => listen_on(address),
+        Err(_) if address.is_ipv4() => listen_on(address, reuse_port),
         listening => listening,
     }
 }
 
-fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
+fn listen_on(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => {
@@ -160,6 +161,9 @@ fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
     };
     // After a restart, connections of the previous process may still be closing.
     socket.set_reuseaddr(true)?;
+    if reuse_port {
+        socket.set_reuseport(true)?;
+    }
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
@@ -202,7 +206,7 @@ mod tests {
     #[tokio::test]
     async fn a_silent_client_is_asked_for_life_after_30_s() {
         let door = Door::Port("127.0.0.1:0".parse().unwrap());
-        let listener = Listener::open(&door).await.unwrap();
+        let listener = Listener::open(&door, false).await.unwrap();
         let Listener::Port(port) = &listener else {
             panic!("expected a TCP listener");
         };
@@ -226,8 +230,8 @@ mod tests {
             opened.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
         };
 
-        let first = Listener::open(&door).await.unwrap();
-        assert!(in_use(Listener::open(&door).await));
+        let first = Listener::open(&door, false).await.unwrap();
+        assert!(in_use(Listener::open(&door, false).await));
         assert!(UnixStream::connect(&path).await.is_ok());
         drop(first);
         assert!(!path.exists());
@@ -235,10 +239,10 @@ mod tests {
         // The socket file of a killed server.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         assert!(path.exists());
-        drop(Listener::open(&door).await.unwrap());
+        drop(Listener::open(&door, false).await.unwrap());
 
         std::fs::write(&path, "precious").unwrap();
-        assert!(in_use(Listener::open(&door).await));
+        assert!(in_use(Listener::open(&door, false).await));
         assert_eq!(std::fs::read(&path).unwrap(), b"precious");
     }
 }

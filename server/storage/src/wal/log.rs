@@ -640,8 +640,9 @@ impl Opened {
 /// Refuses a directory that is not empty: it may have been specified by mistake.
 fn refuse_content(disk: &dyn Disk, dir: &Path) -> Result<(), Fault> {
     let names = disk.list(dir).map_err(Fault::io("list", dir))?;
-    // Created by a new file system, or left by an interrupted attempt.
-    let is_nothing = |name: &str| name == "lost+found" || name.ends_with(".tmp");
+    // Created by a new file system, by a member whose data directory this is, or by an interrupted attempt.
+    let is_nothing =
+        |name: &str| ["lost+found", "member"].contains(&name) || name.ends_with(".tmp");
     match names.iter().find(|name| !is_nothing(name)) {
         None => Ok(()),
         Some(name) => {
