@@ -46,13 +46,10 @@ pub fn paths_of(config: &Config) -> Paths {
 /// Opens the configured data directory, or creates it if there is none. Only then does it contact other members.
 pub fn open(config: &Config, disk: &Arc<dyn Disk>, ask: &dyn Ask) -> Result<Opened, StartError> {
     let paths = paths_of(config);
-    let has_log = wal::Log::exists(&**disk, &paths.wal)?;
-    let has_database = disk
-        .exists(&paths.db)
-        .map_err(Fault::io("look for", &paths.db))?;
-    match has_log {
-        true => reopen(config, &paths, disk),
-        false => create(config, &paths, disk, has_database, ask),
+    if wal::Log::exists(&**disk, &paths.wal)? {
+        reopen(config, &paths, disk)
+    } else {
+        create(config, &paths, disk, ask)
     }
 }
 
@@ -60,12 +57,14 @@ fn create(
     config: &Config,
     paths: &Paths,
     disk: &Arc<dyn Disk>,
-    has_database: bool,
     ask: &dyn Ask,
 ) -> Result<Opened, StartError> {
     // 1. A database without a log is only accepted if an interrupted start has left it.
-    if has_database {
+    let has_file = disk.exists(&paths.db);
+    if Store::exists(&**disk, &paths.db)? {
         refuse_database_without_log(paths, disk)?;
+    } else if has_file.map_err(Fault::io("look for", &paths.db))? {
+        refuse_truncated_database(paths, &**disk)?;
     }
 
     // 2. The identity of this member.
@@ -108,6 +107,36 @@ fn refuse_database_without_log(paths: &Paths, disk: &Arc<dyn Disk>) -> Result<()
          put the log back or name its folder with --wal-dir, or restore from a backup",
         position.index,
         paths.wal.display()
+    );
+    Err(StartError::refused(&paths.data, what))
+}
+
+/// An empty database file is the remains of a first start only if nothing else shows that a member has run here: a raft
+/// snapshot, a log in the default place, the times of changes.
+fn refuse_truncated_database(paths: &Paths, disk: &dyn Disk) -> Result<(), StartError> {
+    const OF_FIRST_START: [&str; 6] = ["snap", "db", "tmp-db", "wal", "wal.tmp", "lost+found"];
+    let default_log = Paths::in_dir(&paths.data, None).wal;
+    let mut trace = wal::Log::exists(disk, &default_log)?.then_some(default_log);
+    for directory in [&paths.data.join("member"), &paths.snap] {
+        let names = disk.list(directory).map_err(Fault::io("list", directory))?;
+        let others = names
+            .iter()
+            .filter(|name| !OF_FIRST_START.contains(&name.as_str()));
+        let mut others = others.map(|name| directory.join(name));
+        trace = trace.or_else(|| others.find(|path| *path != paths.wal));
+    }
+    let Some(trace) = trace else {
+        tracing::warn!(
+            path = %paths.db.display(),
+            "replacing the empty database file of an interrupted first start"
+        );
+        return Ok(());
+    };
+    let what = format!(
+        "the database is empty and there is no log in {}, but {} shows that a member has run here; \
+         put the log back or name its directory with --wal-dir, or restore from a backup",
+        paths.wal.display(),
+        trace.display()
     );
     Err(StartError::refused(&paths.data, what))
 }

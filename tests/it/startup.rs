@@ -182,6 +182,52 @@ async fn a_log_that_needs_a_missing_database_is_refused() {
     assert_refused_unchanged(folder, &named);
 }
 
+/// etcd creates its database file in place, before the log.
+#[tokio::test]
+async fn empty_database_of_interrupted_first_start_is_replaced() {
+    for size in [0, 4 * PAGE] {
+        let folder = Folder::new();
+        fs::create_dir_all(folder.data().join("member/snap")).expect("directories");
+        fs::write(folder.database(), vec![0; size]).expect("a file");
+        let member = Member::start_on(Product::Holdfast, folder, &[]).await;
+        member.client().put("a", "1").await.expect("a put");
+    }
+}
+
+#[tokio::test]
+async fn truncated_database_is_rebuilt_only_from_a_complete_log() {
+    let truncated = async |snapshot_count| {
+        let flags = ["--snapshot-count", snapshot_count];
+        let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+        for key in 0..20 {
+            member
+                .client()
+                .put(key.to_string(), "v")
+                .await
+                .expect("a put");
+        }
+        let folder = member.stop();
+        File::create(folder.database()).expect("truncated");
+        folder
+    };
+    let (complete, snapshotted) = (truncated("1000").await, truncated("5").await);
+    for folder in [complete.copy(), snapshotted.copy()] {
+        fs::remove_dir_all(folder.data().join("member/wal")).expect("a log");
+        let named = folder.data();
+        assert_refused_unchanged(folder, &named);
+    }
+    let named = snapshotted.database();
+    assert_refused_unchanged(snapshotted, &named);
+
+    // etcd leaves this if its log directory is its data directory.
+    let without_directory = complete.copy();
+    fs::remove_dir_all(without_directory.data().join("member/snap")).expect("a directory");
+    for folder in [complete, without_directory] {
+        let member = Member::start_on(Product::Holdfast, folder, &[]).await;
+        assert_eq!(member.client().everything().await.kvs.len(), 20);
+    }
+}
+
 #[tokio::test]
 async fn a_database_without_its_log_is_refused() {
     let folder = written().await;

@@ -138,10 +138,10 @@ pub fn create(
 }
 
 fn open_store(disk: &Arc<dyn Disk>, paths: &Paths) -> Result<Store, Fault> {
-    let exists = disk.exists(&paths.db);
-    match exists.map_err(Fault::io("look for", &paths.db))? {
-        true => Store::open(disk.clone(), &paths.db),
-        false => Store::create(disk.clone(), &paths.db),
+    if Store::exists(&**disk, &paths.db)? {
+        Store::open(disk.clone(), &paths.db)
+    } else {
+        Store::create(disk.clone(), &paths.db)
     }
 }
 
@@ -259,16 +259,18 @@ pub fn reopen(
     if adopted {
         tell(&Notice::TookReceived(start.index));
     }
-    let exists = disk.exists(&paths.db);
-    let has_database = exists.map_err(Fault::io("look for", &paths.db))?;
-    if !has_database && start.index.0 > 0 {
-        return Err(DirectoryError::Refused {
-            path: paths.db.clone(),
-            what: format!(
-                "the database is missing, and the log starts at entry {}; {RENEW}",
-                start.index.0
-            ),
-        });
+    if !Store::exists(&**disk, &paths.db)? {
+        // Only a log that is complete from its first entry can rebuild the database.
+        if start.index.0 > 0 {
+            return Err(DirectoryError::Refused {
+                path: paths.db.clone(),
+                what: format!(
+                    "the database is missing or empty, and the log starts at entry {}; {RENEW}",
+                    start.index.0
+                ),
+            });
+        }
+        make_folder(&**disk, &paths.snap)?;
     }
     let store = open_store(disk, paths)?;
     let mut machine = open_machine(&store, settings)?;

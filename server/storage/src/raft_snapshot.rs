@@ -222,11 +222,14 @@ impl RaftSnapshotName {
     }
 }
 
-/// The snapshot files in the directory `dir`, oldest first.
+/// The snapshot files in the directory `dir`, oldest first; none if it does not exist.
 ///
 /// # Errors
 /// If the directory cannot be read.
 pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftSnapshotName>, Fault> {
+    if !disk.exists(dir).map_err(Fault::io("check for", dir))? {
+        return Ok(Vec::new());
+    }
     let names = disk.list(dir).map_err(Fault::io("list", dir))?;
     let mut snapshots: Vec<_> = names
         .iter()

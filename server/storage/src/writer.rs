@@ -68,14 +68,36 @@ pub struct Store {
 }
 
 impl Store {
-    /// Creates an empty file (mode 0600). The file and its name are durable on return. After a crash the file is
-    /// complete or absent.
+    /// Whether there is a file at `path` that has been initialised. bbolt creates its file in place, so a power loss
+    /// during etcd's first start can leave it empty, or with zeros instead of its first pages.
     ///
     /// # Errors
-    /// If the file exists or the disk fails.
+    /// If the disk fails.
+    pub fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, Fault> {
+        if !disk.exists(path).map_err(Fault::io("check for", path))? {
+            return Ok(false);
+        }
+        let file = disk
+            .open(path, Open::Read)
+            .map_err(Fault::io("open", path))?;
+        let size = file.size().map_err(Fault::io("get the size of", path))?;
+        if size > PAGES_MIN * u64::from(PAGE_SIZE) {
+            return Ok(true);
+        }
+        let mut bytes = vec![0; size as usize];
+        file.read_at(&mut bytes, 0)
+            .map_err(Fault::io("read", path))?;
+        Ok(bytes.iter().any(|byte| *byte != 0))
+    }
+
+    /// Creates an empty file (mode 0600). The file and its name are durable on return. After a crash the file is
+    /// complete or as before.
+    ///
+    /// # Errors
+    /// If [`Store::exists`], or if the disk fails.
     pub fn create(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, Fault> {
         let exists = |path: &Path| disk.exists(path).map_err(Fault::io("check for", path));
-        if exists(path)? {
+        if Store::exists(&*disk, path)? {
             let error = io::Error::from(io::ErrorKind::AlreadyExists);
             return Err(Fault::io("create", path)(error));
         }
