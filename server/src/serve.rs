@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::api::Api;
-use crate::config::{Address, Config, ListenTls, TlsSettings};
+use crate::config::{Address, Config, ListenTls, Note, TlsSettings};
 use crate::failure::Failure;
 use crate::http::{self, ConnectionBudget, ConnectionLimits, Lanes, Pages, Policy, Serves, Tls};
 use crate::logging::size_text;
@@ -91,8 +91,10 @@ impl ServeError {
 
 /// Runs a member until SIGTERM or SIGINT, or until it fails.
 pub fn run(mut config: Config) -> ExitCode {
+    let unknown_keys = Note::unknown_keys(&config.notes);
     if let Err(error) = logging::start(config.log_level, config.log_format, &config.log_outputs) {
-        crate::console::complain(&format!("holdfast: {error}"));
+        let hint = unknown_keys.map_or_else(String::new, |keys| format!("; {keys}"));
+        crate::console::complain(&format!("holdfast: {error}{hint}"));
         return ExitCode::from(crate::config::Refusal::EXIT_CODE);
     }
     for note in &config.notes {
@@ -116,7 +118,7 @@ pub fn run(mut config: Config) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            tracing::error!(%error, "the member has stopped");
+            tracing::error!(%error, hint = unknown_keys, "the member has stopped");
             ExitCode::from(error.exit_code())
         }
     }

@@ -362,3 +362,29 @@ fn overwrite(path: &Path, offset: usize, bytes: &[u8]) {
     file.write_all_at(bytes, offset as u64)
         .expect("a file can be written");
 }
+
+#[test]
+fn failed_start_names_unknown_and_misplaced_keys() {
+    let misplaced = "listen-peer-urls: https://127.0.0.1:1\n\
+                     peer-transport-security: {peer-cert-file: a, peer-key-file: b}";
+    // The first fails while the settings are checked, the second later.
+    for (lines, expected) in [
+        (
+            misplaced,
+            "peer-cert-file (not valid in its section), peer-key-file",
+        ),
+        (
+            "data-dir: /dev/null/data\nstorage: /srv",
+            "ignored: storage",
+        ),
+    ] {
+        let folder = Folder::new();
+        let file = folder.beside("etcd.yml");
+        fs::write(&file, format!("logger: zap\nlog-level: error\n{lines}\n")).expect("a file");
+        let mut member = Member::spawn(Product::Holdfast, folder, &["--config-file", text(&file)]);
+        assert!(!member.wait_for_end(REFUSE_SECONDS_MAX).success());
+        let message = member.log();
+        assert!(message.contains(expected), "{message}");
+        assert!(!message.contains("logger"), "{message}");
+    }
+}

@@ -275,7 +275,16 @@ impl Config {
     ) -> Result<Invocation, Refusal> {
         match typed::collect(arguments, environment, read_file)? {
             Typed::Print(text) => Ok(Invocation::Print(text)),
-            Typed::Serve(settings) => Ok(Invocation::Serve(Box::new(Config::check(&settings)?))),
+            Typed::Serve(settings) => {
+                let config =
+                    Config::check(&settings).map_err(|refusal| {
+                        match Note::unknown_keys(&settings.notes) {
+                            Some(keys) => Refusal::new(format!("{refusal}; {keys}")),
+                            None => refusal,
+                        }
+                    })?;
+                Ok(Invocation::Serve(Box::new(config)))
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 use std::path::PathBuf;
 
 use super::refusal::Source;
+use super::{flags, foreign};
 
 /// A warning or remark about valid settings. Notes are collected until the log is open.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,6 +106,30 @@ pub enum Note {
 }
 
 impl Note {
+    /// Names the unknown and misplaced keys of the configuration file, if there are any. They may be why a start fails.
+    pub fn unknown_keys(notes: &[Note]) -> Option<String> {
+        let (mut file, mut keys) = (None, Vec::new());
+        for note in notes {
+            if let Note::KeyIgnored {
+                key,
+                source: Source::File { path, .. },
+            } = note
+                && foreign::meaning(key) == foreign::Foreign::Unknown
+            {
+                file = Some(path);
+                keys.push(match flags::find(key) {
+                    Some(_) => format!("{key} (not valid in its section)"),
+                    None => key.clone(),
+                });
+            }
+        }
+        let file = file?.display();
+        Some(format!(
+            "unknown keys in {file} were ignored: {}",
+            keys.join(", ")
+        ))
+    }
+
     /// Logs the note, in etcd's words where etcd has the message.
     pub fn log(&self) {
         match self {
