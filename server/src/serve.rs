@@ -1,5 +1,6 @@
 //! `holdfast serve`: runs a member with a configuration until a signal stops it.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
 use std::ops::Deref;
@@ -39,6 +40,8 @@ use crate::{
 pub const EXIT_STORAGE: u8 = 3;
 /// If a start takes longer than systemd would wait, its timeout is extended in steps of this length.
 const START_EXTENSION: Duration = Duration::from_secs(30);
+/// After this many election timeouts, a starting member has caught up with its cluster, or probably has no quorum.
+const CATCH_UP_ELECTIONS: u32 = 5;
 /// Pauses before an address is tried again.
 const ADDRESS_PAUSE: Duration = Duration::from_secs(1);
 const ADDRESS_PAUSE_MAX: Duration = Duration::from_secs(15);
@@ -380,18 +383,13 @@ async fn listen_and_publish(
 
     // Clients are served once there is a leader and the cluster knows this member.
     notify.status("waiting for a leader");
-    let mut published = pin!(publish::publish(config, member));
-    loop {
-        match tokio::time::timeout(START_EXTENSION / 2, &mut published).await {
-            Ok(told) => {
-                told.map_err(|status| ServeError::Publish(status.message().to_owned()))?;
-                break;
-            }
-            Err(_) => {
-                tracing::warn!("no quorum yet; waiting for other members");
-                notify.extend_timeout(START_EXTENSION);
-            }
-        }
+    let mut published = pin!(publish_with_quorum(config, member, notify));
+    let in_time =
+        tokio::time::timeout(config.election_timeout * CATCH_UP_ELECTIONS, &mut published).await;
+    warn_of_other_peer_urls(config, member);
+    match in_time {
+        Ok(published) => published?,
+        Err(_) => published.await?,
     }
     if config.corruption_checks.at_start {
         let compared = corruption::check_at_start(member).await;
@@ -439,6 +437,43 @@ async fn listen_and_publish(
     notify.ready(&format!("serving clients on {}", addresses.join(", ")));
     tracing::info!("ready to serve client requests");
     Ok(())
+}
+
+/// Publishes this member, however long its cluster has no quorum.
+async fn publish_with_quorum(
+    config: &Config,
+    member: &Member,
+    notify: &ServiceNotify,
+) -> Result<(), ServeError> {
+    let mut published = pin!(publish::publish(config, member));
+    loop {
+        if let Ok(told) = tokio::time::timeout(START_EXTENSION / 2, &mut published).await {
+            return told.map_err(|status| ServeError::Publish(status.message().to_owned()));
+        }
+        tracing::warn!("no quorum yet; waiting for other members");
+        notify.extend_timeout(START_EXTENSION);
+    }
+}
+
+/// Warns if the cluster has other peer URLs for this member than its flags, which count only at the first start.
+fn warn_of_other_peer_urls(config: &Config, member: &Member) {
+    let (id, state) = (member.identity().member, member.state());
+    let Some(own) = state.members.get(id).filter(|_| config.peer_urls_are_set) else {
+        return;
+    };
+    let configured = config.initial_advertise_peer_urls.iter();
+    let configured: BTreeSet<&str> = configured.map(|url| url.as_str()).collect();
+    if configured == own.peer_urls.iter().map(String::as_str).collect() {
+        return;
+    }
+    let configured = Vec::from_iter(configured).join(",");
+    tracing::warn!(
+        "cluster-peer-urls" = own.peer_urls.join(","),
+        "initial-advertise-peer-urls" = configured,
+        "other members dial this one at other URLs than those in --initial-advertise-peer-urls; if it has \
+         moved, run `etcdctl member update {id} --peer-urls={configured}`; if the quorum is lost for good, \
+         start one member with --force-new-cluster first"
+    );
 }
 
 /// The background work of a serving member, which never ends.

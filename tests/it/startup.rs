@@ -388,3 +388,24 @@ fn failed_start_names_unknown_and_misplaced_keys() {
         assert!(!message.contains("logger"), "{message}");
     }
 }
+
+#[tokio::test]
+async fn changed_peer_url_is_logged_with_or_without_quorum() {
+    const WARNING: &str = "etcdctl member update";
+    let new = "http://127.0.0.1:1";
+    let moved = ["--initial-advertise-peer-urls", new];
+    let alone = Member::start(Product::Holdfast).await;
+    assert!(!alone.log().contains(WARNING), "{}", alone.log());
+
+    let folder = Folder::new();
+    let cluster = format!("one={},two=http://127.0.0.1:2", folder.peer_url());
+    let one_of_two = Member::spawn(Product::Holdfast, folder, &["--initial-cluster", &cluster]);
+    one_of_two.logged("serving peer traffic", 0).await;
+
+    for member in [alone, one_of_two] {
+        let old = member.folder().peer_url();
+        let member = Member::spawn(Product::Holdfast, member.stop(), &moved);
+        let line = member.logged(WARNING, 0).await;
+        assert!(line.contains(&old) && line.contains(new), "{line}");
+    }
+}

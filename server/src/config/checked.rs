@@ -66,6 +66,8 @@ pub struct Config {
     pub socket_reuse_port: bool,
     /// URLs advertised to other members, never empty.
     pub initial_advertise_peer_urls: Vec<PeerUrl>,
+    /// Whether the operator has set these URLs.
+    pub peer_urls_are_set: bool,
     /// All members of the cluster; only used while the member has no data.
     pub initial_cluster: Vec<InitialMember>,
     /// DNS records that list the members instead.
@@ -320,6 +322,7 @@ impl Config {
             discovery_srv: discovery_srv(settings)?,
             peer_local_address: local_address(&initial_advertise_peer_urls, &gates),
             initial_advertise_peer_urls,
+            peer_urls_are_set: flags::INITIAL_ADVERTISE_PEER_URLS.get(settings).is_some(),
             initial_cluster_state: initial_cluster_state(settings)?,
             initial_cluster_token: match &discovery {
                 Some(discovery) => discovery.token.clone(),

@@ -70,6 +70,7 @@ fn without_settings_etcds_defaults_hold() {
         advertise_client_urls: vec![client_url("http://localhost:2379")],
         listen_peer_urls: vec![peer_url("http://localhost:2380")],
         socket_reuse_port: false,
+        peer_urls_are_set: false,
         initial_advertise_peer_urls: vec![peer_url("http://localhost:2380")],
         initial_cluster: vec![InitialMember {
             name: "default".into(),
@@ -229,6 +230,7 @@ const ACCEPTED: &[Accepted] = &[
         |c| {
             c.initial_advertise_peer_urls = vec![peer_url("http://h:1"), peer_url("http://h:2")];
             c.initial_cluster[0].peer_urls = c.initial_advertise_peer_urls.clone();
+            c.peer_urls_are_set = true;
         },
     ),
     ("initial-cluster", "a=http://h:2,a=http://h:1", |c| {
