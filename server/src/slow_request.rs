@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use consensus::Entry;
+use consensus::{ConfigurationChange, Entry, EntryKind};
 use prost::Message;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, TxnRequest, TxnResponse};
-use state_machine::Applied;
+use state_machine::{Applied, Command};
 
 use crate::clock;
 use crate::found::Found;
@@ -29,12 +29,27 @@ pub(crate) fn applied(
             took = ?took,
             "expected-duration" = ?expected,
             prefix = "",
-            request = shown::entry(&entry.data),
+            request = entry_text(entry),
     response = size.map(|size| format!("size:{size}")).unwrap_or_default(),
             error = refusal.map(|refusal| format!("{refusal:?}")),
             index = entry.index.0,
             "apply request took too long"
         );
+}
+
+/// The content of an entry, which need not be a request of the v3 API.
+fn entry_text(entry: &Entry) -> String {
+    match entry.kind {
+        EntryKind::Normal if Command::is_of_old_api(&entry.data) => "v2_request".to_owned(),
+        EntryKind::Normal => shown::entry(&entry.data),
+        EntryKind::ConfigurationChange => match ConfigurationChange::decode(&entry.data) {
+            Ok(ConfigurationChange { kind, node_id, .. }) => {
+                format!("conf_change:<type:{kind:?} member:{node_id}>")
+            }
+            Err(error) => format!("unreadable: {error}"),
+        },
+        EntryKind::ConfigurationChangeV2 => "conf_change_v2".to_owned(),
+    }
 }
 
 /// Logs a slow range, including its wait for a linearizable state.

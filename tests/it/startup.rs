@@ -409,3 +409,11 @@ async fn changed_peer_url_is_logged_with_or_without_quorum() {
         assert!(line.contains(&old) && line.contains(new), "{line}");
     }
 }
+
+#[tokio::test]
+async fn slow_membership_change_is_not_logged_as_unreadable() {
+    let flags = ["--warning-apply-duration=1ns"];
+    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    member.logged("conf_change:<type:AddNode member:", 0).await;
+    assert!(!member.log().contains("unreadable"), "{}", member.log());
+}
