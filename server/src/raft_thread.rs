@@ -154,9 +154,6 @@ impl RaftThread {
                         .raft
                         .apply_configuration(change.as_ref())
                         .expect("apply_thread rejects changes that leave no voter");
-                    // Whether reads need a quorum must be published before another member can become leader. A
-                    // change of leaders is noted later, with everything that follows from it.
-                    self.state.store_votes(&self.raft.status());
                     // The receiver waits for nothing else.
                     let _ = reply.send(configuration);
                 }
@@ -262,6 +259,7 @@ impl RaftThread {
                     let _ = reader.send(index);
                 }
             }
+            Effect::LocalReads(from) => self.state.set_local_reads(from),
             Effect::Proposed(trace) => trace.taken(clock::monotonic()),
             Effect::Refuse(id, refusal) => self.refuse(id, refusal),
             Effect::Status { now, before } => self.publish(&now, before),

@@ -201,11 +201,9 @@ impl Member {
 
     /// A state that includes every write answered before this call.
     ///
-    /// A leader that is the only voter publishes a state before it responds, and no other member can have
-    /// responded to anything since. Its newest state is therefore current, without a wait, once it has applied an
-    /// entry of its own term and everything that was committed when it became the only voter: then everything of
-    /// earlier terms is applied too, including what was replayed from the log after a restart. All other members
-    /// ask a quorum for the commit index, and wait until that entry is applied here.
+    /// The only member of a cluster publishes a state before it responds, so its newest state is current, without a
+    /// wait, if [`ConsensusState::is_complete`] says so. Otherwise the member asks a quorum for the commit index
+    /// (ReadIndex), and waits until that entry is applied here.
     pub(crate) async fn linearizable_state(&self) -> Result<Arc<State>, Status> {
         if let Some(state) = self.linearizable_state_now() {
             return Ok(Guard::into_inner(state));

@@ -1,10 +1,10 @@
 //! The state that readers see: the newest applied one, immutable, replaced as a whole after each batch.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
-use consensus::{Index, Role};
+use consensus::Index;
 use mvcc::View;
 use state_machine::{Alarms, Auth, Downgrade, Leases, Members, Position, StateMachine};
 use tokio::sync::watch;
@@ -134,9 +134,8 @@ impl Views {
 pub struct ConsensusState {
     term: AtomicU64,
     commit: AtomicU64,
-    leads_alone: AtomicBool,
-    /// The highest committed index when this member became the only voter and leader.
-    alone_since: AtomicU64,
+    /// The index of [`member::Effect::LocalReads`], or 0.
+    local_reads_from: AtomicU64,
     leader: AtomicU64,
     vote: AtomicU64,
     /// Index of the last entry that was applied here, and whose callers have their results.
@@ -175,17 +174,20 @@ impl ConsensusState {
         self.applied.store(index.0, Ordering::Release);
     }
 
-    /// Whether this member leads as the only voter, so that no other member could lead.
+    /// Whether this member leads as the only member, with no membership change in progress.
     pub fn leads_alone(&self) -> bool {
-        self.leads_alone.load(Ordering::Acquire)
+        self.local_reads_from.load(Ordering::Acquire) != 0
     }
 
-    /// Whether a state that has applied this includes every write answered before, by any member: this member
-    /// leads as the only voter, and has applied everything that was committed while others could respond, too.
+    /// Whether a state that has applied this includes every write acknowledged before, by any member: this member
+    /// leads alone, and the state has everything that was committed while others could acknowledge writes, too.
     pub(crate) fn is_complete(&self, applied: Position) -> bool {
-        self.leads_alone()
-            && applied.term == self.term()
-            && applied.index >= self.alone_since.load(Ordering::Acquire)
+        (1..=applied.index).contains(&self.local_reads_from.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn set_local_reads(&self, from: Option<Index>) {
+        let from = from.map_or(0, |index| index.0);
+        self.local_reads_from.store(from, Ordering::Release);
     }
 
     /// Follows the id of the leader; 0 for none.
@@ -194,7 +196,10 @@ impl ConsensusState {
     }
 
     pub(crate) fn store(&self, status: &consensus::Status) {
-        self.store_votes(status);
+        self.term.store(status.term.0, Ordering::Release);
+        self.commit.store(status.commit.0, Ordering::Release);
+        let vote = status.vote.map_or(0, |id| id.0);
+        self.vote.store(vote, Ordering::Release);
         let leader = status.leader.map_or(0, |id| id.0);
         self.leader.store(leader, Ordering::Release);
         self.leaders.send_if_modified(|before| {
@@ -203,58 +208,23 @@ impl ConsensusState {
             has_changed
         });
     }
-
-    /// Stores everything but the leader.
-    pub(crate) fn store_votes(&self, status: &consensus::Status) {
-        let leads_alone = status.role == Role::Leader && status.voters == [status.id];
-        self.term.store(status.term.0, Ordering::Release);
-        self.commit.store(status.commit.0, Ordering::Release);
-        let vote = status.vote.map_or(0, |id| id.0);
-        self.vote.store(vote, Ordering::Release);
-        if leads_alone && !self.leads_alone() {
-            // Stored first, so that a reader that sees `leads_alone` also sees this index.
-            self.alone_since.store(status.commit.0, Ordering::Release);
-        }
-        self.leads_alone.store(leads_alone, Ordering::Release);
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use consensus::{NodeId, Status, Term};
-
     use super::*;
 
-    /// [L5] The other of two members has answered a write and is removed, all in one batch that is still being
+    /// [L5] The other of two members has acknowledged a write and is removed, all in one batch that is still being
     /// applied here.
     #[test]
-    fn who_is_left_alone_reads_by_itself_only_what_was_committed_before() {
-        let status = |voters: &[u64], commit| Status {
-            id: NodeId(1),
-            role: Role::Leader,
-            term: Term(3),
-            vote: Some(NodeId(1)),
-            leader: Some(NodeId(1)),
-            commit: Index(commit),
-            applied: Index(5),
-            persisted: Index(commit),
-            last_index: Index(commit),
-            first_index: Index(1),
-            log_bytes: 0,
-            voters: voters.iter().copied().map(NodeId).collect(),
-            learners: Vec::new(),
-            transferee: None,
-        };
+    fn local_reads_need_everything_committed_before_they_began() {
         let at = |index| Position { index, term: 3 };
         let state = ConsensusState::default();
-        state.store(&status(&[1, 2], 9));
         assert!(!state.is_complete(at(9)));
-        state.store(&status(&[1], 9));
+        state.set_local_reads(Some(Index(9)));
         assert!(!state.is_complete(at(5)));
         assert!(state.is_complete(at(9)));
-        // From then on, no other member responds.
-        state.store(&status(&[1], 20));
-        assert!(state.is_complete(at(9)));
-        assert!(!state.is_complete(Position { index: 9, term: 2 }));
+        state.set_local_reads(None);
+        assert!(!state.is_complete(at(9)));
     }
 }

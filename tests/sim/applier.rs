@@ -155,7 +155,7 @@ impl Member {
             }
             Some(_) => false,
         };
-        !is_blocked && self.applier.installing.is_none()
+        !is_blocked && !self.is_apply_paused && self.applier.installing.is_none()
     }
 
     /// The body of `apply_thread`'s loop.

@@ -119,6 +119,7 @@ impl Clients {
         let (floor, odds) = (self.finished, self.scenario.compaction_odds);
         let client = &mut self.all[place];
         let call = match dice.below(10) {
+            _ if place < self.scenario.readers => Call::Read,
             _ if !client.leases.is_empty() && dice.one_in(4) => {
                 Call::Renew(dice.pick(&client.leases))
             }
@@ -341,11 +342,13 @@ impl Member {
     /// Carries out a client's call.
     fn call(&mut self, request: u64, call: Call, world: &mut World) -> Result<(), Failure> {
         match call {
+            Call::SerializableRead => self.answer_read(request, false, world)?,
+            _ if !self.is_voter() => world.client_is_free(request),
             Call::Write(data) => {
                 self.waiting.insert(request);
                 self.ask(move |member| member.propose(request, Content::Request(data), None));
             }
-            Call::SerializableRead => self.answer_read(request, false, world)?,
+            Call::Read if self.reads_locally() => self.answer_read(request, true, world)?,
             Call::Renew(lease) if self.has(Bug::RenewalWithoutQuorum) => {
                 self.renew(request, lease, world)?;
             }
@@ -374,7 +377,7 @@ impl World {
         if !self.is_busy || self.clients.all[place].waits_for.is_some() {
             return Ok(());
         }
-        if self.dice.one_in(30) {
+        if self.dice.one_in(self.scenario.switch_odds) {
             self.call_elsewhere(place);
         }
         let (request, call) = self.clients.begin(place, self.now, &mut self.dice);

@@ -61,6 +61,11 @@ impl World {
                     Ok(())
                 });
             }
+            Fault::SlowApply => {
+                let id = self.often_the_leader().unwrap_or(id);
+                return self.pause_apply(id);
+            }
+            Fault::Growth => return self.grow(),
             Fault::Partition => self.partition(),
             Fault::OneWayCut => self.cut_one_way(),
             Fault::SlowLinks => {
@@ -101,6 +106,38 @@ impl World {
         let host = self.host(id);
         host.is_fault_arranged = true;
         host.disk.fail_sync(host.disk.syncs() + after, failed);
+    }
+
+    fn pause_apply(&mut self, id: u64) -> Result<(), Failure> {
+        let who = self.who(id).expect("it runs");
+        let set = move |world: &mut World, is_paused| {
+            world.step(who, |member, _| {
+                member.is_apply_paused = is_paused;
+                Ok(())
+            })
+        };
+        let wait = self.around(500 * MILLISECOND);
+        self.at_host(wait, id, move |world| set(world, false));
+        set(self, true)
+    }
+
+    /// Promotes the learner, or adds one if there is none.
+    fn grow(&mut self) -> Result<(), Failure> {
+        let Some(leader) = self.leader() else {
+            return Ok(());
+        };
+        let (who, learner) = (leader.who, leader.raft.status().learners.pop());
+        let new_id = self.hosts.keys().max().expect("a host") + 1;
+        let change = match learner {
+            Some(NodeId(id)) => change_of(ConfigurationChangeKind::AddNode, id, true),
+            None if new_id <= HOSTS_MAX => {
+                self.add_host(new_id);
+                change_of(ConfigurationChangeKind::AddLearnerNode, new_id, false)
+            }
+            None => return Ok(()),
+        };
+        let change = Content::Configuration(change);
+        self.ask(who, |member| member.propose(NOBODY, change, None))
     }
 
     /// Often isolates a leader.
@@ -212,6 +249,10 @@ impl World {
     }
 
     fn may_remove(&mut self, id: u64) -> bool {
+        if self.scenario.members == 1 {
+            // If the leader of two removes itself and stops, the other may never learn of it and cannot be elected.
+            return false;
+        }
         if id > self.scenario.members || self.removals.contains(&id) {
             return true;
         }

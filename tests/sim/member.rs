@@ -12,7 +12,7 @@ use consensus::{Index, Node, Role, Term, Work};
 use member::{Content, Journal, RaftLoop, Reads, Refusal};
 use mvcc::LeaseId;
 use proto::etcdserverpb::LeaseRevokeRequest;
-use state_machine::{LeaseRenewal, RequestId};
+use state_machine::{LeaseRenewal, MemberId, RequestId};
 use storage::raft_snapshot::RaftSnapshot;
 
 use crate::applier::Applier;
@@ -52,6 +52,8 @@ pub(crate) struct Member {
     unconfirmed: Vec<Reader>,
     /// Confirmed reads that wait for their index to be applied.
     confirmed: Vec<(Reader, Index)>,
+    /// A state that has applied this index serves linearizable reads without ReadIndex.
+    local_reads_from: Option<Index>,
     /// Work that is written but not synced yet.
     persisting: Option<Work>,
     is_tick_due: bool,
@@ -62,6 +64,7 @@ pub(crate) struct Member {
     /// The requests whose clients wait.
     pub(crate) waiting: BTreeSet<u64>,
     pub(crate) applier: Applier,
+    pub(crate) is_apply_paused: bool,
     /// It has learned that it was removed.
     pub(crate) is_removed: bool,
     /// Whether the world is going to call [`Member::turn`].
@@ -94,12 +97,14 @@ impl Member {
             next_context,
             unconfirmed: Vec::new(),
             confirmed: Vec::new(),
+            local_reads_from: None,
             persisting: None,
             is_tick_due: false,
             is_commit_due: false,
             leases_due: 0,
             waiting: BTreeSet::new(),
             applier,
+            is_apply_paused: false,
             is_removed: false,
             is_turn_due: false,
             is_apply_due: false,
@@ -225,6 +230,7 @@ impl Member {
                     world.client_is_free(id);
                 }
             }
+            Effect::LocalReads(from) => self.local_reads_from = from,
             Effect::Proposed(()) | Effect::Status { .. } => {}
         }
         Ok(())
@@ -248,6 +254,24 @@ impl Member {
             true => self.unconfirmed.push(read),
             false => self.raft.read(read),
         }
+    }
+
+    /// Whether the published state serves linearizable reads, like `Member::linearizable_state_now` of the server.
+    pub(crate) fn reads_locally(&self) -> bool {
+        if self.has(Bug::LocalReadDuringPromotion) {
+            let status = self.raft.status();
+            let is_current = self.applier.applying.applied().term == status.term.0;
+            return status.role == Role::Leader && status.voters == [status.id] && is_current;
+        }
+        let from = self.local_reads_from;
+        from.is_some_and(|from| from.0 <= self.applier.published_index)
+    }
+
+    /// Whether this member votes, by the state that it has applied. Others serve only serializable reads.
+    pub(crate) fn is_voter(&self) -> bool {
+        let members = self.applier.applying.machine().members();
+        let own = members.get(MemberId(self.who.id));
+        own.is_some_and(|own| !own.learner)
     }
 
     /// Only the planted bug leaves reads here: a leader serves them without asking a quorum.

@@ -17,6 +17,8 @@ pub(crate) enum Bug {
     ReadContextUsedTwice,
     /// [L5] A read does not wait until its index is applied.
     ReadBeforeApplied,
+    /// [L6] The only voter reads without ReadIndex until it has applied the promotion of a learner.
+    LocalReadDuringPromotion,
     /// [D1] The applied index in the database is ahead of its data.
     IndexAheadOfData,
     /// The applied index in the database is behind its data, so entries are applied twice.
@@ -48,6 +50,12 @@ impl Bug {
                 scenario.election_ticks = 3;
             }
             Bug::ReadWithoutQuorum => scenario.faults = vec![Fault::Blackout],
+            Bug::LocalReadDuringPromotion => {
+                scenario.faults = vec![Fault::Growth, Fault::SlowApply];
+                (scenario.members, scenario.clients, scenario.readers) = (1, 6, 2);
+                (scenario.trouble, scenario.fault_gap) = (3 * SECOND, 200 * MILLISECOND);
+                scenario.switch_odds = 3;
+            }
             Bug::WatchNotMoved => (scenario.snapshot_count, scenario.catch_up) = (10, 0),
             Bug::ReceivedNotSynced => {
                 scenario.faults = vec![Fault::PowerLossAtMoment, Fault::Partition];
@@ -62,7 +70,9 @@ impl Bug {
             }
             Bug::RenewalWithoutQuorum => {
                 scenario.faults = vec![Fault::Pause];
-                scenario.election_ticks = 3;
+                (scenario.members, scenario.election_ticks) = (3, 3);
+                (scenario.clients, scenario.client_gap) = (6, 10 * MILLISECOND);
+                (scenario.fault_gap, scenario.switch_odds) = (1_500 * MILLISECOND, 10);
                 scenario.lease_ttl = SLOW_LEASE;
             }
             Bug::DeposedLeaderRevokes => {

@@ -33,6 +33,8 @@ pub(crate) enum Fault {
     Pause,
     /// A host's disk is slow for a while.
     SlowDisk,
+    /// A member applies no entries for a while, and goes on with consensus.
+    SlowApply,
     /// The hosts are partitioned into two groups for a while.
     Partition,
     /// Messages from one host to another are lost for a while.
@@ -46,6 +48,8 @@ pub(crate) enum Fault {
     HandOver,
     /// A member is added, promoted or removed, sensibly or not.
     Membership,
+    /// The leader adds a learner, or promotes it.
+    Growth,
 }
 
 /// A critical moment for a crash, because work is in flight.
@@ -110,6 +114,10 @@ pub(crate) struct Scenario {
     pub(crate) watch_step: i64,
     /// The number of clients.
     pub(crate) clients: usize,
+    /// How many of them send nothing but linearizable reads, and so never wait for a member to apply their writes.
+    pub(crate) readers: usize,
+    /// A client goes to another member before one request in this many.
+    pub(crate) switch_odds: u64,
     /// The number of watchers.
     pub(crate) watchers: usize,
     /// The TTL of leases in seconds.
@@ -134,7 +142,7 @@ impl Scenario {
         let mut scenario = Scenario {
             seed,
             bug,
-            members: dice.pick(&[3, 3, 3, 3, 3, 3, 4, 5, 5, 7]),
+            members: dice.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5, 7]),
             trouble: dice.pick(&[6, 8, 10, 14]) * SECOND,
             faults: faults(dice),
             fault_gap: dice.pick(&[200, 400, 700]) * MILLISECOND,
@@ -154,6 +162,8 @@ impl Scenario {
             watch_queue: dice.pick(&[1, 3, 128]),
             watch_step: dice.pick(&[1, 7, 1000]),
             clients: dice.pick(&[2, 4, 6]),
+            readers: 0,
+            switch_odds: 30,
             watchers: dice.pick(&[1, 2, 3]),
             lease_ttl: dice.pick(&[2, 3, SLOW_LEASE]),
             client_gap: dice.pick(&[10, 30, 60]) * MILLISECOND,
@@ -162,6 +172,11 @@ impl Scenario {
             vacuum: dice.one_in(3),
             ends_dark: dice.one_in(3),
         };
+        if scenario.members == 1 {
+            (scenario.readers, scenario.switch_odds) = (1, 5);
+            // The cluster grows, as those do that are set up host by host.
+            scenario.faults.extend([Fault::Growth, Fault::SlowApply]);
+        }
         if let Some(bug) = bug {
             bug.bring_out(&mut scenario);
         }

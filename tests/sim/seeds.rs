@@ -70,6 +70,7 @@ fn sum_up(reports: &[Report], started: Instant) {
 /// - databases that are read for other members while their owner continues to commit: [D16];
 /// - members that are added, promoted and removed, sensibly or not: [D18] [M2];
 /// - reads through any member, with leaders that are paused, partitioned, slow or new: [L1] [L2] [L3] [L4] [L5] [M8];
+/// - clusters that grow from one member, whose leader applies late: [L6];
 /// - watchers with short queues, with future revisions, across snapshots from the leader and compactions, with progress
 ///   notifications in between: [W1] [W2] [W3] [W4] [W6];
 /// - leases that are renewed through any member, expire under old and new leaders, and end eventually: [E1] [E3] [E4]

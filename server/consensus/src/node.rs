@@ -654,6 +654,16 @@ impl Node {
         raft.state == StateRole::Leader && raft.prs().iter().nth(1).is_none()
     }
 
+    /// The commit index, if no other member can commit or acknowledge anything: this member leads alone, has committed an
+    /// entry of its term, and its log holds no unapplied configuration change. Another member acts on such a change as
+    /// soon as it has applied it, which may be long before this member has.
+    pub fn sole_leader_commit(&self) -> Option<Index> {
+        let raft = &self.raw.raft;
+        let is_sole =
+            self.leads_alone() && !raft.has_pending_conf() && raft.commit_to_current_term();
+        is_sole.then(|| self.committed())
+    }
+
     /// The term in which this member is the leader, if it is.
     fn led_term(&self) -> Option<u64> {
         let raft = &self.raw.raft;

@@ -63,6 +63,9 @@ pub enum Effect<R, T> {
     Install(SnapshotReceived),
     /// Tell the readers that they must see this index.
     Readable(Vec<R>, Index),
+    /// From now on, a state that has applied this index serves linearizable reads without ReadIndex; with `None`, no state
+    /// does. It precedes the messages that carry a membership change.
+    LocalReads(Option<Index>),
     /// A traced request was given to consensus.
     Proposed(T),
     /// Tell the caller of a request that it gets no result.
@@ -93,6 +96,8 @@ pub struct RaftLoop<R, T> {
     held_max: usize,
     /// The leader in the last published status.
     leader: Option<NodeId>,
+    /// Whether the last [`Effect::LocalReads`] allowed them.
+    has_local_reads: bool,
 }
 
 impl<R, T> RaftLoop<R, T> {
@@ -106,6 +111,7 @@ impl<R, T> RaftLoop<R, T> {
             held: VecDeque::new(),
             held_max,
             leader: None,
+            has_local_reads: false,
         };
         raft.campaign_if_alone();
         raft
@@ -282,6 +288,11 @@ impl<R, T> RaftLoop<R, T> {
         effects: &mut Effects<R, T>,
     ) -> Option<Work> {
         loop {
+            let commit = self.node.sole_leader_commit();
+            if commit.is_some() != self.has_local_reads {
+                self.has_local_reads = commit.is_some();
+                effects.push(Effect::LocalReads(commit));
+            }
             // Also after each work: it may have answered the request in flight, and the reads that came meanwhile wait
             // for the next one.
             self.reads.ask(&mut self.node, now);

@@ -1,7 +1,7 @@
 //! Waits for a linearizable state: one that includes everything answered to any client before the wait began.
 //!
 //! All reads that wait at the same time share one request to the leader. A read does not join a request that is already
-//! in flight, since that may be about an earlier moment. A member that is the only voter needs no request.
+//! in flight, since that may be about an earlier moment. The only member of a cluster needs no request.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use consensus::{ConfState, HardState, Initial, Options, SnapshotMark};
+use consensus::{ConfState, ConfigurationChangeKind, HardState, Initial, Options, SnapshotMark};
 
 use super::*;
 
@@ -131,4 +131,50 @@ fn a_read_that_just_missed_a_request_gets_the_next_one_at_once() {
         _ => None,
     });
     assert_eq!(readers.collect::<Vec<_>>(), [vec![1], vec![2]]);
+}
+
+fn local_reads(effects: &Effects<u32, &'static str>) -> Vec<Option<Index>> {
+    let changes = effects.iter().filter_map(|effect| match effect {
+        Effect::LocalReads(from) => Some(*from),
+        _ => None,
+    });
+    changes.collect()
+}
+
+/// [L6]
+#[test]
+fn local_reads_end_when_a_membership_change_enters_the_log() {
+    let mut raft = member(&[1]);
+    assert_eq!(local_reads(&work(&mut raft)), [Some(Index(2))]);
+    let change = |kind| ConfigurationChange {
+        id: 0,
+        kind,
+        node_id: NodeId(2),
+        context: None,
+    };
+    let mut index = 2;
+    for (kind, on_proposal, on_apply) in [
+        (
+            ConfigurationChangeKind::AddLearnerNode,
+            &[None][..],
+            &[][..],
+        ),
+        (ConfigurationChangeKind::RemoveNode, &[], &[Some(Index(4))]),
+    ] {
+        let mut effects = Vec::new();
+        let proposal = Proposal {
+            content: Content::Configuration(change(kind)),
+            ..proposal(index)
+        };
+        raft.propose(proposal, &|_| true, &mut effects);
+        let first = raft.work(Duration::ZERO, &|_| true, &mut effects);
+        assert_eq!(local_reads(&effects), on_proposal, "before it is written");
+        raft.persisted(first.expect("the entry"), &mut effects);
+        assert_eq!(local_reads(&work(&mut raft)), []);
+        index += 1;
+        let applied = raft.apply_configuration(Some(&change(kind)));
+        applied.expect("a voter is left");
+        raft.applied(Index(index), &mut effects);
+        assert_eq!(local_reads(&work(&mut raft)), on_apply);
+    }
 }
