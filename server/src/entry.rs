@@ -13,6 +13,9 @@ const HEADER_BYTES: usize = 48;
 
 /// An encoded `InternalRaftRequest`, to which the header is still to be added. The message itself has 2 kB, whatever is in
 /// it, and would be moved each time that a call is passed on.
+///
+/// An entry is always encoded from the validated request, never copied from the client's bytes: decoders disagree about
+/// non-canonical protobuf, and a committed entry that one of them rejects stops every member that uses it.
 pub struct Entry(Vec<u8>);
 
 /// A request that the log has as clients send it.
@@ -34,17 +37,6 @@ impl Logged for TxnRequest {
 }
 
 impl Entry {
-    /// The entry for a request that was read from these bytes. They are copied as they are if they hold nothing else:
-    /// fields that are unknown or repeated would make them longer.
-    pub(crate) fn as_sent<R: Logged>(request: &R, sent: &[u8]) -> Entry {
-        if request.encoded_len() != sent.len() {
-            return request.into();
-        }
-        let mut data = begin::<R>(sent.len());
-        data.extend_from_slice(sent);
-        Entry(data)
-    }
-
     /// The data of the log entry.
     pub(crate) fn with(self, header: &RequestHeader) -> Vec<u8> {
         let Entry(mut data) = self;
@@ -55,19 +47,14 @@ impl Entry {
 
 impl<R: Logged> From<&R> for Entry {
     fn from(request: &R) -> Entry {
-        let mut data = begin::<R>(request.encoded_len());
+        let length = request.encoded_len();
+        let prefix = 1 + encoded_len_varint(length as u64);
+        let mut data = Vec::with_capacity(prefix + length + HEADER_BYTES);
+        encode_key(R::FIELD, WireType::LengthDelimited, &mut data);
+        encode_varint(length as u64, &mut data);
         request.encode_raw(&mut data);
         Entry(data)
     }
-}
-
-/// The key and length of a request's field, with room for the request and the header.
-fn begin<R: Logged>(length: usize) -> Vec<u8> {
-    let prefix = 1 + encoded_len_varint(length as u64);
-    let mut data = Vec::with_capacity(prefix + length + HEADER_BYTES);
-    encode_key(R::FIELD, WireType::LengthDelimited, &mut data);
-    encode_varint(length as u64, &mut data);
-    data
 }
 
 impl From<InternalRaftRequest> for Entry {
@@ -94,13 +81,6 @@ mod tests {
             username: "u".to_owned(),
             auth_revision: 3,
         };
-        let sent = put.encode_to_vec();
-        // A field that nobody knows.
-        let longer = [&sent[..], &[0x78, 1]].concat();
-        for sent in [&sent, &longer] {
-            let read = PutRequest::decode(&sent[..]).expect("a put");
-            assert_eq!(Entry::as_sent(&read, sent).0, Entry::from(&put).0);
-        }
         let entries = [Entry::from(&put), (&delete_range).into(), (&txn).into()];
         let whole = InternalRaftRequest {
             header: Some(header.clone()),

@@ -50,3 +50,4 @@ mod tls;
 mod trouble;
 mod versions;
 mod watch;
+mod wire_fuzz;

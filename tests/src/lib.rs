@@ -23,6 +23,7 @@ pub mod losing_file_system;
 pub mod markdown;
 pub mod member;
 pub mod network;
+pub mod noncanonical;
 pub mod offline_tool;
 pub mod proxy;
 pub mod raft_door;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
 
-use bytes::Bytes;
 use foldhash::fast::RandomState;
 use prost::Message;
 use proto::etcdserverpb::kv_server::Kv as _;
@@ -141,12 +140,11 @@ impl Desk {
         }))
     }
 
-    /// Begins a write. `sent` are the bytes of the request.
+    /// Begins a write.
     fn write<R: Write + 'static>(
         &mut self,
         (stream, user): (u32, User),
         request: R,
-        sent: &Bytes,
         trace: &Arc<Trace>,
     ) -> Reply
     where
@@ -168,7 +166,7 @@ impl Desk {
             Err(status) => return Reply::Ready(Err(status)),
         };
         R::count(&self.member.metrics.mvcc);
-        let entry = Entry::as_sent(&request, sent);
+        let entry = Entry::from(&request);
         let submitted = clock::monotonic();
         let drafted = self
             .member
@@ -269,16 +267,16 @@ impl crate::http::Desk for Desk {
                 self.range(&user, request, trace)
             }
             "Put" => {
-                let request = PutRequest::decode(sent.clone()).ok()?;
-                self.write((stream, user), request, &sent, trace)
+                let request = PutRequest::decode(sent).ok()?;
+                self.write((stream, user), request, trace)
             }
             "DeleteRange" => {
-                let request = DeleteRangeRequest::decode(sent.clone()).ok()?;
-                self.write((stream, user), request, &sent, trace)
+                let request = DeleteRangeRequest::decode(sent).ok()?;
+                self.write((stream, user), request, trace)
             }
             "Txn" => {
                 let operations_max = self.member.limits.txn_operations;
-                let request = txn::request_of(sent.clone(), operations_max).ok()?;
+                let request = txn::request_of(sent, operations_max).ok()?;
                 if !is_txn_short(&request) {
                     return None;
                 }
@@ -287,7 +285,7 @@ impl crate::http::Desk for Desk {
                     let answering = async move { kv.txn(request).await.map(UnaryAnswer::of) };
                     return Some(self.answer_elsewhere(trace, answering));
                 }
-                self.write((stream, user), request, &sent, trace)
+                self.write((stream, user), request, trace)
             }
             _ => return None,
         };

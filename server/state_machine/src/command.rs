@@ -402,10 +402,9 @@ impl Command {
                 request: request_from_v2(&request)?,
             });
         }
-        let (message, nested) = match wire::InternalRaftRequest::decode(data.clone()) {
-            Ok(message) => (message, None),
-            Err(error) => decode_odd(data).ok_or_else(|| malformed(error))??,
-        };
+        let (txn, others) = nested::split(data)?;
+        let message: wire::InternalRaftRequest =
+            foreign_text::decode(".etcdserverpb.InternalRaftRequest", &others)?;
         let header_id = message.header.as_ref().map_or(0, |header| header.id);
         let id = RequestId(if message.id != 0 {
             message.id
@@ -416,8 +415,8 @@ impl Command {
             id,
             identity: message.header.clone().and_then(Identity::of),
             is_of_old_api: false,
-            request: match nested {
-                Some(txn) => Request::Txn(txn),
+            request: match txn {
+                Some(txn) => Request::Txn(nested::txn(&txn, 0)?),
                 None => request_from(message)?,
             },
         })
@@ -449,22 +448,6 @@ fn has_field(mut message: &[u8], wanted: u32) -> bool {
         }
     }
     false
-}
-
-/// Reads what other versions of etcd log and the general decoder refuses: text that is not UTF-8, and transactions in
-/// transactions to any depth. `None` if it is something else.
-fn decode_odd(
-    data: &Bytes,
-) -> Option<Result<(wire::InternalRaftRequest, Option<Txn>), CommandError>> {
-    const REQUEST: &str = ".etcdserverpb.InternalRaftRequest";
-    let (others, txn) = match nested::split(data) {
-        Some((others, txn)) => (others, Some(txn)),
-        None => (data.to_vec(), None),
-    };
-    let others = foreign_text::escaped_message(REQUEST, &others)?;
-    let message = wire::InternalRaftRequest::decode(&others[..]).ok()?;
-    let txn = txn.map(|txn| nested::txn(&txn, 0)).transpose();
-    Some(txn.map(|txn| (message, txn)))
 }
 
 fn request_from_v2(request: &wire::Request) -> Result<Request, CommandError> {
@@ -504,9 +487,6 @@ fn request_from_v2(request: &wire::Request) -> Result<Request, CommandError> {
 fn request_from(message: wire::InternalRaftRequest) -> Result<Request, CommandError> {
     if let Some(put) = message.put {
         return Ok(Request::Put(put.into()));
-    }
-    if let Some(txn) = message.txn {
-        return Ok(Request::Txn(Txn::try_from(txn)?));
     }
     if let Some(delete) = message.delete_range {
         return Ok(Request::DeleteRange(delete.into()));

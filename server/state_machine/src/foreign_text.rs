@@ -5,17 +5,21 @@
 //! ([`escape`]), and the same byte again in the database ([`unescape`]). Both are inverse to each other, so records stay
 //! those of etcd.
 //!
-//! Messages with such text cannot be decoded as they are. [`Rewriter`] replaces the text fields of an encoded message;
-//! it knows them from the description of the wire format.
+//! prost cannot decode messages with such text, nor some of the unknown fields that etcd logs along with a request.
+//! [`decode`] then rewrites the message, guided by its descriptor: text is escaped, and unknown fields are dropped.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
+use prost::encoding::encode_varint;
 use prost_types::FileDescriptorSet;
-use prost_types::field_descriptor_proto::Type;
+use prost_types::field_descriptor_proto::{Label, Type};
+
+use crate::command::CommandError;
+use crate::field::{FIXED_32, FIXED_64, Field, LENGTH_DELIMITED, VARINT};
 
 /// The character for the byte 0; only 0x80 and above occur.
 const FIRST: u32 = 0x10_FF00;
@@ -72,7 +76,16 @@ fn byte_of(character: char) -> Option<u8> {
     u8::try_from(byte).ok().filter(|byte| *byte >= 0x80)
 }
 
-/// The encoded message `name` with its text as [`escape`] has it; `None` if it is no such message.
+/// Decodes the message `name` as etcd does. It must not be a recursive type.
+pub(crate) fn decode<M: Message + Default>(name: &str, data: &Bytes) -> Result<M, CommandError> {
+    M::decode(data.clone()).or_else(|error| {
+        let escaped = escaped_message(name, data);
+        let message = escaped.and_then(|escaped| M::decode(Bytes::from(escaped)).ok());
+        message.ok_or_else(|| CommandError::Malformed(error.to_string()))
+    })
+}
+
+/// The known fields of the encoded message `name`, with its text as [`escape`] has it; `None` if it is no such message.
 pub(crate) fn escaped_message(name: &str, data: &[u8]) -> Option<Vec<u8>> {
     let change = |text: &[u8]| escape(text).into_bytes();
     rewritten(name, data, &change)
@@ -91,80 +104,61 @@ pub(crate) fn unescaped_message(name: &str, data: Vec<u8>) -> Vec<u8> {
     rewritten(name, &data, &change).unwrap_or(data)
 }
 
-enum Field {
+/// What a field holds.
+enum Content {
     Text,
-    /// A message that has text, or a message in it has.
+    /// A message of the type with this name.
     Message(String),
+    Other,
 }
 
-type Fields = HashMap<(String, u32), Field>;
+/// The fields of each message, by number and wire type. To etcd 3.7, a known number with another wire type is an unknown
+/// field.
+type Schema = HashMap<String, HashMap<(u64, u8), Content>>;
 
-/// The fields of all messages that lead to text.
-static FIELDS: LazyLock<Fields> = LazyLock::new(|| {
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let files = FileDescriptorSet::decode(proto::DESCRIPTORS).expect("compiled in");
-    let mut messages = Vec::new();
+    let mut schema = Schema::new();
     for file in &files.file {
-        let package = file.package();
-        let named = |message| {
-            (
-                format!(".{package}.{}", prost_types::DescriptorProto::name(message)),
-                message,
-            )
-        };
-        messages.extend(file.message_type.iter().map(named));
-    }
-    let mut fields = Fields::new();
-    let mut has_text: Vec<String> = Vec::new();
-    loop {
-        let before = fields.len();
-        for (name, message) in &messages {
+        for message in &file.message_type {
+            let name = format!(".{}.{}", file.package(), message.name());
+            let fields = schema.entry(name).or_default();
             for field in &message.field {
-                let number = u32::try_from(field.number()).expect("positive");
-                let leads_to_text = match field.r#type() {
-                    Type::String => Some(Field::Text),
-                    Type::Message if has_text.iter().any(|it| it == field.type_name()) => {
-                        Some(Field::Message(field.type_name().to_owned()))
-                    }
-                    _ => None,
-                };
-                if let Some(kind) = leads_to_text {
-                    fields.insert((name.clone(), number), kind);
-                    if !has_text.contains(name) {
-                        has_text.push(name.clone());
-                    }
+                let number = u64::try_from(field.number()).expect("positive");
+                if field.label() == Label::Repeated {
+                    // Packed numbers.
+                    fields.insert((number, LENGTH_DELIMITED), Content::Other);
                 }
+                let (wire_type, content) = match field.r#type() {
+                    Type::String => (LENGTH_DELIMITED, Content::Text),
+                    Type::Message => (LENGTH_DELIMITED, Content::Message(field.type_name().into())),
+                    Type::Bytes => (LENGTH_DELIMITED, Content::Other),
+                    Type::Double | Type::Fixed64 | Type::Sfixed64 => (FIXED_64, Content::Other),
+                    Type::Float | Type::Fixed32 | Type::Sfixed32 => (FIXED_32, Content::Other),
+                    _ => (VARINT, Content::Other),
+                };
+                fields.insert((number, wire_type), content);
             }
         }
-        if fields.len() == before {
-            return fields;
-        }
     }
+    schema
 });
 
-fn rewritten(name: &str, mut data: &[u8], change: &dyn Fn(&[u8]) -> Vec<u8>) -> Option<Vec<u8>> {
+fn rewritten(name: &str, data: &[u8], change: &dyn Fn(&[u8]) -> Vec<u8>) -> Option<Vec<u8>> {
+    let fields = SCHEMA.get(name)?;
     let mut message = Vec::with_capacity(data.len());
-    while !data.is_empty() {
-        let from = data;
-        let (number, wire_type) = decode_key(&mut data).ok()?;
-        if wire_type != WireType::LengthDelimited {
-            match wire_type {
-                WireType::Varint => drop(decode_varint(&mut data).ok()?),
-                WireType::SixtyFourBit => data = data.get(8..)?,
-                WireType::ThirtyTwoBit => data = data.get(4..)?,
-                _ => return None,
+    let mut at = 0;
+    while let Some(field) = Field::next(data, &mut at).ok()? {
+        let value = match fields.get(&(field.number, field.wire_type)) {
+            None => continue,
+            Some(Content::Other) => {
+                message.extend_from_slice(&data[field.whole]);
+                continue;
             }
-            message.extend_from_slice(&from[..from.len() - data.len()]);
-            continue;
-        }
-        let length = usize::try_from(decode_varint(&mut data).ok()?).ok()?;
-        let (value, rest) = data.split_at_checked(length)?;
-        data = rest;
-        let value = match FIELDS.get(&(name.to_owned(), number)) {
-            Some(Field::Text) => Cow::Owned(change(value)),
-            Some(Field::Message(name)) => Cow::Owned(rewritten(name, value, change)?),
-            None => Cow::Borrowed(value),
+            Some(Content::Text) => change(&data[field.value]),
+            Some(Content::Message(name)) => rewritten(name, &data[field.value], change)?,
         };
-        encode_key(number, wire_type, &mut message);
+        encode_varint(field.number << 3 | u64::from(field.wire_type), &mut message);
         encode_varint(value.len() as u64, &mut message);
         message.extend_from_slice(&value);
     }
@@ -216,7 +210,7 @@ mod tests {
         #[test]
         fn other_bytes_are_no_message_or_one_that_can_be_read(bytes: Vec<u8>) {
             if let Some(escaped) = escaped_message(REQUEST, &bytes) {
-                prop_assert_eq!(unescaped_message(REQUEST, escaped).len(), bytes.len());
+                prop_assert!(unescaped_message(REQUEST, escaped).len() <= bytes.len());
             }
         }
     }

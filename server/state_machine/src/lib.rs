@@ -9,6 +9,7 @@ mod apply;
 mod auth;
 mod command;
 mod error;
+mod field;
 mod foreign_text;
 mod kv;
 mod lease;

@@ -8,13 +8,14 @@ use prost::Message;
 use proto::etcdserverpb as wire;
 
 use crate::command::{Command, Identity, Request, RequestId};
+use crate::field::Field;
 use crate::nested;
 
 /// Fields of `InternalRaftRequest`.
-const PUT: u32 = 4;
-const DELETE_RANGE: u32 = 5;
-const TXN: u32 = 6;
-const HEADER: u32 = 100;
+const PUT: u64 = 4;
+const DELETE_RANGE: u64 = 5;
+const TXN: u64 = 6;
+const HEADER: u64 = 100;
 
 /// The command in an entry of the usual form; `None` for any other.
 pub(crate) fn command(data: &Bytes) -> Option<Command> {
@@ -45,9 +46,11 @@ pub(crate) fn command(data: &Bytes) -> Option<Command> {
 }
 
 /// The field that begins at `at`, if it is a message: its number and the place of its value.
-fn next_message(data: &[u8], at: &mut usize) -> Option<(u32, Range<usize>)> {
-    let field = nested::Field::next(data, at).ok()??;
-    field.is_message.then_some((field.number, field.value))
+fn next_message(data: &[u8], at: &mut usize) -> Option<(u64, Range<usize>)> {
+    let field = Field::next(data, at).ok()??;
+    field
+        .is_length_delimited()
+        .then_some((field.number, field.value))
 }
 
 #[cfg(test)]
