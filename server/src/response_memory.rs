@@ -1,6 +1,6 @@
 //! Limits the memory for responses that are being sent. The response to a range may be as large as the database,
 //! and is held until its client has read it, which may take long. Responses beyond the limit wait for memory, in
-//! order; meanwhile, clients that read too slowly are disconnected.
+//! order and for a limited time; meanwhile, clients that read too slowly are disconnected.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -10,13 +10,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time;
 
 use crate::clock;
 
 /// Smaller responses are not counted: the number of concurrent calls is limited, too.
 const COUNTED_FROM_BYTES: u64 = 16 << 10;
+/// The largest response that never waits.
+pub(crate) const UNCOUNTED_BYTES_MAX: u64 = COUNTED_FROM_BYTES - 1;
 /// Responses get one part in this many of the memory available to this process.
 const PARTS: u64 = 4;
+/// A response whose size the server chooses takes at most one part in this many of the free memory.
+const SPARE_PARTS: u64 = 4;
 const UNIT_BYTES: u64 = 1 << 10;
 /// The largest message that clients in Go accept, and that etcd sends.
 const ANSWER_BYTES_MAX: u64 = i32::MAX as u64;
@@ -27,6 +32,10 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// How often a waiting response causes a check for late clients.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a response waits for memory: long enough for a stalled client with 16 MiB to be disconnected.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// When responses wait and none has got memory for this long, further ones are refused at once.
+const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The memory for all responses.
 #[derive(Debug)]
@@ -34,6 +43,28 @@ pub(crate) struct ResponseMemory {
     free: Arc<Semaphore>,
     units: u32,
     sendings: Arc<Sendings>,
+    waiters: Mutex<Waiters>,
+}
+
+/// The responses that wait for memory.
+#[derive(Debug, Default)]
+struct Waiters {
+    count: usize,
+    /// When the first one arrived, or when one last got its memory. `None` while there are none.
+    moved: Option<time::Instant>,
+}
+
+/// Counts as one of the [`Waiters`] until it is dropped.
+struct Waiter<'a>(&'a ResponseMemory);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        let mut waiters = self.0.waiters();
+        waiters.count -= 1;
+        if waiters.count == 0 {
+            waiters.moved = None;
+        }
+    }
 }
 
 /// Memory for one response, held until the last clone of this and the last of the response's bytes are dropped.
@@ -88,11 +119,18 @@ impl MemoryPermit {
     }
 }
 
-/// A response that is too large for any client.
+/// Why a response gets no memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("grpc: trying to send message larger than max ({bytes} vs. {ANSWER_BYTES_MAX})")]
-pub(crate) struct TooLarge {
-    bytes: u64,
+pub(crate) enum TooLarge {
+    /// It is too large for any client.
+    #[error("grpc: trying to send message larger than max ({bytes} vs. {ANSWER_BYTES_MAX})")]
+    ForClients { bytes: u64 },
+    /// The memory did not become free in time.
+    #[error(
+        "etcdserver: no memory for a response of {bytes} bytes: responses that clients have not read \
+         yet use up --answer-memory-bytes ({limit}); if the request was a write, it has been applied"
+    )]
+    ForNow { bytes: u64, limit: u64 },
 }
 
 impl ResponseMemory {
@@ -103,7 +141,14 @@ impl ResponseMemory {
             free: Arc::new(Semaphore::new(units as usize)),
             units,
             sendings: Arc::default(),
+            waiters: Mutex::default(),
         }
+    }
+
+    /// The size that a response should have now, if the server can choose it.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        let free = self.free.available_permits() as u64 * UNIT_BYTES;
+        (free / SPARE_PARTS).max(UNCOUNTED_BYTES_MAX)
     }
 
     /// Memory for a response of this size, if it is available now.
@@ -121,16 +166,57 @@ impl ResponseMemory {
     /// Waits for memory for a response of this size. One that exceeds the whole limit is sent alone.
     ///
     /// # Errors
-    /// If the response is too large for any client.
+    /// If the response is too large for any client; after [`WAIT_MAX`]; or at once, if those that wait have made no
+    /// progress for [`STALL_MAX`].
     pub(crate) async fn take(&self, bytes: u64) -> Result<MemoryPermit, TooLarge> {
-        let Some(units) = self.units(bytes)? else {
-            return Ok(MemoryPermit::default());
-        };
+        if let Some(permit) = self.try_take(bytes)? {
+            return Ok(permit);
+        }
+        let units = self.units(bytes)?.expect("a small response never waits");
+        let limit = u64::from(self.units) * UNIT_BYTES;
+        let refusal = TooLarge::ForNow { bytes, limit };
+        let _waiter = self.enqueue().ok_or(refusal)?;
         let permit = tokio::select! {
+            biased;
             permit = self.free.clone().acquire_many_owned(units) => permit,
+            () = time::sleep(WAIT_MAX) => return Err(refusal),
             never = self.press() => match never {},
         };
+        self.waiters().moved = Some(time::Instant::now());
         Ok(self.room(permit.expect("the semaphore is never closed")))
+    }
+
+    /// Like [`ResponseMemory::take`], but waits without a limit. It queues again after each refusal, so that a large
+    /// response does not hold up smaller ones for ever.
+    ///
+    /// # Errors
+    /// If the response is too large for any client.
+    pub(crate) async fn take_eventually(&self, bytes: u64) -> Result<MemoryPermit, TooLarge> {
+        loop {
+            match self.take(bytes).await {
+                Err(TooLarge::ForNow { .. }) => time::sleep(LOOK_INTERVAL).await,
+                taken => return taken,
+            }
+        }
+    }
+
+    /// Adds a waiter, unless the queue is stalled.
+    fn enqueue(&self) -> Option<Waiter<'_>> {
+        let mut waiters = self.waiters();
+        if waiters
+            .moved
+            .get_or_insert_with(time::Instant::now)
+            .elapsed()
+            >= STALL_MAX
+        {
+            return None;
+        }
+        waiters.count += 1;
+        Some(Waiter(self))
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn room(&self, permit: OwnedSemaphorePermit) -> MemoryPermit {
@@ -141,7 +227,7 @@ impl ResponseMemory {
     /// Runs while a response waits for memory.
     async fn press(&self) -> Infallible {
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            time::sleep(LOOK_INTERVAL).await;
             self.sendings.end_late(clock::monotonic());
         }
     }
@@ -153,7 +239,7 @@ impl ResponseMemory {
                 let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("of 31 bits");
                 Ok(Some(units.min(self.units)))
             }
-            _ => Err(TooLarge { bytes }),
+            _ => Err(TooLarge::ForClients { bytes }),
         }
     }
 }
@@ -282,7 +368,7 @@ mod tests {
         let second = room.take(20 * MIB).await.expect("room");
         second.sent_by(&large);
         let is_told = async |connection: &Notify| {
-            let told = tokio::time::timeout(Duration::ZERO, connection.notified());
+            let told = time::timeout(Duration::ZERO, connection.notified());
             told.await.is_ok()
         };
         let now = clock::monotonic();
@@ -293,6 +379,28 @@ mod tests {
         drop(first);
         room.sendings.end_late(now + 4 * PATIENCE);
         assert!(!is_told(&small).await && is_told(&large).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_for_memory_ends_in_a_refusal() {
+        let memory = ResponseMemory::new(MIB);
+        let held = memory.take(MIB).await.expect("free memory");
+        let start = time::Instant::now();
+        let refused_after = async |delay| {
+            time::sleep(delay).await;
+            let refusal = memory.take(MIB).await.expect_err("no memory");
+            assert!(refusal.to_string().contains("--answer-memory-bytes"));
+            start.elapsed()
+        };
+        let refused = tokio::join!(refused_after(Duration::ZERO), refused_after(STALL_MAX));
+        assert_eq!(refused, (WAIT_MAX, STALL_MAX));
+        let release = async {
+            time::sleep(3 * WAIT_MAX).await;
+            drop(held);
+        };
+        let (taken, ()) = tokio::join!(memory.take_eventually(MIB), release);
+        assert!(taken.expect("it waits").is_some());
+        assert!(memory.waiters().moved.is_none());
     }
 
     #[test]

@@ -123,7 +123,7 @@ pub(crate) fn of_lost_task(lost: &JoinError) -> Status {
     }
 }
 
-/// The error for a response that is too large for any client.
+/// The error for a response that gets no memory.
 pub(crate) fn of_too_large(error: TooLarge) -> Status {
     Status::new(Code::ResourceExhausted, error.to_string())
 }

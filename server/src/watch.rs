@@ -9,9 +9,11 @@
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
+use std::task::{Wake, Waker};
 use std::thread::{self, Thread};
 
 use mvcc::{Changed, Revision, View};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use watchers::{Limits, Stream, Watchers};
 
 use crate::metrics::Metrics;
@@ -22,31 +24,41 @@ pub struct Watches {
     /// Set when [`Watches::run`] has begun.
     thread: OnceLock<Thread>,
     is_stopped: AtomicBool,
+    /// One permit for each core: after a restart, thousands of streams read history at once.
+    history_reads: Arc<Semaphore>,
     metrics: Arc<Metrics>,
+}
+
+/// Wakes a parked thread.
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
 }
 
 impl Watches {
     /// Starts after `revision`.
     pub fn new(revision: Revision, metrics: Arc<Metrics>) -> Watches {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
         Watches {
             watchers: Arc::new(Watchers::new(revision, Limits::default())),
             thread: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
+            history_reads: Arc::new(Semaphore::new(cores)),
             metrics,
         }
     }
 
     /// Queues the changes that were applied; never waits for a watcher.
     pub(crate) fn publish(&self, view: View, changes: Vec<Changed>) {
-        if self.watchers.publish(view, changes) {
-            self.wake();
-        }
+        self.watchers.publish(view, changes);
     }
 
     /// Skips revisions that were not seen here: every stream reads them from history.
     pub(crate) fn skip_to(&self, from: Revision, revision: Revision) {
         self.watchers.skip_to(from, revision);
-        self.wake();
     }
 
     /// The body of the `watch` thread: runs until [`Watches::stop`].
@@ -54,8 +66,9 @@ impl Watches {
         self.thread.get_or_init(thread::current);
         // With the fence in `stop`: either that sees this thread, or this thread sees that it must stop.
         fence(Ordering::SeqCst);
+        let waker = Waker::from(Arc::new(Unpark(thread::current())));
         while !self.is_stopped.load(Ordering::Acquire) {
-            let Some(taken) = self.watchers.take() else {
+            let Some(taken) = self.watchers.take(&waker) else {
                 // Returns at once if anything has come since.
                 thread::park();
                 continue;
@@ -73,7 +86,10 @@ impl Watches {
     pub(crate) fn stop(&self) {
         self.is_stopped.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
-        self.wake();
+        // Before the thread runs, it need not be woken: it looks first.
+        if let Some(thread) = self.thread.get() {
+            thread.unpark();
+        }
     }
 
     /// Opens a client's stream.
@@ -81,11 +97,10 @@ impl Watches {
         Stream::open(self.watchers.clone())
     }
 
-    /// Before the thread runs, it need not be woken: it looks first.
-    fn wake(&self) {
-        if let Some(thread) = self.thread.get() {
-            thread.unpark();
-        }
+    /// Waits for a turn to read history.
+    pub(crate) async fn history_permit(&self) -> OwnedSemaphorePermit {
+        let permit = self.history_reads.clone().acquire_owned().await;
+        permit.expect("the semaphore is never closed")
     }
 }
 

@@ -50,4 +50,5 @@ mod tls;
 mod trouble;
 mod versions;
 mod watch;
+mod watch_limits;
 mod wire_fuzz;

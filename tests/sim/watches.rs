@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::task::Waker;
 
 use ::watchers::{
     CatchUp, Client, Delivery, Events, Interest, Limits, Mark, NewWatcher, Stream, Taken, Watchers,
@@ -52,6 +53,7 @@ impl Watches {
             queued_bytes: queued << 8,
             read,
             read_bytes: read as usize * 100,
+            ..Limits::default()
         };
         Watches {
             all: Arc::new(Watchers::new(revision, limits)),
@@ -93,7 +95,7 @@ impl Watches {
     fn deliver(&mut self) {
         match self.taken.take() {
             Some(taken) => drop(self.all.deliver(taken)),
-            None => self.taken = self.all.take(),
+            None => self.taken = self.all.take(Waker::noop()),
         }
     }
 
@@ -125,7 +127,7 @@ impl Watches {
             next = stream.try_next();
         }
         if let Some((missed, state)) = reading.take() {
-            let found = missed.read(&state)?;
+            let found = missed.plan(&state, usize::MAX)?.read(|bytes| bytes)?;
             stream.caught_up(found, &mut told);
         }
         if stream.behind() > 0 {
@@ -146,7 +148,7 @@ struct Received(Vec<Told>);
 
 impl Client for Received {
     fn events(&mut self, events: Events<'_>, ids: impl Iterator<Item = i64>) {
-        let fields = events.encoded.events.concat();
+        let fields = events.encoded.pieces.concat();
         let response = WatchResponse::decode(&fields[..]).expect("complete fields");
         let change = |event: &Event| {
             let pair = event.kv.as_ref().expect("every event has a pair");
@@ -156,6 +158,10 @@ impl Client for Received {
         };
         let changes: Vec<KeyValue> = response.events.iter().map(change).collect();
         self.0.extend(ids.map(|_| Told::Events(changes.clone())));
+    }
+
+    fn is_full(&self) -> bool {
+        false
     }
 
     fn progress(&mut self, _id: Option<i64>, revision: Revision) {

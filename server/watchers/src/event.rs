@@ -6,12 +6,17 @@
 //! ```
 //!
 //! A record is stored as the encoded `mvccpb.KeyValue`, so no part of it is encoded again.
+//!
+//! Events are encoded once, back to back, into blocks. A response consists of a few slices of those blocks, so the
+//! thread that sends and frees it does no work per event.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use mvcc::{Event, EventKind, Fault, KeyValue, View};
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 /// Field 11 of `WatchResponse`, length-delimited.
 const EVENTS: u8 = 11 << 3 | 2;
@@ -22,63 +27,237 @@ const PREVIOUS: u8 = 3 << 3 | 2;
 /// Field 3 of `KeyValue`.
 const MOD_REVISION: u8 = 3 << 3;
 
+/// The size of a block, unless one event is larger. A slice keeps its whole block in memory.
+const BLOCK_BYTES: usize = 64 << 10;
+/// A shorter part of a block is copied instead of sliced.
+const SLICED_FROM_BYTES: usize = 4 << 10;
+
 /// The events of one response in order.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Encoded {
-    /// Each event, as a complete field of the response.
-    pub events: Arc<[Bytes]>,
+    /// The events as fields of the response. No event spans two pieces.
+    pub pieces: Arc<[Bytes]>,
+    /// The number of events.
+    pub events: usize,
     /// The size of all events together.
     pub bytes: usize,
 }
 
 impl Encoded {
-    /// Events that are already encoded.
+    /// Splits the events into fragments of fewer than `bytes_max` bytes; a larger event is a fragment by itself.
     #[must_use]
-    pub fn new(events: Arc<[Bytes]>) -> Encoded {
-        let bytes = events.iter().map(Bytes::len).sum();
-        Encoded { events, bytes }
+    pub fn fragments(&self, bytes_max: usize) -> Vec<Vec<Bytes>> {
+        let mut fragments = Vec::new();
+        let (mut fragment, mut bytes) = (Vec::new(), 0);
+        for piece in self.pieces.iter() {
+            let mut piece = piece.clone();
+            while !piece.is_empty() && bytes + piece.len() >= bytes_max {
+                let mut cut = 0;
+                while cut < piece.len() {
+                    let end = cut + first_event_len(&piece[cut..]);
+                    if bytes + cut > 0 && bytes + end >= bytes_max {
+                        break;
+                    }
+                    cut = end;
+                }
+                fragment.extend((cut > 0).then(|| piece.split_to(cut)));
+                fragments.push(std::mem::take(&mut fragment));
+                bytes = 0;
+            }
+            bytes += piece.len();
+            fragment.extend((!piece.is_empty()).then_some(piece));
+        }
+        fragments.extend((!fragment.is_empty()).then_some(fragment));
+        fragments
     }
 }
 
-/// Encodes an event, with the previous pair from `view` if that is requested and exists.
-pub(crate) fn encode_with(event: &Event, previous: bool, view: &View) -> Result<Bytes, Fault> {
-    let previous = match previous {
-        true => view.previous(event)?,
-        false => None,
-    };
-    Ok(encode(event, previous.as_ref()))
+fn first_event_len(piece: &[u8]) -> usize {
+    let body = decode_varint(&mut &piece[1..]).expect("a piece holds whole events");
+    field_len(usize::try_from(body).expect("it is in memory"))
 }
 
-fn encode(event: &Event, previous: Option<&KeyValue>) -> Bytes {
-    let record = event.pair.record();
-    let deleted = event.kind == EventKind::Delete;
-    let revision = event.position.revision.0.cast_unsigned();
-    let record_bytes = record.len()
-        + match deleted {
-            true => 1 + encoded_len_varint(revision),
-            false => 0,
+/// The size of a length-delimited field.
+fn field_len(body: usize) -> usize {
+    1 + encoded_len_varint(body as u64) + body
+}
+
+/// An event with everything that its encoding needs.
+pub(crate) struct Field<'a> {
+    event: &'a Event,
+    previous: Option<KeyValue>,
+}
+
+impl<'a> Field<'a> {
+    /// Reads the previous pair from `view`, if that is requested and exists.
+    pub(crate) fn read(event: &'a Event, previous: bool, view: &View) -> Result<Field<'a>, Fault> {
+        let previous = if previous {
+            view.previous(event)?
+        } else {
+            None
         };
-    let field = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
-    let body = if deleted { 2 } else { 0 }
-        + field(record_bytes)
-        + previous.map_or(0, |pair| field(pair.record().len()));
-    let mut buffer = BytesMut::with_capacity(field(body));
-    buffer.put_u8(EVENTS);
-    encode_varint(body as u64, &mut buffer);
-    if deleted {
-        buffer.put_slice(&[TYPE, TYPE_DELETE]);
+        Ok(Field { event, previous })
     }
-    buffer.put_u8(KV);
-    encode_varint(record_bytes as u64, &mut buffer);
-    buffer.put_slice(record);
-    if deleted {
-        buffer.put_u8(MOD_REVISION);
-        encode_varint(revision, &mut buffer);
+
+    pub(crate) fn encoded_len(&self) -> usize {
+        field_len(self.body_len())
     }
-    if let Some(pair) = previous {
-        buffer.put_u8(PREVIOUS);
-        encode_varint(pair.record().len() as u64, &mut buffer);
-        buffer.put_slice(pair.record());
+
+    /// The revision of a deletion, which its record lacks.
+    fn deleted_at(&self) -> Option<u64> {
+        let revision = self.event.position.revision.0.cast_unsigned();
+        (self.event.kind == EventKind::Delete).then_some(revision)
     }
-    buffer.freeze()
+
+    fn pair_len(&self) -> usize {
+        let revision = self.deleted_at().map_or(0, |at| 1 + encoded_len_varint(at));
+        self.event.pair.record().len() + revision
+    }
+
+    fn body_len(&self) -> usize {
+        let kind = self.deleted_at().map_or(0, |_| 2);
+        let previous = self.previous.as_ref();
+        let previous = previous.map_or(0, |pair| field_len(pair.record().len()));
+        kind + field_len(self.pair_len()) + previous
+    }
+
+    pub(crate) fn encode(&self, buffer: &mut Vec<u8>) {
+        buffer.put_u8(EVENTS);
+        encode_varint(self.body_len() as u64, buffer);
+        if self.deleted_at().is_some() {
+            buffer.put_slice(&[TYPE, TYPE_DELETE]);
+        }
+        buffer.put_u8(KV);
+        encode_varint(self.pair_len() as u64, buffer);
+        buffer.put_slice(self.event.pair.record());
+        if let Some(revision) = self.deleted_at() {
+            buffer.put_u8(MOD_REVISION);
+            encode_varint(revision, buffer);
+        }
+        if let Some(pair) = &self.previous {
+            buffer.put_u8(PREVIOUS);
+            encode_varint(pair.record().len() as u64, buffer);
+            buffer.put_slice(pair.record());
+        }
+    }
+}
+
+/// Watchers that receive the same events.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Recipient {
+    /// Identifies them to the caller.
+    pub(crate) number: usize,
+    /// Whether they want previous pairs.
+    pub(crate) previous: bool,
+}
+
+/// Encodes events for many recipients, each event at most once with and once without its previous pair.
+#[derive(Default)]
+pub(crate) struct Encoder {
+    blocks: Vec<Vec<u8>>,
+    /// The blocks being filled, without and with previous pairs.
+    open: [Option<usize>; 2],
+    bytes: usize,
+    selections: BTreeMap<usize, Selection>,
+}
+
+/// Consecutive events in a block.
+#[derive(Clone)]
+struct Run {
+    block: usize,
+    range: Range<usize>,
+}
+
+/// The events of one recipient.
+#[derive(Default)]
+struct Selection {
+    runs: Vec<Run>,
+    events: usize,
+}
+
+impl Encoder {
+    /// Adds an event to the responses of these recipients.
+    pub(crate) fn add(
+        &mut self,
+        view: &View,
+        event: &Event,
+        recipients: &[Recipient],
+    ) -> Result<(), Fault> {
+        let mut forms: [Option<Run>; 2] = [None, None];
+        for &Recipient { number, previous } in recipients {
+            let run = match &mut forms[usize::from(previous)] {
+                Some(run) => run,
+                form => form.insert(self.append(&Field::read(event, previous, view)?, previous)),
+            };
+            let selection = self.selections.entry(number).or_default();
+            selection.events += 1;
+            match selection.runs.last_mut() {
+                Some(last) if last.block == run.block && last.range.end == run.range.start => {
+                    last.range.end = run.range.end;
+                }
+                _ => selection.runs.push(run.clone()),
+            }
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, field: &Field<'_>, previous: bool) -> Run {
+        let length = field.encoded_len();
+        let open = &mut self.open[usize::from(previous)];
+        let block = match *open {
+            Some(block) if self.blocks[block].len() + length <= BLOCK_BYTES => block,
+            _ => {
+                self.blocks.push(Vec::with_capacity(length));
+                *open.insert(self.blocks.len() - 1)
+            }
+        };
+        let buffer = &mut self.blocks[block];
+        let range = buffer.len()..buffer.len() + length;
+        field.encode(buffer);
+        self.bytes += length;
+        Run { block, range }
+    }
+
+    /// The size of the blocks.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The events of each recipient that has any, by its number. Every buffer passes through `keep`.
+    pub(crate) fn finish(
+        self,
+        keep: impl Fn(Bytes) -> Bytes,
+    ) -> impl Iterator<Item = (usize, Encoded)> {
+        let freeze = move |buffer: Vec<u8>| keep(buffer.into_boxed_slice().into());
+        let blocks: Vec<Bytes> = self.blocks.into_iter().map(&freeze).collect();
+        let selections = self.selections.into_iter();
+        selections.map(move |(number, selection)| (number, selection.gather(&blocks, &freeze)))
+    }
+}
+
+impl Selection {
+    fn gather(self, blocks: &[Bytes], freeze: impl Fn(Vec<u8>) -> Bytes) -> Encoded {
+        let (mut pieces, mut copied, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for Run { block, range } in self.runs {
+            let block = &blocks[block];
+            bytes += range.len();
+            let is_sliced = range.len() >= SLICED_FROM_BYTES.min(block.len());
+            if !copied.is_empty() && (is_sliced || copied.len() + range.len() > BLOCK_BYTES) {
+                pieces.push(freeze(std::mem::take(&mut copied)));
+            }
+            if is_sliced {
+                pieces.push(block.slice(range));
+            } else {
+                copied.extend_from_slice(&block[range]);
+            }
+        }
+        if !copied.is_empty() {
+            pieces.push(freeze(copied));
+        }
+        Encoded {
+            pieces: pieces.into(),
+            events: self.events,
+            bytes,
+        }
+    }
 }

@@ -1,14 +1,13 @@
 //! Groups the watchers with the same interest, whatever stream they belong to, so that an event is matched and
 //! encoded once for all of them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::task::Waker;
 
-use bytes::Bytes;
-use mvcc::{Changed, Fault, Revision, View};
+use mvcc::{Changed, Event, Fault, Revision, View};
 
-use crate::event::{self, Encoded};
+use crate::event::{Encoder, Recipient};
 use crate::interest::Interest;
 use crate::key_index::KeyIndex;
 use crate::limits::Limits;
@@ -17,23 +16,42 @@ use crate::watchers::Told;
 
 /// Identifies a stream while it is open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct StreamId(u64);
+pub(crate) struct StreamId(pub(crate) u64);
+
+/// A request of a stream, which the delivering thread executes between two revisions.
+pub(crate) enum Command {
+    Open(Arc<Queue>),
+    Close,
+    Join {
+        id: i64,
+        interest: Arc<Interest>,
+        from: Revision,
+    },
+    Leave(i64),
+    /// All watchers leave, and the queue accepts deliveries again.
+    Resume,
+    Mark(Revision, Mark),
+}
 
 /// Watchers with the same interest.
 struct Group {
-    interest: Interest,
+    interest: Arc<Interest>,
     /// The watchers of each stream, by the revision at which they start; 0 for those that have started.
     members: BTreeMap<(StreamId, Revision), Members>,
 }
 
 /// Watchers of one stream.
 struct Members {
-    ids: Arc<[i64]>,
+    ids: BTreeSet<i64>,
+    /// `ids` as deliveries share it; built at the first event after a change.
+    shared: Option<Arc<[i64]>>,
     queue: Arc<Queue>,
 }
 
 struct Stream {
     queue: Arc<Queue>,
+    /// Where each watcher is listed: its group, and its revision in [`Group::members`].
+    joined: HashMap<i64, (GroupId, Revision)>,
     /// Marks that wait until everything up to a revision is delivered.
     marks: Vec<(Revision, Mark)>,
 }
@@ -46,10 +64,9 @@ pub(crate) struct Groups {
     revision: Revision,
     groups: Vec<Option<Group>>,
     free: Vec<GroupId>,
-    by_interest: HashMap<Interest, GroupId>,
+    by_interest: HashMap<Arc<Interest>, GroupId>,
     by_key: KeyIndex,
     streams: HashMap<StreamId, Stream>,
-    next_stream: u64,
     has_marks: bool,
     limits: Limits,
     /// Who reads the queues that were filled. They are woken together, so that a connection with many streams runs once.
@@ -65,113 +82,92 @@ impl Groups {
             by_interest: HashMap::new(),
             by_key: KeyIndex::default(),
             streams: HashMap::new(),
-            next_stream: 0,
             has_marks: false,
             limits,
             readers: Vec::new(),
         }
     }
 
-    pub(crate) fn open(&mut self) -> (StreamId, Arc<Queue>) {
-        let id = StreamId(self.next_stream);
-        self.next_stream += 1;
-        let queue = Arc::new(Queue::new(&self.limits));
-        let stream = Stream {
-            queue: queue.clone(),
-            marks: Vec::new(),
-        };
-        self.streams.insert(id, stream);
-        (id, queue)
-    }
-
-    pub(crate) fn close<'i>(
-        &mut self,
-        stream: StreamId,
-        interests: impl Iterator<Item = &'i Interest>,
-    ) {
-        self.leave_all(stream, interests);
-        self.streams.remove(&stream);
-    }
-
-    /// Removes all watchers of a stream that have one of these interests.
-    pub(crate) fn leave_all<'i>(
-        &mut self,
-        stream: StreamId,
-        interests: impl Iterator<Item = &'i Interest>,
-    ) {
-        for interest in interests {
-            // An interest shared by several watchers is removed with the first.
-            let Some(&group) = self.by_interest.get(interest) else {
-                continue;
-            };
-            let members = &mut self.groups[group].as_mut().expect("listed").members;
-            let of_stream = (stream, Revision(0))..=(stream, Revision(i64::MAX));
-            members.extract_if(of_stream, |_, _| true).for_each(drop);
-            if members.is_empty() {
-                self.drop_group(group);
+    /// Executes commands that were sent when `revision` was the last one taken. Later revisions than those delivered
+    /// here had no stream.
+    pub(crate) fn execute(&mut self, revision: Revision, commands: Vec<(StreamId, Command)>) {
+        self.revision = revision;
+        for (stream, command) in commands {
+            match command {
+                Command::Open(queue) => {
+                    let opened = Stream {
+                        queue,
+                        joined: HashMap::new(),
+                        marks: Vec::new(),
+                    };
+                    self.streams.insert(stream, opened);
+                }
+                Command::Close => {
+                    self.leave_all(stream);
+                    self.streams.remove(&stream);
+                }
+                Command::Join { id, interest, from } => self.join(stream, id, interest, from),
+                Command::Leave(id) => {
+                    let listed = self.stream(stream).joined.remove(&id);
+                    self.leave(stream, id, listed.expect("only a joined watcher leaves"));
+                }
+                Command::Resume => {
+                    self.leave_all(stream);
+                    self.stream(stream).queue.resume();
+                }
+                Command::Mark(revision, mark) => self.mark(stream, revision, mark),
             }
         }
+        self.wake_readers();
     }
 
-    pub(crate) fn join(
-        &mut self,
-        stream: StreamId,
-        id: i64,
-        interest: &Interest,
-        from: Revision,
-    ) -> bool {
-        if from <= self.revision {
-            return false;
-        }
-        let from = match from > self.revision.next() {
-            true => from,
-            false => Revision(0),
-        };
-        let queue = self.streams[&stream].queue.clone();
+    fn stream(&mut self, stream: StreamId) -> &mut Stream {
+        self.streams.get_mut(&stream).expect("an open stream")
+    }
+
+    fn join(&mut self, stream: StreamId, id: i64, interest: Arc<Interest>, from: Revision) {
+        let is_future = from > self.revision.next();
+        let from = if is_future { from } else { Revision(0) };
         let group = self.group_of(interest);
+        let joining = self.stream(stream);
+        joining.joined.insert(id, (group, from));
+        let queue = joining.queue.clone();
         let members = &mut self.groups[group].as_mut().expect("just found").members;
         let of_stream = members.entry((stream, from)).or_insert_with(|| Members {
-            ids: Arc::new([]),
+            ids: BTreeSet::new(),
+            shared: None,
             queue,
         });
-        of_stream.ids = of_stream.ids.iter().copied().chain([id]).collect();
-        true
+        of_stream.ids.insert(id);
+        of_stream.shared = None;
     }
 
-    /// Removes a watcher; returns the revision up to which it may have received deliveries.
-    pub(crate) fn leave(&mut self, stream: StreamId, id: i64, interest: &Interest) -> Revision {
-        let last = self.revision;
-        let Some(&group) = self.by_interest.get(interest) else {
-            return last;
-        };
+    fn leave_all(&mut self, stream: StreamId) {
+        for (id, listed) in std::mem::take(&mut self.stream(stream).joined) {
+            self.leave(stream, id, listed);
+        }
+    }
+
+    fn leave(&mut self, stream: StreamId, id: i64, (group, from): (GroupId, Revision)) {
         let members = &mut self.groups[group].as_mut().expect("listed").members;
-        let of_stream = (stream, Revision(0))..=(stream, Revision(i64::MAX));
-        let place = members
-            .range_mut(of_stream)
-            .find(|(_, members)| members.ids.contains(&id));
-        let Some((place, found)) = place else {
-            return last;
-        };
-        let left = found.ids.iter().copied().filter(|other| *other != id);
-        found.ids = left.collect();
-        if found.ids.is_empty() {
-            let place = *place;
-            members.remove(&place);
+        let of_stream = members.get_mut(&(stream, from)).expect("listed");
+        of_stream.ids.remove(&id);
+        of_stream.shared = None;
+        if of_stream.ids.is_empty() {
+            members.remove(&(stream, from));
         }
         if members.is_empty() {
             self.drop_group(group);
         }
-        last
     }
 
-    pub(crate) fn mark(&mut self, stream: StreamId, revision: Revision, mark: Mark) {
-        let Some(found) = self.streams.get_mut(&stream) else {
-            return;
-        };
-        if revision <= self.revision {
-            let delivery = Delivery::Mark(self.revision, mark);
-            let reader = found.queue.push(self.revision.next(), delivery);
-            reader.into_iter().for_each(Waker::wake);
+    fn mark(&mut self, stream: StreamId, revision: Revision, mark: Mark) {
+        let delivered = self.revision;
+        let found = self.stream(stream);
+        if revision <= delivered {
+            let delivery = Delivery::Mark(delivered, mark);
+            let reader = found.queue.push(delivered.next(), delivery);
+            self.readers.extend(reader);
         } else {
             found.marks.push((revision, mark));
             self.has_marks = true;
@@ -180,28 +176,45 @@ impl Groups {
 
     /// Puts the changes of a revision into the queues of the streams that want them, without waking their readers.
     pub(crate) fn deliver(&mut self, view: &View, changed: &Changed, told: &mut Told) {
-        let revision = changed.revision;
-        debug_assert!(revision > self.revision);
-        let mut encoder = Encoder::new(view, changed);
-        for (group, events) in self.matching(changed) {
-            let group = self.groups[group].as_ref().expect("listed");
-            let encoded = match encoder.encode(&events, group.interest.previous) {
-                Ok(encoded) => encoded,
-                Err(fault) => {
-                    // The streams meet the same fault in history, and end with it.
-                    told.fault = Some(fault);
-                    let queues = group.members.values().map(|members| &members.queue);
-                    self.readers
-                        .extend(queues.filter_map(|queue| queue.lose(revision)));
-                    continue;
-                }
-            };
-            let mut watchers = 0;
-            for ((_, from), Members { ids, queue }) in &group.members {
+        debug_assert!(changed.revision > self.revision);
+        match self.encode(view, changed) {
+            Ok(Some(encoder)) => told.events += self.push(changed.revision, encoder),
+            Ok(None) => self.defer_to_history(changed),
+            Err(fault) => {
+                // The streams meet the same fault in history, and end with it.
+                told.fault = Some(fault);
+                self.defer_to_history(changed);
+            }
+        }
+        self.revision = changed.revision;
+        self.deliver_marks();
+    }
+
+    /// Encodes a revision for the groups that want it; `None` if it is too large.
+    fn encode(&self, view: &View, changed: &Changed) -> Result<Option<Encoder>, Fault> {
+        let (mut encoder, mut recipients) = (Encoder::default(), Vec::new());
+        for event in &changed.events {
+            recipients.clear();
+            self.find(event, |recipient| recipients.push(recipient));
+            encoder.add(view, event, &recipients)?;
+            if encoder.bytes() > self.limits.waiting_bytes {
+                return Ok(None);
+            }
+        }
+        Ok(Some(encoder))
+    }
+
+    /// Queues an encoded revision; returns its events, counted once per watcher.
+    fn push(&mut self, revision: Revision, encoder: Encoder) -> usize {
+        let mut events = 0;
+        for (group, encoded) in encoder.finish(|bytes| bytes) {
+            let group = self.groups[group].as_mut().expect("listed");
+            for ((_, from), Members { ids, shared, queue }) in &mut group.members {
                 if *from > revision {
                     continue;
                 }
-                watchers += ids.len();
+                events += encoded.events * ids.len();
+                let ids = shared.get_or_insert_with(|| ids.iter().copied().collect());
                 let delivery = Delivery::Events {
                     revision,
                     encoded: encoded.clone(),
@@ -210,10 +223,24 @@ impl Groups {
                 };
                 self.readers.extend(queue.push(revision, delivery));
             }
-            told.events += events.len() * watchers;
         }
-        self.revision = revision;
-        self.deliver_marks();
+        events
+    }
+
+    /// Makes the streams that want a revision read it from history.
+    fn defer_to_history(&mut self, changed: &Changed) {
+        let mut groups = BTreeSet::new();
+        for event in &changed.events {
+            self.find(event, |recipient| {
+                groups.insert(recipient.number);
+            });
+        }
+        for group in groups {
+            let members = &self.groups[group].as_ref().expect("listed").members;
+            let queues = members.values().map(|members| &members.queue);
+            self.readers
+                .extend(queues.filter_map(|queue| queue.lose(changed.revision)));
+        }
     }
 
     /// Wakes who has something to read since the last call.
@@ -229,11 +256,6 @@ impl Groups {
             .extend(queues.filter_map(|queue| queue.lose(from)));
         self.deliver_marks();
         self.wake_readers();
-    }
-
-    /// There was no stream that could have heard the changes up to `revision`.
-    pub(crate) fn pass(&mut self, revision: Revision) {
-        self.revision = self.revision.max(revision);
     }
 
     pub(crate) fn stop(&mut self) {
@@ -257,32 +279,19 @@ impl Groups {
         }
     }
 
-    /// The groups that want events of a revision, and which events.
-    fn matching(&self, changed: &Changed) -> Vec<(GroupId, Vec<usize>)> {
-        if let [event] = &changed.events[..] {
-            let mut found = Vec::new();
-            self.by_key.find(&event.pair.key_bytes(), |group| {
-                let interest = &self.groups[group].as_ref().expect("listed").interest;
-                if interest.wants(event) {
-                    found.push((group, vec![0]));
-                }
-            });
-            return found;
-        }
-        let mut found: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-        for (place, event) in changed.events.iter().enumerate() {
-            self.by_key.find(&event.pair.key_bytes(), |group| {
-                let interest = &self.groups[group].as_ref().expect("listed").interest;
-                if interest.wants(event) {
-                    found.entry(group).or_default().push(place);
-                }
-            });
-        }
-        found.into_iter().collect()
+    /// Finds the groups that want an event.
+    fn find(&self, event: &Event, mut found: impl FnMut(Recipient)) {
+        self.by_key.find(&event.pair.key_bytes(), |number| {
+            let interest = &self.groups[number].as_ref().expect("listed").interest;
+            if interest.wants(event) {
+                let previous = interest.previous;
+                found(Recipient { number, previous });
+            }
+        });
     }
 
-    fn group_of(&mut self, interest: &Interest) -> GroupId {
-        if let Some(&group) = self.by_interest.get(interest) {
+    fn group_of(&mut self, interest: Arc<Interest>) -> GroupId {
+        if let Some(&group) = self.by_interest.get(&interest) {
             return group;
         }
         let new = Some(Group {
@@ -299,8 +308,8 @@ impl Groups {
                 self.groups.len() - 1
             }
         };
-        self.by_interest.insert(interest.clone(), group);
         self.by_key.insert(&interest.keys, group);
+        self.by_interest.insert(interest, group);
         group
     }
 
@@ -309,54 +318,5 @@ impl Groups {
         self.free.push(group);
         self.by_interest.remove(&interest);
         self.by_key.remove(&interest.keys, group);
-    }
-}
-
-/// Encodes the events of one revision, each form of an event at most once.
-struct Encoder<'a> {
-    view: &'a View,
-    changed: &'a Changed,
-    /// By event, without and with the previous pair.
-    events: Vec<[Option<Bytes>; 2]>,
-    /// All events, without and with previous pairs: what nearly every group gets.
-    all: [Option<Encoded>; 2],
-}
-
-impl<'a> Encoder<'a> {
-    fn new(view: &'a View, changed: &'a Changed) -> Encoder<'a> {
-        Encoder {
-            view,
-            changed,
-            events: vec![[None, None]; changed.events.len()],
-            all: [None, None],
-        }
-    }
-
-    fn encode(&mut self, places: &[usize], previous: bool) -> Result<Encoded, Fault> {
-        if places.len() < self.events.len() {
-            return Ok(Encoded::new(self.events(places, previous)?));
-        }
-        if self.all[usize::from(previous)].is_none() {
-            let encoded = Encoded::new(self.events(places, previous)?);
-            self.all[usize::from(previous)] = Some(encoded);
-        }
-        Ok(self.all[usize::from(previous)].clone().expect("just made"))
-    }
-
-    fn events(&mut self, places: &[usize], previous: bool) -> Result<Arc<[Bytes]>, Fault> {
-        let mut encoded = Vec::with_capacity(places.len());
-        for &place in places {
-            let form = &mut self.events[place][usize::from(previous)];
-            let bytes = match form {
-                Some(bytes) => bytes.clone(),
-                None => {
-                    let event = &self.changed.events[place];
-                    let bytes = event::encode_with(event, previous, self.view)?;
-                    form.insert(bytes).clone()
-                }
-            };
-            encoded.push(bytes);
-        }
-        Ok(encoded.into())
     }
 }

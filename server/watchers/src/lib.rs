@@ -3,7 +3,7 @@
 //! ```text
 //! changes ──publish──> Watchers ──deliver──> a queue per stream ──> Stream ──> Client
 //!                                                                     ▲
-//!                                    history ──CatchUp::read──────────┘
+//!                                    history ──CatchUp::plan──────────┘
 //! ```
 //!
 //! [`Watchers`] finds the watchers of each event, encodes it once for all of them, and puts it into the queues of their
@@ -21,9 +21,11 @@ mod key_index;
 mod limits;
 mod queue;
 mod stream;
+#[cfg(test)]
+mod tests;
 mod watchers;
 
-pub use catch_up::{CatchUp, Step};
+pub use catch_up::{CatchUp, Plan, Step};
 pub use event::Encoded;
 pub use interest::{Interest, is_empty_range};
 pub use limits::Limits;

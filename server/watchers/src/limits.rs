@@ -4,7 +4,8 @@
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Bytes of changes that may wait for their delivery. They exceed it only when very many streams get very many
-    /// events; the streams then read the rest from history.
+    /// events; the streams then read the rest from history. They also read a revision from history, under the limit
+    /// on response memory, if its encoded events are larger than this.
     pub waiting_bytes: usize,
     /// Deliveries queued for one stream: how far a client may lag before it is fed from history.
     pub queued: usize,
@@ -12,8 +13,10 @@ pub struct Limits {
     pub queued_bytes: usize,
     /// Revisions in one response to a watcher that catches up.
     pub read: i64,
-    /// Bytes of events after which reading them ends at the next revision.
+    /// Bytes of events in one step through history, for all watchers together. Only a single revision may be larger.
     pub read_bytes: usize,
+    /// Watchers on all streams together.
+    pub watchers: usize,
 }
 
 impl Default for Limits {
@@ -24,7 +27,10 @@ impl Default for Limits {
             queued_bytes: 4 << 20,
             // etcd's value.
             read: 1000,
-            read_bytes: 4 << 20,
+            // With its header, a response fits the 4 MiB that gRPC clients accept by default.
+            read_bytes: (4 << 20) - (1 << 10),
+            // About 2 GiB of memory, and far more than the largest Kubernetes clusters have.
+            watchers: 2_000_000,
         }
     }
 }

@@ -55,6 +55,9 @@ struct Waiting {
     /// The revision of the last events. Further events of it always fit: a loss starts with a whole revision, or
     /// some watchers would receive it twice.
     begun: Revision,
+    /// A delivery was dropped. All further ones are dropped too, until [`Queue::resume`].
+    is_suspended: bool,
+    /// The revision of that delivery, until the stream has been notified.
     lost: Option<Revision>,
     /// Wakes whoever has found it empty.
     reader: Option<Waker>,
@@ -67,7 +70,13 @@ impl Waiting {
                 self.bytes -= bytes_of(&delivery);
                 Some(delivery)
             }
-            None => self.lost.map(Delivery::Lost),
+            None => self.lost.take().map(Delivery::Lost),
+        }
+    }
+
+    fn lose(&mut self, revision: Revision) {
+        if !std::mem::replace(&mut self.is_suspended, true) {
+            self.lost = Some(revision);
         }
     }
 }
@@ -81,8 +90,7 @@ impl Queue {
         }
     }
 
-    /// The next delivery. A loss is reported after everything queued before it, repeatedly until
-    /// [`Queue::resume`].
+    /// The next delivery. A loss is reported once, after everything queued before it.
     pub(crate) fn poll_next(&self, context: &Context<'_>) -> Poll<Delivery> {
         let mut waiting = self.lock();
         if let Some(delivery) = waiting.next() {
@@ -102,14 +110,14 @@ impl Queue {
 
     /// Accepts deliveries again. The stream's watchers must have left before, so that none was lost since.
     pub(crate) fn resume(&self) {
-        self.lock().lost = None;
+        self.lock().is_suspended = false;
     }
 
     /// Adds a delivery, unless the queue is full or has lost one before. Returns the reader to wake.
     #[must_use]
     pub(crate) fn push(&self, revision: Revision, delivery: Delivery) -> Option<Waker> {
         let mut waiting = self.lock();
-        if waiting.lost.is_some() {
+        if waiting.is_suspended {
             return None;
         }
         let bytes = bytes_of(&delivery);
@@ -121,7 +129,7 @@ impl Queue {
         if is_full && matches!(delivery, Delivery::Mark(..)) {
             // Dropped: the client requests its progress again, and the timer ticks again.
         } else if is_full {
-            waiting.lost = Some(revision);
+            waiting.lose(revision);
         } else {
             waiting.bytes += bytes;
             waiting.deliveries.push_back(delivery);
@@ -136,7 +144,7 @@ impl Queue {
     #[must_use]
     pub(crate) fn lose(&self, revision: Revision) -> Option<Waker> {
         let mut waiting = self.lock();
-        waiting.lost.get_or_insert(revision);
+        waiting.lose(revision);
         waiting.reader.take()
     }
 
@@ -168,7 +176,7 @@ mod tests {
     fn events(revision: i64) -> Delivery {
         Delivery::Events {
             revision: Revision(revision),
-            encoded: Encoded::new(Arc::from([])),
+            encoded: Encoded::default(),
             ids: Arc::from([1]),
             fragment: false,
         }

@@ -15,8 +15,12 @@ use crate::watchers::Watchers;
 
 /// What a stream tells its client.
 pub trait Client {
-    /// The same events, to each of these watchers.
+    /// The same events, to each of these watchers. It sends to the first, and takes further ids only while it is not
+    /// full.
     fn events(&mut self, events: Events<'_>, ids: impl Iterator<Item = i64>);
+
+    /// Whether further responses should wait.
+    fn is_full(&self) -> bool;
 
     /// A watcher has received everything up to this revision; without an id, all of them have.
     fn progress(&mut self, id: Option<i64>, revision: Revision);
@@ -53,6 +57,7 @@ pub struct Stopped;
 /// The watchers of one client.
 ///
 /// Whoever runs it passes on what [`Stream::poll_next`] returns, and reads history for it while [`Stream::behind`] is not 0.
+/// Both pause while it [has unsent responses](Stream::has_unsent).
 pub struct Stream {
     all: Arc<Watchers>,
     id: StreamId,
@@ -65,6 +70,20 @@ pub struct Stream {
     notified: usize,
     /// Deliveries up to this revision may be for watchers that have left.
     left_at: Revision,
+    unsent: Option<Unsent>,
+}
+
+/// Responses that wait because the client became full between two watchers.
+enum Unsent {
+    Events {
+        revision: Revision,
+        encoded: Encoded,
+        ids: Arc<[i64]>,
+        fragment: bool,
+        /// How many of `ids` are done.
+        sent: usize,
+    },
+    Step(Step),
 }
 
 struct Watcher {
@@ -108,6 +127,7 @@ impl Stream {
             behind: 0,
             notified: 0,
             left_at: Revision(0),
+            unsent: None,
         }
     }
 
@@ -127,6 +147,12 @@ impl Stream {
     #[must_use]
     pub fn is_notified(&self) -> bool {
         self.notified > 0
+    }
+
+    /// The member's limit on watchers, if it has been reached.
+    #[must_use]
+    pub fn limit_reached(&self) -> Option<usize> {
+        self.all.is_at_limit().then_some(self.all.limits().watchers)
     }
 
     /// An id for a new watcher: the one that the client wants, or any if that is 0. `None` if it is taken.
@@ -157,6 +183,7 @@ impl Stream {
         self.notified += usize::from(watcher.progress_notify);
         self.behind += 1;
         self.watchers.insert(id, watcher);
+        self.all.count_added();
         if next > revision {
             self.join(id, next);
         }
@@ -167,9 +194,10 @@ impl Stream {
         let Some(watcher) = self.watchers.remove(&id) else {
             return false;
         };
+        self.all.count_removed(1);
         self.notified -= usize::from(watcher.progress_notify);
         match watcher.phase {
-            Phase::Joined(_) => self.left_at = self.all.leave(self.id, id, &watcher.interest),
+            Phase::Joined(_) => self.left_at = self.all.leave(self.id, id),
             Phase::Behind(_) => self.behind -= 1,
             Phase::Compacted => {}
         }
@@ -196,7 +224,11 @@ impl Stream {
     ///
     /// # Errors
     /// When the member stops.
+    ///
+    /// # Panics
+    /// If there are unsent responses, which the delivery would overtake.
     pub fn deliver(&mut self, delivery: Delivery, to: &mut impl Client) -> Result<(), Stopped> {
+        assert!(!self.has_unsent());
         match delivery {
             Delivery::Events {
                 revision,
@@ -204,16 +236,14 @@ impl Stream {
                 ids,
                 fragment,
             } => {
-                let events = Events {
+                self.unsent = Some(Unsent::Events {
                     revision,
-                    encoded: &encoded,
+                    encoded,
+                    ids,
                     fragment,
-                };
-                let ids = ids.iter().copied();
-                match revision > self.left_at && self.notified == 0 {
-                    true => to.events(events, ids),
-                    false => to.events(events, ids.filter(|id| self.receives(*id, revision))),
-                }
+                    sent: 0,
+                });
+                self.send_unsent(to);
             }
             Delivery::Mark(revision, Mark::Asked) => self.tell_progress(revision, to),
             Delivery::Mark(revision, Mark::Tick) => self.tell_silent_ones(revision, to),
@@ -221,6 +251,49 @@ impl Stream {
             Delivery::Stop => return Err(Stopped),
         }
         Ok(())
+    }
+
+    /// Whether responses wait for [`Stream::send_unsent`].
+    #[must_use]
+    pub fn has_unsent(&self) -> bool {
+        self.unsent.is_some()
+    }
+
+    /// Continues with the last delivery or step, until it is done or the client is full.
+    pub fn send_unsent(&mut self, to: &mut impl Client) {
+        let Some(mut unsent) = self.unsent.take() else {
+            return;
+        };
+        let is_done = match &mut unsent {
+            Unsent::Events {
+                revision,
+                encoded,
+                ids,
+                fragment,
+                sent,
+            } => {
+                let events = Events {
+                    revision: *revision,
+                    encoded,
+                    fragment: *fragment,
+                };
+                let mut rest = ids[*sent..].iter().copied();
+                if *revision > self.left_at && self.notified == 0 {
+                    to.events(events, &mut rest);
+                } else {
+                    to.events(
+                        events,
+                        (&mut rest).filter(|id| self.receives(*id, *revision)),
+                    );
+                }
+                *sent = ids.len() - rest.len();
+                *sent == ids.len()
+            }
+            Unsent::Step(step) => self.send_step(step, to),
+        };
+        if !is_done {
+            self.unsent = Some(unsent);
+        }
     }
 
     /// Whether a delivery is for the watcher that has this id now: the one that it was for may have left.
@@ -257,10 +330,7 @@ impl Stream {
 
     /// Deliveries from `from` on did not fit: all watchers continue from there in history.
     fn fall_behind(&mut self, from: Revision) {
-        let joined = self.watchers.values().filter(|watcher| watcher.is_joined());
-        let interests = joined.map(|watcher| &*watcher.interest);
-        self.all.leave_all(self.id, interests);
-        self.queue.resume();
+        self.all.resume(self.id);
         for watcher in self.watchers.values_mut() {
             if let Phase::Joined(first) = watcher.phase {
                 watcher.phase = Phase::Behind(from.max(first));
@@ -287,21 +357,35 @@ impl Stream {
     }
 
     /// Tells the client what was read, and joins the watchers that are no longer behind.
+    ///
+    /// # Panics
+    /// If there are unsent responses.
     pub fn caught_up(&mut self, step: Step, to: &mut impl Client) {
-        for missed in step.compacted {
+        assert!(!self.has_unsent());
+        self.unsent = Some(Unsent::Step(step));
+        self.send_unsent(to);
+    }
+
+    /// Returns whether the step is done.
+    fn send_step(&mut self, step: &mut Step, to: &mut impl Client) -> bool {
+        while !to.is_full()
+            && let Some(missed) = step.compacted.pop_front()
+        {
             if let Some(watcher) = self.behind_still(&missed) {
                 watcher.phase = Phase::Compacted;
                 self.behind -= 1;
                 to.compacted(missed.id, step.compact_revision);
             }
         }
-        for (told, encoded) in step.told {
+        while !to.is_full()
+            && let Some((told, encoded)) = step.told.pop_front()
+        {
             let Some(watcher) = self.behind_still(&told) else {
                 continue;
             };
             let next = step.up_to.next().max(told.next);
             watcher.phase = Phase::Behind(next);
-            if !encoded.events.is_empty() {
+            if encoded.events > 0 {
                 watcher.silent = false;
                 let events = Events {
                     revision: step.revision,
@@ -314,6 +398,7 @@ impl Stream {
                 self.join(told.id, next);
             }
         }
+        step.compacted.is_empty() && step.told.is_empty()
     }
 
     /// The watcher that a step was read for, unless it has left; a new one may have its id by now.
@@ -337,10 +422,6 @@ impl Stream {
 }
 
 impl Watcher {
-    fn is_joined(&self) -> bool {
-        matches!(self.phase, Phase::Joined(_))
-    }
-
     /// Whether its deliveries cover everything up to `revision`, and that is not before its start.
     fn has_reached(&self, revision: Revision) -> bool {
         self.phase.is_joined_at(revision.next()) && self.start <= revision
@@ -349,7 +430,7 @@ impl Watcher {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let interests = self.watchers.values().map(|watcher| &*watcher.interest);
-        self.all.close(self.id, interests);
+        self.all.count_removed(self.watchers.len());
+        self.all.close(self.id);
     }
 }

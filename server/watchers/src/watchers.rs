@@ -1,11 +1,13 @@
 //! The watchers of a member, and the changes on their way to them.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 
 use mvcc::{Changed, Fault, Revision, View};
 
-use crate::groups::{Groups, StreamId};
+use crate::groups::{Command, Groups, StreamId};
 use crate::interest::Interest;
 use crate::limits::Limits;
 use crate::queue::{Mark, Queue};
@@ -16,30 +18,39 @@ const EVENT_BYTES: usize = 64;
 /// is sent together.
 const WAKE_AFTER: usize = 256;
 
-/// The watchers of a member. One thread publishes changes, one delivers them, and any number of streams receive them;
-/// none of them waits for another for longer than it takes to change a list.
+/// The watchers of a member. One thread publishes changes, one delivers them, and any number of streams receive them.
+/// They meet only in the inbox and in the queues, whose locks are held for constant time.
 pub struct Watchers {
     inbox: Mutex<Inbox>,
+    /// Locked for a whole delivery, so only the delivering thread may take it. Streams send it a [`Command`].
     groups: Mutex<Groups>,
+    /// The number of watchers on all streams.
+    count: AtomicUsize,
     limits: Limits,
 }
 
 #[derive(Default)]
 struct Inbox {
+    /// The last revision that was taken for delivery, or that needed none. Commands take effect right after it.
+    revision: Revision,
+    /// The requests of streams during one delivery. Executing one costs less than receiving it did.
+    commands: Vec<(StreamId, Command)>,
     batches: VecDeque<Batch>,
     bytes: usize,
     /// The first and the last revision that were dropped.
     lost: Option<(Revision, Revision)>,
-    /// The last revision that came while there was no stream to tell.
-    unheard: Option<Revision>,
     /// The number of open streams.
     streams: usize,
-    /// Something was taken that is not delivered yet.
-    is_delivering: bool,
+    next_stream: u64,
+    /// Wakes the delivering thread, which has found nothing to take.
+    idle: Option<Waker>,
 }
 
 /// What is delivered next.
 pub struct Taken {
+    /// The revision before these changes.
+    after: Revision,
+    commands: Vec<(StreamId, Command)>,
     batches: VecDeque<Batch>,
     lost: Option<(Revision, Revision)>,
 }
@@ -64,20 +75,24 @@ impl Watchers {
     #[must_use]
     pub fn new(revision: Revision, limits: Limits) -> Watchers {
         Watchers {
-            inbox: Mutex::default(),
+            inbox: Mutex::new(Inbox {
+                revision,
+                ..Inbox::default()
+            }),
             groups: Mutex::new(Groups::new(revision, limits)),
+            count: AtomicUsize::new(0),
             limits,
         }
     }
 
-    /// Queues the changes that were applied. Returns whether there is anybody to deliver them to.
-    pub fn publish(&self, view: View, changes: Vec<Changed>) -> bool {
+    /// Queues the changes that were applied.
+    pub fn publish(&self, view: View, changes: Vec<Changed>) {
         let (Some(first), Some(last)) = (changes.first(), changes.last()) else {
-            return false;
+            return;
         };
         let (first, last) = (first.revision, last.revision);
         if self.is_unheard(last) {
-            return false;
+            return;
         }
         let events = changes.iter().flat_map(|changed| &changed.events);
         let bytes: usize = events
@@ -91,16 +106,15 @@ impl Watchers {
             inbox.bytes += bytes;
             inbox.batches.push_back(Batch { view, changes });
         }
-        true
+        unlock_and_wake(inbox);
     }
 
     /// Without a stream, nothing need be delivered: the next stream begins after `last`.
     fn is_unheard(&self, last: Revision) -> bool {
         let mut inbox = self.lock_inbox();
-        let is_idle = inbox.batches.is_empty() && inbox.lost.is_none() && !inbox.is_delivering;
-        let is_unheard = inbox.streams == 0 && is_idle;
+        let is_unheard = inbox.streams == 0 && inbox.batches.is_empty() && inbox.lost.is_none();
         if is_unheard {
-            inbox.unheard = Some(last);
+            inbox.revision = last;
         }
         is_unheard
     }
@@ -108,29 +122,39 @@ impl Watchers {
     /// Skips revisions that were not published: every stream reads them from history.
     pub fn skip_to(&self, from: Revision, revision: Revision) {
         if from <= revision {
-            self.lock_inbox().lost.get_or_insert((from, revision)).1 = revision;
+            let mut inbox = self.lock_inbox();
+            inbox.lost.get_or_insert((from, revision)).1 = revision;
+            unlock_and_wake(inbox);
         }
     }
 
-    /// Takes what was published since the last call, which must have been delivered.
-    pub fn take(&self) -> Option<Taken> {
+    /// Takes what has arrived since the last call, which must have been delivered. If there is nothing, `waker` is
+    /// woken when there is.
+    pub fn take(&self, waker: &Waker) -> Option<Taken> {
         let mut inbox = self.lock_inbox();
-        inbox.is_delivering = !inbox.batches.is_empty() || inbox.lost.is_some();
-        if !inbox.is_delivering {
+        if inbox.commands.is_empty() && inbox.batches.is_empty() && inbox.lost.is_none() {
+            inbox.idle = Some(waker.clone());
             return None;
         }
+        let after = inbox.revision;
+        let last = inbox.batches.back().and_then(|batch| batch.changes.last());
+        let last = last.map_or(after, |changed| changed.revision);
+        inbox.revision = inbox.lost.map_or(last, |(_, to)| to);
         inbox.bytes = 0;
         Some(Taken {
+            after,
+            commands: std::mem::take(&mut inbox.commands),
             batches: std::mem::take(&mut inbox.batches),
             // Nothing is queued before the dropped revisions are handled.
             lost: inbox.lost.take(),
         })
     }
 
-    /// Puts what was taken into the queues of the streams.
+    /// Executes the commands that were taken, and then puts the changes into the queues of the streams.
     pub fn deliver(&self, taken: Taken) -> Told {
         let mut told = Told::default();
         let mut groups = self.groups();
+        groups.execute(taken.after, taken.commands);
         let mut woken = 0;
         for batch in taken.batches {
             for changed in &batch.changes {
@@ -148,8 +172,11 @@ impl Watchers {
         told
     }
 
-    /// Ends all streams.
+    /// Ends all streams. Only the delivering thread may call this.
     pub fn stop(&self) {
+        if let Some(taken) = self.take(Waker::noop()) {
+            self.deliver(taken);
+        }
         self.groups().stop();
     }
 
@@ -157,67 +184,92 @@ impl Watchers {
         &self.limits
     }
 
+    /// Whether the member has as many watchers as it allows.
+    pub(crate) fn is_at_limit(&self) -> bool {
+        self.count.load(Ordering::Relaxed) >= self.limits.watchers
+    }
+
+    pub(crate) fn count_added(&self) {
+        self.count.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_removed(&self, watchers: usize) {
+        self.count.fetch_sub(watchers, Ordering::Relaxed);
+    }
+
     /// Opens the queue of a new stream.
     pub(crate) fn open(&self) -> (StreamId, Arc<Queue>) {
-        let mut groups = self.groups();
+        let queue = Arc::new(Queue::new(&self.limits));
         let mut inbox = self.lock_inbox();
+        let stream = StreamId(inbox.next_stream);
+        inbox.next_stream += 1;
         inbox.streams += 1;
-        if let Some(last) = inbox.unheard.take() {
-            groups.pass(last);
-        }
-        drop(inbox);
-        groups.open()
+        send(inbox, stream, Command::Open(queue.clone()));
+        (stream, queue)
     }
 
-    /// Removes a stream whose watchers have these interests.
-    pub(crate) fn close<'i>(
-        &self,
-        stream: StreamId,
-        interests: impl Iterator<Item = &'i Interest>,
-    ) {
-        self.groups().close(stream, interests);
-        self.lock_inbox().streams -= 1;
+    /// Removes a stream and its watchers.
+    pub(crate) fn close(&self, stream: StreamId) {
+        let mut inbox = self.lock_inbox();
+        inbox.streams -= 1;
+        send(inbox, stream, Command::Close);
     }
 
-    /// Has events from revision `from` on delivered to watcher `id` of a stream. Returns false if later ones have
-    /// already been delivered to others: the watcher must first read those from history.
+    /// Has events from revision `from` on delivered to watcher `id` of a stream. Returns false if the delivery of some
+    /// of them has already begun: the watcher must first read those from history.
     pub(crate) fn join(
         &self,
         stream: StreamId,
         id: i64,
-        interest: &Interest,
+        interest: &Arc<Interest>,
         from: Revision,
     ) -> bool {
-        self.groups().join(stream, id, interest, from)
+        let inbox = self.lock_inbox();
+        let is_in_time = from > inbox.revision;
+        if is_in_time {
+            let interest = interest.clone();
+            send(inbox, stream, Command::Join { id, interest, from });
+        }
+        is_in_time
     }
 
-    /// Removes watcher `id` of a stream; returns the revision up to which it may have received events.
-    pub(crate) fn leave(&self, stream: StreamId, id: i64, interest: &Interest) -> Revision {
-        self.groups().leave(stream, id, interest)
+    /// Removes watcher `id` of a stream; returns the revision up to which it may still receive deliveries.
+    pub(crate) fn leave(&self, stream: StreamId, id: i64) -> Revision {
+        let inbox = self.lock_inbox();
+        let last = inbox.revision;
+        send(inbox, stream, Command::Leave(id));
+        last
     }
 
-    /// Removes all watchers of a stream; these are their interests.
-    pub(crate) fn leave_all<'i>(
-        &self,
-        stream: StreamId,
-        interests: impl Iterator<Item = &'i Interest>,
-    ) {
-        self.groups().leave_all(stream, interests);
+    /// Removes all watchers of a stream that has lost deliveries, and then lets its queue accept new ones.
+    pub(crate) fn resume(&self, stream: StreamId) {
+        send(self.lock_inbox(), stream, Command::Resume);
     }
 
     /// Puts a mark into a stream's queue, after everything up to `revision`.
     pub(crate) fn mark(&self, stream: StreamId, revision: Revision, mark: Mark) {
-        self.groups().mark(stream, revision, mark);
+        send(self.lock_inbox(), stream, Command::Mark(revision, mark));
     }
 
-    fn groups(&self) -> MutexGuard<'_, Groups> {
-        // A panic of who delivers stops the member; the streams only see its last moments.
+    pub(crate) fn groups(&self) -> MutexGuard<'_, Groups> {
+        // A panic of the delivering thread stops the member.
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_inbox(&self) -> MutexGuard<'_, Inbox> {
         self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn send(mut inbox: MutexGuard<'_, Inbox>, stream: StreamId, command: Command) {
+    inbox.commands.push((stream, command));
+    unlock_and_wake(inbox);
+}
+
+fn unlock_and_wake(mut inbox: MutexGuard<'_, Inbox>) {
+    let idle = inbox.idle.take();
+    drop(inbox);
+    idle.into_iter().for_each(Waker::wake);
 }
 
 #[cfg(test)]
@@ -227,6 +279,7 @@ mod tests {
     use mvcc::KeyRange;
 
     use super::*;
+    use crate::queue::Delivery;
 
     const ALL: Interest = Interest {
         keys: KeyRange::All,
@@ -256,33 +309,43 @@ mod tests {
         Watchers::new(Revision(1), Limits::default())
     }
 
+    fn take(watchers: &Watchers) -> Option<Taken> {
+        watchers.take(Waker::noop())
+    }
+
     /// A watcher that joins is told nothing twice, and misses nothing.
     #[test]
     fn a_stream_may_come_while_changes_for_the_last_one_are_delivered() {
-        let (view, [second, third, _]) = changes();
-        let watchers = watchers();
+        let (view, [second, third, fourth]) = changes();
+        let (watchers, all) = (watchers(), Arc::new(ALL));
         let (gone, _queue) = watchers.open();
-        assert!(watchers.publish(view.clone(), second));
-        let taken = watchers.take().expect("a change");
-        watchers.close(gone, [].iter());
-        assert!(watchers.publish(view, third));
-        let (stream, _queue) = watchers.open();
+        watchers.publish(view.clone(), second);
+        let taken = take(&watchers).expect("a change");
+        watchers.close(gone);
+        watchers.publish(view.clone(), third);
+        let (stream, queue) = watchers.open();
+        assert!(!watchers.join(stream, 1, &all, Revision(3)));
+        assert!(watchers.join(stream, 2, &all, Revision(4)));
         watchers.deliver(taken);
-        assert!(!watchers.join(stream, 1, &ALL, Revision(2)));
-        assert!(watchers.join(stream, 2, &ALL, Revision(3)));
-        watchers.deliver(watchers.take().expect("the next change"));
-        assert!(!watchers.join(stream, 3, &ALL, Revision(3)));
+        watchers.publish(view, fourth);
+        watchers.deliver(take(&watchers).expect("the next change"));
+        assert!(!watchers.join(stream, 3, &all, Revision(4)));
+        let Some(Delivery::Events { revision, ids, .. }) = queue.try_next() else {
+            panic!("no events");
+        };
+        assert_eq!((revision, &ids[..]), (Revision(4), &[2][..]));
     }
 
     #[test]
     fn what_a_leaders_state_skipped_is_read_from_history() {
         let (view, [second, ..]) = changes();
-        let watchers = watchers();
-        assert!(!watchers.publish(view, second), "nobody watches");
+        let (watchers, all) = (watchers(), Arc::new(ALL));
+        watchers.publish(view, second);
+        assert!(take(&watchers).is_none(), "nobody watches");
         watchers.skip_to(Revision(3), Revision(4));
-        watchers.deliver(watchers.take().expect("skipped revisions"));
+        watchers.deliver(take(&watchers).expect("skipped revisions"));
         let (stream, _queue) = watchers.open();
-        assert!(!watchers.join(stream, 1, &ALL, Revision(4)));
-        assert!(watchers.join(stream, 2, &ALL, Revision(5)));
+        assert!(!watchers.join(stream, 1, &all, Revision(4)));
+        assert!(watchers.join(stream, 2, &all, Revision(5)));
     }
 }

@@ -6,9 +6,13 @@
 //!          32 cancel_reason   38 fragment   5a event  5a event ...
 //! ```
 
+use std::io::Write;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
@@ -28,9 +32,12 @@ pub(super) const PREFIX_BYTES: usize = 5;
 /// What precedes the events of a response: the prefix, the header with its four numbers, the id and the fragment flag.
 const HEAD_BYTES_MAX: usize = PREFIX_BYTES + 2 + 4 * 11 + 11 + 2;
 /// Buffered bytes that make a piece of their own: two HTTP/2 frames.
-const PIECE_BYTES: usize = 32 << 10;
-/// An event of this size or more is passed on without a copy; copying a smaller one is cheaper.
+pub(super) const PIECE_BYTES: usize = 32 << 10;
+/// Events of this size or more are passed on without a copy; copying less is cheaper.
 const SHARED_FROM_BYTES: usize = 16 << 10;
+/// The messages that are compressed for a client that sends gzip. Smaller ones gain too little, and larger ones would
+/// occupy a thread of the runtime for too long. gRPC has a flag for each message.
+const COMPRESSED_BYTES: RangeInclusive<usize> = 1 << 10..=4 << 20;
 
 /// Sends a response without events.
 pub(super) fn send(response: &WatchResponse, to: &mut dyn Answers) {
@@ -100,28 +107,18 @@ pub(super) struct Events<'a> {
 impl Events<'_> {
     /// Sends them to the watcher with this id.
     pub(super) fn send(&self, id: i64, to: &mut dyn Answers) {
-        let mut events = &self.encoded.events[..];
+        let encoded = self.encoded;
         // The fragment flag takes two bytes, the id at most eleven.
         let head_bytes = 2 + self.header.encoded_len() + 13;
-        let whole = |max: usize| head_bytes + self.encoded.bytes < max;
-        if self.part_bytes_max.is_none_or(whole) || events.len() < 2 {
-            self.response(id, events, self.encoded.bytes, false, to);
+        let is_exceeded = |max: &usize| head_bytes + encoded.bytes >= *max;
+        let Some(bytes_max) = self.part_bytes_max.filter(is_exceeded) else {
+            self.response(id, &encoded.pieces, encoded.bytes, false, to);
             return;
-        }
-        let bytes_max = self.part_bytes_max.unwrap_or(usize::MAX);
-        let bytes_max = bytes_max.saturating_sub(head_bytes);
-        while !events.is_empty() {
-            let mut bytes = events[0].len();
-            let mut count = 1;
-            while let Some(next) = events.get(count)
-                && bytes + next.len() < bytes_max
-            {
-                bytes += next.len();
-                count += 1;
-            }
-            let (part, rest) = events.split_at(count);
-            self.response(id, part, bytes, !rest.is_empty(), to);
-            events = rest;
+        };
+        let fragments = encoded.fragments(bytes_max.saturating_sub(head_bytes));
+        for (number, pieces) in fragments.iter().enumerate() {
+            let bytes = pieces.iter().map(Bytes::len).sum();
+            self.response(id, pieces, bytes, number + 1 < fragments.len(), to);
         }
     }
 
@@ -160,10 +157,20 @@ pub(super) struct Frames {
     /// Bytes in `pieces`.
     bytes: usize,
     late: Arc<Notify>,
+    is_gzip: bool,
 }
 
 impl Answers for Frames {
     fn send(&mut self, first: &[u8], rest: &[Bytes]) {
+        let bytes = first.len() + rest.iter().map(Bytes::len).sum::<usize>();
+        if self.is_gzip && COMPRESSED_BYTES.contains(&bytes) {
+            let message = gzip(&first[PREFIX_BYTES..], rest).expect("writes to memory");
+            self.buffer.put_u8(1);
+            self.buffer
+                .put_u32(u32::try_from(message.len()).expect("a few MiB"));
+            self.buffer.put_slice(&message);
+            return;
+        }
         self.buffer.put_slice(first);
         for event in rest {
             if event.len() < SHARED_FROM_BYTES {
@@ -188,7 +195,22 @@ impl Answers for Frames {
     }
 }
 
+fn gzip(first: &[u8], rest: &[Bytes]) -> std::io::Result<Vec<u8>> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(first)?;
+    rest.iter().try_for_each(|piece| encoder.write_all(piece))?;
+    encoder.finish()
+}
+
 impl Frames {
+    /// Frames that compress their messages, if `is_gzip`.
+    pub(super) fn new(is_gzip: bool) -> Frames {
+        Frames {
+            is_gzip,
+            ..Frames::default()
+        }
+    }
+
     fn cut_piece(&mut self) {
         if !self.buffer.is_empty() {
             let piece = self.buffer.split().freeze();
@@ -212,7 +234,14 @@ impl Frames {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use mvcc::{KeyRange, LeaseId, Revision};
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::{array, option};
     use proto::mvccpb::{Event, KeyValue};
+    use watchers::{Interest, Limits, NewWatcher, Stream, Watchers};
 
     use super::*;
 
@@ -237,7 +266,12 @@ mod tests {
             };
             Bytes::from(response.encode_to_vec())
         };
-        Encoded::new(events.iter().map(field).collect())
+        let pieces: Arc<[Bytes]> = events.iter().map(field).collect();
+        Encoded {
+            events: events.len(),
+            bytes: pieces.iter().map(Bytes::len).sum(),
+            pieces,
+        }
     }
 
     fn read(frames: &mut Frames) -> Vec<WatchResponse> {
@@ -252,36 +286,126 @@ mod tests {
         responses
     }
 
-    #[test]
-    fn responses_read_back_as_they_were_meant() {
-        let header = ResponseHeader {
-            cluster_id: u64::MAX,
-            member_id: u64::MAX,
-            revision: i64::MAX,
-            raft_term: u64::MAX,
-        };
-        let events = [event(3), event(SHARED_FROM_BYTES), event(PIECE_BYTES)];
-        let mut frames = Frames::default();
-        let ids = ids(u64::MAX, u64::MAX);
-        let all = Events {
-            header: Header {
-                ids: &ids,
-                revision: i64::MAX,
-                term: u64::MAX,
-            },
-            encoded: &encoded(&events),
-            part_bytes_max: None,
-        };
-        for id in [0, 5, -1] {
-            all.send(id, &mut frames);
+    /// Numbers of every encoded length, and 0, which is left out.
+    fn number() -> impl Strategy<Value = u64> {
+        (any::<u64>(), 0..=64u32).prop_map(|(bits, shift)| bits.checked_shr(shift).unwrap_or(0))
+    }
+
+    /// Sizes around those at which a length needs another byte, or an event is no longer copied.
+    fn value_bytes() -> impl Strategy<Value = usize> {
+        prop_oneof![4 => 0..140usize, 1 => 4050..4100usize, 1 => 16_330..16_400usize]
+    }
+
+    /// Applies one revision for each operation: a put with a value of this size and a lease, or else a deletion. Returns
+    /// the events as the server encodes them, and as generated messages.
+    fn history(operations: &[(u8, Option<(usize, u64)>)], previous: bool) -> (Encoded, Vec<Event>) {
+        struct Captured(Encoded);
+        impl watchers::Client for Captured {
+            fn events(&mut self, events: watchers::Events<'_>, _: impl Iterator<Item = i64>) {
+                self.0 = events.encoded.clone();
+            }
+            fn is_full(&self) -> bool {
+                false
+            }
+            fn progress(&mut self, _: Option<i64>, _: Revision) {}
+            fn compacted(&mut self, _: i64, _: Revision) {}
         }
-        let responses = read(&mut frames);
-        assert_eq!(responses.len(), 3);
-        for (response, id) in responses.iter().zip([0, 5, -1]) {
-            assert_eq!(response.watch_id, id);
-            assert_eq!(response.header, Some(header));
-            assert_eq!(response.events, events);
-            assert!(!response.fragment);
+
+        let disk = Arc::new(storage::disk::simulated::SimulatedDisk::new());
+        let store = storage::Store::create(disk, "/db".as_ref()).expect("a store");
+        let store = mvcc::Store::open(store.committed().clone());
+        let mut store = store.expect("open").store;
+        let (mut pairs, mut events) = (BTreeMap::<u8, KeyValue>::new(), Vec::new());
+        for &(name, put) in operations {
+            let mut change = store.change();
+            let mut kv = KeyValue {
+                key: vec![name].into(),
+                mod_revision: events.len() as i64 + 2,
+                ..Default::default()
+            };
+            let before = pairs.remove(&name);
+            if let Some((bytes, lease)) = put {
+                kv.value = vec![7; bytes].into();
+                kv.lease = lease.cast_signed();
+                kv.version = before.as_ref().map_or(1, |old| old.version + 1);
+                kv.create_revision =
+                    (before.as_ref()).map_or(kv.mod_revision, |old| old.create_revision);
+                change.put(
+                    &kv.key,
+                    &kv.value,
+                    (lease != 0).then_some(LeaseId(kv.lease)),
+                );
+                pairs.insert(name, kv.clone());
+            } else {
+                change.delete_range(&KeyRange::Single(kv.key.clone()));
+            }
+            if change.finish().is_some() {
+                events.push(Event {
+                    r#type: i32::from(put.is_none()),
+                    kv: Some(kv),
+                    prev_kv: before.filter(|_| previous),
+                });
+            }
+        }
+        let view = store.view();
+        let all = Watchers::new(view.revision(), Limits::default());
+        let mut stream = Stream::open(Arc::new(all));
+        let watcher = NewWatcher {
+            interest: Interest {
+                keys: KeyRange::All,
+                puts: true,
+                deletes: true,
+                previous,
+                fragment: true,
+            },
+            start: Revision(1),
+            progress_notify: false,
+        };
+        stream.add(0, watcher, view.revision());
+        let plan = stream.catch_up().plan(&view, usize::MAX).expect("history");
+        let mut captured = Captured(Encoded::default());
+        stream.caught_up(plan.read(|bytes| bytes).expect("history"), &mut captured);
+        (captured.0, events)
+    }
+
+    proptest! {
+        #[test]
+        fn responses_equal_the_encoding_of_prost(
+            operations in vec((0..3u8, option::weighted(0.7, (value_bytes(), number()))), 0..20),
+            previous: bool,
+            [cluster_id, member_id, revision, raft_term, id] in array::uniform5(number()),
+            part_bytes_max in option::of(prop_oneof![0..500usize, 0..100_000usize]),
+        ) {
+            let (encoded, events) = history(&operations, previous);
+            prop_assume!(!events.is_empty());
+            let (revision, watch_id) = (revision.cast_signed(), id.cast_signed());
+            let ids = ids(cluster_id, member_id);
+            let header = Header { ids: &ids, revision, term: raft_term };
+            let mut frames = Frames::default();
+            Events { header, encoded: &encoded, part_bytes_max }.send(watch_id, &mut frames);
+            let sent = frames.pieces.concat().into_iter().chain(frames.buffer.to_vec());
+            let sent: Vec<u8> = sent.collect();
+
+            // Only the number of events in each fragment is taken from the result.
+            let (mut expected, mut rest) = (Vec::new(), &events[..]);
+            for fragment in read(&mut frames) {
+                let part = rest.split_off(..fragment.events.len()).expect("no more events");
+                let response = WatchResponse {
+                    header: Some(ResponseHeader { cluster_id, member_id, revision, raft_term }),
+                    watch_id,
+                    fragment: !rest.is_empty(),
+                    events: part.to_vec(),
+                    ..Default::default()
+                };
+                let length = response.encoded_len();
+                let fits = part_bytes_max.is_none_or(|max| length < max);
+                prop_assert!(part.len() == 1 || part.len() > 1 && fits);
+                expected.push(0);
+                expected.extend((length as u32).to_be_bytes());
+                expected.extend(response.encode_to_vec());
+            }
+            prop_assert!(rest.is_empty());
+            prop_assert_eq!(sent, expected);
         }
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tonic::{Request, Status};
 
-use super::frames::PREFIX_BYTES;
+use super::frames::{Frames, PREFIX_BYTES};
 use super::session::Session;
 use super::{PIECES_WAITING_MAX, Piece, run};
 use crate::this_member::Member;
@@ -34,7 +34,8 @@ impl InProcess {
         };
         let requests = tokio_stream::once(Ok(request));
         let requests = requests.chain(tokio_stream::empty());
-        tokio::spawn(run(Session::new(member, call), requests, sender));
+        let session = Session::new(member, call);
+        tokio::spawn(run(session, requests, Frames::default(), sender));
         InProcess {
             pieces,
             buffer: BytesMut::new(),

@@ -5,6 +5,7 @@
 //! responses as bytes, without the generated messages: each event is encoded once and shared by all its watchers.
 
 mod frames;
+mod history;
 mod in_process;
 mod responses;
 mod session;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{FutureExt, Stream, StreamExt};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::StreamBody;
@@ -25,7 +26,7 @@ use hyper::body::Frame;
 use prost::Message;
 use proto::etcdserverpb::WatchRequest;
 use tokio::sync::mpsc;
-use tokio_stream::{Stream, StreamExt};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::codec::{Codec, CompressionEncoding, Streaming};
 use tonic::metadata::MetadataMap;
@@ -34,7 +35,7 @@ use tonic_prost::ProstCodec;
 
 use crate::http::{Answers, CallBody, Dialogue};
 use crate::this_member::{MESSAGE_OVERHEAD, Member};
-use frames::Frames;
+use frames::{Frames, PIECE_BYTES};
 pub(super) use in_process::InProcess;
 use session::Session;
 
@@ -99,12 +100,13 @@ enum Piece {
 async fn run(
     mut session: Session,
     requests: impl Stream<Item = Result<WatchRequest, Status>>,
+    mut frames: Frames,
     client: mpsc::Sender<Piece>,
 ) {
     let mut requests = pin!(requests);
     let mut has_all = false;
-    let mut frames = Frames::default();
-    loop {
+    let late = frames.late().clone();
+    let status = loop {
         let more = poll_fn(|context| match session.poll(context, &mut frames) {
             Poll::Pending if frames.are_empty() => Poll::Pending,
             Poll::Pending => Poll::Ready(None),
@@ -125,15 +127,33 @@ async fn run(
                 }
             },
         };
-        for piece in frames.take() {
-            if client.send(Piece::Data(piece)).await.is_err() {
-                return;
+        tokio::select! {
+            biased;
+            () = send_copies(frames.take(), &client) => {}
+            () = late.notified() => {
+                tracing::warn!("ended a watch: the client reads too slowly while others wait");
+                break Status::unavailable(
+                    "etcdserver: the client reads too slowly while others wait for --answer-memory-bytes",
+                );
             }
         }
         if let Some(status) = end {
-            // The client may have disconnected.
-            let _ = client.send(Piece::End(status)).await;
-            return;
+            break status;
+        }
+    };
+    drop(session);
+    // The client may have disconnected.
+    let _ = client.send(Piece::End(status)).await;
+}
+
+/// Sends small copies, so that only this task holds response memory, and can release it if the client stalls.
+async fn send_copies(pieces: Vec<Bytes>, client: &mpsc::Sender<Piece>) {
+    for piece in pieces {
+        for chunk in piece.chunks(PIECE_BYTES) {
+            let Ok(slot) = client.reserve().await else {
+                return;
+            };
+            slot.send(Piece::Data(Bytes::copy_from_slice(chunk)));
         }
     }
 }
@@ -152,8 +172,13 @@ pub(super) fn serve(member: Arc<Member>, request: Request<CallBody>) -> Response
     let decoder = ProstCodec::<(), WatchRequest>::default().decoder();
     let requests = Streaming::new_request(decoder, body, encoding, Some(received_max));
     let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-    let session = run(Session::new(member, caller), requests, sender);
-    let frames = pieces(session, receiver).map(|piece| {
+    let session = Session::new(member, caller);
+    // The task starts on the runtime that reads the body: this may be the thread of a connection.
+    let pieces = async move {
+        tokio::spawn(run(session, requests, Frames::new(is_gzip), sender));
+        ReceiverStream::new(receiver)
+    };
+    let frames = pieces.flatten_stream().map(|piece| {
         Ok::<_, Infallible>(match piece {
             Piece::Data(data) => Frame::data(data),
             Piece::End(status) => Frame::trailers(trailers(&status)),
@@ -162,26 +187,11 @@ pub(super) fn serve(member: Arc<Member>, request: Request<CallBody>) -> Response
     let mut response = Response::new(Body::new(StreamBody::new(frames)));
     let content_type = HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(CONTENT_TYPE, content_type);
+    if is_gzip {
+        let gzip = HeaderValue::from_static("gzip");
+        response.headers_mut().insert("grpc-encoding", gzip);
+    }
     response
-}
-
-/// The pieces of a response. Whoever reads them runs the session, so that none waits for another task.
-fn pieces(
-    session: impl Future<Output = ()> + Send + 'static,
-    mut receiver: mpsc::Receiver<Piece>,
-) -> impl Stream<Item = Piece> + Send {
-    let mut session = Some(Box::pin(session));
-    stream::poll_fn(move |context| {
-        if let Poll::Ready(piece @ Some(_)) = receiver.poll_recv(context) {
-            return Poll::Ready(piece);
-        }
-        if let Some(running) = &mut session
-            && running.as_mut().poll(context).is_ready()
-        {
-            session = None;
-        }
-        receiver.poll_recv(context)
-    })
 }
 
 fn trailers(status: &Status) -> HeaderMap {

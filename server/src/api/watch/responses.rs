@@ -30,11 +30,6 @@ impl<'a> Responses<'a> {
             events: 0,
         }
     }
-
-    /// Whether the next ones should wait.
-    pub(super) fn are_full(&self) -> bool {
-        self.to.are_full()
-    }
 }
 
 impl Client for Responses<'_> {
@@ -53,8 +48,15 @@ impl Client for Responses<'_> {
         for id in ids {
             response.send(id, self.to);
             watchers += 1;
+            if self.to.are_full() {
+                break;
+            }
         }
-        self.events += watchers * events.encoded.events.len();
+        self.events += watchers * events.encoded.events;
+    }
+
+    fn is_full(&self) -> bool {
+        self.to.are_full()
     }
 
     fn progress(&mut self, id: Option<i64>, revision: Revision) {

@@ -13,17 +13,18 @@ use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use state_machine::key_range;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Status};
-use watchers::{Delivery, Interest, Mark, NewWatcher, Step, Stream, is_empty_range};
+use watchers::{Client, Delivery, Interest, Mark, NewWatcher, Stream, is_empty_range};
 
-use super::frames;
 use super::responses::{NO_WATCHER, Responses};
+use super::{frames, history};
 use crate::clock;
 use crate::http::Answers;
 use crate::random;
 use crate::requests::NoAnswer;
+use crate::response_memory::MemoryPermit;
 use crate::status::{of_lost_task, of_refusal};
 use crate::this_member::Member;
 
@@ -38,7 +39,9 @@ pub(super) struct Session {
     /// How many of its watchers the metrics count as fed from history.
     slow: usize,
     /// Reads history for those that are behind.
-    step: Option<JoinHandle<Result<Step, mvcc::Fault>>>,
+    step: Option<AbortOnDropHandle<Result<history::Read, Status>>>,
+    /// The memory of the last step, until all its responses are sent and the stream is no longer full.
+    permit: MemoryPermit,
     /// When idle watchers are due for a progress notification.
     ticks: Interval,
 }
@@ -56,6 +59,7 @@ impl Session {
             stream,
             slow: 0,
             step: None,
+            permit: MemoryPermit::default(),
             ticks,
         }
     }
@@ -71,9 +75,18 @@ impl Session {
 
     fn go_on(&mut self, context: &mut Context<'_>, to: &mut dyn Answers) -> Result<(), Status> {
         while !to.are_full() {
-            let has_more = self.deliver_waiting(context, to)?
-                | self.catch_up(context, to)?
-                | self.tick(context);
+            if self.stream.has_unsent() {
+                // The client has taken the responses so far: its time for the next ones starts now.
+                self.permit.sent_by(to.late());
+                let mut responses = Responses::new(&self.member, &self.ids, to);
+                self.stream.send_unsent(&mut responses);
+                self.count_slow();
+                continue;
+            }
+            self.permit = MemoryPermit::default();
+            let has_more = self.catch_up(context, to)?
+                || self.tick(context)
+                || self.deliver_waiting(context, to)?;
             if !has_more {
                 break;
             }
@@ -98,7 +111,7 @@ impl Session {
             }
             let delivered = self.stream.deliver(delivery, &mut responses);
             delivered.map_err(|_stopped| NoAnswer::Stopped)?;
-            if responses.are_full() {
+            if responses.is_full() || self.stream.has_unsent() {
                 break;
             }
             delivery = match self.stream.try_next() {
@@ -126,10 +139,9 @@ impl Session {
         to: &mut dyn Answers,
     ) -> Result<bool, Status> {
         if self.step.is_none() && self.stream.behind() > 0 {
-            let (missed, state) = (self.stream.catch_up(), self.member.state());
-            self.step = Some(tokio::task::spawn_blocking(move || {
-                missed.read(&state.view)
-            }));
+            let missed = self.stream.catch_up();
+            let read = history::read(self.member.clone(), missed, to.late().clone());
+            self.step = Some(AbortOnDropHandle::new(tokio::spawn(read)));
         }
         let Some(step) = &mut self.step else {
             return Ok(false);
@@ -138,18 +150,14 @@ impl Session {
             return Ok(false);
         };
         self.step = None;
-        match found {
-            Ok(Ok(found)) => {
-                let mut responses = Responses::new(&self.member, &self.ids, to);
-                self.stream.caught_up(found, &mut responses);
-                let events = responses.events as u64;
-                self.member.metrics().watch.events.inc_by(events);
-                self.count_slow();
-                Ok(true)
-            }
-            Ok(Err(fault)) => Err(self.member.cannot_read(fault)),
-            Err(error) => Err(of_lost_task(&error)),
-        }
+        let (step, permit) = found.map_err(|lost| of_lost_task(&lost))??;
+        self.permit = permit;
+        let events = step.events() as u64;
+        self.member.metrics().watch.events.inc_by(events);
+        let mut responses = Responses::new(&self.member, &self.ids, to);
+        self.stream.caught_up(step, &mut responses);
+        self.count_slow();
+        Ok(true)
     }
 
     /// Asks for the next progress notifications when they are due; returns whether they are.
@@ -243,6 +251,12 @@ impl Session {
         let keys = key_range(key, request.range_end.clone());
         if is_empty_range(&keys) {
             return Err("mvcc: watcher range is empty".to_owned());
+        }
+        if let Some(limit) = self.stream.limit_reached() {
+            return Err(format!(
+                "rpc error: code = ResourceExhausted desc = etcdserver: too many watchers: \
+                 a member allows {limit}; cancel some, or watch through another member"
+            ));
         }
         let Some(id) = self.stream.free_id(request.watch_id) else {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());

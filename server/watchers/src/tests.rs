@@ -1,0 +1,342 @@
+//! A stream with many watchers, driven step by step.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::Waker;
+
+use bytes::Bytes;
+use mvcc::{KeyRange, Revision, Store};
+use proptest::prelude::*;
+
+use crate::event::Field;
+use crate::{Client, Encoded, Events, Interest, Limits, Mark, NewWatcher, Stream, Taken, Watchers};
+
+/// A client that is full after `capacity` responses.
+#[derive(Default)]
+struct Recorder {
+    capacity: usize,
+    responses: Vec<(i64, Encoded)>,
+    /// Each progress notification, after how many responses.
+    progress: Vec<(usize, Revision)>,
+}
+
+impl Client for Recorder {
+    fn events(&mut self, events: Events<'_>, ids: impl Iterator<Item = i64>) {
+        for id in ids.take(self.capacity) {
+            self.responses.push((id, events.encoded.clone()));
+            self.capacity -= 1;
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.capacity == 0
+    }
+
+    fn progress(&mut self, _: Option<i64>, revision: Revision) {
+        self.progress.push((self.responses.len(), revision));
+    }
+
+    fn compacted(&mut self, _: i64, _: Revision) {
+        panic!("nothing is compacted");
+    }
+}
+
+struct Fixture {
+    store: Store,
+    all: Arc<Watchers>,
+    taken: Option<Taken>,
+    stream: Stream,
+    client: Recorder,
+}
+
+fn interest(keys: KeyRange, previous: bool) -> Interest {
+    Interest {
+        keys,
+        puts: true,
+        deletes: true,
+        previous,
+        fragment: false,
+    }
+}
+
+impl Fixture {
+    fn new(limits: Limits) -> Fixture {
+        let disk = Arc::new(storage::disk::simulated::SimulatedDisk::new());
+        let store = storage::Store::create(disk, "/db".as_ref()).expect("a store");
+        let all = Arc::new(Watchers::new(Revision(1), limits));
+        Fixture {
+            store: Store::open(store.committed().clone()).expect("open").store,
+            stream: Stream::open(all.clone()),
+            all,
+            taken: None,
+            client: Recorder::default(),
+        }
+    }
+
+    fn revision(&mut self) -> Revision {
+        self.store.view().revision()
+    }
+
+    fn add(&mut self, id: i64, interest: Interest, start: Revision) {
+        let new = NewWatcher {
+            interest,
+            start,
+            progress_notify: false,
+        };
+        let revision = self.revision();
+        self.stream.add(id, new, revision);
+    }
+
+    /// Puts these keys in one revision.
+    fn put(&mut self, keys: impl IntoIterator<Item = u16>, value_bytes: usize) {
+        let mut change = self.store.change();
+        for key in keys {
+            change.put(&key.to_be_bytes(), &vec![7; value_bytes], None);
+        }
+        let changes = change.finish().into_iter().collect();
+        self.all.publish(self.store.view(), changes);
+    }
+
+    /// Half a round of the delivering thread; returns whether it had work.
+    fn deliver(&mut self) -> bool {
+        if let Some(taken) = self.taken.take() {
+            self.all.deliver(taken);
+            return true;
+        }
+        self.taken = self.all.take(Waker::noop());
+        self.taken.is_some()
+    }
+
+    /// One action of the stream's task; returns whether it had work.
+    fn send(&mut self, capacity: usize) -> bool {
+        self.client.capacity = capacity;
+        if self.stream.has_unsent() {
+            self.stream.send_unsent(&mut self.client);
+        } else if let Some(delivery) = self.stream.try_next() {
+            let delivered = self.stream.deliver(delivery, &mut self.client);
+            delivered.expect("not stopped");
+        } else if self.stream.behind() > 0 {
+            let view = self.store.view();
+            let plan = self.stream.catch_up().plan(&view, usize::MAX);
+            let step = plan.and_then(|plan| plan.read(|bytes| bytes));
+            let step = step.expect("history");
+            self.stream.caught_up(step, &mut self.client);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn settle(&mut self) {
+        while self.deliver() | self.send(usize::MAX) {}
+    }
+
+    /// The encoding of the events from revision `first` up to `last`.
+    fn expected(&mut self, interest: &Interest, first: Revision, last: Revision) -> Vec<u8> {
+        let (view, mut bytes) = (self.store.view(), Vec::new());
+        for event in view.history(first).expect("history") {
+            let event = event.expect("an event");
+            if event.position.revision <= last && interest.keys.contains(event.pair.key()) {
+                let field = Field::read(&event, interest.previous, &view);
+                field.expect("a pair").encode(&mut bytes);
+            }
+        }
+        bytes
+    }
+
+    /// The events in these responses that are for one watcher.
+    fn received(&self, id: i64, responses: std::ops::Range<usize>) -> Vec<u8> {
+        let responses = self.client.responses[responses].iter();
+        let own = responses.filter(|(to, _)| *to == id);
+        own.flat_map(|(_, encoded)| encoded.pieces.concat())
+            .collect()
+    }
+}
+
+/// With a lock in common, this test would deadlock.
+#[test]
+fn streams_do_not_wait_for_a_delivery() {
+    let mut fixture = Fixture::new(Limits::default());
+    let all = fixture.all.clone();
+    let _delivering = all.groups();
+    drop(Stream::open(all.clone()));
+    fixture.add(1, interest(KeyRange::All, false), Revision(0));
+    fixture.stream.mark(Revision(1), Mark::Asked);
+    assert!(fixture.stream.cancel(1));
+}
+
+#[test]
+fn large_revision_is_shared_and_sent_as_the_client_reads() {
+    for is_live in [true, false] {
+        let mut fixture = Fixture::new(Limits::default());
+        if !is_live {
+            fixture.put(0..5000, 10);
+        }
+        for id in 0..3 {
+            fixture.add(id, interest(KeyRange::All, false), Revision(2));
+        }
+        if is_live {
+            fixture.put(0..5000, 10);
+        }
+        while fixture.deliver() {}
+        fixture.send(1);
+        assert_eq!(fixture.client.responses.len(), 1);
+        fixture.stream.cancel(1);
+        fixture.settle();
+        let [(0, first), (2, second)] = &fixture.client.responses[..] else {
+            panic!("other responses");
+        };
+        assert!(Arc::ptr_eq(&first.pieces, &second.pieces));
+        assert!(first.events == 5000 && first.pieces.len() < 5);
+    }
+}
+
+#[test]
+fn revision_above_the_limit_is_read_from_history() {
+    let mut fixture = Fixture::new(Limits {
+        waiting_bytes: 1000,
+        ..Limits::default()
+    });
+    fixture.add(0, interest(KeyRange::All, false), Revision(0));
+    fixture.put(0..3, 500);
+    while fixture.deliver() {}
+    fixture.send(1);
+    assert_eq!(fixture.stream.behind(), 1);
+    fixture.settle();
+    assert_eq!(fixture.client.responses[0].1.events, 3);
+}
+
+#[test]
+fn step_exceeds_its_limit_only_for_a_single_revision() {
+    let mut fixture = Fixture::new(Limits {
+        read_bytes: 2500,
+        ..Limits::default()
+    });
+    for keys in [1, 1, 1, 3, 1, 2] {
+        fixture.put(0..keys, 1000);
+    }
+    fixture.add(0, interest(KeyRange::All, false), Revision(2));
+    fixture.settle();
+    let responses = fixture.client.responses.iter();
+    let counts: Vec<usize> = responses.map(|(_, encoded)| encoded.events).collect();
+    assert_eq!(counts, [2, 1, 3, 1, 2]);
+}
+
+#[test]
+fn limit_counts_the_watchers_of_all_streams() {
+    let mut fixture = Fixture::new(Limits {
+        watchers: 2,
+        ..Limits::default()
+    });
+    let other = Stream::open(fixture.all.clone());
+    let add =
+        |fixture: &mut Fixture, id| fixture.add(id, interest(KeyRange::All, false), Revision(0));
+    add(&mut fixture, 0);
+    add(&mut fixture, 1);
+    assert_eq!(other.limit_reached(), Some(2));
+    fixture.stream.cancel(0);
+    assert_eq!(other.limit_reached(), None);
+    add(&mut fixture, 2);
+    drop(fixture);
+    assert_eq!(other.limit_reached(), None);
+}
+
+/// With work that is quadratic in the watchers, this test would take minutes.
+#[test]
+fn many_watchers_of_one_key_join_and_leave() {
+    const WATCHERS: i64 = 200_000;
+    let mut fixture = Fixture::new(Limits::default());
+    for id in 0..WATCHERS {
+        fixture.add(id, interest(KeyRange::All, false), Revision(0));
+    }
+    for id in 1..WATCHERS {
+        fixture.stream.cancel(id);
+    }
+    fixture.put([0], 1);
+    fixture.settle();
+    assert!(matches!(fixture.client.responses[..], [(0, _)]));
+}
+
+#[derive(Debug, Clone)]
+enum Action {
+    /// Cancels the watcher with this id, or creates it with a start relative to the current revision.
+    Toggle(i64, Interest, i64),
+    Put(Vec<u16>, usize),
+    Deliver,
+    Send(usize),
+    AskProgress,
+}
+
+fn action() -> impl Strategy<Value = Action> {
+    let key = |number: u16| Bytes::copy_from_slice(&number.to_be_bytes());
+    let keys = prop_oneof![
+        Just(KeyRange::All),
+        (0..2u16).prop_map(move |number| KeyRange::Single(key(number))),
+        Just(KeyRange::From(key(2))),
+    ];
+    let toggle = (0..6i64, keys, any::<bool>(), -4..4i64);
+    let put = (
+        prop::sample::subsequence(vec![0, 1, 2, 3], 1..=4).prop_shuffle(),
+        prop::sample::select(vec![0, 10, 10, 3000, 30_000]),
+    );
+    prop_oneof![
+        2 => toggle.prop_map(|(id, keys, previous, start)| Action::Toggle(id, interest(keys, previous), start)),
+        3 => put.prop_map(|(keys, bytes)| Action::Put(keys, bytes)),
+        4 => Just(Action::Deliver),
+        4 => (1..3usize).prop_map(Action::Send),
+        1 => Just(Action::AskProgress),
+    ]
+}
+
+proptest! {
+    /// [WA-11], [WA-16], [WA-19]
+    #[test]
+    fn every_interleaving_delivers_each_event_once_and_in_order(
+        actions in prop::collection::vec(action(), 0..100),
+        queued in prop::sample::select(vec![1, 3, 100]),
+    ) {
+        let mut fixture = Fixture::new(Limits {
+            waiting_bytes: 150_000,
+            queued,
+            read: 3,
+            read_bytes: 10_000,
+            ..Limits::default()
+        });
+        // By id: the interest, the first revision, and the number of responses before its creation.
+        let mut live: BTreeMap<i64, (Interest, Revision, usize)> = BTreeMap::new();
+        for action in actions {
+            let (revision, responses) = (fixture.revision(), fixture.client.responses.len());
+            match action {
+                Action::Toggle(id, interest, start) => {
+                    if let Some((interest, first, since)) = live.remove(&id) {
+                        let expected = fixture.expected(&interest, first, revision);
+                        prop_assert!(expected.starts_with(&fixture.received(id, since..responses)));
+                        fixture.stream.cancel(id);
+                    } else {
+                        let first = Revision((revision.0 + start).max(1));
+                        fixture.add(id, interest.clone(), first);
+                        live.insert(id, (interest, first, responses));
+                    }
+                }
+                Action::Put(keys, bytes) => fixture.put(keys, bytes),
+                Action::Deliver => _ = fixture.deliver(),
+                Action::Send(capacity) => _ = fixture.send(capacity),
+                Action::AskProgress => fixture.stream.mark(revision, Mark::Asked),
+            }
+            let new = &fixture.client.responses[responses..];
+            prop_assert!(new.iter().all(|(id, _)| live.contains_key(id)));
+            if let Some((responses, progress)) = fixture.client.progress.pop() {
+                for (id, (interest, first, since)) in &live {
+                    let expected = fixture.expected(interest, *first, progress);
+                    prop_assert!(fixture.received(*id, *since..responses).starts_with(&expected));
+                }
+            }
+        }
+        fixture.settle();
+        let (revision, responses) = (fixture.revision(), fixture.client.responses.len());
+        for (id, (interest, first, since)) in live {
+            let expected = fixture.expected(&interest, first, revision);
+            prop_assert!(fixture.received(id, since..responses) == expected, "watcher {id}");
+        }
+    }
+}

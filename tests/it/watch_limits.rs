@@ -1,0 +1,141 @@
+//! The size of watch responses, their compression, and the memory that they take.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use holdfast_tests::door::{Door, framed, read_more};
+use holdfast_tests::folder::Folder;
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::watching::{Watching, watch};
+use prost::Message;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{WatchRequest, WatchResponse};
+use tonic::codec::CompressionEncoding::Gzip;
+
+/// What gRPC clients accept by default.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+
+/// A member whose key `k` has this many revisions.
+async fn member_with_history(flags: &[&str], revisions: usize, value_bytes: usize) -> Member {
+    let member = Member::start_on(Product::Holdfast, Folder::new(), flags).await;
+    let client = member.client();
+    for _ in 0..revisions {
+        let put = client.put("k", vec![b'v'; value_bytes]).await;
+        put.expect("a put");
+    }
+    member
+}
+
+fn replay() -> WatchRequest {
+    WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(watch("k", "", 1))),
+    }
+}
+
+/// Replays the history on a new connection.
+async fn raw_replay(member: &Member, encoding: &str) -> (Door, h2::RecvStream) {
+    let door = Door::open(&member.endpoint()).await;
+    let headers = [
+        ("content-type", "application/grpc"),
+        ("te", "trailers"),
+        ("grpc-encoding", encoding),
+    ];
+    let request = framed(0, &replay().encode_to_vec());
+    let response = door.try_send("/etcdserverpb.Watch/Watch", &headers, request);
+    let body = response.await.expect("a response").into_body();
+    (door, body)
+}
+
+/// The same, but stops reading within the first events.
+async fn stalled_replay(member: &Member, encoding: &str) -> (Door, h2::RecvStream) {
+    let (door, mut body) = raw_replay(member, encoding).await;
+    let mut received = BytesMut::new();
+    while received.len() < 1000 {
+        assert!(read_more(&mut body, &mut received).await);
+    }
+    (door, body)
+}
+
+fn revisions(response: &WatchResponse) -> impl Iterator<Item = i64> {
+    let events = response.events.iter();
+    events.map(|event| event.kv.as_ref().expect("a pair").mod_revision)
+}
+
+/// [WA-24]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn catch_up_responses_fit_the_default_message_limit() {
+    let member = member_with_history(&[], 6, 1_000_000).await;
+    let mut stream = Watching::open(&member.client(), watch("k", "", 1)).await;
+    let mut received = Vec::new();
+    while received.len() < 6 {
+        let response = stream.next().await;
+        assert!(response.encoded_len() <= MESSAGE_BYTES_MAX);
+        received.extend(revisions(&response));
+    }
+    assert_eq!(received, [2, 3, 4, 5, 6, 7]);
+}
+
+/// [X4]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_replays_stay_within_the_memory_limit_and_block_no_other() {
+    const REVISIONS: usize = 300;
+    let member = member_with_history(&["--answer-memory-bytes=8388608"], REVISIONS, 10_000).await;
+    let before = member.resident();
+    let mut stalled = Vec::new();
+    for _ in 0..60 {
+        stalled.push(stalled_replay(&member, "identity").await);
+    }
+    // Without the limit, they take 180 MB.
+    let more = member.resident().saturating_sub(before);
+    assert!(more < 100 << 20, "{more} more bytes");
+    let mut stream = Watching::open(&member.client(), watch("k", "", 1)).await;
+    let mut received = Vec::new();
+    while received.len() < REVISIONS {
+        received.extend(revisions(&stream.next().await));
+    }
+    assert!(received.into_iter().eq((2..).take(REVISIONS)));
+}
+
+/// [X4] A stream with gzip runs in a task of its own, like those of the gateway.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_replay_loses_its_memory_to_a_waiting_one() {
+    let check = async |encoding| {
+        let flags = [
+            "--answer-memory-bytes=1048576",
+            "--max-request-bytes=6000000",
+        ];
+        // Too large to be compressed.
+        let member = member_with_history(&flags, 1, 5_000_000).await;
+        let _stalled = stalled_replay(&member, encoding).await;
+        let mut stream = Watching::open(&member.client(), watch("k", "", 1)).await;
+        stream.created().await;
+        let response = stream.next_within(Duration::from_secs(90)).await;
+        assert!(revisions(&response.expect("the events")).eq([2]));
+        member.logged("too slowly while others wait", 0).await;
+    };
+    tokio::join!(check("identity"), check("gzip"));
+}
+
+/// [GR-2]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn events_are_compressed_for_a_client_that_sends_gzip() {
+    const VALUE_BYTES: usize = 500_000;
+    let member = member_with_history(&[], 1, VALUE_BYTES).await;
+    let client = member.client().watch;
+    let mut client = client.send_compressed(Gzip).accept_compressed(Gzip);
+    let responses = client.watch(tokio_stream::once(replay())).await;
+    let mut responses = responses.expect("a stream").into_inner();
+    let mut next = async || responses.message().await.expect("no error").expect("open");
+    assert!(next().await.created);
+    let pair = next().await.events.remove(0).kv.expect("a pair");
+    assert_eq!(pair.value, vec![b'v'; VALUE_BYTES]);
+
+    let (_door, mut body) = raw_replay(&member, "gzip").await;
+    let mut received = BytesMut::new();
+    // The first message confirms the watcher, and is shorter than 256 bytes.
+    let second_flag = |bytes: &[u8]| bytes.get(5 + usize::from(*bytes.get(4)?)).copied();
+    while second_flag(&received).is_none() {
+        assert!(read_more(&mut body, &mut received).await);
+    }
+    assert_eq!(second_flag(&received), Some(1));
+}
