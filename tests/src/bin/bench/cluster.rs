@@ -19,7 +19,7 @@ const FAILOVERS: usize = 20;
 /// Bytes of each value that a new member must receive.
 const VALUE_BYTES: usize = 64 << 10;
 /// With the short ones of the tests, a full load causes elections.
-const DEFAULT_TIMES: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
+pub(crate) const DEFAULT_TIMES: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
 
 /// The members that callers connect to.
 #[derive(Clone, Copy)]

@@ -13,6 +13,7 @@ mod fan_out;
 mod history;
 mod housekeeping;
 mod measured;
+mod noisy_neighbour;
 mod prefixes;
 mod tls;
 mod written;
@@ -118,6 +119,9 @@ struct Options {
     /// Run only the loads whose name contains this text
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
+    /// Keys that the noisy neighbour lists and deletes
+    #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
+    noisy_keys: u64,
     /// Run the loads on holdfast alone and print nothing: `tests/tools/build-server` lets a server count what it does
     #[arg(long)]
     rehearse: bool,
@@ -176,6 +180,7 @@ async fn main() {
     }
     drop(members);
     cluster::run(&options).await;
+    noisy_neighbour::run(&options).await;
     if options.cluster > 0 {
         cluster::changes(options.cluster).await;
     }

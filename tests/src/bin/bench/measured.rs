@@ -56,12 +56,16 @@ impl Measured {
         self.resident as f64 / f64::from(1 << 20)
     }
 
-    /// A latency in milliseconds; the latencies must be sorted.
     fn percentile(&self, percent: usize) -> f64 {
-        let last = self.latencies.len().saturating_sub(1);
-        let found = self.latencies.get(last * percent / 100);
-        found.map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
+        percentile(&self.latencies, percent)
     }
+}
+
+/// A latency in milliseconds; the latencies must be sorted.
+pub(crate) fn percentile(latencies: &[Duration], percent: usize) -> f64 {
+    let last = latencies.len().saturating_sub(1);
+    let found = latencies.get(last * percent / 100);
+    found.map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
 }
 
 /// Prints the head of a table in Markdown, after the command and the hardware.
