@@ -129,9 +129,9 @@ pub(super) fn misdirected(host: &str) -> Page {
 }
 
 /// The redirect for a path with empty, `.` or `..` segments, as from Go's `ServeMux`. Clients build such paths from an
-/// endpoint that ends in a slash.
+/// endpoint that ends in a slash. etcd has no status page, so a path that leads out of it stays unknown.
 pub(crate) fn redirect(uri: &Uri) -> Option<Response<Bytes>> {
-    let path = uri.path();
+    let path = Some(uri.path()).filter(|path| !path.starts_with("/status/"))?;
     let mut segments = Vec::new();
     for segment in path.strip_prefix('/')?.split('/') {
         match segment {
