@@ -32,7 +32,7 @@ async fn probes_overtake_queued_client_requests() {
     let mut member = Member::spawn_in(Product::Holdfast, Folder::new(), &flags, &one_worker);
     member.wait_until_ready().await;
 
-    // Parsing each of these takes the only worker much longer than all probes together need.
+    // Parsing all of these takes the only worker much longer than all probes need.
     let txn = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(90_000));
     let length = txn.len();
     let request =
@@ -47,12 +47,14 @@ async fn probes_overtake_queued_client_requests() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    for (endpoint, path) in [
+    // A shared runtime lets a single probe pass by chance, but not many.
+    let probes = [
         (&peer, "/version"),
         (&metrics, "/readyz"),
         (&member.endpoint(), "/health"),
         (&member.endpoint(), "/metrics"),
-    ] {
+    ];
+    for (endpoint, path) in probes.repeat(25) {
         assert_eq!(http::request("GET", endpoint, path).status, 200, "{path}");
         assert!(!queued.iter().all(has_response), "{path} has waited");
     }
