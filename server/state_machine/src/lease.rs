@@ -5,6 +5,8 @@
 //! are stored only in the records of the keys. Everything else is in one record per lease in bucket [`schema::LEASE`]:
 //! the ID in 8 bytes, big endian, and a `leasepb.Lease`.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use mvcc::LeaseId;
 use prost::Message;
@@ -26,12 +28,29 @@ pub struct Lease {
     /// Remaining seconds at the last checkpoint; `None` if there was none since a renewal.
     pub remaining: Option<i64>,
     keys: RedBlackTreeSetSync<Bytes>,
+    key_bytes: usize,
 }
 
 impl Lease {
     /// The attached keys, in order.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter()
+    }
+
+    /// The number of attached keys.
+    pub fn key_count(&self) -> usize {
+        self.keys.size()
+    }
+
+    /// The total length of the attached keys.
+    pub fn key_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
+    /// The first attached key that is not less than `from`.
+    pub(crate) fn first_key_from(&self, from: &Bytes) -> Option<&Bytes> {
+        let from = (Bound::Included(from), Bound::Unbounded);
+        self.keys.range::<Bytes, _>(from).next()
     }
 
     fn to_record(&self, id: LeaseId) -> Bytes {
@@ -90,6 +109,7 @@ impl Leases {
                 ttl: record.ttl.max(ttl_min),
                 remaining: (record.remaining_ttl > 0).then_some(record.remaining_ttl),
                 keys: RedBlackTreeSetSync::default(),
+                key_bytes: 0,
             };
             leases.by_id.insert_mut(LeaseId(id.cast_signed()), lease);
         }
@@ -137,6 +157,7 @@ impl Leases {
             ttl: ttl.max(ttl_min),
             remaining: None,
             keys: RedBlackTreeSetSync::default(),
+            key_bytes: 0,
         };
         let ttl = lease.ttl;
         batch.put(schema::LEASE, record_key(id), lease.to_record(id));
@@ -169,14 +190,20 @@ impl Leases {
 
     /// Attaches a key to an existing lease, or to none. Detaches it from its previous lease.
     pub(crate) fn attach(&mut self, key: &Bytes, lease: Option<LeaseId>) {
+        if lease.is_some() && self.holders.get(key) == lease.as_ref() {
+            return;
+        }
         self.detach(key);
         let Some(id) = lease else {
             return;
         };
         // The database of a damaged cluster may refer to leases that do not exist. etcd ignores them, too.
         if let Some(lease) = self.by_id.get_mut(&id) {
+            // `key` is a slice of its log entry, and would keep all of that in memory.
+            let key = Bytes::copy_from_slice(key);
+            lease.key_bytes += key.len();
             lease.keys.insert_mut(key.clone());
-            self.holders.insert_mut(key.clone(), id);
+            self.holders.insert_mut(key, id);
         }
     }
 
@@ -191,6 +218,7 @@ impl Leases {
         self.holders.remove_mut(key);
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.keys.remove_mut(key);
+            lease.key_bytes -= key.len();
         }
     }
 }

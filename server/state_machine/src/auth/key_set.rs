@@ -51,6 +51,21 @@ impl KeySet {
             None => false,
         }
     }
+
+    /// Whether all keys of an ordered collection are in the set. `first_from` returns its first key that is not less
+    /// than the given one; it is called at most once for each interval, and once more, however many keys there are.
+    pub(super) fn covers_all<'k>(&self, first_from: impl Fn(&Bytes) -> Option<&'k Bytes>) -> bool {
+        let mut next = first_from(&Bytes::new());
+        while let Some(key) = next {
+            let after = self.intervals.partition_point(|(start, _)| start <= key);
+            next = match after.checked_sub(1).map(|place| &self.intervals[place].1) {
+                Some(Edge::Infinity) => None,
+                Some(Edge::Key(end)) if key < end => first_from(end),
+                _ => return false,
+            };
+        }
+        true
+    }
 }
 
 fn interval(range: &KeyRange) -> (Bytes, Edge) {
@@ -112,6 +127,22 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn covers_all_agrees_with_a_check_of_each_key_and_seeks_once_per_interval(
+            ranges in prop::collection::vec(range(), 0..8),
+            attached in prop::collection::btree_set(prop::sample::select(keys()), 0..8),
+        ) {
+            let set = KeySet::new(ranges.into_iter());
+            let seeks = std::cell::Cell::new(0);
+            let covered = set.covers_all(|from| {
+                seeks.set(seeks.get() + 1);
+                attached.iter().find(|key| *key >= from)
+            });
+            let each = attached.iter().all(|key| set.covers(&KeyRange::Single(key.clone())));
+            prop_assert_eq!(covered, each);
+            prop_assert!(seeks.get() <= set.intervals.len() + 1);
+        }
+
         #[test]
         fn covers_what_the_ranges_together_hold(
             ranges in prop::collection::vec(range(), 0..6),

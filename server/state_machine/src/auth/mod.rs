@@ -134,7 +134,8 @@ impl Auth {
         if let Some(bucket) = committed.bucket(schema::AUTH_ROLES)? {
             for record in bucket.range(&[])? {
                 let (key, value) = record?;
-                let role = authpb::Role::decode(value)
+                // Decoding from a slice copies: the role must not keep the database file mapped.
+                let role = authpb::Role::decode(&value[..])
                     .map_err(|error| Fault::record(schema::AUTH_ROLES, &key, &error))?;
                 let permissions = role.key_permission.into_iter().map(Permission::from);
                 let role = Role {
@@ -266,7 +267,7 @@ impl Auth {
         leases: &Leases,
         id: mvcc::LeaseId,
     ) -> Result<(), Refusal> {
-        self.check_attached(leases, id, identity, |key| self.check_write(identity, key))
+        self.check_attached(leases, id, identity, |user| &user.writes)
     }
 
     /// Succeeds if the user may read all keys attached to a lease.
@@ -276,7 +277,7 @@ impl Auth {
         leases: &Leases,
         id: mvcc::LeaseId,
     ) -> Result<(), Refusal> {
-        self.check_attached(leases, id, identity, |key| self.check_read(identity, key))
+        self.check_attached(leases, id, identity, |user| &user.reads)
     }
 
     /// Succeeds for root without checking the keys, even if its identity has an old auth revision.
@@ -285,16 +286,18 @@ impl Auth {
         leases: &Leases,
         id: mvcc::LeaseId,
         identity: Option<&Identity>,
-        check: impl Fn(&KeyRange) -> Result<(), Refusal>,
+        permitted: impl Fn(&User) -> &KeySet,
     ) -> Result<(), Refusal> {
         if self.check_root(identity).is_ok() {
             return Ok(());
         }
-        let Some(lease) = leases.get(id) else {
+        // As in etcd, not even the identity is checked if there are no keys.
+        let Some(lease) = leases.get(id).filter(|lease| lease.key_count() > 0) else {
             return Ok(());
         };
-        let mut keys = lease.keys();
-        keys.try_for_each(|key| check(&KeyRange::Single(key.clone())))
+        self.check_keys(identity, |user| {
+            permitted(user).covers_all(|from| lease.first_key_from(from))
+        })
     }
 
     /// Succeeds if the user may execute a put.
@@ -540,6 +543,12 @@ impl Auth {
         if !permission.is_valid() {
             return Err(Refusal::InvalidAuthMgmt);
         }
+        // Slices would keep the buffer of the log entry in memory.
+        let permission = Permission {
+            kind: permission.kind,
+            key: Bytes::copy_from_slice(&permission.key),
+            range_end: Bytes::copy_from_slice(&permission.range_end),
+        };
         let mut changed = self.role_to_change(role)?;
         let permissions = &mut changed.permissions;
         let place = permissions.partition_point(|held| held.key < permission.key);
@@ -688,9 +697,9 @@ fn stored_name(name: &str) -> Bytes {
     Bytes::copy_from_slice(&foreign_text::unescape(name))
 }
 
-/// Its roles may have names that are not UTF-8.
-fn decode_user(record: &Bytes) -> Result<authpb::User, prost::DecodeError> {
-    authpb::User::decode(record.clone()).or_else(|error| {
+/// Its roles may have names that are not UTF-8. The result does not refer to `record`.
+fn decode_user(record: &[u8]) -> Result<authpb::User, prost::DecodeError> {
+    authpb::User::decode(record).or_else(|error| {
         let escaped = foreign_text::escaped_message(USER, record).ok_or(error)?;
         authpb::User::decode(&escaped[..])
     })
