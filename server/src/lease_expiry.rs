@@ -1,44 +1,55 @@
 //! Revokes expired leases: checks the clocks of [`crate::lessor`] every 500 ms.
 //!
-//! An expired lease exists until its revocation has gone through the log like any other request.
+//! An expired lease exists until its revocation has gone through the log like any other request. Revocations are
+//! submitted in batches, one at a time: they run as fast as the log allows, and a client's write waits for one batch
+//! at most.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::Term;
+use futures_util::future::join_all;
 use mvcc::LeaseId;
 use proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest,
 };
-use state_machine::Refusal;
+use state_machine::{Lease, Refusal};
 
 use crate::requests::NoAnswer;
 use crate::this_member::Member;
 
-/// How often the leader checks for expired leases; etcd's value, like all of these.
+/// How often the leader checks for expired leases; etcd's value.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// Revocations submitted together.
-const REVOCATIONS_IN_FLIGHT: usize = 16;
-/// Leases per checkpoint.
-const CHECKPOINT_LEASES_MAX: usize = 1000;
+/// A batch of revocations ends with the lease that brings it to this many keys: a few milliseconds to apply.
+const BATCH_KEYS: usize = 2048;
 
-/// Revokes expired leases while this member leads. Runs until it is dropped.
+/// Revokes expired leases and writes checkpoints while this member leads. Runs until it is dropped.
 pub async fn run(member: Arc<Member>) {
+    tokio::join!(revoke_expired(&member), write_checkpoints(&member));
+}
+
+async fn revoke_expired(member: &Member) {
     loop {
         tokio::time::sleep(LOOK_INTERVAL).await;
-        if !member.keeps_leases() {
-            continue;
-        }
-        if let Some((term, expired)) = member.lessor.expired()
-            && !expired.is_empty()
+        while member.keeps_leases()
+            && let Some((term, expired)) = member.lessor.expired()
         {
-            tokio::spawn(revoke(member.clone(), term, expired));
+            if !revoke(member, term, &expired).await {
+                break;
+            }
+            // A step may find only leases that were renewed.
+            tokio::task::yield_now().await;
         }
-        let Some((term, checkpoints)) = member.lessor.checkpoints() else {
-            continue;
-        };
-        for checkpoints in checkpoints.chunks(CHECKPOINT_LEASES_MAX) {
-            if let Err(reason) = checkpoint(&member, term, checkpoints).await {
+    }
+}
+
+async fn write_checkpoints(member: &Member) {
+    loop {
+        tokio::time::sleep(LOOK_INTERVAL).await;
+        while let Some((term, checkpoints)) = member.lessor.checkpoints() {
+            if checkpoints.is_empty() {
+                tokio::task::yield_now().await;
+            } else if let Err(reason) = checkpoint(member, term, &checkpoints).await {
                 tracing::warn!(?reason, "cannot checkpoint leases");
             }
         }
@@ -46,47 +57,60 @@ pub async fn run(member: Arc<Member>) {
 }
 
 /// Revokes leases that have expired by the clocks of the leader of `term`. The clocks of the next leader may
-/// differ, so it stops as soon as there is one.
-async fn revoke(member: Arc<Member>, term: Term, leases: Vec<LeaseId>) {
-    for leases in leases.chunks(REVOCATIONS_IN_FLIGHT) {
+/// differ, so it stops as soon as there is one. Returns whether all leases are gone.
+async fn revoke(member: &Member, term: Term, mut leases: &[LeaseId]) -> bool {
+    let mut are_gone = true;
+    while !leases.is_empty() && member.lessor.leads_in(term) {
+        let batch;
+        (batch, leases) = leases.split_at(batch_length(member, leases));
         // As root, the member may delete all keys attached to a lease.
-        let own = member.state().auth.root_identity();
-        let begin = |id| {
-            let requests = &member.requests;
-            requests.begin_as_leader(term, own.as_ref(), revocation(id).into())
-        };
-        let begun: Vec<_> = leases.iter().map(|id| (id, begin(*id))).collect();
-        for (id, begun) in begun {
-            let result = match begun {
-                Ok(pending) => pending.answer().await,
-                Err(reason) => Err(reason),
-            };
-            // Another caller may have revoked it first.
-            let result = result.map(|applied| match applied.result {
-                Err(Refusal::LeaseNotFound) | Ok(_) => Ok(()),
-                Err(refusal) => Err(refusal),
-            });
-            match result {
-                Ok(Ok(())) => {
-                    member.metrics.lease.expired.inc();
-                    tracing::debug!(lease = format!("{:016x}", id.0), "lease expired");
-                }
-                Ok(Err(refusal)) => tracing::warn!(
-                    lease = format!("{:016x}", id.0),
-                    %refusal,
-                    "an expired lease and its keys remain; the leader will retry"
-                ),
-                Err(reason) => tracing::warn!(
-                    lease = format!("{:016x}", id.0),
-                    ?reason,
-                    "cannot revoke an expired lease; the leader will retry"
-                ),
-            }
-        }
-        if !member.lessor.leads_in(term) {
-            return;
+        let root = member.state().auth.root_identity();
+        let requests = &member.requests;
+        let mut begun = Vec::new();
+        requests.together(&mut || {
+            let begin = |id| requests.begin_as_leader(term, root.as_ref(), revocation(id).into());
+            begun.extend(batch.iter().copied().map(begin));
+        });
+        let results = join_all(begun.into_iter().map(|it| async { it?.answer().await })).await;
+        for (id, result) in batch.iter().zip(results) {
+            are_gone &= report(member, *id, result.map(|applied| applied.result.map(drop)));
         }
     }
+    are_gone && leases.is_empty()
+}
+
+/// How many of the leases form the next batch.
+fn batch_length(member: &Member, leases: &[LeaseId]) -> usize {
+    let state = member.state();
+    let mut keys = 0;
+    let last = leases.iter().position(|id| {
+        keys += state.leases.get(*id).map_or(0, Lease::key_count);
+        keys >= BATCH_KEYS
+    });
+    last.map_or(leases.len(), |last| last + 1)
+}
+
+/// Logs and counts the result of a revocation; returns whether the lease is gone.
+fn report(member: &Member, id: LeaseId, result: Result<Result<(), Refusal>, NoAnswer>) -> bool {
+    match result {
+        // Another caller may have revoked it first.
+        Ok(Ok(()) | Err(Refusal::LeaseNotFound)) => {
+            member.metrics.lease.expired.inc();
+            tracing::debug!(lease = format!("{:016x}", id.0), "lease expired");
+            return true;
+        }
+        Ok(Err(refusal)) => tracing::warn!(
+            lease = format!("{:016x}", id.0),
+            %refusal,
+            "an expired lease and its keys remain; the leader will retry"
+        ),
+        Err(reason) => tracing::warn!(
+            lease = format!("{:016x}", id.0),
+            ?reason,
+            "cannot revoke an expired lease; the leader will retry"
+        ),
+    }
+    false
 }
 
 fn revocation(id: LeaseId) -> InternalRaftRequest {

@@ -1,4 +1,6 @@
 //! The clocks of leases: `state_machine::LeaseClocks` with this member's time.
+//!
+//! Connection threads take the lock for renewals, so no method holds it for longer than a bounded step.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -75,10 +77,15 @@ impl Lessor {
 
     /// Starts over with the leases in a leader's snapshot; this member does not lead then.
     pub(crate) fn start_over(&self, leases: &Leases) {
+        let new = Guarded {
+            clocks: LeaseClocks::new(leases),
+            waiting: HashMap::new(),
+        };
         let mut guarded = self.lock();
         self.leads_in.store(0, Ordering::Release);
-        guarded.waiting.clear();
-        guarded.clocks = LeaseClocks::new(leases);
+        let old = std::mem::replace(&mut *guarded, new);
+        drop(guarded);
+        drop(old);
     }
 
     /// Applies the changes that the log has made to leases up to `applied`.
@@ -91,8 +98,8 @@ impl Lessor {
             self.lead(Term(applied.term));
         }
         let now = self.now();
-        let mut guarded = self.lock();
         for change in changes {
+            let mut guarded = self.lock();
             guarded.clocks.follow(change, now);
             match change {
                 LeaseChange::Granted { ttl, .. } => {
@@ -160,7 +167,7 @@ impl Lessor {
         let (sender, gone) = oneshot::channel();
         {
             let mut guarded = self.lock();
-            if guarded.clocks.time_to_live(id, self.now()).is_none() {
+            if !guarded.clocks.has_expired(id, self.now()) {
                 return;
             }
             guarded.waiting.entry(id).or_default().push(sender);
@@ -176,27 +183,36 @@ impl Lessor {
 
     /// All leases, ordered by remaining time; unordered while this member does not lead.
     pub(crate) fn by_remaining_time(&self) -> Vec<LeaseId> {
-        self.lock().clocks.by_remaining_time()
+        let mut leases = Vec::new();
+        let mut after = None;
+        loop {
+            let mut step = self.lock().clocks.expiries(after);
+            let Some(&(_, last)) = step.last() else {
+                break;
+            };
+            after = Some(last);
+            // Sorting here leaves the lock to others between the steps; the final sort only merges.
+            step.sort_unstable();
+            leases.append(&mut step);
+        }
+        leases.sort();
+        leases.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// The leases to revoke, and the term in which this member leads.
+    /// The next leases to revoke, possibly none, and the term in which this member leads. `None` if nothing is due.
     pub(crate) fn expired(&self) -> Option<(Term, Vec<LeaseId>)> {
-        let mut guarded = self.lock();
-        let term = guarded.clocks.leads_in()?;
-        Some((
-            Term(term),
-            guarded.clocks.expired(self.now(), self.pace.retry),
-        ))
+        let now = self.now();
+        let clocks = &mut self.lock().clocks;
+        let term = clocks.leads_in().filter(|_| clocks.is_due(now))?;
+        Some((Term(term), clocks.expired(now, self.pace.retry)))
     }
 
-    /// The remaining times to checkpoint, and the term in which this member leads.
+    /// The next remaining times to checkpoint, possibly none, and the term in which this member leads. `None` if
+    /// nothing is due.
     pub(crate) fn checkpoints(&self) -> Option<(Term, Vec<(LeaseId, i64)>)> {
-        let mut guarded = self.lock();
-        let checkpoints = match self.pace.checkpoints {
-            true => guarded.clocks.checkpoints(self.now()),
-            false => Vec::new(),
-        };
-        Some((Term(guarded.clocks.leads_in()?), checkpoints))
+        let clocks = &mut self.lock().clocks;
+        let term = clocks.leads_in().filter(|_| self.pace.checkpoints)?;
+        Some((Term(term), clocks.checkpoints(self.now())?))
     }
 
     fn lock(&self) -> MutexGuard<'_, Guarded> {

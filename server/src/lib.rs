@@ -35,6 +35,7 @@ pub mod inputs;
 pub mod lease_expiry;
 pub mod lessor;
 pub mod peer_handler;
+mod pending_revocations;
 mod prefix;
 mod prefix_sizes;
 pub mod raft_queue;

@@ -17,6 +17,7 @@ use state_machine::MemberId;
 use tokio::sync::mpsc::UnboundedSender;
 use tonic::{Code, Status};
 
+use crate::api::lease::build_response;
 use crate::config::ETCD_VERSION;
 use crate::failure::Failure;
 use crate::http::PROGRAM;
@@ -226,23 +227,30 @@ async fn promote(
     };
     let token = request.headers().get(AUTHORIZATION);
     let token = token.and_then(|token| token.to_str().ok());
-    match member.promote_for_peer(MemberId(id), token).await {
-        Ok(members) => Ok(json_page(members)),
-        Err(status) => Err(match (status.code(), status.message()) {
-            (Code::NotFound, _) => Refused::text(StatusCode::NOT_FOUND, "membership: ID not found"),
-            (Code::FailedPrecondition, "etcdserver: can only promote a learner member") => {
-                let text = "membership: can only promote a learner member";
-                Refused::text(StatusCode::PRECONDITION_FAILED, text)
-            }
-            (Code::FailedPrecondition, text) => {
-                Refused::text(StatusCode::PRECONDITION_FAILED, text)
-            }
-            _ => {
-                let text = r#"{"message":"Internal Server Error"}"#;
-                Refused::text(StatusCode::INTERNAL_SERVER_ERROR, text)
-            }
-        }),
+    let status = match member.promote_for_peer(MemberId(id), token).await {
+        Ok(members) => return Ok(json_page(members)),
+        Err(status) => status,
+    };
+    let refused = match (status.code(), status.message()) {
+        (Code::NotFound, _) => Refused::text(StatusCode::NOT_FOUND, "membership: ID not found"),
+        (Code::FailedPrecondition, "etcdserver: can only promote a learner member") => {
+            let text = "membership: can only promote a learner member";
+            Refused::text(StatusCode::PRECONDITION_FAILED, text)
+        }
+        (Code::FailedPrecondition, text) => Refused::text(StatusCode::PRECONDITION_FAILED, text),
+        _ => {
+            let text = r#"{"message":"Internal Server Error"}"#;
+            Refused::text(StatusCode::INTERNAL_SERVER_ERROR, text)
+        }
+    };
+    let mut response = refused.into_response();
+    // etcd's format has no place for most errors. A follower of Holdfast returns this one instead of retrying, which
+    // is right unless the leader has changed.
+    if member.leads() {
+        // Only details can fail to be encoded, and there are none.
+        let _ = status.add_header(response.headers_mut());
     }
+    Ok(response)
 }
 
 async fn renew(member: &Member, body: Bytes) -> Result<Response<Bytes>, Refused> {
@@ -266,9 +274,11 @@ async fn time_to_live(member: &Member, body: Bytes) -> Result<Response<Bytes>, R
     let Some((ttl, granted_ttl)) = member.time_to_live_here(id).await? else {
         return Err(Refused::text(StatusCode::NOT_FOUND, "lease not found"));
     };
-    let keys = match asked.keys {
-        true => member.keys_of_lease(id),
-        false => Vec::new(),
+    // Only members of etcd ask for the keys.
+    let (keys, permit) = if asked.keys {
+        member.keys_of_lease(id, |_| Ok(())).await?
+    } else {
+        Default::default()
     };
     let answer = LeaseInternalResponse {
         lease_time_to_live_response: Some(LeaseTimeToLiveResponse {
@@ -279,7 +289,10 @@ async fn time_to_live(member: &Member, body: Bytes) -> Result<Response<Bytes>, R
             keys,
         }),
     };
-    Ok(page("application/protobuf", answer.encode_to_vec().into()))
+    let body = build_response(&permit, move || answer.encode_to_vec()).await?;
+    let mut response = page("application/protobuf", permit.kept_by(body.into()));
+    response.extensions_mut().insert(permit);
+    Ok(response)
 }
 
 fn malformed() -> Refused {

@@ -285,6 +285,7 @@ impl RaftThread {
         let Some(last) = entries.last() else {
             return;
         };
+        self.state.revocations.record(&entries, self.applied);
         let committed = CommittedEntries {
             logged: self.uncommitted.committed(last.index),
             at: clock::monotonic(),

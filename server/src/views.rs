@@ -141,6 +141,7 @@ pub struct ConsensusState {
     /// Index of the last entry that was applied here, and whose callers have their results.
     applied: AtomicU64,
     leaders: watch::Sender<u64>,
+    pub(crate) revocations: crate::pending_revocations::PendingRevocations,
 }
 
 impl ConsensusState {

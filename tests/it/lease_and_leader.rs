@@ -18,7 +18,7 @@ use holdfast_tests::watching::{Watching, watch};
 
 const OURS: [Product; 3] = [Product::Holdfast; 3];
 
-async fn grant(client: &Client, id: i64, ttl: i64) -> Result<(), Status> {
+pub(crate) async fn grant(client: &Client, id: i64, ttl: i64) -> Result<(), Status> {
     let request = LeaseGrantRequest { id, ttl };
     client.lease.clone().lease_grant(request).await.map(drop)
 }
@@ -29,7 +29,7 @@ async fn revoke(client: &Client, id: i64) -> Result<(), Status> {
 }
 
 /// Renews leases and returns their TTLs; 0 for a lease that does not exist.
-async fn renew(client: &Client, ids: &[i64]) -> Result<Vec<i64>, Status> {
+pub(crate) async fn renew(client: &Client, ids: &[i64]) -> Result<Vec<i64>, Status> {
     let requests: Vec<_> = ids.iter().map(|&id| LeaseKeepAliveRequest { id }).collect();
     let requests = tokio_stream::iter(requests);
     let answers = client.lease.clone().lease_keep_alive(requests).await?;
@@ -44,7 +44,7 @@ async fn renew(client: &Client, ids: &[i64]) -> Result<Vec<i64>, Status> {
     Ok(left)
 }
 
-async fn put_on(client: &Client, key: String, lease: i64) {
+pub(crate) async fn put_on(client: &Client, key: String, lease: i64) {
     let request = PutRequest {
         key: key.into(),
         lease,
@@ -140,15 +140,17 @@ enum End {
 /// leader, only that leader's clock counts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stops_to_lead_stops_to_revoke() {
-    const LEASES: i64 = 480;
+    // Seven batches of revocations, of which the last ones are renewed.
+    const LEASES: i64 = 896;
+    const RENEWED: usize = 256;
     const TTL: Duration = Duration::from_secs(3);
     let mut cluster = Cluster::start(&OURS, &[]).await;
     let mut lived = 0;
     // `step` is the number of completed revocations when the leader is deposed.
-    for (round, step) in [1, 20, 100].into_iter().enumerate() {
+    for (round, step) in [1, 129, 257].into_iter().enumerate() {
         for end in [End::HandsOver, End::StandsStill] {
             // 1. Create many leases that expire at the same moment: a new leader restarts them all.
-            let first = (1 + 2 * round as i64 + end as i64) * 1_000;
+            let first = (1 + 2 * round as i64 + end as i64) * 10_000;
             let ids: Vec<i64> = (first..first + LEASES).collect();
             let before = cluster.leader_place().await;
             let client = cluster.members[before].client();
@@ -186,7 +188,7 @@ async fn a_leader_that_stops_to_lead_stops_to_revoke() {
             // 3. A lease that is renewed through the next leader survives, even when the old leader resumes.
             let others = [next, before].map(|place| cluster.members[place].client());
             let mut renewed: BTreeMap<i64, Instant> = BTreeMap::new();
-            let mut alive = ids.clone();
+            let mut alive = ids[ids.len() - RENEWED..].to_vec();
             for turn in 0..12 {
                 let asked = Instant::now();
                 let left = retry(async || renew(&others[turn % 2], &alive).await).await;
@@ -216,8 +218,5 @@ async fn a_leader_that_stops_to_lead_stops_to_revoke() {
             cluster.same_hash().await;
         }
     }
-    assert!(
-        lived > LEASES as usize,
-        "too few leases were renewed: {lived}"
-    );
+    assert!(lived > RENEWED, "too few leases were renewed: {lived}");
 }

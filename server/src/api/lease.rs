@@ -1,5 +1,6 @@
 //! The lease service.
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use bytes::Bytes;
 use consensus::Term;
 use futures_util::StreamExt;
 use mvcc::LeaseId;
+use prost::Message;
 use proto::etcdserverpb::lease_server;
 use proto::etcdserverpb::{
     InternalRaftRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
@@ -23,7 +25,10 @@ use super::write::mixed_up;
 use crate::caller::Caller;
 use crate::lease_expiry;
 use crate::requests::NoAnswer;
+use crate::response_memory::MemoryPermit;
+use crate::status::of_lost_task;
 use crate::this_member::Member;
+use crate::views::State;
 
 /// Quota that a lease costs: etcd's estimate of its record.
 const LEASE_COST: u64 = 64;
@@ -33,6 +38,14 @@ const ANSWERS_WAITING_MAX: usize = 16;
 const RENEWALS_AT_ONCE: usize = 64;
 /// How long a response about leases waits until everything committed is applied; etcd's value.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
+/// Upper bound of a response without its list of keys or leases.
+const FIXED_FIELDS_BYTES_MAX: usize = 96;
+/// Upper bound of the tag and length before a key in a response.
+const KEY_PREFIX_BYTES_MAX: usize = 5;
+/// Upper bound of a lease in a list.
+const LEASE_STATUS_BYTES_MAX: usize = 13;
+/// etcd's error when a member that does not lead is asked to renew a lease.
+pub(super) const NOT_PRIMARY: &str = "not a primary lessor";
 
 #[derive(Clone)]
 pub(super) struct Lease {
@@ -46,12 +59,15 @@ impl Lease {
 
     /// Renews a lease; returns its remaining seconds, 0 if it no longer exists.
     async fn renew(&self, caller: &Caller, id: LeaseId) -> Result<i64, Status> {
-        let state = self.member.state();
-        caller.require_user(&state)?;
-        caller.require_lease_write(&state, id)?;
-        match self.member.keeps_leases() {
-            true => self.member.renew_here(id).await,
-            false => self.member.renew_elsewhere(id).await,
+        {
+            let state = self.member.state();
+            caller.require_user(&state)?;
+            caller.require_lease_write(&state, id)?;
+        }
+        if self.member.keeps_leases() {
+            self.member.renew_here(id).await
+        } else {
+            self.member.renew_elsewhere(id).await
         }
     }
 
@@ -74,10 +90,8 @@ impl Lease {
 
     /// Renews a lease if that needs nobody else: neither other members nor the log.
     pub(super) fn renew_at_once(&self, id: i64) -> Option<LeaseKeepAliveResponse> {
-        let state = self.member.views.load();
-        let is_free = !state.auth.is_enabled();
-        let is_alone = self.member.consensus.is_complete(state.applied);
-        if !is_free || !is_alone || !self.member.keeps_leases() {
+        let state = self.member.linearizable_state_now()?;
+        if state.auth.is_enabled() || !self.member.keeps_leases() {
             return None;
         }
         let LeaseRenewal::Renewed(ttl) = self.member.lessor.renew(LeaseId(id)) else {
@@ -98,6 +112,22 @@ impl Lease {
         let ttl = self.renew(&caller, LeaseId(id)).await?;
         Ok(LeaseKeepAliveResponse { header, id, ttl })
     }
+
+    /// All leases, ordered by remaining time.
+    fn list(&self, caller: &Caller) -> Result<LeaseLeasesResponse, Status> {
+        let state = self.member.state();
+        if state.auth.check_root(caller.identity()).is_err() {
+            for (id, _) in state.leases.iter() {
+                caller.require_lease_read(&state, id)?;
+            }
+        }
+        let leases = self.member.lessor.by_remaining_time();
+        let leases = leases.into_iter().map(|id| LeaseStatus { id: id.0 });
+        Ok(LeaseLeasesResponse {
+            header: self.member.header(state.view.revision()),
+            leases: leases.collect(),
+        })
+    }
 }
 
 /// The leader's side.
@@ -105,24 +135,50 @@ impl Member {
     /// Renews a lease; returns its remaining seconds, 0 if it no longer exists.
     pub(crate) async fn renew_here(&self, id: LeaseId) -> Result<i64, Status> {
         loop {
-            if self.keeps_leases() {
-                // Another member may already lead and have revoked the lease.
-                self.linearizable_state().await?;
-            }
             if !self.keeps_leases() {
                 return Err(not_primary());
             }
-            match self.lessor.renew(id) {
-                LeaseRenewal::Renewed(ttl) => return Ok(ttl),
+            let is_current = self.confirm_leadership(id).await?;
+            if !self.keeps_leases() {
+                return Err(not_primary());
+            }
+            let mut renewal = self.lessor.renew(id);
+            if renewal == LeaseRenewal::Unknown && !is_current {
+                // A follower may have acknowledged the grant before it is applied here.
+                self.linearizable_state().await?;
+                renewal = self.lessor.renew(id);
+            }
+            match renewal {
+                LeaseRenewal::Renewed(ttl) if self.keeps_leases() => return Ok(ttl),
                 LeaseRenewal::Checkpointed(term) => {
                     lease_expiry::checkpoint(self, Term(term), &[(id, 0)]).await?;
                 }
                 // This also returns when this member stops leading; the next iteration notices.
                 LeaseRenewal::Expired => self.lessor.end_of(id).await,
                 LeaseRenewal::Unknown => return Ok(0),
-                LeaseRenewal::NotPrimary => return Err(not_primary()),
+                LeaseRenewal::Renewed(_) | LeaseRenewal::NotPrimary => return Err(not_primary()),
             }
         }
+    }
+
+    /// Asks a quorum for the commit index, since another member may already lead and have revoked the lease. Waits only
+    /// for the entries that affect the lease; returns whether all others are applied, too.
+    async fn confirm_leadership(&self, id: LeaseId) -> Result<bool, NoAnswer> {
+        if self.linearizable_state_now().is_some() {
+            return Ok(true);
+        }
+        let confirmed = async {
+            let index = self.requests.read_index().await?;
+            let term = Term(self.views.load().applied.term);
+            let required = self.consensus.revocations.required_index(id, term, index);
+            let state = self.views.applied(required).await;
+            Ok(state.ok_or(NoAnswer::Stopped)?.applied.index >= index.0)
+        };
+        let confirmed = tokio::time::timeout(self.requests.timeout(), confirmed).await;
+        confirmed.unwrap_or_else(|_| {
+            self.metrics.server.read_indexes_failed.inc();
+            Err(NoAnswer::TimedOut)
+        })
     }
 
     /// The remaining and the granted seconds of a lease; `None` if it does not exist.
@@ -137,11 +193,32 @@ impl Member {
         Ok(self.lessor.time_to_live(id))
     }
 
-    /// The keys attached to a lease.
-    pub(crate) fn keys_of_lease(&self, id: LeaseId) -> Vec<Bytes> {
-        let state = self.state();
-        let lease = state.leases.get(id);
-        lease.map_or_else(Vec::new, |lease| lease.keys().cloned().collect())
+    /// The keys attached to a lease, and the memory permit for a response with them. `check` sees the state that they
+    /// are read from.
+    pub(crate) async fn keys_of_lease(
+        &self,
+        id: LeaseId,
+        check: impl Fn(&State) -> Result<(), Status>,
+    ) -> Result<(Vec<Bytes>, MemoryPermit), Status> {
+        let mut permit = MemoryPermit::default();
+        loop {
+            let lease = {
+                let state = self.state();
+                check(&state)?;
+                state.leases.get(id).cloned()
+            };
+            let Some(lease) = lease else {
+                return Ok(Default::default());
+            };
+            let prefixes = lease.key_count() * KEY_PREFIX_BYTES_MAX;
+            let bytes = FIXED_FIELDS_BYTES_MAX + prefixes + lease.key_bytes();
+            if let Some(permit) = self.room_for(permit, bytes)? {
+                let keys = build_response(&permit, move || lease.keys().cloned().collect()).await?;
+                return Ok((keys, permit));
+            }
+            drop(lease);
+            permit = self.wait_for_room(bytes).await?;
+        }
     }
 
     /// Waits until everything committed so far is applied.
@@ -157,7 +234,21 @@ impl Member {
 }
 
 fn not_primary() -> Status {
-    Status::unknown("not a primary lessor")
+    Status::unknown(NOT_PRIMARY)
+}
+
+/// Runs `build` on a blocking thread if the response is large enough to need a permit.
+pub(crate) async fn build_response<T: Send + 'static>(
+    permit: &MemoryPermit,
+    build: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    if !permit.is_some() {
+        return Ok(build());
+    }
+    // The call may be cancelled meanwhile; the memory is in use until `build` returns.
+    let permit = permit.clone();
+    let built = tokio::task::spawn_blocking(move || (build(), permit)).await;
+    Ok(built.map_err(|lost| of_lost_task(&lost))?.0)
 }
 
 #[async_trait]
@@ -232,30 +323,33 @@ impl lease_server::Lease for Lease {
         if request.keys {
             caller.require_lease_read(&self.member.state(), id)?;
         }
-        let found = match self.member.keeps_leases() {
-            true => {
-                let found = self.member.time_to_live_here(id).await?;
-                let keys = || match request.keys {
-                    true => self.member.keys_of_lease(id),
-                    false => Vec::new(),
-                };
-                found.map(|(ttl, granted_ttl)| (ttl, granted_ttl, keys()))
-            }
-            false => self.member.time_to_live_elsewhere(id, request.keys).await?,
+        let is_here = self.member.keeps_leases();
+        let found = if is_here {
+            self.member.time_to_live_here(id).await?
+        } else {
+            self.member.time_to_live_elsewhere(id).await?
         };
-        // Keys may have been attached meanwhile.
-        let state = self.member.state();
-        if request.keys {
-            caller.require_lease_read(&state, id)?;
-        }
-        let (ttl, granted_ttl, keys) = found.unwrap_or((-1, 0, Vec::new()));
-        Ok(Response::new(LeaseTimeToLiveResponse {
-            header: self.member.header(state.view.revision()),
+        let (keys, permit) = if request.keys && found.is_some() {
+            // A follower lists the keys from its own state. So their size is known before they are read, and the
+            // permissions are checked for exactly these keys.
+            if !is_here {
+                self.member.linearizable_state().await?;
+            }
+            let check = |state: &State| caller.require_lease_read(state, id);
+            self.member.keys_of_lease(id, check).await?
+        } else {
+            Default::default()
+        };
+        let (ttl, granted_ttl) = found.unwrap_or((-1, 0));
+        let mut response = Response::new(LeaseTimeToLiveResponse {
+            header: self.member.header(self.member.state().view.revision()),
             id: request.id,
             ttl,
             granted_ttl,
             keys,
-        }))
+        });
+        response.extensions_mut().insert(permit);
+        Ok(response)
     }
 
     async fn lease_leases(
@@ -263,16 +357,18 @@ impl lease_server::Lease for Lease {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let caller = self.member.caller(&request)?;
-        let state = self.member.state();
-        caller.require_user(&state)?;
-        for (id, _) in state.leases.iter() {
-            caller.require_lease_read(&state, id)?;
+        caller.require_user(&self.member.state())?;
+        let count = self.member.state().leases.len();
+        let bytes = FIXED_FIELDS_BYTES_MAX + count * LEASE_STATUS_BYTES_MAX;
+        let mut permit = self.member.wait_for_room(bytes).await?;
+        loop {
+            let (lease, caller) = (self.clone(), caller.clone());
+            let list = build_response(&permit, move || lease.list(&caller)).await??;
+            let bytes = list.encoded_len();
+            match self.member.answer_in(permit, list, bytes).await? {
+                Break(response) => return Ok(response),
+                Continue(larger) => permit = larger,
+            }
         }
-        let leases = self.member.lessor.by_remaining_time();
-        let leases = leases.into_iter().map(|id| LeaseStatus { id: id.0 });
-        Ok(Response::new(LeaseLeasesResponse {
-            header: self.member.header(state.view.revision()),
-            leases: leases.collect(),
-        }))
     }
 }

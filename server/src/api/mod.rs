@@ -11,7 +11,7 @@ mod election;
 mod health;
 mod kv;
 mod leader;
-mod lease;
+pub(crate) mod lease;
 mod level;
 mod list;
 mod lock;

@@ -11,13 +11,10 @@ use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tonic::{Request, Status};
 
 use super::lease::Lease;
-use crate::found::LastHeader;
 use crate::http::{Answers, Dialogue};
 
 /// Renewals of one stream that are being answered.
 const ANSWERING_MAX: usize = 64;
-/// The five bytes that stand before an answer, and its seven fields, of up to eleven bytes each.
-const ANSWER_BYTES_MAX: usize = 5 + 7 * 11;
 
 /// One stream of renewals.
 pub(super) struct Renewals {
@@ -25,7 +22,8 @@ pub(super) struct Renewals {
     /// Metadata and certificate of the call.
     head: Arc<Request<()>>,
     answers: VecDeque<Slot>,
-    headers: LastHeader,
+    /// Reused for each response.
+    buffer: Vec<u8>,
     has_all: bool,
 }
 
@@ -42,7 +40,7 @@ impl Renewals {
             lease: Arc::new(lease),
             head: Arc::new(head),
             answers: VecDeque::new(),
-            headers: LastHeader::default(),
+            buffer: Vec::new(),
             has_all: false,
         }
     }
@@ -96,7 +94,7 @@ impl Dialogue for Renewals {
                 .pop_front_if(|slot| matches!(slot, Slot::Ready(_)))
         {
             match slot {
-                Slot::Ready(Ok(answer)) => send(&answer, &mut self.headers, answers),
+                Slot::Ready(Ok(answer)) => send(&answer, &mut self.buffer, answers),
                 Slot::Ready(Err(status)) => return Poll::Ready(status),
                 Slot::Waits(_) => unreachable!("only answers are taken"),
             }
@@ -108,19 +106,11 @@ impl Dialogue for Renewals {
     }
 }
 
-fn send(answer: &LeaseKeepAliveResponse, headers: &mut LastHeader, answers: &mut dyn Answers) {
-    let header = headers.encoded(answer.header);
-    let rest = LeaseKeepAliveResponse {
-        header: None,
-        ..*answer
-    };
-    let length = header.len() + rest.encoded_len();
-    let mut buffer = [0; ANSWER_BYTES_MAX];
-    let mut unused = &mut buffer[..];
-    unused.put_u8(0);
-    unused.put_u32(u32::try_from(length).expect("it has few bytes"));
-    unused.put_slice(header);
-    rest.encode_raw(&mut unused);
-    let length = ANSWER_BYTES_MAX - unused.len();
-    answers.send(&buffer[..length], &[]);
+fn send(answer: &LeaseKeepAliveResponse, buffer: &mut Vec<u8>, answers: &mut dyn Answers) {
+    buffer.clear();
+    // gRPC's prefix: not compressed, and the length.
+    buffer.put_u8(0);
+    buffer.put_u32(u32::try_from(answer.encoded_len()).expect("it has few bytes"));
+    answer.encode_raw(buffer);
+    answers.send(buffer, &[]);
 }

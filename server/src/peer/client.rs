@@ -1,25 +1,75 @@
-//! Requests to other members, each over a new connection.
+//! Requests to other members, over pooled HTTP/1.1 connections.
 
 use std::net::IpAddr;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::request::Builder;
-use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http::{Request, Response};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::client::conn::http1::SendRequest;
+use tokio::sync::Semaphore;
 
-use super::connect::{Dialer, authority};
+use super::connect::{DialError, Dialer, authority};
 use super::{BoxBody, CLUSTER_ID, whole};
 use crate::config::ListenTls;
 use crate::identity::ClusterId;
 
-/// Maximum size of a response; the largest one is a list of members.
+/// Maximum size of a response; the largest one is a list of members. The keys of a lease are never requested.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// Connections for renewals. The leader accepts a limited number of connections from all members together, and those
+/// for raft must always find a slot.
+const RENEWAL_CONNECTIONS_MAX: usize = 16;
+/// Connections for other forwarded calls.
+const CALL_CONNECTIONS_MAX: usize = 4;
+/// Connections for this member's own queries: one or two to each member.
+const QUERY_CONNECTIONS_MAX: usize = 16;
 
-/// A client for requests to other members.
+/// A client for requests to other members. It has a pool for each kind, so that renewals never queue behind slow calls.
 pub struct PeerClient {
     dialer: Dialer,
+    renewals: Pool,
+    calls: Pool,
+    queries: Pool,
+}
+
+/// At most `size` requests in flight, and as many connections to one URL.
+struct Pool {
+    size: usize,
+    permits: Semaphore,
+    /// With their URLs, least recently used first.
+    idle: Mutex<Vec<(String, SendRequest<BoxBody>)>>,
+}
+
+impl Pool {
+    fn new(size: usize) -> Pool {
+        Pool {
+            size,
+            permits: Semaphore::new(size),
+            idle: Mutex::default(),
+        }
+    }
+
+    fn take(&self, url: &str) -> Option<SendRequest<BoxBody>> {
+        let mut idle = self.idle();
+        let place = idle.iter().rposition(|(to, _)| to == url)?;
+        Some(idle.remove(place).1)
+    }
+
+    fn put(&self, url: &str, connection: SendRequest<BoxBody>) {
+        let mut idle = self.idle();
+        if idle.len() == self.size {
+            idle.remove(0);
+        }
+        idle.push((url.to_owned(), connection));
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<(String, SendRequest<BoxBody>)>> {
+        // The list is consistent between any two calls.
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// A POST request.
@@ -35,6 +85,11 @@ pub struct Question {
     pub body: Bytes,
 }
 
+impl Question {
+    /// The path of lease renewals.
+    pub(crate) const RENEWAL: &str = "/leases";
+}
+
 impl PeerClient {
     /// Uses the settings `tls` for https URLs and connects from `local_address` if it is set, with the timeout
     /// `dial_timeout`.
@@ -45,14 +100,21 @@ impl PeerClient {
     ) -> PeerClient {
         PeerClient {
             dialer: Dialer::new(tls, dial_timeout).from(local_address),
+            renewals: Pool::new(RENEWAL_CONNECTIONS_MAX),
+            calls: Pool::new(CALL_CONNECTIONS_MAX),
+            queries: Pool::new(QUERY_CONNECTIONS_MAX),
         }
     }
 
-    /// Sends a POST request; returns the status and body of the response.
+    /// Sends a POST request. It may arrive twice if a pooled connection breaks.
     ///
     /// # Errors
     /// Why the request failed.
-    pub async fn ask(&self, url: &str, question: &Question) -> Result<(StatusCode, Bytes), String> {
+    pub(crate) async fn ask(
+        &self,
+        url: &str,
+        question: &Question,
+    ) -> Result<Response<Bytes>, DialError> {
         let mut request = Request::post(&question.path).header(HOST, authority(url));
         if !question.content_type.is_empty() {
             request = request.header(CONTENT_TYPE, question.content_type);
@@ -60,10 +122,12 @@ impl PeerClient {
         if let Some(authorization) = &question.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        let request = request.body(whole(question.body.clone()));
-        let response = self.send(url, request.map_err(|error| error.to_string())?);
-        let (head, body) = response.await?.into_parts();
-        Ok((head.status, body))
+        let pool = if question.path == Question::RENEWAL {
+            &self.renewals
+        } else {
+            &self.calls
+        };
+        self.send(pool, url, request, question.body.clone()).await
     }
 
     /// Sends a GET request with the timeout `patience`.
@@ -115,20 +179,49 @@ impl PeerClient {
         body: Bytes,
         patience: Duration,
     ) -> Result<Response<Bytes>, String> {
-        let request = request.body(whole(body));
-        let request = request.map_err(|error| error.to_string())?;
-        tokio::time::timeout(patience, self.send(url, request))
+        tokio::time::timeout(patience, self.send(&self.queries, url, request, body))
             .await
             .map_err(|_| format!("no answer within {} s", patience.as_secs()))?
+            .map_err(|error| error.to_string())
     }
 
-    async fn send(&self, url: &str, request: Request<BoxBody>) -> Result<Response<Bytes>, String> {
-        let connection = self.dialer.connect(url).await;
-        let mut connection = connection.map_err(|error| error.to_string())?;
-        let response = connection.send_request(request).await;
-        let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| error.to_string())?.to_bytes();
-        Ok(Response::from_parts(head, body))
+    /// A connection returns to the pool only after a complete response; cancelling a request closes it.
+    async fn send(
+        &self,
+        pool: &Pool,
+        url: &str,
+        request: Builder,
+        body: Bytes,
+    ) -> Result<Response<Bytes>, DialError> {
+        let request = request.body(body);
+        let request = request.map_err(|error| DialError::lasting(error.to_string()))?;
+        let _permit = pool.permits.acquire().await.expect("never closed");
+        // The peer may have closed an idle connection, or restarted: then a new connection is tried.
+        if let Some(mut connection) = pool.take(url)
+            && let Ok(response) = exchange(&mut connection, request.clone()).await
+        {
+            pool.put(url, connection);
+            return Ok(response);
+        }
+        let mut connection = self.dialer.connect(url).await?;
+        let response = exchange(&mut connection, request).await?;
+        pool.put(url, connection);
+        Ok(response)
+    }
+}
+
+async fn exchange(
+    connection: &mut SendRequest<BoxBody>,
+    request: Request<Bytes>,
+) -> Result<Response<Bytes>, DialError> {
+    connection.ready().await?;
+    let response = connection.send_request(request.map(whole)).await?;
+    let (head, body) = response.into_parts();
+    match Limited::new(body, ANSWER_BYTES_MAX).collect().await {
+        Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
+        Err(error) if error.is::<LengthLimitError>() => Err(DialError::lasting(format!(
+            "the response is larger than {ANSWER_BYTES_MAX} bytes"
+        ))),
+        Err(error) => Err(error.to_string().into()),
     }
 }

@@ -77,7 +77,7 @@ impl Dialer {
         let name =
             ServerName::try_from(url.host().to_owned()).map_err(|error| error.to_string())?;
         let stream = connector.connect(name, stream).await;
-        let stream = stream.map_err(|error| DialError::rejected(certificates::cause(&error)))?;
+        let stream = stream.map_err(|error| DialError::of_handshake(&error))?;
         Ok(speak(stream).await?)
     }
 }
@@ -98,6 +98,8 @@ pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
 pub(crate) struct DialError {
     what: String,
     pub(crate) reason: Reason,
+    /// Whether an immediate retry would fail in the same way.
+    pub(crate) is_lasting: bool,
 }
 
 /// The kind of failure, which determines the next attempt.
@@ -119,15 +121,37 @@ impl DialError {
                 ErrorKind::ConnectionRefused | ErrorKind::NotFound => Reason::Absent,
                 _ => Reason::Other,
             },
-            what: error.to_string(),
+            ..DialError::from(error.to_string())
+        }
+    }
+
+    /// A TLS handshake also fails when the other member stops in the middle of it; that error does not last.
+    fn of_handshake(error: &io::Error) -> DialError {
+        DialError {
+            is_lasting: is_of_tls(error),
+            ..DialError::rejected(certificates::cause(error))
         }
     }
 
     /// An error because one side rejects the other.
     pub(super) fn rejected(what: String) -> DialError {
-        let reason = Reason::Rejected;
-        DialError { what, reason }
+        DialError {
+            reason: Reason::Rejected,
+            ..DialError::lasting(what)
+        }
     }
+
+    /// An error that a retry does not fix.
+    pub(super) fn lasting(what: String) -> DialError {
+        DialError {
+            is_lasting: true,
+            ..DialError::from(what)
+        }
+    }
+}
+
+fn is_of_tls(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|it| it.is::<rustls::Error>())
 }
 
 /// A request failed. In TLS 1.3, a client only learns from its first request that the server rejects its certificate.
@@ -136,9 +160,7 @@ impl From<hyper::Error> for DialError {
         let mut cause = error.source();
         while let Some(inner) = cause {
             let io = inner.downcast_ref::<io::Error>();
-            let is_of_tls =
-                |io: &&io::Error| io.get_ref().is_some_and(|it| it.is::<rustls::Error>());
-            if let Some(io) = io.filter(is_of_tls) {
+            if let Some(io) = io.filter(|io| is_of_tls(io)) {
                 return DialError::rejected(certificates::cause(io));
             }
             cause = inner.source();
@@ -149,8 +171,11 @@ impl From<hyper::Error> for DialError {
 
 impl From<String> for DialError {
     fn from(what: String) -> DialError {
-        let reason = Reason::Other;
-        DialError { what, reason }
+        DialError {
+            what,
+            reason: Reason::Other,
+            is_lasting: false,
+        }
     }
 }
 

@@ -4,34 +4,52 @@
 //! time of its last checkpoint, or the full time to live, plus an election timeout. All expiry times are in one ordered
 //! set, so that leases need no timers of their own.
 //!
+//! No method but [`LeaseClocks::new`] does work in proportion to the number of leases, because renewals wait
+//! meanwhile: scans go in steps, and a change of the leader touches no lease.
+//!
 //! Times are durations since an arbitrary fixed moment, chosen by the caller.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::time::Duration;
 
-use foldhash::fast::RandomState;
 use mvcc::LeaseId;
 
-use crate::lease::{Lease, LeaseChange, Leases};
+use crate::lease::{LeaseChange, Leases};
 
-/// Maximum number of expired leases returned at once. This and the next constants have etcd's values.
-const EXPIRED_AT_ONCE_MAX: usize = 500;
-/// With this many leases or more, a new leader spreads their expiry times.
-const SPREAD_FROM: usize = 1000;
-/// Maximum number of leases that then expire per second.
-const SPREAD_PER_SECOND: u32 = 750;
-/// Time between checkpoints of a lease.
+/// Maximum number of expired leases returned at once. They share a sync of the log.
+const EXPIRED_AT_ONCE_MAX: usize = 128;
+/// Maximum number of leases that one step of a scan visits; also etcd's limit for the leases in a checkpoint.
+const STEP_LEASES_MAX: usize = 1000;
+/// Time between checkpoints of a lease; etcd's value.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// The expiry times of all leases.
 #[derive(Debug, Default)]
 pub struct LeaseClocks {
-    /// The term in which this member is the leader, if it is.
-    leads_in: Option<u64>,
-    leases: HashMap<LeaseId, Clock, RandomState>,
-    /// When to check which lease, soonest first, and no later than it expires. Empty while this member is not the leader.
+    /// Set while this member is the leader.
+    leadership: Option<Leadership>,
+    /// How often this member has become the leader.
+    epochs: u64,
+    /// A tree, because a hash table moves all entries when it grows.
+    leases: BTreeMap<LeaseId, Clock>,
+    /// When to check which lease, soonest first: no later than it expires, unless its revocation is to be retried. A
+    /// check that comes too early finds the current expiry. Followers keep the set too: a new leader only postpones
+    /// expiries, so it is valid from the start.
     looks: BTreeSet<(Duration, LeaseId)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Leadership {
+    term: u64,
+    /// The number of this leadership in [`LeaseClocks::epochs`].
+    epoch: u64,
+    /// The time of the leases that existed before runs from here on.
+    start: Duration,
+    /// When the last round of checkpoints began.
     checkpointed_at: Option<Duration>,
+    /// The last lease that the current round has visited, if one is in progress.
+    checkpointed_to: Option<LeaseId>,
 }
 
 #[derive(Debug)]
@@ -39,17 +57,29 @@ struct Clock {
     ttl: i64,
     /// Remaining seconds at the last checkpoint.
     remaining: Option<i64>,
-    /// Set while this member is the leader.
-    expiry: Option<Duration>,
-    /// Its time in [`LeaseClocks::looks`]: an expiry, which renewals have postponed since, or when to retry the
-    /// revocation.
-    look: Option<Duration>,
+    /// The expiry, and the epoch in which it was set; it means nothing in another.
+    expiry: Option<(u64, Duration)>,
+    /// Its time in [`LeaseClocks::looks`].
+    look: Duration,
 }
 
 impl Clock {
-    /// Whether a look is due by then. One that comes too early finds the new expiry.
-    fn is_looked_at_by(&self, expiry: Duration) -> bool {
-        self.look.is_some_and(|look| look <= expiry)
+    /// The time that a new leader gives the lease.
+    fn left(&self) -> Duration {
+        seconds(self.remaining.unwrap_or(self.ttl))
+    }
+
+    fn expiry(&self, leadership: &Leadership) -> Duration {
+        match self.expiry {
+            Some((epoch, expiry)) if epoch == leadership.epoch => expiry,
+            _ => leadership.start + self.left(),
+        }
+    }
+
+    fn set_look(&mut self, id: LeaseId, look: Duration, looks: &mut BTreeSet<(Duration, LeaseId)>) {
+        looks.remove(&(self.look, id));
+        looks.insert((look, id));
+        self.look = look;
     }
 }
 
@@ -71,203 +101,177 @@ pub enum LeaseRenewal {
 impl LeaseClocks {
     /// Starts with the existing leases. None of them expires before this member becomes the leader.
     pub fn new(leases: &Leases) -> LeaseClocks {
-        let clock = |lease: &Lease| Clock {
-            ttl: lease.ttl,
-            remaining: lease.remaining,
-            expiry: None,
-            look: None,
-        };
-        LeaseClocks {
-            leases: leases
-                .iter()
-                .map(|(id, lease)| (id, clock(lease)))
-                .collect(),
-            ..LeaseClocks::default()
+        let mut clocks = LeaseClocks::default();
+        for (id, lease) in leases.iter() {
+            clocks.grant(id, lease.ttl, Duration::ZERO);
+            if let Some(remaining) = lease.remaining {
+                clocks.checkpoint(id, remaining, Duration::ZERO);
+            }
         }
+        clocks
     }
 
     /// Applies a change of a lease from the log.
     pub fn follow(&mut self, change: LeaseChange, now: Duration) {
         match change {
             LeaseChange::Granted { id, ttl } => self.grant(id, ttl, now),
-            LeaseChange::Checkpointed { id, remaining } => {
-                if let Some(clock) = self.leases.get_mut(&id) {
-                    clock.remaining = (remaining > 0).then_some(remaining);
-                }
-            }
+            LeaseChange::Checkpointed { id, remaining } => self.checkpoint(id, remaining, now),
             LeaseChange::Revoked(id) => self.end(id),
         }
     }
 
     fn grant(&mut self, id: LeaseId, ttl: i64, now: Duration) {
+        let expiry = now + seconds(ttl);
         let clock = Clock {
             ttl,
             remaining: None,
-            expiry: None,
-            look: None,
+            expiry: self.leadership.map(|leadership| (leadership.epoch, expiry)),
+            look: expiry,
         };
         self.leases.insert(id, clock);
-        if self.leads_in.is_some() {
-            self.set_expiry(id, now + seconds(ttl));
+        self.looks.insert((expiry, id));
+    }
+
+    fn checkpoint(&mut self, id: LeaseId, remaining: i64, now: Duration) {
+        let Some(clock) = self.leases.get_mut(&id) else {
+            return;
+        };
+        // A checkpoint is for later leaders: the expiry under this one stays.
+        if let Some(leadership) = &self.leadership {
+            clock.expiry = Some((leadership.epoch, clock.expiry(leadership)));
+        }
+        clock.remaining = (remaining > 0).then_some(remaining);
+        let earliest = now + clock.left();
+        if earliest < clock.look {
+            clock.set_look(id, earliest, &mut self.looks);
         }
     }
 
     fn end(&mut self, id: LeaseId) {
-        let clock = self.leases.remove(&id);
-        if let Some(look) = clock.and_then(|clock| clock.look) {
-            self.looks.remove(&(look, id));
+        if let Some(clock) = self.leases.remove(&id) {
+            self.looks.remove(&(clock.look, id));
         }
     }
 
-    /// Starts the clocks when this member becomes the leader in `term`. The time of all leases runs from `start` on.
+    /// Starts the clocks when this member becomes the leader in `term`. The time of all leases runs from `start` on,
+    /// which must not be in the past.
     pub fn lead(&mut self, term: u64, start: Duration) {
-        self.stop_leading();
-        self.leads_in = Some(term);
-        let mut expiries: Vec<(Duration, LeaseId)> = self
-            .leases
-            .iter()
-            .map(|(id, clock)| (start + seconds(clock.remaining.unwrap_or(clock.ttl)), *id))
-            .collect();
-        if expiries.len() >= SPREAD_FROM {
-            spread(&mut expiries);
-        }
-        for (expiry, id) in expiries {
-            self.set_expiry(id, expiry);
-        }
+        self.epochs += 1;
+        self.leadership = Some(Leadership {
+            term,
+            epoch: self.epochs,
+            start,
+            checkpointed_at: None,
+            checkpointed_to: None,
+        });
     }
 
     /// Stops the clocks when this member is no longer the leader.
     pub fn stop_leading(&mut self) {
-        if self.leads_in.take().is_none() {
-            return;
-        }
-        self.looks.clear();
-        for clock in self.leases.values_mut() {
-            clock.expiry = None;
-            clock.look = None;
-        }
+        self.leadership = None;
     }
 
     /// The term in which this member is the leader, if it is.
     pub fn leads_in(&self) -> Option<u64> {
-        self.leads_in
+        self.leadership.map(|leadership| leadership.term)
     }
 
     /// Renews a lease for its full time to live.
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> LeaseRenewal {
-        let Some(term) = self.leads_in else {
+        let Some(leadership) = &self.leadership else {
             return LeaseRenewal::NotPrimary;
         };
         let Some(clock) = self.leases.get_mut(&id) else {
             return LeaseRenewal::Unknown;
         };
-        let ttl = clock.ttl;
-        if clock.expiry.is_some_and(|expiry| expiry <= now) {
+        if clock.expiry(leadership) <= now {
             return LeaseRenewal::Expired;
         }
         if clock.remaining.is_some() {
-            return LeaseRenewal::Checkpointed(term);
+            return LeaseRenewal::Checkpointed(leadership.term);
         }
-        let expiry = now + seconds(ttl);
-        match clock.is_looked_at_by(expiry) {
-            true => clock.expiry = Some(expiry),
-            false => self.set_expiry(id, expiry),
+        let expiry = now + seconds(clock.ttl);
+        clock.expiry = Some((leadership.epoch, expiry));
+        if expiry < clock.look {
+            clock.set_look(id, expiry, &mut self.looks);
         }
-        LeaseRenewal::Renewed(ttl)
+        LeaseRenewal::Renewed(clock.ttl)
     }
 
     /// The remaining whole seconds of a lease, negative if it has expired, and its granted time to live. `None` if
     /// there is no lease with this ID, or if this member is not the leader.
     pub fn time_to_live(&self, id: LeaseId, now: Duration) -> Option<(i64, i64)> {
         let clock = self.leases.get(&id)?;
-        Some((signed_seconds_until(clock.expiry?, now), clock.ttl))
+        let expiry = clock.expiry(self.leadership.as_ref()?);
+        Some((signed_seconds_until(expiry, now), clock.ttl))
     }
 
-    /// All leases, sorted by expiry. Unsorted while this member is not the leader.
-    pub fn by_remaining_time(&self) -> Vec<LeaseId> {
-        let mut leases: Vec<_> = self
-            .leases
-            .iter()
-            .map(|(id, clock)| (clock.expiry, *id))
-            .collect();
-        leases.sort_unstable();
-        leases.into_iter().map(|(_, id)| id).collect()
+    /// Whether this member is the leader, and the lease exists and has expired.
+    pub fn has_expired(&self, id: LeaseId, now: Duration) -> bool {
+        let found = self.leases.get(&id).zip(self.leadership.as_ref());
+        found.is_some_and(|(clock, leadership)| clock.expiry(leadership) <= now)
     }
 
-    /// The expired leases, in order of expiry, except those that were returned within the last `retry`.
+    /// One step of a scan by ascending ID: the leases that follow `after`, with their expiries if this member is the
+    /// leader. Empty at the end.
+    pub fn expiries(&self, after: Option<LeaseId>) -> Vec<(Option<Duration>, LeaseId)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let step = self.leases.range((from, Bound::Unbounded));
+        let expiry = |clock: &Clock| self.leadership.as_ref().map(|it| clock.expiry(it));
+        let step = step.take(STEP_LEASES_MAX);
+        step.map(|(id, clock)| (expiry(clock), *id)).collect()
+    }
+
+    /// Whether [`LeaseClocks::expired`] has leases to check.
+    pub fn is_due(&self, now: Duration) -> bool {
+        self.leadership.is_some() && self.looks.first().is_some_and(|(look, _)| *look <= now)
+    }
+
+    /// The next expired leases, in order of expiry, except those that were returned within the last `retry`. There may
+    /// be more as long as [`LeaseClocks::is_due`].
     pub fn expired(&mut self, now: Duration, retry: Duration) -> Vec<LeaseId> {
         let mut expired = Vec::new();
-        while expired.len() < EXPIRED_AT_ONCE_MAX {
-            match self.looks.first() {
-                Some(&(look, id)) if look <= now => {
-                    let expiry = self.leases.get(&id).and_then(|clock| clock.expiry);
-                    if let Some(expiry) = expiry.filter(|expiry| *expiry > now) {
-                        self.set_look(id, expiry);
-                        continue;
-                    }
-                    self.set_look(id, now + retry);
-                    expired.push(id);
-                }
-                _ => break,
+        let Some(leadership) = &self.leadership else {
+            return expired;
+        };
+        for _ in 0..STEP_LEASES_MAX {
+            let due = self.looks.first().filter(|(look, _)| *look <= now);
+            let Some(&(look, id)) = due.filter(|_| expired.len() < EXPIRED_AT_ONCE_MAX) else {
+                break;
+            };
+            let clock = self.leases.get_mut(&id).expect("each look has a lease");
+            let expiry = clock.expiry(leadership);
+            if expiry > look {
+                clock.set_look(id, expiry, &mut self.looks);
+            } else {
+                clock.set_look(id, now + retry, &mut self.looks);
+                expired.push(id);
             }
         }
         expired
     }
 
-    /// The remaining seconds of each lease that has more than a checkpoint interval left. Returns leases only once per
-    /// interval.
-    pub fn checkpoints(&mut self, now: Duration) -> Vec<(LeaseId, i64)> {
-        if self.leads_in.is_none() {
-            self.checkpointed_at = None;
-            return Vec::new();
+    /// One step of a round of checkpoints: the remaining seconds of leases that have more than a checkpoint interval
+    /// left. `None` between the rounds, of which there is one per interval.
+    pub fn checkpoints(&mut self, now: Duration) -> Option<Vec<(LeaseId, i64)>> {
+        let leadership = self.leadership.as_mut()?;
+        let after = leadership.checkpointed_to;
+        if after.is_none() {
+            let since = *leadership.checkpointed_at.get_or_insert(now);
+            if now - since < CHECKPOINT_INTERVAL {
+                return None;
+            }
+            leadership.checkpointed_at = Some(now);
         }
-        let since = *self.checkpointed_at.get_or_insert(now);
-        if now - since < CHECKPOINT_INTERVAL {
-            return Vec::new();
-        }
-        self.checkpointed_at = Some(now);
-        let expiries = self.leases.iter();
-        let expiries = expiries.filter_map(|(id, clock)| Some((clock.expiry?, *id)));
-        let mut long: Vec<_> = expiries
-            .filter(|(expiry, _)| *expiry > now + CHECKPOINT_INTERVAL)
-            .collect();
-        long.sort_unstable();
-        let left = |(expiry, id): (Duration, LeaseId)| {
+        let step = self.expiries(after);
+        let last = step.last().map(|(_, id)| *id);
+        self.leadership.as_mut()?.checkpointed_to = last;
+        let long = step.into_iter().filter_map(|(expiry, id)| {
+            let expiry = expiry.filter(|expiry| *expiry > now + CHECKPOINT_INTERVAL)?;
             let left = (expiry - now).as_nanos().div_ceil(1_000_000_000);
-            (id, i64::try_from(left).unwrap_or(i64::MAX))
-        };
-        long.into_iter().map(left).collect()
-    }
-
-    fn set_expiry(&mut self, id: LeaseId, expiry: Duration) {
-        let Some(clock) = self.leases.get_mut(&id) else {
-            return;
-        };
-        clock.expiry = Some(expiry);
-        if !clock.is_looked_at_by(expiry) {
-            self.set_look(id, expiry);
-        }
-    }
-
-    fn set_look(&mut self, id: LeaseId, look: Duration) {
-        let Some(clock) = self.leases.get_mut(&id) else {
-            return;
-        };
-        if let Some(old) = clock.look.replace(look) {
-            self.looks.remove(&(old, id));
-        }
-        self.looks.insert((look, id));
-    }
-}
-
-/// Postpones expiry times so that not too many fall within the same second.
-fn spread(expiries: &mut [(Duration, LeaseId)]) {
-    let step = Duration::from_secs(1) / SPREAD_PER_SECOND;
-    expiries.sort_unstable();
-    let mut earliest = None;
-    for (expiry, _) in expiries {
-        *expiry = (*expiry).max(earliest.unwrap_or(*expiry));
-        earliest = Some(*expiry + step);
+            Some((id, i64::try_from(left).unwrap_or(i64::MAX)))
+        });
+        last.map(|_| long.collect())
     }
 }
 
@@ -323,14 +327,21 @@ mod tests {
 
     /// [LE-4]
     #[test]
-    fn no_more_than_five_hundred_are_handed_out_at_once() {
-        let now = START;
-        let leases: Vec<(i64, i64)> = (1..=900).map(|id| (id, 2)).collect();
-        let mut clocks = leading(&leases, now);
-        let later = now + Duration::from_secs(3);
-        assert_eq!(clocks.expired(later, RETRY).len(), EXPIRED_AT_ONCE_MAX);
-        assert_eq!(clocks.expired(later, RETRY).len(), 400);
-        assert_eq!(clocks.expired(later, RETRY).len(), 0);
+    fn expired_leases_are_found_in_bounded_steps_also_behind_renewed_ones() {
+        const RENEWED: i64 = 2500;
+        let after = |seconds| START + Duration::from_secs(seconds);
+        let leases: Vec<(i64, i64)> = (1..=RENEWED + 900).map(|id| (id, 2)).collect();
+        let mut clocks = leading(&leases, START);
+        for id in 1..=RENEWED {
+            clocks.renew(LeaseId(id), after(1));
+        }
+        let mut steps = Vec::new();
+        while clocks.is_due(after(2)) {
+            steps.push(ids(clocks.expired(after(2), RETRY)));
+        }
+        assert!(steps[0].is_empty() && steps[1].is_empty());
+        assert!(steps.iter().all(|step| step.len() <= EXPIRED_AT_ONCE_MAX));
+        assert_eq!(steps.concat(), Vec::from_iter(RENEWED + 1..=RENEWED + 900));
     }
 
     /// [LE-5]
@@ -358,7 +369,8 @@ mod tests {
         let now = START;
         let after = |seconds| now + Duration::from_secs(seconds);
         let mut clocks = leading(&[(1, 100), (2, 100)], now);
-        clocks.leases.get_mut(&LeaseId(2)).unwrap().remaining = Some(40);
+        clocks.checkpoint(LeaseId(2), 40, now);
+        assert_eq!(clocks.time_to_live(LeaseId(2), now), Some((100, 100)));
         clocks.stop_leading();
         assert!(clocks.expired(after(1000), RETRY).is_empty());
         assert!(matches!(
@@ -375,33 +387,31 @@ mod tests {
 
     /// [LE-11]
     #[test]
-    fn a_new_leader_spreads_many_leases_to_at_most_750_a_second() {
-        let now = START;
-        let leases: Vec<(i64, i64)> = (1..=3000).map(|id| (id, 5)).collect();
-        let clocks = leading(&leases, now);
-        let expiries: Vec<Duration> = clocks.looks.iter().map(|(expiry, _)| *expiry).collect();
-        for (place, expiry) in expiries.iter().enumerate() {
-            assert!(*expiry >= now + Duration::from_secs(5));
-            let within = expiries[place..]
-                .iter()
-                .take_while(|other| **other - *expiry < Duration::from_secs(1));
-            assert!(within.count() <= 751);
-        }
-        let few = leading(&[(1, 5), (2, 5)], now);
-        let five = now + Duration::from_secs(5);
-        assert!(few.looks.iter().all(|(expiry, _)| *expiry == five));
+    fn a_new_leader_ignores_the_expiries_of_its_earlier_leadership() {
+        let after = |seconds| START + Duration::from_secs(seconds);
+        let mut clocks = leading(&[(1, 10)], START);
+        clocks.renew(LeaseId(1), after(1));
+        clocks.stop_leading();
+        clocks.lead(3, after(50));
+        assert!(clocks.expired(after(59), RETRY).is_empty());
+        assert_eq!(ids(clocks.expired(after(60), RETRY)), [1]);
     }
 
     /// [LE-12]
     #[test]
     fn long_leases_are_checkpointed_once_an_interval_and_a_renewal_takes_it_back_first() {
         let now = START;
-        let mut clocks = leading(&[(1, 60), (2, 3600)], now);
-        assert_eq!(clocks.checkpoints(now), []);
+        let mut leases: Vec<(i64, i64)> = (1..=2500).map(|id| (id, 3600)).collect();
+        leases[0].1 = 60;
+        let mut clocks = leading(&leases, now);
+        assert_eq!(clocks.checkpoints(now), None);
         let later = now + CHECKPOINT_INTERVAL;
-        assert_eq!(clocks.checkpoints(later), [(LeaseId(2), 3300)]);
-        assert_eq!(clocks.checkpoints(later), []);
-        clocks.leases.get_mut(&LeaseId(2)).unwrap().remaining = Some(3300);
+        let steps: Vec<_> = std::iter::from_fn(|| clocks.checkpoints(later)).collect();
+        assert_eq!(steps.len(), 3);
+        let long = (2..=2500).map(|id| (LeaseId(id), 3300));
+        assert_eq!(steps.concat(), Vec::from_iter(long));
+        assert_eq!(clocks.checkpoints(later), None);
+        clocks.checkpoint(LeaseId(2), 3300, later);
         assert!(matches!(
             clocks.renew(LeaseId(2), later),
             LeaseRenewal::Checkpointed(1)
@@ -438,8 +448,10 @@ mod tests {
 
         /// The leader's check, twice a second. Returns whether the lease has expired.
         fn look(&mut self, now: Duration) -> bool {
-            if self.checkpoints {
-                for (id, remaining) in self.clocks[self.leader].checkpoints(now) {
+            while self.checkpoints
+                && let Some(step) = self.clocks[self.leader].checkpoints(now)
+            {
+                for (id, remaining) in step {
                     self.log(LeaseChange::Checkpointed { id, remaining }, now);
                 }
             }

@@ -1,0 +1,111 @@
+//! Calls that a follower forwards to the leader.
+
+use std::collections::BTreeSet;
+
+use holdfast_tests::cluster::{Cluster, Surroundings, retry};
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::tools::EtcdVersion;
+use proto::etcdserverpb::{
+    LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest, MoveLeaderRequest,
+};
+use tonic::Status;
+
+use crate::lease_and_leader::{grant, put_on, renew};
+
+const OURS: Product = Product::Holdfast;
+const ETCD: Product = Product::Etcd(EtcdVersion::V3_7);
+
+/// The client ports of the connections to a member's peer port, including recently closed ones.
+fn peer_connections(member: &Member) -> BTreeSet<String> {
+    let endpoint = member.folder().peer_endpoint();
+    let port = endpoint.rsplit(':').next().expect("a port");
+    let port = format!(":{:04X}", port.parse::<u16>().expect("a number"));
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
+    let others = table.lines().filter_map(|line| {
+        let ends: Vec<&str> = line.split_whitespace().skip(1).take(2).collect();
+        let own = ends.iter().position(|end| end.ends_with(&port))?;
+        Some(ends[1 - own].to_owned())
+    });
+    others.collect()
+}
+
+async fn make_leader(cluster: &Cluster, place: usize) {
+    let status = cluster.members[place].client().status().await;
+    let target_id = status.header.expect("a header").member_id;
+    retry(async || {
+        let mut calls = cluster.leader().await.client().maintenance;
+        calls.move_leader(MoveLeaderRequest { target_id }).await
+    })
+    .await;
+}
+
+/// [LE-9]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn renewals_reuse_tls_connections_also_after_a_restart_of_the_leader() {
+    const RENEWALS: usize = 300;
+    let surroundings = Surroundings {
+        https: true,
+        ..Surroundings::default()
+    };
+    let flags = ["--peer-auto-tls"];
+    let mut cluster = Cluster::start_in(&[OURS, OURS, ETCD], &flags, surroundings).await;
+    let follower = cluster.members[0].client();
+    grant(&follower, 7, 600).await.expect("granted");
+    for leader in [1, 2] {
+        for restarted in [false, true] {
+            if restarted {
+                cluster.members[leader].end_at_once();
+                cluster.members[leader].launch();
+                cluster.wait_until_ready().await;
+            }
+            make_leader(&cluster, leader).await;
+            let before = peer_connections(&cluster.members[leader]);
+            let left = renew(&follower, &[7; RENEWALS]).await.expect("answered");
+            assert_eq!(left, [600; RENEWALS]);
+            let after = peer_connections(&cluster.members[leader]);
+            let new = after.difference(&before).count();
+            assert!(new < RENEWALS / 3, "{new} connections to member {leader}");
+        }
+    }
+}
+
+/// [LE-9]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_lists_megabytes_of_keys_of_a_lease() {
+    let flags = ["--election-timeout=1000", "--answer-memory-bytes=16777216"];
+    let cluster = Cluster::start(&[OURS; 3], &flags).await;
+    let leader = cluster.leader().await.client();
+    grant(&leader, 7, 600).await.expect("granted");
+    let keys: Vec<String> = (0..200).map(|n| format!("{n:03}").repeat(8_000)).collect();
+    for key in &keys {
+        put_on(&leader, key.clone(), 7).await;
+    }
+    for client in cluster.clients() {
+        let mut lease = client.lease.max_decoding_message_size(usize::MAX);
+        let request = LeaseTimeToLiveRequest { id: 7, keys: true };
+        let listed = retry(async || lease.lease_time_to_live(request).await).await;
+        assert!(listed.into_inner().keys == keys);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promotion_through_a_follower_lists_the_new_voter() {
+    let mut cluster = Cluster::start(&[OURS; 2], &[]).await;
+    let (_learner, id) = cluster.join_as_learner(OURS).await;
+    let mut follower = cluster.members[1 - cluster.leader_place().await].client();
+    let members = retry(async || {
+        let request = MemberPromoteRequest { id };
+        match follower.cluster.member_promote(request).await {
+            Ok(promoted) => Ok::<_, Status>(promoted.into_inner().members),
+            // An earlier attempt succeeded during an election.
+            Err(status) if status.message().ends_with("a learner member") => {
+                let request = MemberListRequest { linearizable: true };
+                let listed = follower.cluster.member_list(request).await?;
+                Ok(listed.into_inner().members)
+            }
+            Err(status) => Err(status),
+        }
+    })
+    .await;
+    assert_eq!(members.iter().filter(|it| !it.is_learner).count(), 3);
+}
