@@ -27,6 +27,37 @@ pub struct Lessor {
     leads_in: AtomicU64,
     guarded: Mutex<Guarded>,
     metrics: Arc<Metrics>,
+    /// Used while another member leads.
+    pub(crate) forwarded: ForwardedRenewals,
+}
+
+/// A lease, and the caller that waits for its TTL.
+type Forwarded = (LeaseId, oneshot::Sender<i64>);
+
+/// The renewals that wait for the next batch to the leader. Each stream has a limit for its renewals in flight.
+#[derive(Default)]
+pub(crate) struct ForwardedRenewals {
+    waiting: Mutex<Vec<Forwarded>>,
+    /// Held while a batch is in flight.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl ForwardedRenewals {
+    /// Queues a renewal. Also returns whether it is the first of its batch; then the caller must arrange for
+    /// [`ForwardedRenewals::take`].
+    pub(crate) fn add(&self, id: LeaseId) -> (oneshot::Receiver<i64>, bool) {
+        let (caller, ttl) = oneshot::channel();
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        waiting.push((id, caller));
+        (ttl, waiting.len() == 1)
+    }
+
+    /// Waits until the guard of the previous batch is dropped, and takes all queued renewals.
+    pub(crate) async fn take(&self) -> (tokio::sync::MutexGuard<'_, ()>, Vec<Forwarded>) {
+        let turn = self.turn.lock().await;
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        (turn, std::mem::take(&mut waiting))
+    }
 }
 
 /// The intervals of a lessor.
@@ -68,6 +99,7 @@ impl Lessor {
             leads_in: AtomicU64::new(0),
             guarded: Mutex::new(guarded),
             metrics,
+            forwarded: ForwardedRenewals::default(),
         }
     }
 

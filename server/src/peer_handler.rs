@@ -22,7 +22,7 @@ use crate::config::ETCD_VERSION;
 use crate::failure::Failure;
 use crate::http::PROGRAM;
 use crate::inputs::RaftInput;
-use crate::peer::{BoxFuture, CLUSTER_ID, Handler};
+use crate::peer::{BoxFuture, CLUSTER_ID, Handler, Question};
 use crate::raft_queue::RaftSender;
 use crate::this_member::Member;
 use crate::views::Views;
@@ -72,7 +72,12 @@ impl PeerHandler {
                 method(&request, &Method::GET, Some("GET"))?;
                 hash_kv(&member, &request).await
             }
-            "/leases" => {
+            Question::RENEWAL_BATCH => {
+                method(&request, &Method::POST, None)?;
+                let ttls = member.renew_batch(request.body()).await?;
+                Ok(page("application/octet-stream", ttls))
+            }
+            Question::RENEWAL => {
                 method(&request, &Method::POST, None)?;
                 renew(&member, request.into_body()).await
             }

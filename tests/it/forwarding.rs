@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_tests::cluster::{Cluster, Surroundings, retry};
+use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{
@@ -51,6 +52,8 @@ async fn renewals_reuse_tls_connections_also_after_a_restart_of_the_leader() {
     let mut cluster = Cluster::start_in(&[OURS, OURS, ETCD], &flags, surroundings).await;
     let follower = cluster.members[0].client();
     grant(&follower, 7, 600).await.expect("granted");
+    grant(&follower, 8, 800).await.expect("granted");
+    let ids = [7, 8, 9].repeat(RENEWALS / 3);
     for leader in [1, 2] {
         for restarted in [false, true] {
             if restarted {
@@ -60,13 +63,43 @@ async fn renewals_reuse_tls_connections_also_after_a_restart_of_the_leader() {
             }
             make_leader(&cluster, leader).await;
             let before = peer_connections(&cluster.members[leader]);
-            let left = renew(&follower, &[7; RENEWALS]).await.expect("answered");
-            assert_eq!(left, [600; RENEWALS]);
+            let left = retry(async || renew(&follower, &ids).await).await;
+            assert_eq!(left, [600, 800, 0].repeat(RENEWALS / 3));
             let after = peer_connections(&cluster.members[leader]);
             let new = after.difference(&before).count();
             assert!(new < RENEWALS / 3, "{new} connections to member {leader}");
         }
     }
+}
+
+/// [LE-9]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_leader_renews_a_batch() {
+    let cluster = Cluster::start(&[OURS; 2], &["--election-timeout=1000"]).await;
+    grant(&cluster.members[0].client(), 7, 100)
+        .await
+        .expect("granted");
+    let batch = [7i64, 8].map(i64::to_be_bytes).concat();
+    let post = |member: &Member| {
+        http::post(
+            &member.folder().peer_endpoint(),
+            "/leases/batch",
+            &[],
+            &batch,
+        )
+    };
+    let ttls = retry(async || {
+        let leader = cluster.leader_place().await;
+        // Waits until the leader has applied the grant.
+        renew(&cluster.members[leader].client(), &[7]).await?;
+        let [renewed, refused] = [leader, 1 - leader].map(|place| post(&cluster.members[place]));
+        match (renewed.status, refused.status) {
+            (200, 500) => Ok(renewed.body),
+            other => Err(Status::unknown(format!("{other:?}"))),
+        }
+    })
+    .await;
+    assert_eq!(ttls.as_bytes(), [100i64, 0].map(i64::to_be_bytes).concat());
 }
 
 /// [LE-9]

@@ -192,27 +192,30 @@ async fn renewals_overtake_a_long_entry_but_not_their_revocation() {
     let mut id = 0;
     retry(async || {
         let client = cluster.leader().await.client();
+        let follower = cluster.members[1 - cluster.leader_place().await].client();
         let (kept, revoked) = (id + 1, id + 2);
         id += 2;
         grant(&client, kept, 600).await?;
         grant(&client, revoked, 600).await?;
         let before = client.status().await.raft_index;
-        let committed = async |index| while client.status().await.raft_index < index {};
+        let is_committed = async |index| client.status().await.raft_index >= index;
         let (mut kv, long) = (client.kv.clone(), long.clone());
         let applying = tokio::spawn(async move { kv.txn(long).await });
-        committed(before + 1).await;
+        while !applying.is_finished() && !is_committed(before + 1).await {}
         let (mut lease, request) = (client.lease.clone(), LeaseRevokeRequest { id: revoked });
         let revoking = tokio::spawn(async move { lease.lease_revoke(request).await });
-        committed(before + 2).await;
+        while !revoking.is_finished() && !is_committed(before + 2).await {}
         assert_eq!(renew(&client, &[kept]).await?, [600]);
+        assert_eq!(renew(&follower, &[kept]).await?, [600]);
         let applied = client.status().await.raft_applied_index;
-        let left = renew(&client, &[revoked]).await?;
+        let ids = [revoked];
+        let left = tokio::try_join!(renew(&client, &ids), renew(&follower, &ids))?;
         applying.await.expect("no panic")?;
         revoking.await.expect("no panic")?;
         if applied > before || client.status().await.raft_index != before + 2 {
             return Err(Status::unknown("the renewal waited for the long entry"));
         }
-        assert_eq!(left, [0]);
+        assert_eq!(left, (vec![0], vec![0]));
         Ok(())
     })
     .await;

@@ -25,7 +25,7 @@ const RETRY: Duration = Duration::from_millis(50);
 const PROTOBUF: &str = "application/protobuf";
 
 /// The leader's response.
-enum Reply {
+pub(super) enum Reply {
     Ok(Bytes),
     /// A final refusal, with its text.
     Refused(StatusCode, String),
@@ -51,6 +51,17 @@ impl Reply {
 impl Member {
     /// Renews a lease at the leader; returns its TTL in whole seconds, 0 if there is no such lease.
     pub(crate) async fn renew_elsewhere(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
+        let renewed = async {
+            match self.renew_in_batch(id).await {
+                Some(ttl) => Ok(ttl),
+                None => self.renew_singly(id).await,
+            }
+        };
+        let renewed = tokio::time::timeout(self.requests.timeout(), renewed).await;
+        renewed.map_err(|_| NoAnswer::TimedOut)?
+    }
+
+    async fn renew_singly(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
         let question = Question {
             path: Question::RENEWAL.to_owned(),
             content_type: PROTOBUF,
@@ -137,7 +148,7 @@ impl Member {
 
     /// Sends a request to the leader, trying its URLs in turn and following changes of leadership, until one
     /// responds, all fail with lasting errors, or the request times out.
-    async fn ask_leader(&self, question: &Question) -> Result<Reply, Status> {
+    pub(super) async fn ask_leader(&self, question: &Question) -> Result<Reply, Status> {
         let mut leaders = self.consensus.leaders();
         let asked = async {
             loop {

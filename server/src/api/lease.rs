@@ -233,7 +233,7 @@ impl Member {
     }
 }
 
-fn not_primary() -> Status {
+pub(super) fn not_primary() -> Status {
     Status::unknown(NOT_PRIMARY)
 }
 

@@ -19,6 +19,7 @@ mod maintenance;
 mod ownership;
 mod past;
 mod range_stream;
+mod renewal_batches;
 mod renewals;
 mod space;
 mod txn;

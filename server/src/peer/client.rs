@@ -19,7 +19,7 @@ use crate::identity::ClusterId;
 
 /// Maximum size of a response; the largest one is a list of members. The keys of a lease are never requested.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// Connections for renewals. The leader accepts a limited number of connections from all members together, and those
+/// Connections for single renewals. The leader accepts a limited number of connections from all members together, and those
 /// for raft must always find a slot.
 const RENEWAL_CONNECTIONS_MAX: usize = 16;
 /// Connections for other forwarded calls.
@@ -30,6 +30,7 @@ const QUERY_CONNECTIONS_MAX: usize = 16;
 /// A client for requests to other members. It has a pool for each kind, so that renewals never queue behind slow calls.
 pub struct PeerClient {
     dialer: Dialer,
+    renewal_batches: Pool,
     renewals: Pool,
     calls: Pool,
     queries: Pool,
@@ -88,6 +89,8 @@ pub struct Question {
 impl Question {
     /// The path of lease renewals.
     pub(crate) const RENEWAL: &str = "/leases";
+    /// The path of batches of renewals; etcd does not have it.
+    pub(crate) const RENEWAL_BATCH: &str = "/leases/batch";
 }
 
 impl PeerClient {
@@ -100,6 +103,7 @@ impl PeerClient {
     ) -> PeerClient {
         PeerClient {
             dialer: Dialer::new(tls, dial_timeout).from(local_address),
+            renewal_batches: Pool::new(1),
             renewals: Pool::new(RENEWAL_CONNECTIONS_MAX),
             calls: Pool::new(CALL_CONNECTIONS_MAX),
             queries: Pool::new(QUERY_CONNECTIONS_MAX),
@@ -122,10 +126,10 @@ impl PeerClient {
         if let Some(authorization) = &question.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        let pool = if question.path == Question::RENEWAL {
-            &self.renewals
-        } else {
-            &self.calls
+        let pool = match question.path.as_str() {
+            Question::RENEWAL_BATCH => &self.renewal_batches,
+            Question::RENEWAL => &self.renewals,
+            _ => &self.calls,
         };
         self.send(pool, url, request, question.body.clone()).await
     }

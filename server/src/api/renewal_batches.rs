@@ -1,0 +1,89 @@
+//! Renewals travel from a follower to the leader in batches, so that their rate does not depend on the round-trip time.
+//!
+//! This extends etcd's peer protocol. The request is a list of lease ids and the response a list of TTLs, each in eight
+//! bytes, big endian. The leader renews only the leases that need no wait, and returns 0 for the others. The follower
+//! sends those singly, in etcd's format, as it does with all if the leader does not know batches.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use consensus::Term;
+use mvcc::LeaseId;
+use state_machine::LeaseRenewal;
+use tonic::Status;
+
+use super::leader::Reply;
+use super::lease::not_primary;
+use crate::peer::Question;
+use crate::requests::NoAnswer;
+use crate::this_member::Member;
+
+/// Half of what the peer listener accepts in a request.
+const BATCH_LEASES_MAX: usize = 4096;
+
+impl Member {
+    /// Renews a lease with the next batch, and returns its TTL. `None` if it must be sent singly.
+    pub(super) async fn renew_in_batch(self: &Arc<Self>, id: LeaseId) -> Option<i64> {
+        let (ttl, is_first) = self.lessor.forwarded.add(id);
+        if is_first {
+            tokio::spawn(self.clone().send_renewals());
+        }
+        ttl.await.ok().filter(|ttl| *ttl > 0)
+    }
+
+    async fn send_renewals(self: Arc<Self>) {
+        let (_turn, mut waiting) = self.lessor.forwarded.take().await;
+        while !waiting.is_empty() {
+            let length = waiting.len().min(BATCH_LEASES_MAX);
+            let (ids, callers): (Vec<_>, Vec<_>) = waiting.drain(..length).unzip();
+            let question = Question {
+                path: Question::RENEWAL_BATCH.to_owned(),
+                content_type: "application/octet-stream",
+                authorization: None,
+                body: encode(ids.iter().map(|id| id.0)),
+            };
+            // All later renewals wait for this batch, so a connection that hangs is given up early.
+            let timeout = self.limits.election_timeout;
+            let reply = tokio::time::timeout(timeout, self.ask_leader(&question)).await;
+            let Ok(Ok(Reply::Ok(ttls))) = reply else {
+                return;
+            };
+            for (caller, ttl) in callers.into_iter().zip(decode(&ttls)) {
+                // The caller may have given up.
+                let _ = caller.send(ttl);
+            }
+        }
+    }
+
+    /// The leader's side: responds to a batch, after one confirmation of its leadership.
+    pub(crate) async fn renew_batch(&self, ids: &[u8]) -> Result<Bytes, Status> {
+        if !self.keeps_leases() {
+            return Err(not_primary());
+        }
+        let index = tokio::time::timeout(self.requests.timeout(), self.requests.read_index());
+        let index = index.await.map_err(|_| NoAnswer::TimedOut)??;
+        let applied = self.views.load().applied;
+        if !self.keeps_leases() {
+            return Err(not_primary());
+        }
+        let revocations = &self.consensus.revocations;
+        Ok(encode(decode(ids).map(LeaseId).map(|id| {
+            if revocations.required_index(id, Term(applied.term), index).0 <= applied.index
+                && let LeaseRenewal::Renewed(ttl) = self.lessor.renew(id)
+            {
+                ttl
+            } else {
+                0
+            }
+        })))
+    }
+}
+
+fn encode(numbers: impl Iterator<Item = i64>) -> Bytes {
+    numbers.flat_map(i64::to_be_bytes).collect()
+}
+
+fn decode(bytes: &[u8]) -> impl Iterator<Item = i64> {
+    let (numbers, _) = bytes.as_chunks();
+    numbers.iter().copied().map(i64::from_be_bytes)
+}
