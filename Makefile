@@ -52,6 +52,7 @@ test-all: ready grpc-clients ## The other tests: long ones, hosts and images, an
 	@$(TIMED) "long tests" tests/tools/run-tests long
 	@$(TIMED) "images and other hosts" $(MAKE) BUILD=debug test-hosts
 	@$(TIMED) "suites of etcd and Kubernetes" $(MAKE) test-selected-suites
+	@$(TIMED) "robustness suite of etcd" $(MAKE) test-selected-robustness
 
 .PHONY: lint
 lint: deps fmt ## Formatting and clippy; a warning is an error
@@ -198,6 +199,20 @@ test-selected-suites: etcd binaries suites ## Those of them that tests/suites/se
 .PHONY: suites
 suites:
 	@tests/tools/build-suites $(subst $(comma), ,$(SUITES))
+
+ROBUSTNESS := tests/tools/run-robustness $(or $(HOLDFAST_BIN),$(CARGO_TARGET_DIR)/debug/holdfast)
+
+.PHONY: test-robustness
+test-robustness: etcd binaries robustness ## etcd's robustness suite, one scenario for each fault: FAULTS=Kill ROUNDS=5 SEED=1
+	$(ROBUSTNESS) -mixed -faults '$(FAULTS)' -rounds $(or $(ROUNDS),1) -seed $(or $(SEED),$$RANDOM)
+
+.PHONY: test-selected-robustness
+test-selected-robustness: etcd binaries robustness
+	$(WITHIN) 10m $(ROBUSTNESS) -faults '^(Grow|GrowAndShrink|KillLeader|KillAll)$$' -light
+
+.PHONY: robustness
+robustness:
+	@tests/tools/build-suites robustness
 
 # Of the newest two releases of Kubernetes.
 KUBERNETES ?= 1.37.3,1.36.8
