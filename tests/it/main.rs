@@ -14,6 +14,7 @@ mod corruption;
 mod documents;
 mod durability;
 mod faults;
+mod followers;
 mod forwarding;
 mod gateway;
 mod grpc_libraries;

@@ -344,7 +344,7 @@ async fn switch_auth(pair: &mut Pair, world: &mut World) -> Result<(), String> {
     Ok(())
 }
 
-fn encoded(message: &impl Message) -> Bytes {
+pub(crate) fn encoded(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
@@ -384,7 +384,7 @@ async fn any_watch(pair: &mut Pair, world: &mut World, dice: &mut Dice) -> Resul
     Ok(())
 }
 
-fn any_lease_call(dice: &mut Dice) -> Request {
+pub(crate) fn any_lease_call(dice: &mut Dice) -> Request {
     let id = dice.pick(&[1, 2, 3, -1, 77]);
     match dice.below(8) {
         0..3 => {
@@ -405,7 +405,7 @@ fn any_lease_call(dice: &mut Dice) -> Request {
     }
 }
 
-fn any_auth_call(dice: &mut Dice, auth: bool) -> Request {
+pub(crate) fn any_auth_call(dice: &mut Dice, auth: bool) -> Request {
     let user = |dice: &mut Dice| dice.pick(&["u", "v", "w", "root", ""]).to_owned();
     let role = |dice: &mut Dice| dice.pick(&["r", "s", "t", ""]).to_owned();
     let (path, message) = match dice.below(16) {
@@ -544,7 +544,7 @@ pub(crate) fn any_change(dice: &mut Dice, revision: i64) -> Request {
     }
 }
 
-fn any_request(dice: &mut Dice, revision: i64) -> Request {
+pub(crate) fn any_request(dice: &mut Dice, revision: i64) -> Request {
     match dice.below(100) {
         0..30 => Request::Put(any_put(dice)),
         30..42 => Request::DeleteRange(any_delete(dice)),
@@ -754,7 +754,7 @@ fn any_interval(dice: &mut Dice) -> (Bytes, Bytes) {
     }
 }
 
-fn any_key(dice: &mut Dice) -> Bytes {
+pub(crate) fn any_key(dice: &mut Dice) -> Bytes {
     let keys: [&'static [u8]; 16] = [
         b"a",
         b"b",
