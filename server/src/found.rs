@@ -3,9 +3,7 @@
 use bytes::Bytes;
 use mvcc::{RangeAnswer, RecordList};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
-use proto::etcdserverpb::{RangeResponse, ResponseHeader};
-
-use crate::wire;
+use proto::etcdserverpb::ResponseHeader;
 
 /// The field of every response that has its header.
 const HEADER: u32 = 1;
@@ -107,10 +105,6 @@ impl Found for FoundRange {
 }
 
 impl FoundRange {
-    pub(crate) fn message(&self) -> RangeResponse {
-        wire::range(&self.answer, self.header)
-    }
-
     /// The message, and its last part if that may be copied later. `begin` makes the buffer: it gets the size of the
     /// message, which is `length`, and of what comes into the buffer.
     pub(crate) fn encode(
@@ -164,8 +158,10 @@ impl LastHeader {
 mod tests {
     use mvcc::{KeyRange, RangeQuery};
     use prost::Message;
+    use proto::etcdserverpb::RangeResponse;
 
     use super::*;
+    use crate::wire;
 
     #[test]
     fn pairs_are_sent_as_they_are_stored_and_read_as_any_others() {
@@ -190,7 +186,10 @@ mod tests {
                     ..Default::default()
                 }),
             };
-            let (length, expected) = (found.encoded_len(), found.message());
+            let (length, expected) = (
+                found.encoded_len(),
+                wire::range(&found.answer, found.header),
+            );
             assert_eq!(expected.kvs.len(), pairs);
             let (message, rest) = found.encode(length, &mut headers, |all, here| {
                 assert_eq!((all, here == all), (length, pairs > 1));

@@ -40,6 +40,7 @@ use crate::peer::{self, PeerClient, Transport};
 use crate::peer_handler::PeerHandler;
 use crate::raft_queue::{RaftSender, raft_queue};
 use crate::raft_thread::RaftThread;
+use crate::read_pool::ReadPools;
 use crate::requests::{QUEUE_LENGTH_MAX, Requests, first_request_id};
 use crate::response_memory::{self, ResponseMemory};
 use crate::round::Rounds;
@@ -265,6 +266,7 @@ impl Node {
             watches,
             tokens,
             limits,
+            read_pools: ReadPools::default(),
             response_memory: ResponseMemory::new(
                 config
                     .answer_memory_bytes

@@ -9,17 +9,15 @@ use std::time::Duration;
 use arc_swap::Guard;
 use consensus::{NodeId, Progress, Term};
 use mvcc::Revision;
-use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, InternalRaftRequest, Request as OldRequest, ResponseHeader,
 };
-use state_machine::{Alarm, AlarmKind, Answer, ApplyError, Identity as UserIdentity, MemberId};
+use state_machine::{Alarm, AlarmKind, Answer, ApplyError, MemberId};
 use storage::disk::Disk;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
-use tonic::metadata::AsciiMetadataValue;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Response, Status};
 
 use crate::auth::Tokens;
 use crate::caller::Caller;
@@ -27,13 +25,13 @@ use crate::chronicle::{Chronicle, RevisionAt};
 use crate::clock;
 use crate::entry::Entry;
 use crate::failure::Failure;
-use crate::http::ClientCertificate;
 use crate::identity::Identity;
 use crate::inputs::{ApplyInput, RaftInput};
 use crate::lessor::Lessor;
 use crate::logging::size_text;
 use crate::metrics::Metrics;
 use crate::peer::{PeerClient, Transport};
+use crate::read_pool::ReadPools;
 use crate::requests::{NoAnswer, Requests};
 use crate::response_memory::{MemoryPermit, ResponseMemory};
 use crate::status;
@@ -99,6 +97,7 @@ pub struct Member {
     pub(crate) watches: Arc<Watches>,
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) limits: Limits,
+    pub(crate) read_pools: ReadPools,
     pub(crate) response_memory: ResponseMemory,
     pub(crate) failure: UnboundedSender<Failure>,
     pub(crate) metrics: Arc<Metrics>,
@@ -136,47 +135,6 @@ impl Member {
     pub(crate) fn fail_calls(&self) {
         self.requests.stop();
         self.views.end();
-    }
-
-    /// The caller of a request, by its token or certificate. Both are ignored while auth is off.
-    pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
-        let metadata = request.metadata();
-        let token = metadata
-            .get("token")
-            .or_else(|| metadata.get("authorization"));
-        // The gateway forwards the client's metadata; the certificate of its own connection does not identify the
-        // client.
-        let of_gateway = metadata.contains_key("grpcgateway-accept");
-        let certificate = request.extensions().get::<ClientCertificate>();
-        self.caller_with(
-            token.map(AsciiMetadataValue::as_bytes),
-            certificate.filter(|_| !of_gateway),
-        )
-    }
-
-    /// The caller with this token or certificate.
-    pub(crate) fn caller_with(
-        &self,
-        token: Option<&[u8]>,
-        certificate: Option<&ClientCertificate>,
-    ) -> Result<Caller, Status> {
-        let state = self.views.load();
-        if !state.auth.is_enabled() {
-            return Ok(Caller::default());
-        }
-        if let Some(token) = token {
-            let text = String::from_utf8_lossy(token);
-            let token = text.strip_prefix("Bearer ").unwrap_or(&text);
-            let identity = self.tokens.identity(token, &state.auth);
-            let invalid = |_| Status::new(Code::Unauthenticated, "etcdserver: invalid auth token");
-            return Ok(Caller::identified(Some(identity.map_err(invalid)?)));
-        }
-        Ok(Caller::identified(certificate.map(|certificate| {
-            UserIdentity {
-                user: certificate.common_name.clone(),
-                auth_revision: state.auth.revision(),
-            }
-        })))
     }
 
     /// The leader's id, 0 if none is known.
@@ -232,15 +190,6 @@ impl Member {
     pub(crate) fn linearizable_state_now(&self) -> Option<Guard<Arc<State>>> {
         let state = self.consensus.leads_alone().then(|| self.views.load())?;
         self.consensus.is_complete(state.applied).then_some(state)
-    }
-
-    /// The response to a write, once there is memory for it.
-    pub(crate) async fn answer<M: Message>(&self, message: M) -> Result<Response<M>, Status> {
-        let room = self
-            .response_memory
-            .take(message.encoded_len() as u64)
-            .await;
-        Ok(with_room(message, room.map_err(status::of_too_large)?))
     }
 
     /// The response to a read, which takes so many `bytes`, if `room` covers it or memory is available. Otherwise the

@@ -5,6 +5,7 @@
 //! logged if it was slow, and counted in any case.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -127,6 +128,8 @@ pub(crate) enum Asked {
 #[derive(Debug)]
 pub struct Trace {
     started: Instant,
+    /// The address of the client's connection, if it has one.
+    pub(crate) client: Option<SocketAddr>,
     /// Nanoseconds by stage, except the last one.
     spent: [AtomicU64; Stage::ALL.len() - 1],
     /// Nanoseconds from the start until `raft_thread` took the last request.
@@ -158,11 +161,20 @@ impl Trace {
     pub(crate) fn new(started: Instant) -> Trace {
         Trace {
             started,
+            client: None,
             spent: Default::default(),
             taken: AtomicU64::new(0),
             applied: AtomicU64::new(0),
             asked: OnceLock::new(),
             outcome: AtomicI64::new(0),
+        }
+    }
+
+    /// The same, for a call of this client.
+    pub(crate) fn of_client(started: Instant, client: Option<SocketAddr>) -> Trace {
+        Trace {
+            client,
+            ..Trace::new(started)
         }
     }
 

@@ -81,6 +81,8 @@ fn operation(answer: &OperationAnswer) -> ResponseOp {
         OperationAnswer::Range(answer) => {
             Operation::ResponseRange(range(answer, at(&answer.revision)))
         }
+        // The caller gets an error instead.
+        OperationAnswer::SkippedRange => Operation::ResponseRange(RangeResponse::default()),
         OperationAnswer::Put(answer, revision) => Operation::ResponsePut(put(answer, at(revision))),
         OperationAnswer::DeleteRange(answer, revision) => {
             Operation::ResponseDeleteRange(delete_range(answer, at(revision)))

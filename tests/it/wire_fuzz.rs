@@ -195,7 +195,7 @@ async fn send(member: &Member, method: &str, request: &Bytes) -> Result<Value, (
 
 const UNDECODABLE: i32 = tonic::Code::Internal as i32;
 
-/// [X10]
+/// [X10] This also compares the fast path of the key-value service with the general one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
     let (mut fuzzed, reference) = tokio::join!(Member::start(OURS), Member::start(OURS));
@@ -207,7 +207,10 @@ async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
         if matches!(response, Err((UNDECODABLE, _))) {
             continue;
         }
-        let expected = send(&reference, sample.method, &sample.canonical).await;
+        // A large unknown field keeps a request off the fast path.
+        let mut padded = sample.canonical.to_vec();
+        prost::encoding::bytes::encode(63, &vec![0; 70_000], &mut padded);
+        let expected = send(&reference, sample.method, &padded.into()).await;
         assert_eq!(response, expected, "{sample:?}");
         accepted += usize::from(response.is_ok());
     }

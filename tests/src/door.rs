@@ -320,10 +320,13 @@ impl Door {
     ) -> Result<Response<RecvStream>, h2::Error> {
         let (answer, mut sending) = self.open_stream(path, headers).await?;
         for piece in pieces {
-            sending.send_data(piece.clone(), false)?;
+            if !piece.is_empty() {
+                sending.send_data(piece.clone(), false)?;
+            }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        sending.send_data(Bytes::new(), true)?;
+        // The server may have responded to the complete message already.
+        drop(sending.send_data(Bytes::new(), true));
         answer.await
     }
 

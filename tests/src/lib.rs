@@ -27,5 +27,6 @@ pub mod noncanonical;
 pub mod offline_tool;
 pub mod proxy;
 pub mod raft_door;
+pub mod raw_grpc;
 pub mod tools;
 pub mod watching;

@@ -1,39 +1,46 @@
-//! The key-value service.
+//! The key-value service: from a decoded request to an encoded response.
+//!
+//! Every call ends up here, whether its connection runs it ([`super::desk`]), a task of its own ([`super::kv_service`]), or
+//! another service. The futures may be polled on a connection thread, so all work whose cost grows with the data goes
+//! through [`budget`].
 
-use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use mvcc::ReadError;
+use bytes::Bytes;
+use mvcc::{RangeQuery, Revision, View};
 use prost::Message;
-use proto::etcdserverpb::kv_server;
 use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
-};
-use state_machine::{Txn, foresee_txn, range_query, read_txn};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, async_trait};
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use state_machine::{Answer, Txn, foresee_txn, read_txn};
+use tonic::Status;
 
-use super::write::Write;
-use super::{check, range_stream};
-use crate::caller::Caller;
+use super::budget::{self, Budget, Stop};
+use super::range::{RangeRead, observe_read};
+use super::write::{self, Write};
+use super::{check, txn};
 use crate::clock;
-use crate::found::{Found, FoundRange};
-use crate::metrics::RequestKind;
-use crate::response_memory::MemoryPermit;
+use crate::credentials::Credentials;
+use crate::found::LastHeader;
+use crate::http::UnaryAnswer;
 use crate::slow_request;
 use crate::status::BadRequest;
 use crate::this_member::Member;
 use crate::trace::{self, Asked};
-use crate::views::State;
 use crate::wire;
 
-/// Pieces of a range queued for a slow client.
-const PIECES_WAITING_MAX: usize = 2;
+/// A request that reads or changes keys, and has one response.
+pub(super) enum KvRequest {
+    Range(RangeRequest),
+    Put(PutRequest),
+    DeleteRange(DeleteRangeRequest),
+    Txn(TxnRequest),
+}
 
+pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(message).map_err(|error| Status::internal(error.to_string()))
+}
+
+#[derive(Clone)]
 pub(super) struct Kv {
     pub(super) member: Arc<Member>,
 }
@@ -43,274 +50,183 @@ impl Kv {
         Kv { member }
     }
 
-    async fn read_range(
-        &self,
-        caller: &Caller,
-        request: &RangeRequest,
-    ) -> Result<FoundRange, Status> {
-        let asked = clock::monotonic();
-        let answer = match self.state_for(request).await {
-            Ok(state) => self.find_range(caller, &state, request, clock::monotonic()),
-            Err(status) => (Err(status), clock::monotonic()),
-        };
-        self.has_read_range(asked, request, answer)
-    }
-
-    /// The state that a range must read.
-    pub(super) async fn state_for(&self, request: &RangeRequest) -> Result<Arc<State>, Status> {
-        match request.serializable {
-            true => Ok(self.member.state()),
-            false if self.member.is_learner() => Err(BadRequest::Learner.into()),
-            false => self.member.linearizable_state().await,
+    /// Decodes the request of a method.
+    pub(super) fn decode(&self, method: &str, message: Bytes) -> Result<KvRequest, Status> {
+        match method {
+            "Range" => decode(message).map(KvRequest::Range),
+            "Put" => decode(message).map(KvRequest::Put),
+            "DeleteRange" => decode(message).map(KvRequest::DeleteRange),
+            "Txn" => {
+                txn::request_of(message, self.member.limits.txn_operations).map(KvRequest::Txn)
+            }
+            _ => Err(Status::unimplemented(format!("unknown method {method}"))),
         }
     }
 
-    /// Reads a range without a wait; `None` if there must be one.
-    pub(super) fn read_range_now(
-        &self,
-        caller: &Caller,
-        request: &RangeRequest,
-    ) -> Option<Result<FoundRange, Status>> {
-        let asked = clock::monotonic();
-        let state = match request.serializable {
-            true => self.member.views.load(),
-            false => self.member.linearizable_state_now()?,
-        };
-        let answer = self.find_range(caller, &state, request, asked);
-        Some(self.has_read_range(asked, request, answer))
-    }
-
-    pub(super) fn has_read_range<F: Found>(
-        &self,
-        asked: Instant,
-        request: &RangeRequest,
-        (answer, ended): (Result<F, Status>, Instant),
-    ) -> Result<F, Status> {
-        let kind = self.member.metrics.requests.range();
-        if let Some(took) = self.has_read(kind, ended - asked, answer.is_ok()) {
-            let expected = self.member.limits.slow_apply;
-            slow_request::range(took, expected, request, answer.as_ref().ok());
+    /// Executes a request.
+    pub(super) async fn execute(
+        self,
+        credentials: Credentials,
+        request: KvRequest,
+    ) -> Result<UnaryAnswer, Status> {
+        match request {
+            KvRequest::Range(request) => {
+                let read = Kv::begin_range(credentials, request, clock::monotonic())?;
+                self.range(read).await
+            }
+            KvRequest::Put(request) => self.write(credentials, request).await,
+            KvRequest::DeleteRange(request) => self.write(credentials, request).await,
+            KvRequest::Txn(request) if is_read_only(&request) => {
+                self.read_only_txn(credentials, request).await
+            }
+            KvRequest::Txn(request) => self.write(credentials, request).await,
         }
-        answer
     }
 
-    async fn read_txn(&self, caller: &Caller, request: &TxnRequest) -> Result<TxnResponse, Status> {
-        let asked = clock::monotonic();
-        let answer = self.find_txn(caller, request.clone()).await;
-        let kind = self.member.metrics.requests.read_only_txn();
-        let took = clock::monotonic() - asked;
-        if let Some(took) = self.has_read(kind, took, answer.is_ok()) {
-            let expected = self.member.limits.slow_apply;
-            slow_request::txn(took, expected, request, answer.as_ref().ok());
-        }
-        answer
-    }
-
-    /// Records the duration of a read, and returns it if the read was slow.
-    fn has_read(&self, kind: RequestKind, took: Duration, success: bool) -> Option<Duration> {
-        let metrics = &self.member.metrics;
-        metrics.requests.observe(kind, success, took);
-        let is_slow = took > self.member.limits.slow_apply;
-        is_slow.then(|| {
-            metrics.server.slow_apply.inc();
-            took
+    /// Validates a range request.
+    pub(super) fn begin_range(
+        credentials: Credentials,
+        request: RangeRequest,
+        received: std::time::Instant,
+    ) -> Result<RangeRead, Status> {
+        check::range(&request)?;
+        trace::note(|trace| trace.asks(|| Asked::Range(request.clone())));
+        Ok(RangeRead {
+            credentials,
+            request,
+            received,
         })
     }
 
-    /// Reads a range, beginning at `started`. Returns also when that ended.
-    fn find_range(
-        &self,
-        caller: &Caller,
-        state: &State,
-        request: &RangeRequest,
-        started: Instant,
-    ) -> (Result<FoundRange, Status>, Instant) {
-        let read = || state.view.range(&range_query(request.clone()));
-        let (answer, ended) = self.find(caller, state, request, (started, read));
-        let found = answer.map(|answer| FoundRange {
-            header: self.member.header(answer.revision),
-            answer,
-        });
-        (found, ended)
+    pub(super) async fn range(self, read: RangeRead) -> Result<UnaryAnswer, Status> {
+        let current = self.await_readable(read.request.serializable).await;
+        current.inspect_err(|_| read.failed(&self.member))?;
+        budget::run(&self.member, move |budget| {
+            let state = budget.member.views.load();
+            read.respond(&state, budget, &mut LastHeader::default())
+        })
+        .await
     }
 
-    /// Reads what a range asks for, with `read`, if the caller may.
-    pub(super) fn find<T>(
-        &self,
-        caller: &Caller,
-        state: &State,
-        request: &RangeRequest,
-        (started, read): (Instant, impl FnOnce() -> Result<T, ReadError>),
-    ) -> (Result<T, Status>, Instant) {
-        if let Err(status) = caller.require_read(state, &request.key, &request.range_end) {
-            return (Err(status), clock::monotonic());
+    /// Waits until the published state, and so every later one, may serve a read. The caller is identified only
+    /// afterwards, so that a follower knows the same users and roles as the leader.
+    pub(super) async fn await_readable(&self, is_serializable: bool) -> Result<(), Status> {
+        if is_serializable {
+            Ok(())
+        } else if self.member.is_learner() {
+            Err(BadRequest::Learner.into())
+        } else {
+            self.member.linearizable_state().await.map(drop)
         }
-        self.member.metrics.mvcc.range.inc();
-        let answer = read();
-        let ended = clock::monotonic();
-        let metric = self.member.metrics.server.range_duration(answer.is_ok());
-        metric.observe(ended - started);
-        (
-            answer.map_err(|error| self.member.cannot_read(error)),
-            ended,
-        )
     }
 
-    /// The complete response to a range, once there is memory for it.
-    pub(super) async fn answer_range(
+    async fn read_only_txn(
         &self,
-        caller: &Caller,
-        request: RangeRequest,
-    ) -> Result<Response<FoundRange>, Status> {
-        trace::note(|trace| trace.asks(|| Asked::Range(request.clone())));
-        let mut room = MemoryPermit::default();
-        loop {
-            let answer = self.read_range(caller, &request).await?;
-            let count = i64::try_from(answer.answer.count).unwrap_or(i64::MAX);
-            trace::note(|trace| trace.brought(count));
-            let bytes = answer.encoded_len();
-            match self.member.answer_in(room, answer, bytes).await? {
-                Break(response) => return Ok(response),
-                Continue(found) => room = found,
+        credentials: Credentials,
+        request: TxnRequest,
+    ) -> Result<UnaryAnswer, Status> {
+        request.check(self.member.limits.txn_operations)?;
+        TxnRequest::count(&self.member.metrics.mvcc);
+        let (txn, request) = (to_txn(&request)?, Arc::new(request));
+        trace::note(|trace| trace.asks(|| Asked::Txn(request.clone())));
+        let mut operations = request.success.iter().chain(&request.failure);
+        let is_serializable = operations.all(
+            |operation| matches!(&operation.request, Some(Operation::RequestRange(range)) if range.serializable),
+        );
+        let received = clock::monotonic();
+        let observe = move |member: &Member, response: Option<&_>| {
+            let (kind, took) = (
+                member.metrics.requests.read_only_txn(),
+                clock::monotonic() - received,
+            );
+            if observe_read(member, kind, took, response.is_some()) {
+                slow_request::txn(took, member.limits.slow_apply, &request, response);
             }
-        }
+        };
+        let observe_success = observe.clone();
+        let read = move |budget: &mut Budget<'_>| {
+            let (member, state) = (budget.member, budget.member.views.load());
+            let caller = member.caller_in(&state, &credentials)?;
+            caller.require_txn(&state, &txn)?;
+            budget_txn(budget, &state.view, &txn)?;
+            let answer = read_txn(&state.view, &txn).map_err(|error| member.cannot_read(error))?;
+            answer.pairs().ok_or_else(write::too_many_pairs)?;
+            let response = wire::txn(&answer, member.header(state.view.revision()));
+            let encoded = budget.encode(&response)?;
+            trace::note(|trace| trace.brought(answer.succeeded.into()));
+            observe_success(member, Some(&response));
+            Ok(encoded)
+        };
+        let result = match self.await_readable(is_serializable).await {
+            Ok(()) => budget::run(&self.member, read).await,
+            Err(status) => Err(status),
+        };
+        result.inspect_err(|_| observe(&self.member, None))
     }
 
     /// Submits a request to the log, and waits for its response.
     pub(super) async fn write<R: Write>(
         &self,
-        request: Request<R>,
-    ) -> Result<Response<R::Response>, Status> {
-        let cost = request.get_ref().cost();
+        credentials: Credentials,
+        request: R,
+    ) -> Result<UnaryAnswer, Status> {
+        let cost = request.cost();
         self.member.check_quota(cost).await?;
-        request.get_ref().check(self.member.limits.txn_operations)?;
-        let caller = self.member.caller(&request)?;
-        let request = request.into_inner();
-        R::count(&self.member.metrics.mvcc);
+        let caller = write::admit(&self.member, &credentials, &request)?;
         if let Some(txn) = request.to_foresee() {
-            self.foresee(&caller, txn).await?;
+            self.foresee(credentials, to_txn(txn)?).await?;
         }
-        let submitted = self.member.submit_growing(&caller, cost, &request);
-        let (answer, revision) = submitted.await?;
-        let (response, brought) = R::response(answer, self.member.header(revision))?;
-        trace::note(|trace| trace.brought(brought));
-        self.member.answer(response).await
+        let (answer, revision) = self.member.submit(&caller, &request).await?;
+        self.finish_write(cost, answer, revision).await
+    }
+
+    /// The response to a write of this `cost` that has been applied.
+    pub(super) async fn finish_write(
+        &self,
+        cost: u64,
+        answer: Answer,
+        revision: Revision,
+    ) -> Result<UnaryAnswer, Status> {
+        // If other writes have used up the space meanwhile, the change stands, but the caller gets an error.
+        self.member.check_quota(cost).await?;
+        budget::run(&self.member, move |budget| {
+            write::respond(&answer, revision, budget)
+        })
+        .await
     }
 
     /// Refuses before proposing what members of other versions would not refuse alike.
-    async fn foresee(&self, caller: &Caller, request: &TxnRequest) -> Result<(), Status> {
-        let state = self.member.linearizable_state().await?;
-        let txn = Txn::try_from(request.clone());
-        let txn = txn.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        caller.require_txn(&state, &txn)?;
-        let foreseen = foresee_txn(&state.view, &state.leases, &state.alarms, &txn);
-        foreseen.map_err(|error| self.member.cannot_read(error))
-    }
-
-    async fn find_txn(&self, caller: &Caller, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let operations = request.success.iter().chain(&request.failure);
-        let serializable = operations
-            .clone()
-            .all(|operation| match &operation.request {
-                Some(Operation::RequestRange(range)) => range.serializable,
-                _ => false,
-            });
-        let state = match serializable {
-            true => self.member.state(),
-            false => self.member.linearizable_state().await?,
-        };
-        let txn =
-            Txn::try_from(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        caller.require_txn(&state, &txn)?;
-        let answer = read_txn(&state.view, &txn);
-        let answer = answer.map_err(|error| self.member.cannot_read(error))?;
-        Ok(wire::txn(
-            &answer,
-            self.member.header(state.view.revision()),
-        ))
+    async fn foresee(&self, credentials: Credentials, txn: Txn) -> Result<(), Status> {
+        self.member.linearizable_state().await?;
+        budget::run(&self.member, move |budget| {
+            let (member, state) = (budget.member, budget.member.views.load());
+            let caller = member.caller_in(&state, &credentials)?;
+            caller.require_txn(&state, &txn)?;
+            budget_txn(budget, &state.view, &txn)?;
+            let foreseen = foresee_txn(&state.view, &state.leases, &state.alarms, &txn);
+            Ok(foreseen.map_err(|error| member.cannot_read(error))?)
+        })
+        .await
     }
 }
 
-#[async_trait]
-impl kv_server::Kv for Kv {
-    async fn range(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
-        check::range(request.get_ref())?;
-        let caller = self.member.caller(&request)?;
-        let found = self.answer_range(&caller, request.into_inner()).await?;
-        Ok(found.map(|found| found.message()))
+fn to_txn(request: &TxnRequest) -> Result<Txn, Status> {
+    Txn::try_from(request.clone()).map_err(|error| Status::invalid_argument(error.to_string()))
+}
+
+/// Asks for all compares and ranges of a transaction.
+fn budget_txn(budget: &mut Budget<'_>, view: &View, txn: &Txn) -> Result<(), Stop> {
+    for compare in &txn.compares {
+        budget.read(view, &RangeQuery::new(compare.keys.clone()))?;
     }
-
-    type RangeStreamStream = ReceiverStream<Result<RangeStreamResponse, Status>>;
-
-    async fn range_stream(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        check::range(request.get_ref())?;
-        range_stream::check(request.get_ref())?;
-        let caller = self.member.caller(&request)?;
-        let request = request.into_inner();
-        if range_stream::is_sorted(&request) {
-            let answer = self.answer_range(&caller, request).await?;
-            return Ok(answer.map(|found| range_stream::in_one_piece(found.message())));
-        }
-        let state = match request.serializable {
-            true => self.member.state(),
-            false => self.member.linearizable_state().await?,
-        };
-        self.member.metrics.mvcc.range.inc();
-        let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-        let member = self.member.clone();
-        tokio::spawn(range_stream::send(member, caller, state, request, sender));
-        Ok(Response::new(ReceiverStream::new(receiver)))
-    }
-
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.write(request).await
-    }
-
-    async fn delete_range(
-        &self,
-        request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.write(request).await
-    }
-
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        if !is_read_only(request.get_ref()) {
-            return self.write(request).await;
-        }
-        request.get_ref().check(self.member.limits.txn_operations)?;
-        let caller = self.member.caller(&request)?;
-        let request = Arc::new(request.into_inner());
-        TxnRequest::count(&self.member.metrics.mvcc);
-        trace::note(|trace| trace.asks(|| Asked::Txn(request.clone())));
-        let mut room = MemoryPermit::default();
-        loop {
-            let answer = self.read_txn(&caller, &request).await?;
-            trace::note(|trace| trace.brought(answer.succeeded.into()));
-            let bytes = answer.encoded_len();
-            match self.member.answer_in(room, answer, bytes).await? {
-                Break(response) => return Ok(response),
-                Continue(found) => room = found,
-            }
+    for operation in txn.success.iter().chain(&txn.failure) {
+        match operation {
+            state_machine::Operation::Range(range) => budget.read(view, &range.query)?,
+            state_machine::Operation::Txn(txn) => budget_txn(budget, view, txn)?,
+            _ => {}
         }
     }
-
-    async fn compact(
-        &self,
-        request: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
-        let caller = self.member.caller(&request)?;
-        caller.require_root(&self.member.state())?;
-        let revision = self.member.compact(&caller, request.into_inner()).await?;
-        Ok(Response::new(CompactionResponse {
-            header: self.member.header(revision),
-        }))
-    }
+    Ok(())
 }
 
 /// Whether a transaction has nothing but ranges.

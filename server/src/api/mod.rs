@@ -3,6 +3,7 @@
 //! Unknown services and methods return `Unimplemented`.
 
 mod auth;
+mod budget;
 mod changes;
 pub mod check;
 mod cluster;
@@ -10,14 +11,15 @@ mod desk;
 mod election;
 mod health;
 mod kv;
+mod kv_service;
 mod leader;
 pub(crate) mod lease;
 mod level;
-mod list;
 mod lock;
 mod maintenance;
 mod ownership;
 mod past;
+mod range;
 mod range_stream;
 mod renewal_batches;
 mod renewals;
@@ -34,10 +36,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use http::{HeaderMap, Request, Response};
+use http::{HeaderValue, Request, Response};
 use proto::etcdserverpb::auth_server::AuthServer;
 use proto::etcdserverpb::cluster_server::ClusterServer;
-use proto::etcdserverpb::kv_server::KvServer;
 use proto::etcdserverpb::lease_server::LeaseServer;
 use proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use proto::grpc::health::v1::health_server::HealthServer;
@@ -46,12 +47,12 @@ use proto::holdfastpb::past_server::PastServer;
 use proto::holdfastpb::space_server::SpaceServer;
 use proto::v3electionpb::election_server::ElectionServer;
 use proto::v3lockpb::lock_server::LockServer;
-use tokio::runtime::Handle;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Status, body::Body};
 use tower_service::Service;
 
 use crate::calls::{self, Call};
+use crate::credentials::Metadata;
 use crate::http::CallBody;
 use crate::requests::NoAnswer;
 use crate::status::BadRequest;
@@ -61,9 +62,6 @@ use until_no_leader::UntilNoLeader;
 /// Dispatches each gRPC call to its service.
 #[derive(Clone)]
 pub struct Api {
-    kv: KvServer<kv::Kv>,
-    runtime: Handle,
-    txn: Arc<kv::Kv>,
     lease: LeaseServer<lease::Lease>,
     auth: AuthServer<auth::AuthService>,
     lock: LockServer<lock::Lock>,
@@ -78,50 +76,33 @@ pub struct Api {
 }
 
 impl Api {
-    /// All services of one member. Must be called within the runtime that has time for long calls.
+    /// All services of one member.
     pub fn new(member: Arc<Member>) -> Api {
         let received_max = member.limits().request_bytes + MESSAGE_OVERHEAD;
-        let kv = Arc::new(kv::Kv::new(member.clone()));
+        // The generated servers have these methods, but no common trait.
+        macro_rules! configured {
+            ($server:expr) => {
+                $server
+                    .max_decoding_message_size(received_max)
+                    .accept_compressed(Gzip)
+                    .send_compressed(Gzip)
+            };
+        }
         Api {
-            runtime: Handle::current(),
-            txn: kv.clone(),
-            kv: KvServer::from_arc(kv)
-                .max_decoding_message_size(received_max)
-                .accept_compressed(Gzip)
-                .max_encoding_message_size(usize::MAX),
-            lease: LeaseServer::new(lease::Lease::new(member.clone()))
-                .max_decoding_message_size(received_max)
-                .accept_compressed(Gzip)
-                .max_encoding_message_size(usize::MAX),
-            maintenance: MaintenanceServer::new(maintenance::Maintenance::new(member.clone()))
-                .max_decoding_message_size(received_max)
-                .accept_compressed(Gzip),
-            cluster: ClusterServer::new(cluster::Cluster::new(member.clone()))
-                .max_decoding_message_size(received_max)
-                .accept_compressed(Gzip),
-            auth: AuthServer::new(auth::AuthService::new(member.clone()))
-                .max_decoding_message_size(received_max)
-                .accept_compressed(Gzip),
-            lock: LockServer::new(lock::Lock::new(member.clone()))
-                .max_decoding_message_size(received_max)
-                .accept_compressed(Gzip),
-            election: ElectionServer::new(election::Election::new(member.clone()))
-                .max_decoding_message_size(received_max)
-                .accept_compressed(Gzip),
+            lease: configured!(LeaseServer::new(lease::Lease::new(member.clone()))),
+            maintenance: configured!(MaintenanceServer::new(maintenance::Maintenance::new(
+                member.clone()
+            ))),
+            cluster: configured!(ClusterServer::new(cluster::Cluster::new(member.clone()))),
+            auth: configured!(AuthServer::new(auth::AuthService::new(member.clone()))),
+            lock: configured!(LockServer::new(lock::Lock::new(member.clone()))),
+            election: configured!(ElectionServer::new(election::Election::new(member.clone()))),
             health: HealthServer::new(health::Health),
-            level: LevelServer::new(level::Level {
+            level: configured!(LevelServer::new(level::Level {
                 member: member.clone(),
-            })
-            .max_decoding_message_size(received_max)
-            .accept_compressed(Gzip),
-            past: PastServer::new(past::Past::new(member.clone()))
-                .max_decoding_message_size(received_max)
-                .max_encoding_message_size(usize::MAX)
-                .accept_compressed(Gzip),
-            space: SpaceServer::new(space::Space::new(member.clone()))
-                .max_decoding_message_size(received_max)
-                .max_encoding_message_size(usize::MAX)
-                .accept_compressed(Gzip),
+            })),
+            past: configured!(PastServer::new(past::Past::new(member.clone()))),
+            space: configured!(SpaceServer::new(space::Space::new(member.clone()))),
             member,
         }
     }
@@ -142,47 +123,59 @@ impl Service<Request<CallBody>> for Api {
         let Some(call) = request.body().call() else {
             return refuse(unknown(request.uri().path()));
         };
-        let admitted = self
-            .admit(request.headers())
-            .and_then(|()| self.check_learner(call));
-        if let Err(status) = admitted {
-            return refuse(status);
-        }
-        let leaders = wants_leader(request.headers()).then(|| self.member.consensus.leaders());
-        let answer = self.dispatch(call, request);
-        match leaders.filter(|_| call.is_stream()) {
-            None => answer,
-            Some(leaders) => {
-                let election_timeout = self.member.limits().election_timeout;
-                Box::pin(async move {
-                    let response = answer.await?;
-                    Ok(UntilNoLeader::wrap(response, leaders, election_timeout))
-                })
-            }
-        }
+        let mut api = self.clone();
+        Box::pin(async move {
+            let response = api.serve(call, request).await;
+            Ok(response.unwrap_or_else(Status::into_http))
+        })
     }
 }
 
-fn wants_leader(headers: &HeaderMap) -> bool {
-    headers
-        .get("hasleader")
-        .is_some_and(|value| value == "true")
-}
-
 impl Api {
-    fn dispatch(&mut self, call: &Call, request: Request<CallBody>) -> Answer {
+    async fn serve(
+        &mut self,
+        call: &'static Call,
+        mut request: Request<CallBody>,
+    ) -> Result<Response<Body>, Status> {
+        let metadata = Metadata::of(request.headers());
+        admit(&self.member, &metadata)?;
+        // Of ranges, a learner serves only serializable ones.
+        if self.member.is_learner() && !call.rules.learner {
+            return Err(BadRequest::Learner.into());
+        }
+        let (requires_leader, is_gzip) = (metadata.requires_leader(), metadata.is_gzip());
+        let credentials = metadata.credentials(request.extensions().get());
+        if self.member.is_behind(&credentials) {
+            self.member.await_logins().await?;
+        }
+        if is_long_lived(call) {
+            request
+                .extensions_mut()
+                .insert(self.member.keep_login(credentials));
+        }
+        // Like etcd, compress only for clients that compress: most list gzip as acceptable by default.
+        let accepted = HeaderValue::from_static(if is_gzip { "gzip" } else { "identity" });
+        request
+            .headers_mut()
+            .insert("grpc-accept-encoding", accepted);
+        let Ok(response) = self.dispatch(call, request).await;
+        if !requires_leader || !call.is_stream() {
+            return Ok(response);
+        }
+        let leaders = self.member.consensus.leaders();
+        let election_timeout = self.member.limits().election_timeout;
+        Ok(UntilNoLeader::wrap(response, leaders, election_timeout))
+    }
+
+    fn dispatch(&mut self, call: &'static Call, request: Request<CallBody>) -> Answer {
         match call.service.as_str() {
-            "etcdserverpb.KV" if call.method == "Txn" => {
-                let limits = self.member.limits();
-                let received_max = limits.request_bytes + MESSAGE_OVERHEAD;
-                txn::serve(
-                    self.txn.clone(),
-                    received_max,
-                    limits.txn_operations,
-                    request,
-                )
+            "etcdserverpb.KV" => {
+                let kv = kv::Kv::new(self.member.clone());
+                Box::pin(async move {
+                    let response = kv_service::serve(kv, &call.method, request).await;
+                    Ok(response.unwrap_or_else(Status::into_http))
+                })
             }
-            "etcdserverpb.KV" => self.kv.call(request),
             "etcdserverpb.Watch" => {
                 let response = watch::serve(self.member.clone(), request);
                 Box::pin(ready(Ok(response)))
@@ -202,34 +195,32 @@ impl Api {
     }
 }
 
-impl Api {
-    /// A learner rejects most calls. Of ranges, [`kv`] accepts only serializable ones.
-    fn check_learner(&self, call: &Call) -> Result<(), Status> {
-        match self.member.is_learner() && !call.rules.learner {
-            true => Err(BadRequest::Learner.into()),
-            false => Ok(()),
-        }
-    }
+/// Whether a call checks permissions long after it has begun.
+fn is_long_lived(call: &Call) -> bool {
+    let method = call.method.as_str();
+    matches!(
+        method,
+        "Watch" | "LeaseKeepAlive" | "Lock" | "Campaign" | "Observe"
+    ) && !call.service.starts_with("grpc.")
+}
 
-    /// Checks a call's metadata.
-    fn admit(&self, headers: &HeaderMap) -> Result<(), Status> {
-        if let Some(version) = headers.get("client-api-version")
-            && std::str::from_utf8(version.as_bytes()).is_err()
-        {
-            let text = "etcdserver: invalid client api version";
-            return Err(Status::invalid_argument(text));
-        }
-        if wants_leader(headers) && self.member.leader() == 0 {
-            return Err(NoAnswer::NoLeader.into());
-        }
-        match headers.get("grpc-encoding") {
-            Some(encoding) if encoding != "identity" && encoding != "gzip" => {
-                let name = String::from_utf8_lossy(encoding.as_bytes());
-                Err(Status::unimplemented(format!(
-                    "grpc: Decompressor is not installed for grpc-encoding {name:?}"
-                )))
-            }
-            _ => Ok(()),
+/// Checks a call's metadata.
+fn admit(member: &Member, metadata: &Metadata<'_>) -> Result<(), Status> {
+    let version = metadata.client_version.unwrap_or_default();
+    if std::str::from_utf8(version).is_err() {
+        let text = "etcdserver: invalid client api version";
+        return Err(Status::invalid_argument(text));
+    }
+    if metadata.requires_leader() && member.leader() == 0 {
+        return Err(NoAnswer::NoLeader.into());
+    }
+    match metadata.encoding {
+        None | Some(b"identity" | b"gzip") => Ok(()),
+        Some(encoding) => {
+            let name = String::from_utf8_lossy(encoding);
+            Err(Status::unimplemented(format!(
+                "grpc: Decompressor is not installed for grpc-encoding {name:?}"
+            )))
         }
     }
 }

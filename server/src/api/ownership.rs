@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use proto::etcdserverpb::kv_server::Kv as _;
 use proto::etcdserverpb::lease_server::Lease as _;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -19,9 +19,11 @@ use proto::mvccpb::event::EventType;
 use tokio::sync::oneshot;
 use tonic::{Code, Extensions, Request, Status};
 
-use super::kv::Kv;
+use super::kv::{self, Kv, KvRequest};
 use super::lease::Lease;
 use super::watch::InProcess;
+use crate::credentials::Credentials;
+use crate::http::PREFIX_BYTES;
 use crate::this_member::Member;
 
 /// TTL in seconds of a lease granted for a call that names none.
@@ -72,14 +74,20 @@ impl Call {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
+    async fn execute<M: Message + Default>(&self, request: KvRequest) -> Result<M, Status> {
+        let credentials = Credentials::of(&self.with(())).into_owned();
+        let answer = Kv::new(self.member.clone())
+            .execute(credentials, request)
+            .await;
+        kv::decode(answer.map_err(outward)?.into_bytes().slice(PREFIX_BYTES..))
+    }
+
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let answer = Kv::new(self.member.clone()).range(self.with(request)).await;
-        Ok(answer.map_err(outward)?.into_inner())
+        self.execute(KvRequest::Range(request)).await
     }
 
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let answer = Kv::new(self.member.clone()).txn(self.with(request)).await;
-        Ok(answer.map_err(outward)?.into_inner())
+        self.execute(KvRequest::Txn(request)).await
     }
 
     pub(super) async fn delete(&self, key: Bytes) -> Result<DeleteRangeResponse, Status> {
@@ -87,9 +95,7 @@ impl Call {
             key,
             ..Default::default()
         };
-        let kv = Kv::new(self.member.clone());
-        let answer = kv.delete_range(self.with(request)).await;
-        Ok(answer.map_err(outward)?.into_inner())
+        self.execute(KvRequest::DeleteRange(request)).await
     }
 
     pub(super) fn watch(&self, create: WatchCreateRequest) -> InProcess {

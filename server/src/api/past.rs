@@ -154,7 +154,7 @@ impl Following {
     /// The next message, after a while without entries.
     async fn next(mut self) -> Result<(PastLogResponse, Following), Status> {
         let after = self.follower.last().index.0;
-        let next = self.member.views.applied(Index(after + 1));
+        let next = self.member.views.applied(Index(after.saturating_add(1)));
         let next = tokio::time::timeout(SILENCE_MAX, next).await;
         if matches!(next, Ok(None)) {
             return Err(NoAnswer::Stopped.into());

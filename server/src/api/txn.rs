@@ -1,24 +1,13 @@
 //! Transactions. Their operations are counted before they are decoded: an operation of two bytes on the wire takes
 //! a hundred times as much memory.
 
-use std::sync::Arc;
-use std::task::{Context, Poll};
-
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use proto::etcdserverpb::kv_server::Kv as _;
-use proto::etcdserverpb::{TxnRequest, TxnResponse};
-use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EnabledCompressionEncodings};
-use tonic::server::Grpc;
-use tonic::{Request, Status};
-use tonic_prost::{ProstCodec, ProstEncoder};
-use tower_service::Service;
+use proto::etcdserverpb::TxnRequest;
+use tonic::Status;
 
-use super::Answer;
 use super::check::{DEPTH_MAX, operations_in_all};
-use super::kv::Kv;
-use crate::http::CallBody;
 use crate::status::BadRequest;
 
 /// Field numbers of `TxnRequest` and `RequestOp`.
@@ -26,72 +15,6 @@ const COMPARE: u32 = 1;
 const SUCCESS: u32 = 2;
 const FAILURE: u32 = 3;
 const REQUEST_TXN: u32 = 4;
-
-/// Serves one call of `etcdserverpb.KV/Txn`. `received_max` limits the bytes of the request, `operations_max` the
-/// operations in a list.
-pub(super) fn serve(
-    kv: Arc<Kv>,
-    received_max: usize,
-    operations_max: usize,
-    request: http::Request<CallBody>,
-) -> Answer {
-    let mut accepted = EnabledCompressionEncodings::default();
-    accepted.enable(CompressionEncoding::Gzip);
-    let mut grpc = Grpc::new(Counting {
-        left: operations_in_all(operations_max),
-    })
-    .apply_compression_config(accepted, EnabledCompressionEncodings::default())
-    .apply_max_message_size_config(Some(received_max), Some(usize::MAX));
-    Box::pin(async move { Ok(grpc.unary(Txn(kv), request).await) })
-}
-
-struct Txn(Arc<Kv>);
-
-impl Service<Request<TxnRequest>> for Txn {
-    type Response = tonic::Response<TxnResponse>;
-    type Error = Status;
-    type Future = tonic::codegen::BoxFuture<Self::Response, Status>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<TxnRequest>) -> Self::Future {
-        let kv = self.0.clone();
-        Box::pin(async move { kv.txn(request).await })
-    }
-}
-
-/// The generated codec, except that a request is counted before it is decoded.
-#[derive(Debug, Clone, Copy)]
-struct Counting {
-    /// How many more conditions and operations are allowed.
-    left: usize,
-}
-
-impl Codec for Counting {
-    type Encode = TxnResponse;
-    type Decode = TxnRequest;
-    type Encoder = ProstEncoder<TxnResponse>;
-    type Decoder = Counting;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<TxnResponse, ()>::default().encoder()
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        *self
-    }
-}
-
-impl Decoder for Counting {
-    type Item = TxnRequest;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<TxnRequest>, Status> {
-        decode(buffer.copy_to_bytes(buffer.remaining()), self.left).map(Some)
-    }
-}
 
 /// Decodes a request whose lists may have `operations_max` entries.
 pub(super) fn request_of(message: Bytes, operations_max: usize) -> Result<TxnRequest, Status> {

@@ -1,28 +1,27 @@
 //! The requests that change keys: what is done with each before it goes to the log, and after.
 
-use prost::Message;
+use mvcc::Revision;
 use proto::etcdserverpb::request_op::Request as Operation;
-use proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RequestOp, ResponseHeader,
-    TxnRequest, TxnResponse,
-};
-use state_machine::Answer;
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use state_machine::{Answer, TXN_PAIRS_MAX};
 use tonic::Status;
 
+use super::budget::{Budget, Stop};
 use super::check;
+use crate::caller::Caller;
+use crate::credentials::Credentials;
 use crate::entry::Logged;
+use crate::http::UnaryAnswer;
 use crate::metrics::MvccMetrics;
 use crate::status::BadRequest;
-use crate::wire;
+use crate::this_member::Member;
+use crate::{trace, wire};
 
 /// Quota that a put costs in addition to its key and value: etcd's estimate of a record's overhead.
 const PUT_OVERHEAD: u64 = 256;
 
 /// A request that changes keys.
-pub(super) trait Write: Logged {
-    /// Its response.
-    type Response: Message;
-
+pub(super) trait Write: Logged + 'static {
     /// How much of the quota it may take.
     fn cost(&self) -> u64;
 
@@ -37,17 +36,54 @@ pub(super) trait Write: Logged {
 
     /// Counts it.
     fn count(metrics: &MvccMetrics);
+}
 
-    /// The response, and its outcome for the log of slow requests.
-    fn response(
-        answer: Answer,
-        header: Option<ResponseHeader>,
-    ) -> Result<(Self::Response, i64), Status>;
+/// Validates a write and identifies its caller, whose permissions are checked when it is applied.
+pub(super) fn admit<R: Write>(
+    member: &Member,
+    credentials: &Credentials,
+    request: &R,
+) -> Result<Caller, Status> {
+    request.check(member.limits.txn_operations)?;
+    let caller = member.caller_in(&member.views.load(), credentials)?;
+    R::count(&member.metrics.mvcc);
+    Ok(caller)
+}
+
+/// The response to a write that left the store at `revision`.
+pub(super) fn respond(
+    answer: &Answer,
+    revision: Revision,
+    budget: &mut Budget<'_>,
+) -> Result<UnaryAnswer, Stop> {
+    let header = budget.member.header(revision);
+    match answer {
+        Answer::Put(put) => budget.encode(&wire::put(put, header)),
+        Answer::DeleteRange(delete) => {
+            budget.handle_keys(delete.previous.len() as u64)?;
+            let response = wire::delete_range(delete, header);
+            trace::note(|trace| trace.brought(response.deleted));
+            budget.encode(&response)
+        }
+        Answer::Txn(txn) => {
+            // Too many pairs are also too many to drop here.
+            budget.handle_keys(txn.pairs().unwrap_or(usize::MAX) as u64)?;
+            txn.pairs().ok_or_else(too_many_pairs)?;
+            trace::note(|trace| trace.brought(txn.succeeded.into()));
+            budget.encode(&wire::txn(txn, header))
+        }
+        other => Err(mixed_up(other).into()),
+    }
+}
+
+pub(super) fn too_many_pairs() -> Status {
+    Status::resource_exhausted(format!(
+        "etcdserver: the ranges of a transaction return more than {TXN_PAIRS_MAX} keys; \
+         read them with separate requests; its writes, if any, have been applied"
+    ))
 }
 
 impl Write for PutRequest {
-    type Response = PutResponse;
-
     fn cost(&self) -> u64 {
         PUT_OVERHEAD + self.key.len() as u64 + self.value.len() as u64
     }
@@ -59,21 +95,9 @@ impl Write for PutRequest {
     fn count(metrics: &MvccMetrics) {
         metrics.put.inc();
     }
-
-    fn response(
-        answer: Answer,
-        header: Option<ResponseHeader>,
-    ) -> Result<(PutResponse, i64), Status> {
-        match answer {
-            Answer::Put(answer) => Ok((wire::put(&answer, header), 0)),
-            other => Err(mixed_up(&other)),
-        }
-    }
 }
 
 impl Write for DeleteRangeRequest {
-    type Response = DeleteRangeResponse;
-
     fn cost(&self) -> u64 {
         0
     }
@@ -85,25 +109,9 @@ impl Write for DeleteRangeRequest {
     fn count(metrics: &MvccMetrics) {
         metrics.delete.inc();
     }
-
-    fn response(
-        answer: Answer,
-        header: Option<ResponseHeader>,
-    ) -> Result<(DeleteRangeResponse, i64), Status> {
-        match answer {
-            Answer::DeleteRange(answer) => {
-                let response = wire::delete_range(&answer, header);
-                let deleted = response.deleted;
-                Ok((response, deleted))
-            }
-            other => Err(mixed_up(&other)),
-        }
-    }
 }
 
 impl Write for TxnRequest {
-    type Response = TxnResponse;
-
     fn cost(&self) -> u64 {
         let cost = |operations: &[RequestOp]| -> u64 {
             operations
@@ -128,16 +136,6 @@ impl Write for TxnRequest {
 
     fn count(metrics: &MvccMetrics) {
         metrics.txn.inc();
-    }
-
-    fn response(
-        answer: Answer,
-        header: Option<ResponseHeader>,
-    ) -> Result<(TxnResponse, i64), Status> {
-        match answer {
-            Answer::Txn(answer) => Ok((wire::txn(&answer, header), answer.succeeded.into())),
-            other => Err(mixed_up(&other)),
-        }
     }
 }
 

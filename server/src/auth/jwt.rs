@@ -131,6 +131,12 @@ impl JwtTokens {
     }
 }
 
+/// The auth revision in a token that has not been verified.
+pub(super) fn claimed_revision(token: &str) -> Option<u64> {
+    let token = jsonwebtoken::dangerous::insecure_decode::<Shown>(token).ok()?;
+    Some(token.claims.revision as u64)
+}
+
 fn algorithm(method: &str) -> Result<Algorithm, String> {
     match method {
         "HS256" => Ok(Algorithm::HS256),

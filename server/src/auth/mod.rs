@@ -60,6 +60,25 @@ impl Tokens {
         }
     }
 
+    /// Whether a token may be newer than a state with these users and roles, which has applied this index.
+    pub(crate) fn is_ahead(&self, token: &str, auth: &Auth, applied: u64) -> bool {
+        match self {
+            Tokens::Off => false,
+            Tokens::Simple(tokens) => tokens.is_ahead(token, applied),
+            // Enabling authentication does not raise the revision.
+            Tokens::Jwt(_) => jwt::claimed_revision(token).is_some_and(|revision| {
+                revision > auth.revision() || revision == auth.revision() && !auth.is_enabled()
+            }),
+        }
+    }
+
+    /// Counts as a use of a token, if tokens expire when they are idle.
+    pub(crate) fn refresh(&self, token: &str) {
+        if let Tokens::Simple(tokens) = self {
+            tokens.user(token);
+        }
+    }
+
     /// The user that a token belongs to.
     pub(crate) fn identity(&self, token: &str, auth: &Auth) -> Result<Identity, InvalidToken> {
         match self {

@@ -82,6 +82,17 @@ impl SimpleTokens {
         }
     }
 
+    /// Whether the login of a token may follow the entry at `applied`. Tokens of Holdfast name the entry of their login,
+    /// those of etcd the one before.
+    pub(super) fn is_ahead(&self, token: &str, applied: u64) -> bool {
+        let index = token
+            .rsplit_once('.')
+            .and_then(|(_, index)| index.parse::<u64>().ok());
+        index.is_some_and(|index| {
+            index > applied || index == applied && !self.lock().by_token.contains_key(token)
+        })
+    }
+
     /// The user that a token belongs to; its lifetime starts again.
     pub(super) fn user(&self, token: &str) -> Option<String> {
         let now = clock::monotonic();

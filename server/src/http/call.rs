@@ -30,7 +30,8 @@ use crate::trace::{self, Trace};
 const CANCELED: u32 = 1;
 /// The gRPC code for a call without a status.
 const UNKNOWN: u32 = 2;
-pub(super) const PREFIX_BYTES: usize = 5;
+/// The flag and the length before each message.
+pub(crate) const PREFIX_BYTES: usize = 5;
 /// Timeout for receiving a message that has begun, and for the whole request of a call without client streaming: the
 /// partial data stays in memory meanwhile.
 pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -107,7 +108,7 @@ pub(super) fn begin(
         counts.map(|counts| counts.messages_sent.clone()),
         usize::MAX,
     );
-    let trace = Arc::new(Trace::new(clock::monotonic()));
+    let trace = Arc::new(Trace::of_client(clock::monotonic(), remote));
     let ending = Ending::new(call, counts.cloned(), remote, pages, (&limits, trace));
     (
         request.map(|body| CallBody {
@@ -146,6 +147,21 @@ impl Begun {
             ending,
             room,
         })
+    }
+}
+
+/// Parses the value of `grpc-timeout`: digits and a unit.
+pub(super) fn parse_timeout(value: &[u8]) -> Option<Duration> {
+    let (unit, digits) = value.split_last()?;
+    let number: u64 = std::str::from_utf8(digits).ok()?.parse().ok()?;
+    match unit {
+        b'H' => Some(Duration::from_secs(number.saturating_mul(3600))),
+        b'M' => Some(Duration::from_secs(number.saturating_mul(60))),
+        b'S' => Some(Duration::from_secs(number)),
+        b'm' => Some(Duration::from_millis(number)),
+        b'u' => Some(Duration::from_micros(number)),
+        b'n' => Some(Duration::from_nanos(number)),
+        _ => None,
     }
 }
 
@@ -454,6 +470,12 @@ impl CallBody {
             .is_some_and(|call| matches!(call.streams, Streams::Client | Streams::Both))
     }
 
+    /// Whether the one message of a call without client streaming is complete. Like etcd, the server then does not wait
+    /// for the client to half-close the stream.
+    fn has_only_message(&self) -> bool {
+        !self.is_stream() && self.counted.begun > 0 && self.counted.is_between_messages()
+    }
+
     /// Fails if the rest of a message or request is overdue.
     fn poll_deadline(
         &mut self,
@@ -480,6 +502,9 @@ impl Body for CallBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
+        if this.has_only_message() {
+            return Poll::Ready(None);
+        }
         let frame = match &mut this.body {
             Source::Client(body) => Pin::new(body).poll_frame(context),
             Source::Gateway(body) => Pin::new(body).poll_frame(context),

@@ -21,11 +21,13 @@ mod status_page;
 mod tls;
 mod write_timeout;
 
+pub(crate) use call::PREFIX_BYTES;
 pub use call::{CallBody, CallResponse};
 pub use client_certificate::ClientCertificate;
 pub use connections::{ConnectionBudget, ConnectionSlots, TooFewFiles};
 pub use gateway::gateway_frame;
 pub(crate) use half_close::HalfClose;
+pub(crate) use http2::Disconnect;
 pub use http2::conversation::{Answers, Conversing, Dialogue};
 pub use http2::unary::{CallHead, Desk, Reply, Unary, UnaryAnswer, UnaryRequest};
 pub use lanes::Lanes;

@@ -478,6 +478,7 @@ impl Opening {
                 certificate,
             },
             runtime: calls_runtime(self.lanes.as_ref()),
+            pages_runtime: Handle::current(),
         }
     }
 }
@@ -488,6 +489,8 @@ struct Accepted {
     client: http2::Client,
     /// Where requests with tasks of their own run.
     runtime: Handle,
+    /// The same for those that are not gRPC calls.
+    pages_runtime: Handle,
 }
 
 /// Serves one connection, with TLS if it is required or if it is optional and the client uses it. What serving needs is
@@ -580,6 +583,7 @@ async fn serve_connection<S, H, R, B>(
         mut stop,
         client,
         runtime,
+        pages_runtime,
     } = accepted;
     let late = Arc::new(Notify::new());
     let connection = late.clone();
@@ -592,8 +596,8 @@ async fn serve_connection<S, H, R, B>(
         let (response, connection) = (handle(request), connection.clone());
         let given_up = given_up.clone();
         async move {
-            let mut response = given_up.answer(response).await;
-            if let Some(room) = response.extensions_mut().remove::<MemoryPermit>() {
+            let response = given_up.answer(response).await;
+            if let Some(room) = response.extensions().get::<MemoryPermit>() {
                 room.sent_by(&connection);
             }
             response
@@ -610,6 +614,7 @@ async fn serve_connection<S, H, R, B>(
                 keepalive_interval: limits.keepalive_interval,
                 keepalive_timeout: limits.keepalive_timeout,
                 runtime,
+                pages_runtime,
             };
             let client = (client, late.clone());
             let mut connection = Http2::new(stream, &settings, client, respond, unary);

@@ -51,11 +51,32 @@ pub struct TxnAnswer {
     pub operations: Vec<OperationAnswer>,
 }
 
+/// Pairs that the ranges of a transaction may return before further ones are skipped. Every member holds them in memory
+/// while it applies the entry, some hundred bytes each, and one request could otherwise ask for the whole store thousands
+/// of times. Reads have no effect, so skipping them keeps the members equal.
+pub const TXN_PAIRS_MAX: usize = 2_000_000;
+
+impl TxnAnswer {
+    /// The number of pairs in the result; `None` if it is incomplete.
+    pub fn pairs(&self) -> Option<usize> {
+        let pairs = self.operations.iter().map(|operation| match operation {
+            OperationAnswer::Range(range) => Some(range.pairs.len()),
+            OperationAnswer::SkippedRange => None,
+            OperationAnswer::Put(put, _) => Some(usize::from(put.previous.is_some())),
+            OperationAnswer::DeleteRange(delete, _) => Some(delete.previous.len()),
+            OperationAnswer::Txn(txn) => txn.pairs(),
+        });
+        pairs.sum()
+    }
+}
+
 /// The result of an operation in a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub enum OperationAnswer {
     /// The result of a read. Its revision belongs in the response header.
     Range(RangeAnswer),
+    /// A read that was not executed, because those before it had returned [`TXN_PAIRS_MAX`] pairs.
+    SkippedRange,
     /// The result of a put, and the revision that it created.
     Put(PutAnswer, Revision),
     /// The result of a deletion, and the store's revision after it.

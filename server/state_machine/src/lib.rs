@@ -22,7 +22,7 @@ mod txn;
 mod usual;
 
 pub use alarm::{Alarm, AlarmKind, Alarms};
-pub use answer::{Answer, DeleteRangeAnswer, OperationAnswer, PutAnswer, TxnAnswer};
+pub use answer::{Answer, DeleteRangeAnswer, OperationAnswer, PutAnswer, TXN_PAIRS_MAX, TxnAnswer};
 pub use apply::{
     Applied, AppliedOperation, Authored, Downgrade, Position, Settings, StateMachine, read_position,
 };

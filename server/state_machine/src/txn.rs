@@ -10,7 +10,7 @@ use std::num::NonZeroUsize;
 use mvcc::{KeyRange, KeyValue, LeaseId, RangeAnswer, RangeQuery, ReadError, Revision, View};
 
 use crate::alarm::{AlarmKind, Alarms};
-use crate::answer::{OperationAnswer, TxnAnswer};
+use crate::answer::{OperationAnswer, TXN_PAIRS_MAX, TxnAnswer};
 use crate::apply::has_put;
 use crate::command::{Compare, Operand, Operation, Put, Relation, Txn, TxnRange};
 use crate::error::{ApplyError, Refusal};
@@ -140,10 +140,11 @@ pub fn read(view: &View, txn: &Txn) -> Result<TxnAnswer, ApplyError> {
     let path = choose(view, txn)?;
     check(view, &path, &mut Vec::new())?;
     let mut operations = Vec::with_capacity(path.steps.len());
+    let mut pairs = 0;
     for step in &path.steps {
         match step {
             Step::Plain(Operation::Range(range)) => {
-                operations.push(OperationAnswer::Range(view.range(&range.query)?));
+                operations.push(read_range(view, range, &mut pairs)?);
             }
             _ => unreachable!("a read-only transaction has only reads"),
         }
@@ -154,11 +155,25 @@ pub fn read(view: &View, txn: &Txn) -> Result<TxnAnswer, ApplyError> {
     })
 }
 
+/// Executes a range after others that have returned so many `pairs`.
+fn read_range(
+    state: &impl Reader,
+    range: &TxnRange,
+    pairs: &mut usize,
+) -> Result<OperationAnswer, ApplyError> {
+    if *pairs >= TXN_PAIRS_MAX {
+        return Ok(OperationAnswer::SkippedRange);
+    }
+    let answer = state.range(&range.query)?;
+    *pairs += answer.pairs.len();
+    Ok(OperationAnswer::Range(answer))
+}
+
 /// Executes a transaction as part of `writer`.
 pub(crate) fn apply(writer: &mut Writer<'_>, txn: &Txn) -> Result<TxnAnswer, ApplyError> {
     let path = choose(writer, txn)?;
     check(writer, &path, &mut Vec::new())?;
-    execute(writer, path)
+    execute(writer, path, &mut 0)
 }
 
 fn choose<'t>(state: &impl Reader, txn: &'t Txn) -> Result<Path<'t>, ApplyError> {
@@ -242,15 +257,17 @@ fn check_put(state: &impl Reader, put: &Put, before: &[Effect<'_>]) -> Result<()
     }
 }
 
-fn execute(writer: &mut Writer<'_>, path: Path<'_>) -> Result<TxnAnswer, ApplyError> {
+fn execute(
+    writer: &mut Writer<'_>,
+    path: Path<'_>,
+    pairs: &mut usize,
+) -> Result<TxnAnswer, ApplyError> {
     let succeeded = path.succeeded;
     let mut operations = Vec::with_capacity(path.steps.len());
     for step in path.steps {
         operations.push(match step {
-            Step::Txn(path) => OperationAnswer::Txn(execute(writer, path)?),
-            Step::Plain(Operation::Range(range)) => {
-                OperationAnswer::Range(writer.change.range(&range.query)?)
-            }
+            Step::Txn(path) => OperationAnswer::Txn(execute(writer, path, pairs)?),
+            Step::Plain(Operation::Range(range)) => read_range(writer, range, pairs)?,
             Step::Plain(Operation::Put(put)) => {
                 let answer = kv::put(writer, put)?;
                 OperationAnswer::Put(answer, writer.change.revision())

@@ -19,6 +19,10 @@ use crate::stream::{Piece, Stream};
 
 /// The window of a connection or stream until somebody changes it.
 const WINDOW_BYTES: u32 = 65_535;
+/// Output that waits for the socket, about as much as one write takes. Further data waits in the queue of its stream.
+pub const OUTPUT_BYTES_MAX: usize = 512 << 10;
+/// A head of up to this many times the limit is decoded and refused alone; a larger one ends the connection.
+const HEAD_EXCESS_MAX: usize = 16;
 /// Frames that one head may be spread over.
 const HEAD_FRAMES_MAX: u32 = 128;
 /// The ping that follows the announcement of the end: what the client sent before it knew has arrived with the answer.
@@ -379,7 +383,8 @@ impl Connection {
         };
         block.bytes.extend_from_slice(payload);
         block.frames += 1;
-        if block.frames > HEAD_FRAMES_MAX || block.bytes.len() > self.limits.head_bytes as usize {
+        let bytes_max = HEAD_EXCESS_MAX * self.limits.head_bytes as usize;
+        if block.frames > HEAD_FRAMES_MAX || block.bytes.len() > bytes_max {
             return fail(Code::Calm, "a head is too large");
         }
         if head.has(END_HEADERS) {
@@ -710,9 +715,10 @@ impl Connection {
         fields: impl IntoIterator<Item = (&'f [u8], &'f [u8])>,
         ends: bool,
     ) {
-        if !self.is_open(id) {
+        let Some(stream) = self.streams.get_mut(&id) else {
             return;
-        }
+        };
+        stream.has_head = true;
         let digits = [status / 100, status / 10 % 10, status % 10].map(|digit| b'0' + digit as u8);
         let status = std::iter::once((&b":status"[..], &digits[..]));
         #[expect(clippy::map_identity, reason = "it shortens the lifetime")]
@@ -733,8 +739,10 @@ impl Connection {
         if !is_small || !self.take_window(id, size) {
             self.head(id, 200, ANSWER_HEAD.into_iter().skip(1), false);
             match rest {
+                // Past the limit of the output, too: the owner then stops reading requests.
+                [] if self.take_window(id, size) => self.out.data(id, first, false),
                 [] => self.data(id, first, false),
-                _ => self.data_of(id, &first, rest),
+                _ => drop(self.data_of(id, &first, rest)),
             }
             self.trailers(id, ANSWER_SUCCESS);
             return;
@@ -761,7 +769,7 @@ impl Connection {
         if !self.is_open(id) {
             return;
         }
-        if bytes.len() > PAYLOAD_BYTES_MAX || !self.take_window(id, bytes.len()) {
+        if self.is_output_full() || !self.take_window(id, bytes.len()) {
             self.queue(id, Piece::Data { bytes, ends });
             return;
         }
@@ -771,15 +779,14 @@ impl Connection {
         }
     }
 
-    /// Sends a part of the body of a response that goes on: `first`, and then `rest`.
-    pub fn data_of(&mut self, id: StreamId, first: &[u8], rest: &[Bytes]) {
-        let sizes = rest.iter().map(Bytes::len);
+    /// Sends a part of the body of a response that goes on: `first`, and then `rest`. Returns [`Connection::waiting`].
+    pub fn data_of(&mut self, id: StreamId, first: &[u8], rest: &[Bytes]) -> usize {
+        let mut sizes = rest.iter().map(Bytes::len);
         let size = first.len() + sizes.clone().sum::<usize>();
-        let are_small =
-            size <= PAYLOAD_BYTES_MAX && sizes.clone().all(|size| size < SHARED_FROM_BYTES);
-        if are_small && self.take_window(id, size) {
+        let are_small = sizes.all(|size| size < SHARED_FROM_BYTES);
+        if are_small && !self.is_output_full() && self.take_window(id, size) {
             self.out.data_of(id, size, first, rest);
-            return;
+            return 0;
         }
         self.data(id, Bytes::copy_from_slice(first), false);
         for part in rest {
@@ -790,29 +797,53 @@ impl Connection {
             };
             self.data(id, part, false);
         }
+        self.waiting(id)
     }
 
-    /// Uses the windows of a response for this many bytes, if they are large enough and nothing waits to be sent before.
+    fn is_output_full(&self) -> bool {
+        self.out.remaining() >= OUTPUT_BYTES_MAX
+    }
+
+    /// Whether this many bytes of a response can go to the output at once: they fit into a frame and the windows, and no
+    /// stream waits for its turn.
+    #[must_use]
+    pub fn has_window(&self, id: StreamId, size: usize) -> bool {
+        let stream = self.streams.get(&id);
+        self.ready.is_empty() && stream.is_some_and(|stream| stream.fits(size, self.send_window))
+    }
+
+    /// Uses the windows of a response for this many bytes, if [`Connection::has_window`].
     fn take_window(&mut self, id: StreamId, size: usize) -> bool {
         let Some(stream) = self.streams.get_mut(&id) else {
             return false;
         };
-        let size = size as i64;
-        let is_free = stream.queue.is_empty() && self.ready.is_empty();
-        if !is_free || size > stream.send_window.min(self.send_window) {
+        if !self.ready.is_empty() || !stream.fits(size, self.send_window) {
             return false;
         }
-        stream.send_window -= size;
-        self.send_window -= size;
+        stream.send_window -= size as i64;
+        self.send_window -= size as i64;
         true
     }
 
-    /// Bytes that must leave before anything that is added to a response: they wait for the socket, or for the client's
-    /// windows.
+    /// Bytes of a response that wait for their turn, or for the client's windows.
     #[must_use]
     pub fn waiting(&self, id: StreamId) -> usize {
-        let of_stream = self.streams.get(&id).map_or(0, |stream| stream.waiting);
-        self.out.remaining() + of_stream
+        self.streams.get(&id).map_or(0, |stream| stream.waiting)
+    }
+
+    /// Ends a gRPC call at once, with the status in these fields. If a part of its response is still queued, the stream is
+    /// reset instead.
+    pub fn abort<'f>(
+        &mut self,
+        id: StreamId,
+        status: impl IntoIterator<Item = (&'f [u8], &'f [u8])>,
+    ) {
+        match self.streams.get(&id) {
+            None => {}
+            Some(stream) if !stream.has_head => self.head(id, 200, status, true),
+            Some(stream) if stream.queue.is_empty() => self.trailers(id, status),
+            Some(_) => self.reset(id, Code::Cancel),
+        }
     }
 
     /// Ends a response with these fields.
@@ -902,13 +933,15 @@ impl Connection {
         }
     }
 
-    /// Puts waiting responses into the output, in turns, until that has this size.
+    /// Puts waiting responses into the output until that has this size. Streams take turns of one frame's worth of bytes,
+    /// however small their messages are.
     pub fn fill(&mut self, output_max: usize) {
-        let mut without_window = 0;
+        let (mut without_window, mut in_turn) = (0, 0);
         while self.out.remaining() < output_max && without_window < self.ready.len() {
             let Some(id) = self.ready.pop_front() else {
                 return;
             };
+            let mut sent = std::mem::take(&mut in_turn);
             let Some(stream) = self.streams.get_mut(&id) else {
                 continue;
             };
@@ -940,6 +973,7 @@ impl Connection {
                     stream.send_window -= size as i64;
                     self.send_window -= size as i64;
                     stream.waiting -= size;
+                    sent += size;
                     self.out.data(id, piece, is_last);
                     if is_whole {
                         stream.queue.pop_front();
@@ -953,7 +987,12 @@ impl Connection {
             without_window = 0;
             if stream.can_send() {
                 stream.is_ready = true;
-                self.ready.push_back(id);
+                if sent < PAYLOAD_BYTES_MAX {
+                    in_turn = sent;
+                    self.ready.push_front(id);
+                } else {
+                    self.ready.push_back(id);
+                }
             }
         }
     }

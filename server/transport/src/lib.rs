@@ -17,7 +17,7 @@ mod output;
 mod ring;
 mod stream;
 
-pub use connection::{Connection, Event, Failure, Limits};
+pub use connection::{Connection, Event, Failure, Limits, OUTPUT_BYTES_MAX};
 pub use frame::{Code, StreamId};
 pub use head::Head;
 pub use hpack::Field;

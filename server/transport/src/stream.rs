@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::frame::PAYLOAD_BYTES_MAX;
 use crate::hpack::Field;
 
 /// A request and its response.
@@ -18,6 +19,8 @@ pub(crate) struct Stream {
     pub(crate) missing: Option<u64>,
     /// The client has sent the whole request.
     pub(crate) is_received: bool,
+    /// The head of the response is in the output.
+    pub(crate) has_head: bool,
     /// The rest of the response.
     pub(crate) queue: VecDeque<Piece>,
     /// Bytes of data in it.
@@ -40,10 +43,17 @@ impl Stream {
             send_window,
             missing,
             is_received: false,
+            has_head: false,
             queue: VecDeque::new(),
             waiting: 0,
             is_ready: false,
         }
+    }
+
+    /// Whether a frame of this size may be the next one, given the window of the connection.
+    pub(crate) fn fits(&self, size: usize, connection_window: i64) -> bool {
+        let window = self.send_window.min(connection_window);
+        self.queue.is_empty() && size <= PAYLOAD_BYTES_MAX && size as i64 <= window
     }
 
     /// Whether the next piece needs no window, or there is one.

@@ -34,8 +34,10 @@ use messages::Frames;
 
 /// Maximum size of JSON relative to the limit for its message: base64 adds a third, and field names a little.
 const JSON_BYTES_PER_BYTE: usize = 2;
-/// Maximum number of buffered messages of a stream.
+/// Maximum number of buffered requests of a stream.
 const MESSAGES_WAITING_MAX: usize = 16;
+/// The same for responses, each of which may have megabytes and holds no memory permit.
+const LINES_WAITING_MAX: usize = 1;
 /// Standard HTTP headers, which are passed to the service with the prefix `grpcgateway-`.
 const STANDARD: [&str; 30] = [
     "accept",
@@ -243,7 +245,10 @@ impl Call {
         Call {
             method,
             metadata: metadata(&head.headers),
-            timeout: head.headers.get("grpc-timeout").and_then(timeout),
+            timeout: head
+                .headers
+                .get("grpc-timeout")
+                .and_then(|value| call::parse_timeout(value.as_bytes())),
             remote: call::remote(&head.extensions),
         }
     }
@@ -328,7 +333,7 @@ impl Call {
             }
             Err(status) => refused(&status, http_status(status.code())),
             Ok(json) if is_stream => {
-                let (sender, lines) = mpsc::channel(MESSAGES_WAITING_MAX);
+                let (sender, lines) = mpsc::channel(LINES_WAITING_MAX);
                 tokio::spawn(async move {
                     // The first send succeeds; later ones fail if the client disconnects.
                     if !json.is_empty() && sender.send(result_line(&json)).await.is_ok() {
@@ -589,22 +594,6 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// Parses a timeout in gRPC's notation: digits and a unit.
-fn timeout(value: &HeaderValue) -> Option<Duration> {
-    let text = value.to_str().ok()?;
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let number: u64 = digits.parse().ok()?;
-    match unit {
-        "H" => Some(Duration::from_secs(number.saturating_mul(3600))),
-        "M" => Some(Duration::from_secs(number.saturating_mul(60))),
-        "S" => Some(Duration::from_secs(number)),
-        "m" => Some(Duration::from_millis(number)),
-        "u" => Some(Duration::from_micros(number)),
-        "n" => Some(Duration::from_nanos(number)),
-        _ => None,
-    }
-}
-
 /// The HTTP status for a gRPC code.
 fn http_status(code: Code) -> StatusCode {
     match code {
@@ -648,7 +637,7 @@ mod tests {
         assert_eq!(told.get("hasleader").expect("told"), "true");
         assert_eq!(told.get("grpcgateway-accept").expect("told"), "*/*");
         assert_eq!(told.len(), 3);
-        let of = |text| timeout(&HeaderValue::from_static(text));
+        let of = |text: &str| call::parse_timeout(text.as_bytes());
         assert_eq!(of("5S"), Some(Duration::from_secs(5)));
         assert_eq!(of("10m"), Some(Duration::from_millis(10)));
         assert_eq!((of(""), of("S"), of("5")), (None, None, None));

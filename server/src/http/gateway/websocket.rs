@@ -18,8 +18,8 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tower_service::Service;
 
 use super::{
-    BoxError, Call, CallBody, GatewayBody, MESSAGES_WAITING_MAX, Pages, SEC_WEBSOCKET_PROTOCOL,
-    UPGRADE, messages, plain, send_lines, stream_of,
+    BoxError, Call, CallBody, GatewayBody, LINES_WAITING_MAX, MESSAGES_WAITING_MAX, Pages,
+    SEC_WEBSOCKET_PROTOCOL, UPGRADE, messages, plain, send_lines, stream_of,
 };
 
 /// Whether a request asks for an upgrade to a WebSocket.
@@ -82,7 +82,7 @@ where
         let stream = TokioIo::new(upgraded);
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(limits)).await;
         // Do not wait for the response: many services send nothing before they receive the first message.
-        let (sender, lines) = mpsc::channel(MESSAGES_WAITING_MAX);
+        let (sender, lines) = mpsc::channel(LINES_WAITING_MAX);
         let output = method.output();
         let answers = async move { super::Answers::new(begun.send(grpc).await) };
         tokio::spawn(async move { send_lines(answers.await, output, sender).await });

@@ -7,10 +7,13 @@ use tokio::time::Instant;
 use transport::Head;
 
 use crate::calls::Call;
+use crate::http::call::PREFIX_BYTES;
 
-/// Up to this size a message waits for its end, which some clients send in a frame of its own. A larger one goes to a task
-/// as it comes, and never fills the client's window.
+/// An incomplete message of up to this size waits in the task of the connection. A larger one goes to a task of its own as
+/// it arrives.
 const KEPT_BYTES_MAX: usize = 64 << 10;
+/// The same for the number of waiting calls. Their bytes count against the window of the connection, and must never fill it.
+pub(super) const KEPT_CALLS_MAX: usize = 64;
 
 /// A call, and what has arrived of its message.
 pub(super) struct Begun {
@@ -21,8 +24,8 @@ pub(super) struct Begun {
 }
 
 impl Begun {
-    /// Adds the next part; returns whether the rest should be waited for.
-    pub(super) fn add(&mut self, part: Bytes) -> bool {
+    /// Adds the next part.
+    pub(super) fn add(&mut self, part: Bytes) {
         if self.body.is_empty() {
             self.body = part;
         } else if !part.is_empty() {
@@ -31,7 +34,15 @@ impl Begun {
             body.extend_from_slice(&part);
             self.body = body.freeze();
         }
-        self.body.len() <= KEPT_BYTES_MAX
+    }
+
+    /// Whether the message is incomplete, and small enough to wait for.
+    pub(super) fn awaits_more(&self) -> bool {
+        let Some(([_, length @ ..], message)) = self.body.split_first_chunk::<PREFIX_BYTES>()
+        else {
+            return true;
+        };
+        (message.len() + 1..=KEPT_BYTES_MAX).contains(&(u32::from_be_bytes(*length) as usize))
     }
 
     /// A few bytes would otherwise keep the memory of the whole read.
@@ -39,5 +50,29 @@ impl Begun {
         if !self.body.is_empty() {
             self.body = Bytes::copy_from_slice(&self.body);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_small_incomplete_messages_wait_in_the_connection() {
+        let awaits_more = |announced: usize, received: usize| {
+            let mut begun = Begun {
+                head: Arc::default(),
+                call: crate::calls::find("/etcdserverpb.KV/Put").expect("a method"),
+                since: Instant::now(),
+                body: Bytes::from_static(&[0]),
+            };
+            assert!(begun.awaits_more());
+            begun.add(Bytes::copy_from_slice(&(announced as u32).to_be_bytes()));
+            begun.add(vec![0; received].into());
+            begun.awaits_more()
+        };
+        assert!(awaits_more(10, 9) && awaits_more(KEPT_BYTES_MAX, 0));
+        assert!(!awaits_more(0, 0) && !awaits_more(10, 10));
+        assert!(!awaits_more(KEPT_BYTES_MAX + 1, 0));
     }
 }

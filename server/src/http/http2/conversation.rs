@@ -19,8 +19,9 @@ use super::fields;
 use super::mailbox::{Command, Mailbox};
 use crate::http::call::{MESSAGE_TIMEOUT, PREFIX_BYTES, StreamCall};
 
-/// Bytes that wait for a socket or a client's windows before its streams say no more.
-const WAITING_BYTES_MAX: usize = 256 << 10;
+/// Bytes in a stream's own queue at which it stops producing responses. What other streams have queued does not count, so
+/// a large response cannot hold up renewals and events.
+const WAITING_BYTES_MAX: usize = 64 << 10;
 
 /// The service's side of a stream.
 pub trait Dialogue: Send {
@@ -338,8 +339,7 @@ impl Answers for Sending<'_> {
     fn send(&mut self, first: &[u8], rest: &[Bytes]) {
         let rest_bytes: usize = rest.iter().map(Bytes::len).sum();
         self.call.sent(first.len() - PREFIX_BYTES + rest_bytes);
-        self.waiting += first.len() + rest_bytes;
-        self.connection.data_of(self.stream, first, rest);
+        self.waiting = self.connection.data_of(self.stream, first, rest);
     }
 
     fn are_full(&self) -> bool {

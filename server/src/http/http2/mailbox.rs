@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::HeaderMap;
 use http::response::Parts;
+use tonic::Status;
 use transport::{Code, StreamId};
 
 use crate::inbox::Inbox;
@@ -17,6 +18,8 @@ pub(super) enum Command {
     Data(StreamId, Bytes, bool),
     /// End it with these fields.
     Trailers(StreamId, HeaderMap),
+    /// End the gRPC call at once with this status.
+    Abort(StreamId, Status),
     /// It cannot be completed.
     Reset(StreamId, Code),
     /// A stream that is answered within the task of the connection has something to do.

@@ -4,9 +4,12 @@
 //! and one response are answered here ([`unary`]), and so are watches and the renewals of leases ([`conversation`]); every
 //! other request has a task, which is a client of this one.
 
+mod backlog;
 mod begun;
 mod body;
 pub(super) mod conversation;
+mod deadlines;
+mod head;
 mod mailbox;
 mod response;
 pub(super) mod unary;
@@ -16,15 +19,14 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use foldhash::fast::RandomState;
-use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, Version};
+use http::{Request, Response};
 use hyper::body::Body;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::runtime::Handle;
@@ -32,19 +34,23 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, Sleep};
 use tokio_util::io::{poll_read_buf, poll_write_buf};
-use transport::{Code, Connection, Event, Head, Limits, StreamId};
+use tonic::Status;
+use transport::{Code, Connection, Event, Head, Limits, OUTPUT_BYTES_MAX, StreamId};
 
+use backlog::Backlog;
 use begun::Begun;
 pub(crate) use body::StreamBody;
 use body::{BodySender, body};
 use conversation::Conversation;
+use deadlines::Deadlines;
 use mailbox::{Command, Mailbox};
-use unary::{Answered, Desk, Reply, UnaryCalls, Waiting};
+use unary::{Answered, Desk, Reply, UnaryAnswer, UnaryCalls, Waiting};
 
 use super::call::WholeCall;
 use super::client_certificate::ClientCertificate;
 use super::request_body::RequestBody;
 use crate::calls::Call;
+use crate::response_memory::MemoryPermit;
 
 /// Flow control window of a stream: a large value fits without waiting.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -54,8 +60,6 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 const CONCURRENT_STREAMS_MAX: u32 = 65_536;
 /// What is read at once. An idle connection has no buffer.
 const READ_BYTES: usize = 16 << 10;
-/// Output that waits for the socket, about as much as one write takes.
-const OUTPUT_BYTES_MAX: usize = 512 << 10;
 /// Above this nothing more is read: whatever a client sends, its answers take no more memory than this and one read's.
 /// A large answer alone does not get here, so that its client is heard meanwhile.
 const OUTPUT_BYTES_HEARD: usize = OUTPUT_BYTES_MAX + (64 << 10);
@@ -77,8 +81,10 @@ pub(super) struct Settings {
     pub(super) keepalive_interval: Duration,
     /// How long a ping may stay unanswered.
     pub(super) keepalive_timeout: Duration,
-    /// Runs requests with tasks of their own.
+    /// Runs gRPC calls with tasks of their own.
     pub(super) runtime: Handle,
+    /// Runs all other requests, so that health checks do not queue behind calls.
+    pub(super) pages_runtime: Handle,
 }
 
 /// Who is at the other end.
@@ -89,6 +95,10 @@ pub(super) struct Client {
     /// Its certificate, if the name in it counts.
     pub(super) certificate: Option<ClientCertificate>,
 }
+
+/// An extension of requests: closes their connection when notified. The argument for `MemoryPermit::sent_by`.
+#[derive(Clone)]
+pub(crate) struct Disconnect(pub(crate) Arc<Notify>);
 
 /// The connection of one client, after the first 24 bytes.
 pub(super) struct Http2<S, H> {
@@ -104,6 +114,7 @@ pub(super) struct Http2<S, H> {
     /// Begins to answer a request.
     handle: H,
     runtime: Handle,
+    pages_runtime: Handle,
     served: HashMap<StreamId, Served, RandomState>,
     unary: Option<UnaryCalls>,
     client: Client,
@@ -130,6 +141,11 @@ pub(super) struct Http2<S, H> {
     given_up: usize,
     /// Is told when the client reads a large answer too slowly.
     late: Arc<Notify>,
+    /// None on listeners without the API.
+    backlog: Option<Backlog>,
+    deadlines: Deadlines,
+    /// Bytes written to the socket since this task was last woken.
+    written: usize,
     keepalive: Keepalive,
     /// The client has broken a rule; the rest of the output says which.
     has_failed: bool,
@@ -188,8 +204,14 @@ where
             has_waited: false,
             handle,
             runtime: settings.runtime.clone(),
+            pages_runtime: settings.pages_runtime.clone(),
             served: HashMap::default(),
             desk: unary.as_ref().map(|unary| unary.service.desk()),
+            backlog: unary
+                .as_ref()
+                .map(|unary| Backlog::new(unary.service.clone(), late.clone())),
+            deadlines: Deadlines::default(),
+            written: 0,
             logged: HashMap::default(),
             replies: Vec::new(),
             unary: unary.map(|unary| unary.from(client.remote)),
@@ -232,6 +254,7 @@ where
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
+        self.written = 0;
         for _ in 0..READS_MAX {
             self.obey(context);
             self.go_on(context);
@@ -261,8 +284,9 @@ where
                 return self.watch(context);
             }
         }
-        context.waker().wake_by_ref();
-        Poll::Pending
+        yield_to_others(context);
+        // A connection that always has input must meet its deadlines, too.
+        self.watch(context)
     }
 
     /// Carries out what the tasks of requests ask for.
@@ -287,6 +311,7 @@ where
                     self.connection.trailers(stream, fields(&trailers));
                     self.forget(stream, true);
                 }
+                Command::Abort(stream, status) => self.abort(stream, status),
                 Command::Reset(stream, code) => {
                     self.connection.reset(stream, code);
                     self.forget(stream, true);
@@ -405,7 +430,7 @@ where
             result,
             call,
         } = answered;
-        match result {
+        match result.and_then(|answer| self.count_if_unread(stream, answer)) {
             Ok(answer) => {
                 let length = answer.length();
                 answer.room.sent_by(&self.late);
@@ -416,11 +441,61 @@ where
             }
             Err(status) => {
                 let code = status.code() as u32;
-                let response = status.into_http::<()>();
-                self.connection
-                    .head(stream, 200, fields(response.headers()), true);
+                self.reject(stream, 200, status);
                 call.end(code, 0);
             }
+        }
+    }
+
+    /// Adds a response without a permit to the backlog, if it must wait for the client.
+    fn count_if_unread(
+        &self,
+        stream: StreamId,
+        answer: UnaryAnswer,
+    ) -> Result<UnaryAnswer, Status> {
+        let length = answer.length();
+        let is_counted = length >= backlog::COUNTED_FROM_BYTES
+            && !answer.room.is_some()
+            && !self.connection.has_window(stream, length);
+        let Some(backlog) = self.backlog.as_ref().filter(|_| is_counted) else {
+            return Ok(answer);
+        };
+        Ok(UnaryAnswer {
+            message: backlog.add(answer.into_bytes())?,
+            rest: None,
+            room: MemoryPermit::default(),
+        })
+    }
+
+    /// Responds to a call with nothing but an error.
+    fn reject(&mut self, stream: StreamId, http_status: u16, status: Status) {
+        let response = status.into_http::<()>();
+        self.connection
+            .head(stream, http_status, fields(response.headers()), true);
+    }
+
+    /// Ends a call with an error, whatever it is doing.
+    fn abort(&mut self, stream: StreamId, status: Status) {
+        self.cancel(stream);
+        let response = status.into_http::<()>();
+        self.connection.abort(stream, fields(response.headers()));
+    }
+
+    /// Stops all work on a request.
+    fn cancel(&mut self, stream: StreamId) {
+        self.put_newest_aside();
+        self.served.remove(&stream);
+        if let Some(begun) = self.begun.remove(&stream) {
+            self.connection.release(stream, begun.body.len());
+        }
+        if let Some(mut conversation) = self.conversations.remove(&stream) {
+            conversation.forget_input(&mut self.connection);
+        }
+        self.waiting.retain(|call| call.stream != stream);
+        if self.logged.remove(&stream).is_some()
+            && let Some(desk) = &mut self.desk
+        {
+            desk.forget(stream);
         }
     }
 
@@ -475,6 +550,14 @@ where
     fn take(&mut self, event: Event, context: &mut Context<'_>) {
         match event {
             Event::Request { stream, head, ends } => {
+                let timeout = match head::timeout(&head) {
+                    Ok(timeout) => timeout,
+                    Err(status) => return self.reject(stream, 400, status),
+                };
+                if let Some(deadline) = timeout.and_then(|it| self.keepalive.heard.checked_add(it))
+                {
+                    self.deadlines.add(stream, deadline, &self.connection);
+                }
                 let call = if ends { None } else { self.call_of(&head) };
                 match call {
                     Some(call) if call.is_stream() => self.converse(stream, head, call),
@@ -509,22 +592,7 @@ where
                     self.connection.release(stream, bytes.len());
                 }
             }
-            Event::Gone(stream) => {
-                self.put_newest_aside();
-                self.served.remove(&stream);
-                if let Some(begun) = self.begun.remove(&stream) {
-                    self.connection.release(stream, begun.body.len());
-                }
-                if let Some(mut conversation) = self.conversations.remove(&stream) {
-                    conversation.forget_input(&mut self.connection);
-                }
-                self.waiting.retain(|call| call.stream != stream);
-                if self.logged.remove(&stream).is_some()
-                    && let Some(desk) = &mut self.desk
-                {
-                    desk.forget(stream);
-                }
-            }
+            Event::Gone(stream) => self.cancel(stream),
             Event::Pong => {}
         }
     }
@@ -570,7 +638,8 @@ where
         ends: bool,
         context: &mut Context<'_>,
     ) {
-        if begun.add(bytes) && !ends {
+        begun.add(bytes);
+        if !ends && begun.awaits_more() && self.begun.len() < begun::KEPT_CALLS_MAX {
             self.put_newest_aside();
             self.newest = Some((stream, begun));
             return;
@@ -581,7 +650,7 @@ where
         let from = self.client.certificate.as_ref();
         let heard = self.keepalive.heard.into_std();
         let begun = match (&self.unary, &mut self.desk) {
-            (Some(unary), Some(desk)) if ends => {
+            (Some(unary), Some(desk)) => {
                 unary.begin((&mut **desk, stream), call, &head, from, (&body, heard))
             }
             _ => None,
@@ -597,7 +666,12 @@ where
 
     /// Gives a request to the service, in a task of its own.
     fn serve(&mut self, stream: StreamId, head: Arc<Head>, bytes: Bytes, ends: bool) {
-        let Some(mut request) = request_of(Arc::unwrap_or_clone(head)) else {
+        let runtime = if head::is_grpc(&head) {
+            &self.runtime
+        } else {
+            &self.pages_runtime
+        };
+        let Some(mut request) = head::request_of(Arc::unwrap_or_clone(head)) else {
             self.connection.head(stream, 400, std::iter::empty(), true);
             return;
         };
@@ -607,11 +681,13 @@ where
         if ends || !bytes.is_empty() {
             sender.send(bytes, ends);
         }
-        *request.version_mut() = Version::HTTP_2;
+        request
+            .extensions_mut()
+            .insert(Disconnect(self.late.clone()));
+        let backlog = self.backlog.clone().filter(|_| !head::is_stream(&request));
         let response = (self.handle)(request.map(|()| RequestBody::Http2(body)));
-        let task = self
-            .runtime
-            .spawn(response::send(stream, self.mailbox.clone(), response));
+        let sending = response::send(stream, self.mailbox.clone(), backlog, response);
+        let task = runtime.spawn(sending);
         let served = Served {
             body: sender,
             task: task.abort_handle(),
@@ -619,7 +695,8 @@ where
         self.served.insert(stream, served);
     }
 
-    /// Writes what is ready; pending if the socket takes no more now.
+    /// Writes what is ready; pending if the socket takes no more now, or if the other connections of the thread have their
+    /// turn first.
     fn write(&mut self, context: &mut Context<'_>) -> io::Result<Poll<()>> {
         loop {
             self.connection.fill(OUTPUT_BYTES_MAX);
@@ -627,10 +704,14 @@ where
             if !output.has_remaining() {
                 break;
             }
+            if self.written >= OUTPUT_BYTES_MAX {
+                yield_to_others(context);
+                return Ok(Poll::Pending);
+            }
             match poll_write_buf(Pin::new(&mut self.stream), context, output) {
                 Poll::Pending => return Ok(Poll::Pending),
                 Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
-                Poll::Ready(Ok(_)) => {}
+                Poll::Ready(Ok(bytes)) => self.written += bytes,
                 Poll::Ready(Err(error)) => return Err(error),
             }
         }
@@ -647,7 +728,7 @@ where
         self.connection.output().free();
     }
 
-    /// Looks for clients that are gone, and for calls whose message is late.
+    /// Looks for clients that are gone, and for calls whose message is late or whose deadline has passed.
     fn watch(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let Some(due) = self.next_alarm() else {
@@ -666,6 +747,14 @@ where
             let late: Vec<_> = late.collect();
             for (stream, begun) in late {
                 self.serve(stream, begun.head, begun.body, false);
+            }
+            while let Some(stream) = self.deadlines.pop_expired(now, &self.connection) {
+                self.abort(
+                    stream,
+                    Status::deadline_exceeded("context deadline exceeded"),
+                );
+                // The next poll sends the status.
+                context.waker().wake_by_ref();
             }
             if let Some(desk) = &mut self.desk
                 && desk.due().is_some_and(|due| due <= now.into_std())
@@ -697,7 +786,7 @@ where
         }
     }
 
-    fn next_alarm(&self) -> Option<Instant> {
+    fn next_alarm(&mut self) -> Option<Instant> {
         let late = self.begun.values().map(|begun| begun.since).min();
         let late = late.map(|since| since + MESSAGE_PATIENCE);
         let keepalive = &self.keepalive;
@@ -707,7 +796,8 @@ where
             None => Some(keepalive.heard + keepalive.interval),
         };
         let overdue = self.desk.as_ref().and_then(|desk| desk.due());
-        let times = late.into_iter().chain(silent);
+        let deadline = self.deadlines.next(&self.connection);
+        let times = late.into_iter().chain(silent).chain(deadline);
         times.chain(overdue.map(Instant::from_std)).min()
     }
 }
@@ -738,22 +828,8 @@ fn fields(headers: &http::HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
     pairs.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()))
 }
 
-/// The request in the form that services know; `None` if it has no such form.
-fn request_of(head: Head) -> Option<Request<()>> {
-    let mut uri = http::uri::Parts::default();
-    uri.path_and_query = Some(PathAndQuery::from_maybe_shared(head.path).ok()?);
-    if let Some(authority) = head.authority {
-        uri.authority = Some(Authority::from_maybe_shared(authority).ok()?);
-        uri.scheme = Some(Scheme::try_from(&head.scheme[..]).ok()?);
-    }
-    let mut request = Request::new(());
-    *request.method_mut() = Method::from_bytes(&head.method).ok()?;
-    *request.uri_mut() = Uri::from_parts(uri).ok()?;
-    let headers = request.headers_mut();
-    headers.reserve(head.fields.len());
-    for field in head.fields {
-        let name = HeaderName::from_bytes(&field.name).ok()?;
-        headers.append(name, HeaderValue::from_maybe_shared(field.value).ok()?);
-    }
-    Some(request)
+/// Has this task polled again after the runtime has looked at the sockets of the others. Waking it directly would put that
+/// off for dozens of polls.
+fn yield_to_others(context: &mut Context<'_>) {
+    let _pending = pin!(tokio::task::yield_now()).poll(context);
 }

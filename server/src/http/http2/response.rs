@@ -1,43 +1,55 @@
 //! Sends the response of a service: one task for each, which waits when the client is slower.
 
 use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use http::{HeaderValue, Response, header};
 use hyper::body::{Body, Frame};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use transport::{Code, StreamId};
 
+use super::backlog::{Backlog, Permitted};
 use super::mailbox::{Command, Mailbox};
 use crate::clock;
+use crate::response_memory::MemoryPermit;
 
 /// Bytes of a response that wait for the client to read them.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes that count as waiting until they are dropped.
-struct Waiting {
-    bytes: Bytes,
-    #[expect(dead_code, reason = "released when this is dropped")]
-    room: OwnedSemaphorePermit,
-}
-
-impl AsRef<[u8]> for Waiting {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-/// Sends a response, piece by piece.
+/// Sends a response, piece by piece. Unless it has a memory permit, its bytes are added to `backlog`.
 pub(super) async fn send<B>(
     stream: StreamId,
     mailbox: Arc<Mailbox>,
+    backlog: Option<Backlog>,
+    response: impl Future<Output = Response<B>>,
+) where
+    B: Body<Data = Bytes>,
+{
+    let sending = AssertUnwindSafe(forward(stream, &mailbox, backlog, response));
+    if sending.catch_unwind().await.is_err() {
+        // The panic hook has logged it; the client must not wait for ever.
+        mailbox.send(Command::Reset(stream, Code::Internal));
+    }
+}
+
+async fn forward<B>(
+    stream: StreamId,
+    mailbox: &Mailbox,
+    backlog: Option<Backlog>,
     response: impl Future<Output = Response<B>>,
 ) where
     B: Body<Data = Bytes>,
 {
     let (mut parts, body) = response.await.into_parts();
+    let has_permit = parts
+        .extensions
+        .remove::<MemoryPermit>()
+        .is_some_and(|permit| permit.is_some());
+    let backlog = backlog.filter(|_| !has_permit);
     let is_call = parts
         .headers
         .get(header::CONTENT_TYPE)
@@ -67,10 +79,19 @@ pub(super) async fn send<B>(
         };
         match frame.into_data() {
             Ok(bytes) => {
+                let counted = match &backlog {
+                    Some(backlog) => backlog.add(bytes),
+                    None => Ok(bytes),
+                };
+                let bytes = match counted {
+                    Ok(bytes) => bytes,
+                    Err(status) if is_call => return mailbox.send(Command::Abort(stream, status)),
+                    Err(_) => return mailbox.send(Command::Reset(stream, Code::Calm)),
+                };
                 let size = bytes.len().min(WAITING_BYTES_MAX) as u32;
-                let room = room.clone().acquire_many_owned(size).await;
-                let room = room.expect("nobody closes it");
-                let bytes = Bytes::from_owner(Waiting { bytes, room });
+                let permit = room.clone().acquire_many_owned(size).await;
+                let permit = permit.expect("nobody closes it");
+                let bytes = Bytes::from_owner(Permitted { bytes, permit });
                 ends = body.is_end_stream();
                 mailbox.send(Command::Data(stream, bytes, ends));
             }
@@ -89,4 +110,23 @@ fn whole_or_broken<E>(
     next: Option<Result<Frame<Bytes>, E>>,
 ) -> Option<Result<Frame<Bytes>, Broken>> {
     next.map(|frame| frame.map_err(|_| Broken))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use http_body_util::Empty;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_panic_resets_the_stream() {
+        let mailbox = Arc::new(Mailbox::default());
+        let response = async { panic!("a bug in a service") };
+        send::<Empty<Bytes>>(1, mailbox.clone(), None, response).await;
+        let mut commands = Vec::new();
+        mailbox.take(&mut commands, Waker::noop());
+        assert!(matches!(commands[..], [Command::Reset(1, Code::Internal)]));
+    }
 }

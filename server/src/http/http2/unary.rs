@@ -10,11 +10,11 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes};
-use prost::Message;
-use tonic::{Response, Status};
+use tonic::Status;
 use transport::{Field, Head, StreamId};
 
 use super::conversation::Conversing;
+use super::head::{field, is_grpc};
 use crate::calls::Call;
 use crate::http::call::{Origin, PREFIX_BYTES, StreamCall, WholeCall};
 use crate::http::client_certificate::ClientCertificate;
@@ -38,6 +38,9 @@ pub trait Unary: Send + Sync {
 
     /// Calls `work`. What those who wait submit in it goes to the log together.
     fn together(&self, work: &mut dyn FnMut());
+
+    /// Memory for a response of this size, if it is free now.
+    fn try_reserve(&self, bytes: u64) -> Option<MemoryPermit>;
 }
 
 /// Answers the calls of one connection.
@@ -105,17 +108,11 @@ pub struct UnaryAnswer {
 }
 
 impl UnaryAnswer {
-    /// The answer as bytes.
-    pub fn of(mut response: Response<impl Message>) -> UnaryAnswer {
-        let room = response.extensions_mut().remove().unwrap_or_default();
-        let message = response.get_ref();
-        let length = message.encoded_len();
-        let mut bytes = UnaryAnswer::begin(length, length);
-        message.encode_raw(&mut bytes);
-        UnaryAnswer {
-            message: bytes.into(),
-            rest: None,
-            room,
+    /// The whole message, with the five bytes before it. It does not hold the permit.
+    pub fn into_bytes(self) -> Bytes {
+        match self.rest {
+            None => self.message,
+            Some(rest) => [self.message, rest].concat().into(),
         }
     }
 
@@ -167,13 +164,8 @@ impl UnaryCalls {
 
     /// The method of a request, if it may be answered here.
     pub(super) fn find(&self, head: &Head) -> Option<&'static Call> {
-        let kind = head
-            .fields
-            .iter()
-            .find(|field| field.name == "content-type")?;
-        let is_call = head.method == "POST" && kind.value.starts_with(b"application/grpc");
         let path = std::str::from_utf8(&head.path).ok()?;
-        let call = crate::calls::find(path).filter(|_| is_call)?;
+        let call = crate::calls::find(path).filter(|_| is_grpc(head))?;
         self.service.takes(call).then_some(call)
     }
 
@@ -195,7 +187,7 @@ impl UnaryCalls {
         if length != message.len() || length > self.origin.pages.call_limits().message_bytes {
             return None;
         }
-        let trace = Arc::new(Trace::new(since));
+        let trace = Arc::new(Trace::of_client(since, self.origin.remote));
         let request = UnaryRequest {
             head: CallHead {
                 call,
@@ -233,9 +225,7 @@ impl UnaryCalls {
 
 /// The version that a client says it has.
 fn version(head: &Head) -> Option<&str> {
-    let mut fields = head.fields.iter();
-    let field = fields.find(|field| field.name == "client-api-version")?;
-    std::str::from_utf8(&field.value).ok()
+    std::str::from_utf8(field(head, "client-api-version")?).ok()
 }
 
 impl Waiting {

@@ -1,0 +1,166 @@
+//! Serves the key-value calls that have a task of their own: large or compressed requests, streams, and those of the
+//! gateway. The generated server is not used, because it would encode responses again, on the runtime's threads.
+
+use std::convert::Infallible;
+use std::io::Write as _;
+
+use bytes::{Buf, Bytes};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use futures_util::{Stream, StreamExt, stream};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Request, Response};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use proto::etcdserverpb::CompactionResponse;
+use tonic::body::Body;
+use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder, Streaming};
+use tonic::{Code, Status};
+
+use super::budget;
+use super::kv::{Kv, decode};
+use super::range_stream::Pieces;
+use crate::credentials::{Credentials, Metadata};
+use crate::http::{CallBody, Disconnect, PREFIX_BYTES, UnaryAnswer};
+use crate::this_member::MESSAGE_OVERHEAD;
+
+/// Serves one call of `etcdserverpb.KV`.
+pub(super) async fn serve(
+    kv: Kv,
+    method: &str,
+    request: Request<CallBody>,
+) -> Result<Response<Body>, Status> {
+    let (mut head, body) = request.into_parts();
+    let metadata = Metadata::of(&head.headers);
+    let credentials = metadata.credentials(head.extensions.get());
+    let is_gzip = metadata.is_gzip();
+    let bytes_max = kv.member.limits.request_bytes + MESSAGE_OVERHEAD;
+    let encoding = is_gzip.then_some(CompressionEncoding::Gzip);
+    let message = Streaming::new_request(RawDecoder, body, encoding, Some(bytes_max))
+        .message()
+        .await?
+        .ok_or_else(|| Status::internal("Missing request message."))?;
+    let answer = match method {
+        "RangeStream" => {
+            let pieces = Pieces::begin(&kv, credentials, decode(message)?).await?;
+            let disconnect = head.extensions.remove::<Disconnect>();
+            return Ok(respond(
+                range_stream(kv, pieces, is_gzip, disconnect),
+                is_gzip,
+            ));
+        }
+        "Compact" => compact(&kv, &credentials, message).await?,
+        _ => {
+            let request = kv.decode(method, message)?;
+            kv.clone().execute(credentials, request).await?
+        }
+    };
+    let permit = answer.room.clone();
+    let message = to_message(&kv, answer, is_gzip).await?;
+    let mut response = respond(stream::iter([Ok(message)]), is_gzip);
+    if permit.is_some() {
+        response.extensions_mut().insert(permit);
+    }
+    Ok(response)
+}
+
+async fn compact(
+    kv: &Kv,
+    credentials: &Credentials,
+    message: Bytes,
+) -> Result<UnaryAnswer, Status> {
+    let (member, request) = (&kv.member, decode(message)?);
+    let caller = member.caller_in(&member.state(), credentials)?;
+    caller.require_root(&member.state())?;
+    let header = member.header(member.compact(&caller, request).await?);
+    budget::run(member, move |budget| {
+        budget.encode(&CompactionResponse { header })
+    })
+    .await
+}
+
+/// The messages of a range. Each is read when the connection has room for it, and holds its memory until it is sent.
+fn range_stream(
+    kv: Kv,
+    pieces: Pieces,
+    is_gzip: bool,
+    disconnect: Option<Disconnect>,
+) -> impl Stream<Item = Result<Bytes, Status>> {
+    stream::try_unfold(Some(pieces), move |pieces| {
+        let (kv, disconnect) = (kv.clone(), disconnect.clone());
+        async move {
+            let Some(pieces) = pieces else {
+                return Ok(None);
+            };
+            let (answer, rest) = budget::run(&kv.member, move |budget| pieces.next(budget)).await?;
+            let permit = answer.room.clone();
+            let message = to_message(&kv, answer, is_gzip).await?;
+            if let Some(Disconnect(connection)) = &disconnect {
+                permit.sent_by(connection);
+            }
+            Ok(Some((permit.kept_by(message), rest)))
+        }
+    })
+}
+
+/// The bytes to send, with gRPC's prefix.
+async fn to_message(kv: &Kv, answer: UnaryAnswer, is_gzip: bool) -> Result<Bytes, Status> {
+    let message = answer.into_bytes();
+    if !is_gzip {
+        return Ok(message);
+    }
+    budget::run(&kv.member, move |budget| {
+        // Compressing takes some thirty times as long as copying.
+        budget.handle_bytes(message.len().saturating_mul(32))?;
+        Ok(compress(&message[PREFIX_BYTES..]))
+    })
+    .await
+}
+
+fn compress(message: &[u8]) -> Bytes {
+    let mut encoder = GzEncoder::new(vec![1; PREFIX_BYTES], Compression::fast());
+    let compressed = encoder.write_all(message).and_then(|()| encoder.finish());
+    let mut framed = compressed.expect("writing to memory does not fail");
+    let length = u32::try_from(framed.len() - PREFIX_BYTES).expect("responses are below 2 GiB");
+    framed[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    framed.into()
+}
+
+/// A response with these messages. An error becomes its status.
+fn respond(
+    messages: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
+    is_gzip: bool,
+) -> Response<Body> {
+    let frames = stream::unfold(Some(Box::pin(messages)), async |messages| {
+        let mut messages = messages?;
+        let status = match messages.next().await {
+            Some(Ok(message)) => return Some((Frame::data(message), Some(messages))),
+            Some(Err(status)) => status,
+            None => Status::ok(""),
+        };
+        let mut trailers = HeaderMap::new();
+        if status.add_header(&mut trailers).is_err() {
+            trailers.insert("grpc-status", HeaderValue::from(Code::Unknown as i32));
+        }
+        Some((Frame::trailers(trailers), None))
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    if is_gzip {
+        headers.insert("grpc-encoding", HeaderValue::from_static("gzip"));
+    }
+    response
+}
+
+/// Leaves a message undecoded.
+struct RawDecoder;
+
+impl Decoder for RawDecoder {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}

@@ -1,0 +1,71 @@
+//! Limits the memory for unread responses that have no permit of their own, because each of them is small.
+//!
+//! They never wait for memory, so that other clients' large responses cannot delay them. Instead, a connection has a fixed
+//! allowance for them. Beyond that they count against the member's limit, and if that is reached too, they are replaced
+//! with an error. This only affects the client that does not read.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tonic::Status;
+
+use super::unary::Unary;
+use crate::response_memory::UNCOUNTED_BYTES_MAX;
+
+/// About as much as a connection's other buffers take.
+const ALLOWANCE_BYTES: usize = 1 << 20;
+/// Smaller responses, such as those to most writes, take less memory than their stream.
+pub(super) const COUNTED_FROM_BYTES: usize = 256;
+
+/// The unread small responses of one connection.
+#[derive(Clone)]
+pub(super) struct Backlog {
+    allowance: Arc<Semaphore>,
+    service: Arc<dyn Unary>,
+    /// Closes the connection when notified.
+    late: Arc<Notify>,
+}
+
+/// Bytes that hold a permit until they are dropped.
+pub(super) struct Permitted {
+    pub(super) bytes: Bytes,
+    #[expect(dead_code, reason = "released when this is dropped")]
+    pub(super) permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Permitted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Backlog {
+    pub(super) fn new(service: Arc<dyn Unary>, late: Arc<Notify>) -> Backlog {
+        Backlog {
+            allowance: Arc::new(Semaphore::new(ALLOWANCE_BYTES)),
+            service,
+            late,
+        }
+    }
+
+    /// The same bytes, which are counted until they are dropped.
+    pub(super) fn add(&self, bytes: Bytes) -> Result<Bytes, Status> {
+        if bytes.len() < COUNTED_FROM_BYTES {
+            return Ok(bytes);
+        }
+        let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        if let Ok(permit) = self.allowance.clone().try_acquire_many_owned(size) {
+            return Ok(Bytes::from_owner(Permitted { bytes, permit }));
+        }
+        let counted = u64::from(size).max(UNCOUNTED_BYTES_MAX + 1);
+        let permit = self.service.try_reserve(counted).ok_or_else(|| {
+            Status::resource_exhausted(
+                "etcdserver: too many unread responses on this connection, and \
+                 --answer-memory-bytes is used up; if the request was a write, it has been applied",
+            )
+        })?;
+        permit.sent_by(&self.late);
+        Ok(permit.kept_by(bytes))
+    }
+}

@@ -1,0 +1,50 @@
+//! The deadlines that clients set for their calls with `grpc-timeout`.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use tokio::time::Instant;
+use transport::{Connection, StreamId};
+
+/// Fewer entries than this are not pruned.
+const PRUNED_FROM: usize = 256;
+
+/// The deadlines of one connection. Those of finished calls are removed lazily.
+#[derive(Default)]
+pub(super) struct Deadlines {
+    heap: BinaryHeap<Reverse<(Instant, StreamId)>>,
+    /// Entries after the last pruning.
+    pruned_to: usize,
+}
+
+impl Deadlines {
+    pub(super) fn add(&mut self, stream: StreamId, deadline: Instant, connection: &Connection) {
+        if self.heap.len() >= PRUNED_FROM.max(2 * self.pruned_to) {
+            self.heap
+                .retain(|Reverse((_, stream))| connection.is_open(*stream));
+            self.pruned_to = self.heap.len();
+        }
+        self.heap.push(Reverse((deadline, stream)));
+    }
+
+    /// The earliest deadline of a call in progress.
+    pub(super) fn next(&mut self, connection: &Connection) -> Option<Instant> {
+        loop {
+            let Reverse((deadline, stream)) = *self.heap.peek()?;
+            if connection.is_open(stream) {
+                return Some(deadline);
+            }
+            self.heap.pop();
+        }
+    }
+
+    /// Removes a call in progress whose deadline has passed.
+    pub(super) fn pop_expired(
+        &mut self,
+        now: Instant,
+        connection: &Connection,
+    ) -> Option<StreamId> {
+        self.next(connection).filter(|deadline| *deadline <= now)?;
+        self.heap.pop().map(|Reverse((_, stream))| stream)
+    }
+}

@@ -1,0 +1,142 @@
+//! Runs reads whose cost grows with the data on a bounded number of threads, away from connections and runtimes.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::SocketAddr;
+use std::num::NonZeroUsize;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+
+use tokio::sync::oneshot;
+
+/// Identifies a client connection. Connections without an address count as one.
+type Client = Option<SocketAddr>;
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Two pools, so that a page of a list never queues behind a scan of the whole store.
+pub(crate) struct ReadPools {
+    /// A thread for each core.
+    pub(crate) short: ReadPool,
+    /// A thread for every second core: consensus and other clients need the rest.
+    pub(crate) long: ReadPool,
+}
+
+impl Default for ReadPools {
+    fn default() -> ReadPools {
+        let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        ReadPools {
+            short: ReadPool::new(cores),
+            long: ReadPool::new(cores.div_ceil(2)),
+        }
+    }
+}
+
+/// A pool that serves its clients round-robin. Its queue is bounded by the number of concurrent calls.
+pub(crate) struct ReadPool(Arc<Mutex<Queue>>);
+
+struct Queue {
+    /// The clients that have jobs, in the order of their turns.
+    turns: VecDeque<Client>,
+    jobs: HashMap<Client, VecDeque<Job>>,
+    /// How many more workers may start.
+    spare_workers: usize,
+}
+
+impl ReadPool {
+    fn new(threads: usize) -> ReadPool {
+        ReadPool(Arc::new(Mutex::new(Queue {
+            turns: VecDeque::new(),
+            jobs: HashMap::new(),
+            spare_workers: threads,
+        })))
+    }
+
+    /// Queues `work`. It is skipped if the receiver is dropped first; if it panics, the receiver gets an error.
+    pub(crate) fn submit<T: Send + 'static>(
+        &self,
+        client: Client,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, result) = oneshot::channel();
+        let job = Box::new(move || {
+            if !sender.is_closed() {
+                // The call may have been canceled meanwhile.
+                let _ = sender.send(work());
+            }
+        });
+        if lock(&self.0).push(client, job) {
+            let queue = self.0.clone();
+            tokio::task::spawn_blocking(move || {
+                while let Some(job) = next_job(&queue) {
+                    // The panic hook has logged it.
+                    let _ = catch_unwind(AssertUnwindSafe(job));
+                }
+            });
+        }
+        result
+    }
+}
+
+impl Queue {
+    /// Returns whether the caller must start a worker.
+    fn push(&mut self, client: Client, job: Job) -> bool {
+        let jobs = self.jobs.entry(client).or_default();
+        if jobs.is_empty() {
+            self.turns.push_back(client);
+        }
+        jobs.push_back(job);
+        let needs_worker = self.spare_workers > 0;
+        self.spare_workers -= usize::from(needs_worker);
+        needs_worker
+    }
+}
+
+/// The next job of a worker; with `None`, the worker must end.
+fn next_job(queue: &Mutex<Queue>) -> Option<Job> {
+    let mut queue = lock(queue);
+    let Some(client) = queue.turns.pop_front() else {
+        queue.spare_workers += 1;
+        return None;
+    };
+    let jobs = queue.jobs.get_mut(&client).expect("it has a turn");
+    let job = jobs.pop_front();
+    if jobs.is_empty() {
+        queue.jobs.remove(&client);
+    } else {
+        queue.turns.push_back(client);
+    }
+    job
+}
+
+fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
+    // No job runs under the lock.
+    queue.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn clients_take_turns_and_canceled_or_failed_jobs_stop_nobody() {
+        let pool = ReadPool::new(1);
+        let (release, released) = mpsc::channel::<()>();
+        let blocker = pool.submit(None, move || released.recv().expect("panics"));
+        let order = Arc::new(Mutex::new(String::new()));
+        let submit = |port, name| {
+            let order = order.clone();
+            let client = SocketAddr::from(([127, 0, 0, 1], port));
+            pool.submit(Some(client), move || order.lock().unwrap().push(name))
+        };
+        let [a, b, c, x] =
+            [(1, 'a'), (1, 'b'), (1, 'c'), (2, 'x')].map(|(port, name)| submit(port, name));
+        drop((b, release));
+        assert!(blocker.await.is_err());
+        for result in [a, c, x] {
+            result.await.unwrap();
+        }
+        assert_eq!(*order.lock().unwrap(), "axc");
+    }
+}

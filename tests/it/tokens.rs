@@ -1,0 +1,194 @@
+//! Tokens at members that lag behind, and on streams that outlive them.
+
+use std::time::Duration;
+
+use holdfast_tests::calls::with_token;
+use holdfast_tests::client::Client;
+use holdfast_tests::cluster::Cluster;
+use holdfast_tests::folder::Folder;
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::tools::EtcdVersion;
+use holdfast_tests::watching::{Watching, watch};
+use nix::sys::signal::Signal;
+use proto::etcdserverpb::{
+    AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    AuthUserGrantRoleRequest, AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
+    PutRequest, RangeRequest,
+};
+use tempfile::NamedTempFile;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Code;
+
+const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+
+/// A file with a secret, and the flags for simple tokens and for JWT with this lifetime.
+fn token_flags(seconds: u32) -> (NamedTempFile, [String; 2]) {
+    let secret = NamedTempFile::new().expect("a temporary file");
+    std::fs::write(secret.path(), "the secret of these tests").expect("written");
+    let key = secret.path().display();
+    let flags = [
+        format!("--auth-token-ttl={seconds}"),
+        format!("--auth-token=jwt,sign-method=HS256,priv-key={key},ttl={seconds}s"),
+    ];
+    (secret, flags)
+}
+
+async fn enable_auth(client: &Client) {
+    let mut auth = client.auth.clone();
+    let user = AuthUserAddRequest {
+        name: "root".into(),
+        password: "secret".into(),
+        ..Default::default()
+    };
+    auth.user_add(user).await.expect("a user");
+    let grant = AuthUserGrantRoleRequest {
+        user: "root".into(),
+        role: "root".into(),
+    };
+    auth.user_grant_role(grant).await.expect("a grant");
+    auth.auth_enable(AuthEnableRequest {}).await.expect("auth");
+}
+
+async fn login(client: &Client) -> String {
+    let request = AuthenticateRequest {
+        name: "root".into(),
+        password: "secret".into(),
+    };
+    let response = client.auth.clone().authenticate(request).await;
+    response.expect("a login").into_inner().token
+}
+
+async fn add_role(client: &Client, token: &str, name: String) {
+    let request = with_token(AuthRoleAddRequest { name }, token);
+    client.auth.clone().role_add(request).await.expect("a role");
+}
+
+fn get(serializable: bool) -> RangeRequest {
+    RangeRequest {
+        key: "k".into(),
+        serializable,
+        ..Default::default()
+    }
+}
+
+/// [AU-19] In the first round, the paused member has not even seen authentication being enabled.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_token_works_at_a_member_that_has_not_applied_the_login() {
+    let (_secret, [simple, jwt]) = token_flags(600);
+    let etcd = Product::Etcd(EtcdVersion::V3_7);
+    for (flag, issuer) in [
+        (&simple, Product::Holdfast),
+        (&simple, etcd),
+        (&jwt, Product::Holdfast),
+    ] {
+        let products = [issuer, Product::Holdfast, Product::Holdfast];
+        let cluster = Cluster::start(&products, &[flag, "--bcrypt-cost=4"]).await;
+        let lagging = &cluster.members[if cluster.leader_place().await == 1 {
+            2
+        } else {
+            1
+        }];
+        let (first, second) = (cluster.members[0].client(), lagging.client());
+        second.status().await;
+        for round in 0..4 {
+            lagging.signal(Signal::SIGSTOP);
+            if round == 0 {
+                enable_auth(&first).await;
+            }
+            add_role(&first, &login(&first).await, round.to_string()).await;
+            let token = login(&first).await;
+            let put = PutRequest {
+                key: "k".into(),
+                ..Default::default()
+            };
+            let (mut writer, mut reader) = (second.kv.clone(), second.kv.clone());
+            let mut lease = second.lease.clone();
+            let (put, get, grant, mut watching, ()) = tokio::join!(
+                writer.put(with_token(put, &token)),
+                reader.range(with_token(get(round % 2 == 0), &token)),
+                lease.lease_grant(with_token(LeaseGrantRequest { id: 0, ttl: 60 }, &token)),
+                Watching::open_with(&second, &token, watch("w", "", 0)),
+                async {
+                    // The requests are in the socket before the member continues.
+                    tokio::time::sleep(Duration::from_millis(30)).await;
+                    lagging.signal(Signal::SIGCONT);
+                },
+            );
+            let errors = [put.err(), get.err(), grant.err()];
+            assert!(
+                errors.iter().all(Option::is_none),
+                "{flag}, {issuer:?}: {errors:?}"
+            );
+            assert_eq!(watching.next().await.cancel_reason, "");
+        }
+        // An invented index is refused after one round trip, not after a timeout.
+        let invented = with_token(get(true), "abcdefghijklmnop.99999999");
+        let status = second
+            .kv
+            .clone()
+            .range(invented)
+            .await
+            .expect_err("invented");
+        assert_eq!(status.message(), INVALID_TOKEN);
+    }
+}
+
+/// [AU-20]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_keeps_its_user_until_the_password_changes() {
+    let (_secret, [simple, jwt]) = token_flags(3);
+    tokio::join!(outlive_token(&simple), outlive_token(&jwt));
+}
+
+async fn outlive_token(flag: &str) {
+    let flags = [flag, "--bcrypt-cost=4"];
+    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let mut client = member.client();
+    let grant = LeaseGrantRequest { id: 7, ttl: 600 };
+    client.lease.lease_grant(grant).await.expect("a lease");
+    enable_auth(&client).await;
+    let token = login(&client).await;
+    let mut watching = Watching::open_with(&client, &token, watch("a", "", 0)).await;
+    watching.created().await;
+    let (renew, requests) = tokio::sync::mpsc::channel(1);
+    let requests = with_token(ReceiverStream::new(requests), &token);
+    let renewals = client.lease.lease_keep_alive(requests).await;
+    let mut renewals = renewals.expect("a stream").into_inner();
+    let mut renew = async || {
+        let sent = renew.send(LeaseKeepAliveRequest { id: 7 }).await;
+        sent.expect("the stream is open");
+        renewals.message().await
+    };
+    // Asking whether a simple token has expired would refresh it.
+    tokio::time::sleep(Duration::from_millis(4_100)).await;
+    let expired = client.kv.range(with_token(get(true), &token)).await;
+    assert_eq!(expired.expect_err("expired").message(), INVALID_TOKEN);
+    add_role(&client, &login(&client).await, "other".into()).await;
+    watching.create(watch("b", "", 0));
+    assert_eq!(watching.next().await.cancel_reason, "", "{flag}");
+    assert_eq!(
+        renew().await.expect("a renewal").map(|it| it.ttl),
+        Some(600)
+    );
+
+    let change = AuthUserChangePasswordRequest {
+        name: "root".into(),
+        password: "another".into(),
+        ..Default::default()
+    };
+    let change = with_token(change, &login(&client).await);
+    client
+        .auth
+        .user_change_password(change)
+        .await
+        .expect("a new password");
+    watching.create(watch("c", "", 0));
+    assert!(
+        watching.next().await.cancel_reason.contains(INVALID_TOKEN),
+        "{flag}"
+    );
+    assert_eq!(
+        renew().await.expect_err("refused").code(),
+        Code::Unauthenticated
+    );
+}
