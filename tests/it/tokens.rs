@@ -192,3 +192,20 @@ async fn outlive_token(flag: &str) {
         Code::Unauthenticated
     );
 }
+
+/// [AU-19]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_of_either_product_work_at_the_other() {
+    for release in EtcdVersion::chosen(&EtcdVersion::NEIGHBOURS) {
+        let products = [Product::Holdfast, Product::Etcd(release)];
+        let cluster = Cluster::start(&products, &["--bcrypt-cost=4"]).await;
+        let [ours, theirs] = [0, 1].map(|place| cluster.members[place].client());
+        enable_auth(&ours).await;
+        for (issuer, other) in [(&ours, &theirs), (&theirs, &ours)] {
+            let token = login(issuer).await;
+            // etcd waits only for the entry before the login; a linearizable read waits for all.
+            let response = other.kv.clone().range(with_token(get(false), &token)).await;
+            response.unwrap_or_else(|status| panic!("{release:?}: {status}"));
+        }
+    }
+}

@@ -1,5 +1,8 @@
 //! Random tokens, kept in memory, such as `VfvOfLvVBYRDXaQS.76`: sixteen letters, and the index of the log entry
-//! that authenticated the user. All members hold the same tokens, each since it applied that entry.
+//! before the login. All members hold the same tokens, each since it applied the login.
+//!
+//! Only the letters are secret, and only they identify a token: members of etcd 3.4 and of earlier versions of Holdfast
+//! put the index of the login itself after them.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -73,7 +76,9 @@ impl SimpleTokens {
                     table.swept_from = SWEPT_FROM.max(2 * table.by_token.len());
                 }
                 let until = now + self.lifetime;
-                table.by_token.insert(token, Given { user, until });
+                table
+                    .by_token
+                    .insert(letters(&token).to_owned(), Given { user, until });
             }
             AuthChange::UserTokensDropped(user) => {
                 table.by_token.retain(|_, given| given.user != user);
@@ -82,20 +87,20 @@ impl SimpleTokens {
         }
     }
 
-    /// Whether the login of a token may follow the entry at `applied`. Tokens of Holdfast name the entry of their login,
-    /// those of etcd the one before.
+    /// Whether the login of a token may follow the entry at `applied`.
     pub(super) fn is_ahead(&self, token: &str, applied: u64) -> bool {
         let index = token
             .rsplit_once('.')
             .and_then(|(_, index)| index.parse::<u64>().ok());
         index.is_some_and(|index| {
-            index > applied || index == applied && !self.lock().by_token.contains_key(token)
+            index > applied
+                || index == applied && !self.lock().by_token.contains_key(letters(token))
         })
     }
 
     /// The user that a token belongs to; its lifetime starts again.
     pub(super) fn user(&self, token: &str) -> Option<String> {
-        let now = clock::monotonic();
+        let (token, now) = (letters(token), clock::monotonic());
         let mut table = self.lock();
         let given = table.by_token.get_mut(token)?;
         if given.until <= now {
@@ -110,6 +115,10 @@ impl SimpleTokens {
         // The table is consistent between any two calls.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn letters(token: &str) -> &str {
+    token.split_once('.').map_or(token, |(letters, _)| letters)
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub enum Answer {
     LeaseGranted(i64),
     /// A user was authenticated.
     Authenticated {
-        /// Index of the entry that authenticated the user.
+        /// The number in a simple token: the index of the entry before the login.
         index: u64,
     },
     /// The alarms that were listed, raised or cleared.

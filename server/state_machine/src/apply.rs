@@ -460,7 +460,8 @@ impl StateMachine {
             // Handled separately because it is the most frequent auth request, and does not require a copy of the users
             // and roles.
             Request::Auth(AuthRequest::Authenticate { name, token }) => {
-                let index = self.applied.index;
+                // etcd 3.5 and later name a token after the entry before its login, and accept no other number.
+                let index = self.applied.index - 1;
                 let change = self.auth.let_in(name, token, index)?;
                 self.auth_changes.push(change);
                 Ok(Answer::Authenticated { index })
