@@ -17,7 +17,6 @@ use state_machine::MemberId;
 use tokio::sync::mpsc::UnboundedSender;
 use tonic::{Code, Status};
 
-use crate::api::lease::build_response;
 use crate::config::ETCD_VERSION;
 use crate::failure::Failure;
 use crate::http::PROGRAM;
@@ -294,7 +293,8 @@ async fn time_to_live(member: &Member, body: Bytes) -> Result<Response<Bytes>, R
             keys,
         }),
     };
-    let body = build_response(&permit, move || answer.encode_to_vec()).await?;
+    let encode = move || answer.encode_to_vec();
+    let body = member.build_response(&permit, encode).await?;
     let mut response = page("application/protobuf", permit.kept_by(body.into()));
     response.extensions_mut().insert(permit);
     Ok(response)

@@ -26,8 +26,8 @@ use crate::caller::Caller;
 use crate::lease_expiry;
 use crate::requests::NoAnswer;
 use crate::response_memory::MemoryPermit;
-use crate::status::of_lost_task;
 use crate::this_member::Member;
+use crate::trace;
 use crate::views::State;
 
 /// Quota that a lease costs: etcd's estimate of its record.
@@ -213,12 +213,33 @@ impl Member {
             let prefixes = lease.key_count() * KEY_PREFIX_BYTES_MAX;
             let bytes = FIXED_FIELDS_BYTES_MAX + prefixes + lease.key_bytes();
             if let Some(permit) = self.room_for(permit, bytes)? {
-                let keys = build_response(&permit, move || lease.keys().cloned().collect()).await?;
+                let list = move || lease.keys().cloned().collect();
+                let keys = self.build_response(&permit, list).await?;
                 return Ok((keys, permit));
             }
             drop(lease);
             permit = self.wait_for_room(bytes).await?;
         }
+    }
+
+    /// Runs `build` on the pool for long reads if the response is large enough to need a permit.
+    pub(crate) async fn build_response<T: Send + 'static>(
+        &self,
+        permit: &MemoryPermit,
+        build: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        if !permit.is_some() {
+            return Ok(build());
+        }
+        // The call may be cancelled meanwhile; the memory is in use until `build` returns.
+        let permit = permit.clone();
+        let client = trace::current().and_then(|trace| trace.client);
+        let built = self
+            .read_pools
+            .long
+            .submit(client, move || (build(), permit));
+        let failed = |_| Status::internal("the call has failed; the log of this member says where");
+        Ok(built.await.map_err(failed)?.0)
     }
 
     /// Waits until everything committed so far is applied.
@@ -235,20 +256,6 @@ impl Member {
 
 pub(super) fn not_primary() -> Status {
     Status::unknown(NOT_PRIMARY)
-}
-
-/// Runs `build` on a blocking thread if the response is large enough to need a permit.
-pub(crate) async fn build_response<T: Send + 'static>(
-    permit: &MemoryPermit,
-    build: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Status> {
-    if !permit.is_some() {
-        return Ok(build());
-    }
-    // The call may be cancelled meanwhile; the memory is in use until `build` returns.
-    let permit = permit.clone();
-    let built = tokio::task::spawn_blocking(move || (build(), permit)).await;
-    Ok(built.map_err(|lost| of_lost_task(&lost))?.0)
 }
 
 #[async_trait]
@@ -363,7 +370,8 @@ impl lease_server::Lease for Lease {
         let mut permit = self.member.wait_for_room(bytes).await?;
         loop {
             let (lease, caller) = (self.clone(), caller.clone());
-            let list = build_response(&permit, move || lease.list(&caller)).await??;
+            let list = move || lease.list(&caller);
+            let list = self.member.build_response(&permit, list).await??;
             let bytes = list.encoded_len();
             match self.member.answer_in(permit, list, bytes).await? {
                 Break(response) => return Ok(response),

@@ -13,7 +13,7 @@ mod health;
 mod kv;
 mod kv_service;
 mod leader;
-pub(crate) mod lease;
+mod lease;
 mod level;
 mod lock;
 mod maintenance;
