@@ -143,7 +143,7 @@ fn reads_local_state(request: &Request) -> bool {
 }
 
 fn changes_permissions(request: &Request) -> bool {
-    let verbs = ["Add", "Delete", "Grant", "Revoke", "Enable", "Authenticate"];
+    let verbs = ["Add", "Delete", "Grant", "Revoke", "Enable"];
     matches!(request, Request::Call(path, _)
         if path.contains(".Auth/") && verbs.iter().any(|verb| path.contains(verb)))
 }
