@@ -232,7 +232,8 @@ async fn an_unread_range_stream_lets_the_database_shrink() {
 /// [X5] Without the limit, every member would hold 100 million pairs while it applies the entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_that_reads_too_many_keys_writes_and_gets_an_error() {
-    let (_member, mut client) = member_with(25_000, 1, &[]).await;
+    // The request timeout grows with the election timeout.
+    let (_member, mut client) = member_with(25_000, 1, &["--election-timeout=20000"]).await;
     let ranges = vec![Operation::RequestRange(list()); 4_000];
     let with_put = [&ranges[..], &[put("written", Bytes::new())]].concat();
     for operations in [ranges, with_put] {
