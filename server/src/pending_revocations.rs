@@ -91,7 +91,7 @@ mod tests {
         };
         let put = |index| entry(index, &|it| it.put = Some(PutRequest::default()));
         let revoke = entry(6, &|it| {
-            it.lease_revoke = Some(LeaseRevokeRequest { id: 1 })
+            it.lease_revoke = Some(LeaseRevokeRequest { id: 1 });
         });
         let pending = PendingRevocations::default();
         let required = |id, term, index| {
