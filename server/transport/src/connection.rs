@@ -742,7 +742,7 @@ impl Connection {
                 // Past the limit of the output, too: the owner then stops reading requests.
                 [] if self.take_window(id, size) => self.out.data(id, first, false),
                 [] => self.data(id, first, false),
-                _ => drop(self.data_of(id, &first, rest)),
+                _ => _ = self.data_of(id, &first, rest),
             }
             self.trailers(id, ANSWER_SUCCESS);
             return;

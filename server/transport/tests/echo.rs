@@ -281,7 +281,9 @@ fn an_answer_as_a_whole_is_the_same_as_its_parts() {
                 connection.head(stream, 200, [CALL], false);
                 match &rest {
                     None => connection.data(stream, first.clone(), false),
-                    Some(rest) => connection.data_of(stream, &first, std::slice::from_ref(rest)),
+                    Some(rest) => {
+                        _ = connection.data_of(stream, &first, std::slice::from_ref(rest))
+                    }
                 }
                 connection.trailers(stream, [SUCCESS]);
             }
