@@ -79,6 +79,11 @@ impl ConnectionSlots {
         self.total
     }
 
+    /// Whether more than half of the slots are taken.
+    pub(crate) fn are_scarce(&self) -> bool {
+        self.free.available_permits() < self.total / 2
+    }
+
     /// Takes a slot, which is released when the permit is dropped; `None` if none is free.
     pub(super) fn take(&self) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_owned().ok()

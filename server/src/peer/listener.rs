@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use consensus::{Envelope, EnvelopeKind, NodeId};
-use http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use futures_util::FutureExt as _;
+use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
@@ -44,12 +45,22 @@ const VERSION_MIN: (u64, u64) = (3, 0);
 /// Serves the other members until `shutdown` completes.
 pub async fn serve(listening: Listening, transport: Transport, shutdown: impl Future<Output = ()>) {
     let shared = transport.shared.clone();
+    let slots = listening.slots.clone();
     let handle = move |request: Request<RequestBody>| {
         let is_stream = request.uri().path().starts_with("/raft/stream/");
         if request.method() == Method::GET && !is_stream {
             HalfClose::allow(&request);
         }
-        answer(shared.clone(), transport.clone(), request)
+        // A follower that runs etcd keeps up to 1,024 idle connections for lease calls. They must not lock out raft.
+        let must_close = request.uri().path().starts_with("/leases") && slots.are_scarce();
+        answer(shared.clone(), transport.clone(), request).map(move |mut response| {
+            if must_close {
+                response
+                    .headers_mut()
+                    .insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            response
+        })
     };
     accept_all(listening, shutdown, handle, None).await;
 }

@@ -812,3 +812,21 @@ async fn a_peer_that_opens_its_stream_is_dialed_at_once() {
     let ((), _stream) = tokio::join!(outlet.pause(begun + LONG), opened);
     assert_eq!(begun.elapsed(), Duration::from_millis(10));
 }
+
+/// [GR-9] The listener has 100 slots.
+#[tokio::test]
+async fn idle_connections_for_lease_calls_leave_slots_free() {
+    let side = Side::start(1).await;
+    let mut idle = Vec::new();
+    for _ in 0..150 {
+        let mut stream = TcpStream::connect(&side.url["http://".len()..])
+            .await
+            .unwrap();
+        let request = b"POST /leases HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n";
+        stream.write_all(request).await.unwrap();
+        assert_eq!(stream.read_u8().await.expect("a response"), b'H');
+        idle.push(stream);
+    }
+    drop(idle);
+    side.end().await;
+}
