@@ -282,7 +282,7 @@ fn an_answer_as_a_whole_is_the_same_as_its_parts() {
                 match &rest {
                     None => connection.data(stream, first.clone(), false),
                     Some(rest) => {
-                        _ = connection.data_of(stream, &first, std::slice::from_ref(rest))
+                        _ = connection.data_of(stream, &first, std::slice::from_ref(rest));
                     }
                 }
                 connection.trailers(stream, [SUCCESS]);
