@@ -1,13 +1,16 @@
 //! Calls that a follower forwards to the leader.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use holdfast_tests::cluster::{Cluster, Surroundings, retry};
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
+use nix::sys::signal::Signal;
 use proto::etcdserverpb::{
-    LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest, MoveLeaderRequest,
+    LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest,
+    MoveLeaderRequest,
 };
 use tonic::Status;
 
@@ -141,4 +144,38 @@ async fn a_promotion_through_a_follower_lists_the_new_voter() {
     })
     .await;
     assert_eq!(members.iter().filter(|it| !it.is_learner).count(), 3);
+}
+
+/// [LE-8] The calls wait in the socket of a paused leader, which then still believes that it leads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deposed_leader_forwards_lease_calls() {
+    let cluster = Cluster::start(&[OURS; 3], &[]).await;
+    let place = cluster.leader_place().await;
+    let deposed = &cluster.members[place];
+    let (client, other) = (deposed.client(), cluster.members[(place + 1) % 3].client());
+    retry(async || grant(&client, 7, 600).await).await;
+    retry(async || grant(&client, 8, 600).await).await;
+    deposed.signal(Signal::SIGSTOP);
+    retry(async || other.put("new leader", "").await).await;
+    let revocation = LeaseRevokeRequest { id: 7 };
+    other
+        .lease
+        .clone()
+        .lease_revoke(revocation)
+        .await
+        .expect("revoked");
+    grant(&other, 9, 600).await.expect("granted");
+    let granted_ttl = async |id| {
+        let request = LeaseTimeToLiveRequest { id, keys: false };
+        let response = client.lease.clone().lease_time_to_live(request).await;
+        response.expect("a response").into_inner().granted_ttl
+    };
+    let resume = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        deposed.signal(Signal::SIGCONT);
+    };
+    let (revoked, new, renewed, ()) =
+        tokio::join!(granted_ttl(7), granted_ttl(9), renew(&client, &[8]), resume);
+    assert_eq!((revoked, new), (0, 600));
+    assert_eq!(renewed.expect("renewed"), [600]);
 }

@@ -3,7 +3,6 @@
 use std::ops::ControlFlow::{Break, Continue};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::Term;
@@ -36,8 +35,6 @@ const LEASE_COST: u64 = 64;
 const ANSWERS_WAITING_MAX: usize = 16;
 /// Concurrent renewals of one stream; they share one check of whether this member still leads.
 const RENEWALS_AT_ONCE: usize = 64;
-/// How long a response about leases waits until everything committed is applied; etcd's value.
-const APPLY_WAIT: Duration = Duration::from_secs(1);
 /// Upper bound of a response without its list of keys or leases.
 const FIXED_FIELDS_BYTES_MAX: usize = 96;
 /// Upper bound of the tag and length before a key in a response.
@@ -65,10 +62,12 @@ impl Lease {
             caller.require_lease_write(&state, id)?;
         }
         if self.member.keeps_leases() {
-            self.member.renew_here(id).await
-        } else {
-            self.member.renew_elsewhere(id).await
+            let result = self.member.renew_here(id).await;
+            if !result.as_ref().is_err_and(is_not_primary) {
+                return result;
+            }
         }
+        self.member.renew_elsewhere(id).await
     }
 
     /// Responds to the renewals of a stream in order, until it ends or one fails.
@@ -189,7 +188,11 @@ impl Member {
         if !self.keeps_leases() {
             return Err(not_primary());
         }
-        self.catch_up().await?;
+        // Another member may already lead, and have granted or revoked the lease.
+        self.linearizable_state().await?;
+        if !self.keeps_leases() {
+            return Err(not_primary());
+        }
         Ok(self.lessor.time_to_live(id))
     }
 
@@ -241,21 +244,15 @@ impl Member {
         let failed = |_| Status::internal("the call has failed; the log of this member says where");
         Ok(built.await.map_err(failed)?.0)
     }
-
-    /// Waits until everything committed so far is applied.
-    async fn catch_up(&self) -> Result<(), Status> {
-        if self.state().applied.index >= self.commit_index() {
-            return Ok(());
-        }
-        match tokio::time::timeout(APPLY_WAIT, self.answers()).await {
-            Ok(true) => Ok(()),
-            _ => Err(NoAnswer::NotAppliedInTime.into()),
-        }
-    }
 }
 
 pub(super) fn not_primary() -> Status {
     Status::unknown(NOT_PRIMARY)
+}
+
+/// Whether a call must be forwarded, because this member does not lead or has just stepped down.
+fn is_not_primary(status: &Status) -> bool {
+    status.message() == NOT_PRIMARY
 }
 
 #[async_trait]
@@ -330,11 +327,11 @@ impl lease_server::Lease for Lease {
         if request.keys {
             caller.require_lease_read(&self.member.state(), id)?;
         }
-        let is_here = self.member.keeps_leases();
-        let found = if is_here {
-            self.member.time_to_live_here(id).await?
-        } else {
-            self.member.time_to_live_elsewhere(id).await?
+        let (found, is_here) = match self.member.time_to_live_here(id).await {
+            Err(status) if is_not_primary(&status) => {
+                (self.member.time_to_live_elsewhere(id).await?, false)
+            }
+            found => (found?, true),
         };
         let (keys, permit) = if request.keys && found.is_some() {
             // A follower lists the keys from its own state. So their size is known before they are read, and the
