@@ -135,7 +135,18 @@ impl Node {
         let tokens = Tokens::new(&config.auth_token);
         let tokens = tokens.map_err(|what| StartError::Setting(format!("--auth-token: {what}")))?;
         let tokens = Arc::new(tokens);
-        let watches = Arc::new(Watches::new(machine.view().revision(), metrics.clone()));
+        let response_bytes = config
+            .answer_memory_bytes
+            .unwrap_or_else(response_memory::bytes_by_default);
+        let watch_limits = watchers::Limits {
+            unsent_bytes: usize::try_from(response_bytes / 4).unwrap_or(usize::MAX),
+            ..Default::default()
+        };
+        let watches = Arc::new(Watches::new(
+            machine.view().revision(),
+            watch_limits,
+            metrics.clone(),
+        ));
 
         let peer_handler = Arc::new(PeerHandler {
             raft: raft.clone(),
@@ -267,11 +278,7 @@ impl Node {
             tokens,
             limits,
             read_pools: ReadPools::default(),
-            response_memory: ResponseMemory::new(
-                config
-                    .answer_memory_bytes
-                    .unwrap_or_else(response_memory::bytes_by_default),
-            ),
+            response_memory: ResponseMemory::new(response_bytes),
             failure,
             metrics,
             chronicle,

@@ -40,10 +40,10 @@ impl Wake for Unpark {
 
 impl Watches {
     /// Starts after `revision`.
-    pub fn new(revision: Revision, metrics: Arc<Metrics>) -> Watches {
+    pub fn new(revision: Revision, limits: Limits, metrics: Arc<Metrics>) -> Watches {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         Watches {
-            watchers: Arc::new(Watchers::new(revision, Limits::default())),
+            watchers: Arc::new(Watchers::new(revision, limits)),
             thread: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
             history_reads: Arc::new(Semaphore::new(cores)),
@@ -112,7 +112,7 @@ mod tests {
     fn the_thread_ends_whenever_it_is_stopped() {
         let metrics = Arc::new(Metrics::new());
         for _ in 0..2_000 {
-            let watches = Watches::new(Revision(1), metrics.clone());
+            let watches = Watches::new(Revision(1), Limits::default(), metrics.clone());
             thread::scope(|scope| {
                 scope.spawn(|| watches.run());
                 watches.stop();

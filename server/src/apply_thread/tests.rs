@@ -121,7 +121,11 @@ impl Rig {
                 Arc::default(),
                 metrics.clone(),
             )),
-            watches: Arc::new(Watches::new(machine.view().revision(), metrics.clone())),
+            watches: Arc::new(Watches::new(
+                machine.view().revision(),
+                watchers::Limits::default(),
+                metrics.clone(),
+            )),
             tokens: tokens.clone(),
             metrics,
             chronicle,

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Waker;
 
 use mvcc::{Changed, Event, Fault, Revision, View};
@@ -12,6 +13,7 @@ use crate::interest::Interest;
 use crate::key_index::KeyIndex;
 use crate::limits::Limits;
 use crate::queue::{Delivery, Mark, Queue};
+use crate::unsent::Unsent;
 use crate::watchers::Told;
 
 /// Identifies a stream while it is open.
@@ -69,6 +71,8 @@ pub(crate) struct Groups {
     streams: HashMap<StreamId, Stream>,
     has_marks: bool,
     limits: Limits,
+    /// Bytes of encoded events that queues or connections still hold.
+    unsent: Arc<AtomicUsize>,
     /// Who reads the queues that were filled. They are woken together, so that a connection with many streams runs once.
     readers: Vec<Waker>,
 }
@@ -84,6 +88,7 @@ impl Groups {
             streams: HashMap::new(),
             has_marks: false,
             limits,
+            unsent: Arc::default(),
             readers: Vec::new(),
         }
     }
@@ -207,10 +212,16 @@ impl Groups {
     /// Queues an encoded revision; returns its events, counted once per watcher.
     fn push(&mut self, revision: Revision, encoder: Encoder) -> usize {
         let mut events = 0;
-        for (group, encoded) in encoder.finish(|bytes| bytes) {
+        let unsent = self.unsent.load(Ordering::Relaxed);
+        let is_scarce = unsent + encoder.bytes() > self.limits.unsent_bytes;
+        for (group, encoded) in encoder.finish(|bytes| Unsent::count(bytes, &self.unsent)) {
             let group = self.groups[group].as_mut().expect("listed");
             for ((_, from), Members { ids, shared, queue }) in &mut group.members {
                 if *from > revision {
+                    continue;
+                }
+                if is_scarce && !queue.stays_short(revision, encoded.bytes) {
+                    self.readers.extend(queue.lose(revision));
                     continue;
                 }
                 events += encoded.events * ids.len();

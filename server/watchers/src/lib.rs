@@ -23,6 +23,7 @@ mod queue;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod unsent;
 mod watchers;
 
 pub use catch_up::{CatchUp, Plan, Step};

@@ -11,6 +11,9 @@ pub struct Limits {
     pub queued: usize,
     /// Their bytes, although they are shared with other streams.
     pub queued_bytes: usize,
+    /// Bytes of new events that are queued or being sent, on all streams together. Beyond this, a stream may lag by only a
+    /// few small events, and reads all others from history, under the limit on response memory.
+    pub unsent_bytes: usize,
     /// Revisions in one response to a watcher that catches up.
     pub read: i64,
     /// Bytes of events in one step through history, for all watchers together. Only a single revision may be larger.
@@ -25,6 +28,7 @@ impl Default for Limits {
             waiting_bytes: 64 << 20,
             queued: 1024,
             queued_bytes: 4 << 20,
+            unsent_bytes: 256 << 20,
             // etcd's value.
             read: 1000,
             // With its header, a response fits the 4 MiB that gRPC clients accept by default.

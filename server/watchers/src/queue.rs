@@ -9,6 +9,9 @@ use mvcc::Revision;
 use crate::event::Encoded;
 use crate::limits::Limits;
 
+/// What a stream may queue when [`Limits::unsent_bytes`] is reached.
+const SHORT_BYTES_MAX: usize = 16 << 10;
+
 /// A task for a stream.
 #[derive(Debug)]
 pub enum Delivery {
@@ -138,6 +141,12 @@ impl Queue {
             }
         }
         waiting.reader.take()
+    }
+
+    /// Whether events of this size keep the queue short, or belong to a revision that it has begun.
+    pub(crate) fn stays_short(&self, revision: Revision, bytes: usize) -> bool {
+        let waiting = self.lock();
+        waiting.begun == revision || waiting.bytes + bytes <= SHORT_BYTES_MAX
     }
 
     /// Drops everything from `revision` on. Returns the reader to wake.

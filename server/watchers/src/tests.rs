@@ -206,6 +206,30 @@ fn revision_above_the_limit_is_read_from_history() {
     assert_eq!(fixture.client.responses[0].1.events, 3);
 }
 
+/// [X4] The client keeps its responses, like a connection whose socket is full.
+#[test]
+fn large_events_come_from_history_while_too_many_are_unsent() {
+    let mut fixture = Fixture::new(Limits {
+        unsent_bytes: 150_000,
+        ..Limits::default()
+    });
+    fixture.add(0, interest(KeyRange::All, false), Revision(0));
+    let is_live = |fixture: &mut Fixture, value_bytes| {
+        fixture.put(0..1, value_bytes);
+        while fixture.deliver() {}
+        fixture.send(1);
+        let is_live = fixture.stream.behind() == 0;
+        fixture.settle();
+        is_live
+    };
+    assert!(is_live(&mut fixture, 100_000));
+    assert!(!is_live(&mut fixture, 100_000));
+    assert!(is_live(&mut fixture, 100));
+    assert_eq!(fixture.client.responses.len(), 3);
+    fixture.client.responses.clear();
+    assert!(is_live(&mut fixture, 100_000));
+}
+
 #[test]
 fn step_exceeds_its_limit_only_for_a_single_revision() {
     let mut fixture = Fixture::new(Limits {
