@@ -5,10 +5,12 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fs;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time;
 
@@ -32,7 +34,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// How often a waiting response causes a check for late clients.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a response waits for memory: long enough for a stalled client with 16 MiB to be disconnected.
+/// How long the rate of a connection with a late response is measured.
+const RATE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a response waits for memory: long enough for a stalled client with 12 MiB to be disconnected.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// When responses wait and none has got memory for this long, further ones are refused at once.
 const STALL_MAX: Duration = Duration::from_secs(5);
@@ -294,6 +298,25 @@ impl MemoryPermit {
     }
 }
 
+/// Returns when a connection must be closed: `late` keeps being notified, and the bytes `sent` on it grow too slowly. One
+/// late response does not show that, because it may share a fast connection with many others.
+pub(crate) async fn reads_too_slowly(late: &Notify, sent: &AtomicU64) {
+    loop {
+        late.notified().await;
+        let (start, before) = (time::Instant::now(), sent.load(Ordering::Relaxed));
+        time::sleep(RATE_INTERVAL).await;
+        // Only a new notification shows that a response is still late.
+        let _earlier = late.notified().now_or_never();
+        let is_late = time::timeout(2 * LOOK_INTERVAL, late.notified())
+            .await
+            .is_ok();
+        let bytes = sent.load(Ordering::Relaxed) - before;
+        if is_late && bytes < BYTES_PER_SECOND_MIN * start.elapsed().as_secs() {
+            return;
+        }
+    }
+}
+
 /// The default memory for responses, in bytes.
 pub(crate) fn bytes_by_default() -> u64 {
     memory_bytes() / PARTS
@@ -401,6 +424,29 @@ mod tests {
         let (taken, ()) = tokio::join!(memory.take_eventually(MIB), release);
         assert!(taken.expect("it waits").is_some());
         assert!(memory.waiters().moved.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_with_late_responses_is_judged_by_its_rate() {
+        for (bytes_per_second, late_seconds, is_closed) in
+            [(2 * MIB, 60, false), (MIB / 2, 60, true), (0, 1, false)]
+        {
+            let (late, sent) = (Notify::new(), AtomicU64::new(0));
+            let client = async {
+                for second in 0..60 {
+                    sent.fetch_add(bytes_per_second, Ordering::Relaxed);
+                    if second < late_seconds {
+                        late.notify_one();
+                    }
+                    time::sleep(LOOK_INTERVAL).await;
+                }
+            };
+            let was_closed = tokio::select! {
+                () = reads_too_slowly(&late, &sent) => true,
+                () = client => false,
+            };
+            assert_eq!(was_closed, is_closed, "{bytes_per_second} bytes a second");
+        }
     }
 
     #[test]

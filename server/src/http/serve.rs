@@ -46,7 +46,7 @@ use super::status_page;
 use super::tls::Tls;
 use super::write_timeout::WriteTimeout;
 use crate::clock;
-use crate::response_memory::MemoryPermit;
+use crate::response_memory::{MemoryPermit, reads_too_slowly};
 
 /// Maximum size of the headers of a request; tokens are the largest.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
@@ -606,6 +606,7 @@ async fn serve_connection<S, H, R, B>(
     let heard = Heard::default();
     let speaks_http2 = stream.take_http2_greeting();
     let stream = WriteTimeout::new(stream, limits.write_stall_max, heard.clone());
+    let sent = stream.sent.clone();
     let served = async {
         if speaks_http2 {
             let settings = http2::Settings {
@@ -654,7 +655,7 @@ async fn serve_connection<S, H, R, B>(
                 tracing::debug!(%error, "a connection failed");
             }
         }
-        () = late.notified() => {
+        () = reads_too_slowly(&late, &sent) => {
             tracing::warn!("closed a connection: the client reads a large response too slowly \
                             while others wait");
         }

@@ -1,8 +1,10 @@
-//! Fails connections whose peer stops reading. Also counts received bytes, and reports the end of input to [`HalfClose`].
+//! Fails connections whose peer stops reading. Also counts received and sent bytes, and reports the end of input to [`HalfClose`].
 
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -20,6 +22,7 @@ pub(super) struct WriteTimeout<S> {
     /// Runs while a write is blocked.
     end: Option<Pin<Box<Sleep>>>,
     heard: Heard,
+    pub(super) sent: Arc<AtomicU64>,
     pub(super) half_close: HalfClose,
 }
 
@@ -30,8 +33,20 @@ impl<S> WriteTimeout<S> {
             patience,
             end: None,
             heard,
+            sent: Arc::default(),
             half_close: HalfClose::default(),
         }
+    }
+
+    fn count(
+        &mut self,
+        context: &mut Context<'_>,
+        written: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(Ok(bytes)) = &written {
+            self.sent.fetch_add(*bytes as u64, Ordering::Relaxed);
+        }
+        self.watch(context, written)
     }
 
     fn watch<T>(
@@ -74,7 +89,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = Pin::new(&mut this.stream).poll_write(context, bytes);
-        this.watch(context, written)
+        this.count(context, written)
     }
 
     fn poll_write_vectored(
@@ -84,7 +99,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = Pin::new(&mut this.stream).poll_write_vectored(context, pieces);
-        this.watch(context, written)
+        this.count(context, written)
     }
 
     fn is_write_vectored(&self) -> bool {
