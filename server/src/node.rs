@@ -22,6 +22,7 @@ use state_machine::StateMachine;
 use storage::disk::Disk;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
+use tokio_util::task::TaskTracker;
 
 use crate::apply_thread::{ApplyThread, Beginning, Channels};
 use crate::asker::Asker;
@@ -277,6 +278,7 @@ impl Node {
             watches,
             tokens,
             limits,
+            queued_keys: TaskTracker::new(),
             read_pools: ReadPools::default(),
             response_memory: ResponseMemory::new(response_bytes),
             failure,

@@ -222,6 +222,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
         member.fail_calls();
     }
     of_clients.end().await;
+    member.release_queued_keys().await;
     member.transport().stop();
     of_peers.end().await;
     drop(member);

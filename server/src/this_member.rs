@@ -17,6 +17,7 @@ use state_machine::{Alarm, AlarmKind, Answer, ApplyError, MemberId};
 use storage::disk::Disk;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
+use tokio_util::task::TaskTracker;
 use tonic::{Response, Status};
 
 use crate::auth::Tokens;
@@ -97,6 +98,8 @@ pub struct Member {
     pub(crate) watches: Arc<Watches>,
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) limits: Limits,
+    /// The keys of waiting `Lock` and `Campaign` calls, until they are kept or deleted.
+    pub(crate) queued_keys: TaskTracker,
     pub(crate) read_pools: ReadPools,
     pub(crate) response_memory: ResponseMemory,
     pub(crate) failure: UnboundedSender<Failure>,
@@ -135,6 +138,14 @@ impl Member {
     pub(crate) fn fail_calls(&self) {
         self.requests.stop();
         self.views.end();
+    }
+
+    /// Waits until the `Lock` and `Campaign` calls that a shutdown has canceled have deleted their keys. Otherwise the
+    /// next waiters would wait until those keys' leases expire.
+    pub(crate) async fn release_queued_keys(&self) {
+        self.queued_keys.close();
+        // Without a quorum, the keys stay.
+        let _ = tokio::time::timeout(self.limits.election_timeout, self.queued_keys.wait()).await;
     }
 
     /// The leader's id, 0 if none is known.

@@ -12,6 +12,7 @@ use proto::etcdserverpb::{
     LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, MemberPromoteRequest,
     MoveLeaderRequest,
 };
+use proto::v3lockpb::LockRequest;
 use tonic::Status;
 
 use crate::lease_and_leader::{grant, put_on, renew};
@@ -178,4 +179,31 @@ async fn a_deposed_leader_forwards_lease_calls() {
         tokio::join!(granted_ttl(7), granted_ttl(9), renew(&client, &[8]), resume);
     assert_eq!((revoked, new), (0, 600));
     assert_eq!(renewed.expect("renewed"), [600]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_follower_deletes_the_keys_of_its_waiting_locks() {
+    let mut cluster = Cluster::start(&[OURS; 3], &["--election-timeout=2000"]).await;
+    let place = (cluster.leader_place().await + 1) % 3;
+    let (client, mut waiter) = (
+        cluster.leader().await.client(),
+        cluster.members[place].client().lock,
+    );
+    let request = LockRequest {
+        name: "lock".into(),
+        lease: 0,
+    };
+    let held = client.lock.clone().lock(request.clone()).await;
+    held.expect("the lock is free");
+    let waiting = tokio::spawn(async move { waiter.lock(request).await });
+    let follower = cluster.members[place].client();
+    while follower.everything().await.count < 2 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert!(cluster.members[place].terminate_meanwhile().await.success());
+    waiting
+        .await
+        .expect("no panic")
+        .expect_err("the member has stopped");
+    assert_eq!(client.everything().await.count, 1);
 }

@@ -17,6 +17,7 @@ use proto::etcdserverpb::{
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use tokio::sync::oneshot;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::{Code, Extensions, Request, Status};
 
 use super::kv::{self, Kv, KvRequest};
@@ -55,7 +56,7 @@ pub(super) struct Place {
 }
 
 /// Deletes a key when it is dropped.
-struct Guard(Option<(Call, Bytes)>);
+struct Guard(Option<(Call, Bytes)>, TaskTrackerToken);
 
 impl Call {
     /// Splits a request into the call and its message.
@@ -149,7 +150,10 @@ impl Call {
             header: answer.header,
             found,
             is_first: owner.is_some_and(|owner| owner.create_revision == revision),
-            guard: Guard(Some((self.clone(), key.clone()))),
+            guard: Guard(
+                Some((self.clone(), key.clone())),
+                self.member.queued_keys.token(),
+            ),
             key,
         })
     }
@@ -162,7 +166,8 @@ impl Call {
         tokio::spawn(async move {
             let answer = call.txn(txn).await;
             let is_new = answer.as_ref().is_ok_and(|answer| answer.succeeded);
-            let guard = Guard(is_new.then_some((call, key)));
+            let token = call.member.queued_keys.token();
+            let guard = Guard(is_new.then_some((call, key)), token);
             // If the call was cancelled, the guard is dropped and deletes the key.
             let _ = reply.send((answer, guard));
         });
@@ -241,7 +246,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if let Some((call, key)) = self.0.take() {
-            tokio::spawn(async move {
+            self.1.task_tracker().spawn(async move {
                 if let Err(status) = call.delete(key).await {
                     tracing::warn!(
                         error = status.message(),
