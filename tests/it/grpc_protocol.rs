@@ -107,19 +107,24 @@ async fn calls_end_at_their_deadline() {
 
 /// [GR-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_malformed_timeout_is_refused() {
+async fn a_malformed_or_expired_timeout_is_refused() {
     for product in both() {
         let member = Member::start(product).await;
         let door = Door::open(&member.endpoint()).await;
-        let response = call_with(
-            &door,
-            "/etcdserverpb.KV/Put",
-            ("grpc-timeout", "1x"),
-            &put(1),
-        )
-        .await;
-        assert_eq!(response.status(), 400, "{product:?}");
-        assert_eq!(response.headers()["grpc-status"], "13", "{product:?}");
+        for (timeout, http, grpc) in [
+            ("1x", 400, "13"),
+            ("123456789S", 400, "13"),
+            ("0S", 200, "4"),
+        ] {
+            let field = ("grpc-timeout", timeout);
+            let response = call_with(&door, "/etcdserverpb.KV/Put", field, &put(1)).await;
+            assert_eq!(response.status(), http, "{product:?}, {timeout}");
+            assert_eq!(
+                response.headers()["grpc-status"],
+                grpc,
+                "{product:?}, {timeout}"
+            );
+        }
         assert_eq!(member.client().value_of("k").await, None);
     }
 }

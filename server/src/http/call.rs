@@ -150,10 +150,13 @@ impl Begun {
     }
 }
 
-/// Parses the value of `grpc-timeout`: digits and a unit.
+/// Parses the value of `grpc-timeout`: up to eight digits, and a unit.
 pub(super) fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;
-    let number: u64 = std::str::from_utf8(digits).ok()?.parse().ok()?;
+    let digits = std::str::from_utf8(digits)
+        .ok()
+        .filter(|it| it.len() <= 8)?;
+    let number: u64 = digits.parse().ok()?;
     match unit {
         b'H' => Some(Duration::from_secs(number.saturating_mul(3600))),
         b'M' => Some(Duration::from_secs(number.saturating_mul(60))),

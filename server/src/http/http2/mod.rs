@@ -551,6 +551,9 @@ where
         match event {
             Event::Request { stream, head, ends } => {
                 let timeout = match head::timeout(&head) {
+                    Ok(Some(Duration::ZERO)) => {
+                        return self.reject(stream, 200, deadline_exceeded());
+                    }
                     Ok(timeout) => timeout,
                     Err(status) => return self.reject(stream, 400, status),
                 };
@@ -749,10 +752,7 @@ where
                 self.serve(stream, begun.head, begun.body, false);
             }
             while let Some(stream) = self.deadlines.pop_expired(now, &self.connection) {
-                self.abort(
-                    stream,
-                    Status::deadline_exceeded("context deadline exceeded"),
-                );
+                self.abort(stream, deadline_exceeded());
                 // The next poll sends the status.
                 context.waker().wake_by_ref();
             }
@@ -832,4 +832,8 @@ fn fields(headers: &http::HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
 /// off for dozens of polls.
 fn yield_to_others(context: &mut Context<'_>) {
     let _pending = pin!(tokio::task::yield_now()).poll(context);
+}
+
+fn deadline_exceeded() -> Status {
+    Status::deadline_exceeded("context deadline exceeded")
 }
