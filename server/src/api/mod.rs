@@ -123,20 +123,12 @@ impl Service<Request<CallBody>> for Api {
         let Some(call) = request.body().call() else {
             return refuse(unknown(request.uri().path()));
         };
-        let mut api = self.clone();
-        Box::pin(async move {
-            let response = api.serve(call, request).await;
-            Ok(response.unwrap_or_else(Status::into_http))
-        })
+        self.begin(call, request).unwrap_or_else(refuse)
     }
 }
 
 impl Api {
-    async fn serve(
-        &mut self,
-        call: &'static Call,
-        mut request: Request<CallBody>,
-    ) -> Result<Response<Body>, Status> {
+    fn begin(&mut self, call: &'static Call, request: Request<CallBody>) -> Result<Answer, Status> {
         let metadata = Metadata::of(request.headers());
         admit(&self.member, &metadata)?;
         // Of ranges, a learner serves only serializable ones.
@@ -145,26 +137,49 @@ impl Api {
         }
         let (requires_leader, is_gzip) = (metadata.requires_leader(), metadata.is_gzip());
         let credentials = metadata.credentials(request.extensions().get());
-        if self.member.is_behind(&credentials) {
-            self.member.await_logins().await?;
+        let is_behind = self.member.is_behind(&credentials);
+        let start = move |api: &mut Api, mut request: Request<CallBody>| {
+            if is_long_lived(call) {
+                request
+                    .extensions_mut()
+                    .insert(api.member.keep_login(credentials));
+            }
+            // Like etcd, compress only for clients that compress: most list gzip as acceptable by default.
+            let headers = request.headers_mut();
+            if is_gzip {
+                headers.insert("grpc-accept-encoding", HeaderValue::from_static("gzip"));
+            } else {
+                headers.remove("grpc-accept-encoding");
+            }
+            let answer = api.dispatch(call, request);
+            if requires_leader && call.is_stream() {
+                api.until_no_leader(answer)
+            } else {
+                answer
+            }
+        };
+        if !is_behind {
+            return Ok(start(self, request));
         }
-        if is_long_lived(call) {
-            request
-                .extensions_mut()
-                .insert(self.member.keep_login(credentials));
-        }
-        // Like etcd, compress only for clients that compress: most list gzip as acceptable by default.
-        let accepted = HeaderValue::from_static(if is_gzip { "gzip" } else { "identity" });
-        request
-            .headers_mut()
-            .insert("grpc-accept-encoding", accepted);
-        let Ok(response) = self.dispatch(call, request).await;
-        if !requires_leader || !call.is_stream() {
-            return Ok(response);
-        }
+        let mut api = self.clone();
+        Ok(Box::pin(async move {
+            match api.member.await_logins().await {
+                Ok(()) => start(&mut api, request).await,
+                Err(status) => Ok(status.into_http()),
+            }
+        }))
+    }
+
+    fn until_no_leader(&self, answer: Answer) -> Answer {
         let leaders = self.member.consensus.leaders();
         let election_timeout = self.member.limits().election_timeout;
-        Ok(UntilNoLeader::wrap(response, leaders, election_timeout))
+        Box::pin(async move {
+            Ok(UntilNoLeader::wrap(
+                answer.await?,
+                leaders,
+                election_timeout,
+            ))
+        })
     }
 
     fn dispatch(&mut self, call: &'static Call, request: Request<CallBody>) -> Answer {

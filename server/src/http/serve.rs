@@ -593,7 +593,8 @@ async fn serve_connection<S, H, R, B>(
         if let Some(from) = from {
             request.extensions_mut().insert(from);
         }
-        let (response, connection) = (handle(request), connection.clone());
+        // The future has kilobytes, and each one that wraps it would hold and move a copy.
+        let (response, connection) = (Box::pin(handle(request)), connection.clone());
         let given_up = given_up.clone();
         async move {
             let response = given_up.answer(response).await;

@@ -96,7 +96,7 @@ pub(super) struct Client {
     pub(super) certificate: Option<ClientCertificate>,
 }
 
-/// An extension of requests: closes their connection when notified. The argument for `MemoryPermit::sent_by`.
+/// An extension of requests for streams: closes their connection when notified. The argument for `MemoryPermit::sent_by`.
 #[derive(Clone)]
 pub(crate) struct Disconnect(pub(crate) Arc<Notify>);
 
@@ -684,10 +684,14 @@ where
         if ends || !bytes.is_empty() {
             sender.send(bytes, ends);
         }
-        request
-            .extensions_mut()
-            .insert(Disconnect(self.late.clone()));
-        let backlog = self.backlog.clone().filter(|_| !head::is_stream(&request));
+        let backlog = if head::is_stream(&request) {
+            request
+                .extensions_mut()
+                .insert(Disconnect(self.late.clone()));
+            None
+        } else {
+            self.backlog.clone()
+        };
         let response = (self.handle)(request.map(|()| RequestBody::Http2(body)));
         let sending = response::send(stream, self.mailbox.clone(), backlog, response);
         let task = runtime.spawn(sending);
