@@ -114,6 +114,11 @@ impl<'a> Change<'a> {
     pub fn delete_range(&mut self, range: &KeyRange) -> Vec<Removed> {
         let keys = self.store.state.keys(range, self.revision());
         let mut removed = Vec::with_capacity(keys.len());
+        if keys.len() > 1 {
+            // Half of the time of a large delete goes to page faults, and growing these step by step would add more.
+            self.events.reserve(keys.len());
+            self.store.batch.reserve(KEY_BUCKET, keys.len());
+        }
         for (key, previous) in keys {
             let position = self.next_position();
             self.store.state.index.tombstone(&key, position);

@@ -30,6 +30,11 @@ impl Batch {
         self.push(bucket, key, Some(value));
     }
 
+    /// Allocates room for this many more changes of a bucket, creating it if it is missing.
+    pub fn reserve(&mut self, bucket: &str, changes: usize) {
+        self.changes_of(bucket).reserve(changes);
+    }
+
     /// Deletes `key` if it exists.
     pub fn delete(&mut self, bucket: &str, key: Bytes) {
         self.push(bucket, key, None);
