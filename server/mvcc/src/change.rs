@@ -9,6 +9,9 @@ use crate::revision::{Position, RecordKey, Revision};
 use crate::state::KEY_BUCKET;
 use crate::store::Store;
 
+/// Keys that are deleted in one hold of the index's lock, for which readers wait: some microseconds.
+const DELETED_AT_ONCE: usize = 64;
+
 /// A write transaction. Its changes share one revision, and later operations see earlier ones. A transaction without
 /// changes creates no revision.
 ///
@@ -112,23 +115,34 @@ impl<'a> Change<'a> {
 
     /// Deletes all keys of a range and returns them in key order.
     pub fn delete_range(&mut self, range: &KeyRange) -> Vec<Removed> {
-        let keys = self.store.state.keys(range, self.revision());
-        let mut removed = Vec::with_capacity(keys.len());
-        if keys.len() > 1 {
+        let count = self.store.state.index.count(range, self.revision());
+        let count = usize::try_from(count).expect("the keys are in memory");
+        let mut removed = Vec::with_capacity(count);
+        if count > 1 {
             // Half of the time of a large delete goes to page faults, and growing these step by step would add more.
-            self.events.reserve(keys.len());
-            self.store.batch.reserve(KEY_BUCKET, keys.len());
+            self.events.reserve(count);
+            self.store.batch.reserve(KEY_BUCKET, count);
         }
-        for (key, previous) in keys {
-            let position = self.next_position();
-            self.store.state.index.tombstone(&key, position);
-            let at = RecordKey::tombstone(position);
-            let record = NewRecord::tombstone(at, &key);
-            removed.push(Removed {
-                key: record.pair.key_bytes(),
-                previous,
-            });
-            self.add(at, record);
+        while removed.len() < count {
+            let (first, keys_max) = (
+                self.next_position(),
+                DELETED_AT_ONCE.min(count - removed.len()),
+            );
+            let keys = self
+                .store
+                .state
+                .index
+                .tombstone_range(range, first, keys_max);
+            assert_eq!(keys.len(), keys_max, "the counted keys exist");
+            for (key, previous) in keys {
+                let at = RecordKey::tombstone(self.next_position());
+                let record = NewRecord::tombstone(at, &key);
+                removed.push(Removed {
+                    key: record.pair.key_bytes(),
+                    previous,
+                });
+                self.add(at, record);
+            }
         }
         removed
     }

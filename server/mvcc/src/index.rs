@@ -1,6 +1,6 @@
 //! The key index, as its writer and the readers of all views share it.
 //!
-//! The writer changes the index in place, under a lock that it holds for one key at a time. A view needs no copy: the
+//! The writer changes the index in place, under a lock that it holds for a few keys at a time. A view needs no copy: the
 //! index knows the past of each key, so a read at the view's revision finds the same whatever was written since.
 //!
 //! Some reads need an index that stands still. They take a snapshot, after which the writer copies each node before it
@@ -78,9 +78,14 @@ impl Index {
         self.write().put(key, position)
     }
 
-    /// Deletes `key`, which must exist, at `position`.
-    pub(crate) fn tombstone(&mut self, key: &[u8], position: Position) {
-        self.write().tombstone(key, position);
+    /// See [`KeyIndex::tombstone_range`].
+    pub(crate) fn tombstone_range(
+        &mut self,
+        range: &KeyRange,
+        first: Position,
+        keys_max: usize,
+    ) -> Vec<(Vec<u8>, Position)> {
+        self.write().tombstone_range(range, first, keys_max)
     }
 
     /// See [`KeyIndex::compact`].

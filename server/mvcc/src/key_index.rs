@@ -189,19 +189,31 @@ impl KeyIndex {
         outcome
     }
 
+    /// Deletes the first `keys_max` existing keys of a range, at consecutive positions from `first` on. Returns them with
+    /// the positions of their last values. It passes through the tree once, not once for each key.
+    pub(crate) fn tombstone_range(
+        &mut self,
+        range: &KeyRange,
+        first: Position,
+        keys_max: usize,
+    ) -> Vec<(Vec<u8>, Position)> {
+        let bounds = Bounds::of(range);
+        let mut step = DeleteStep {
+            next: first,
+            keys_max,
+            deleted: Vec::new(),
+        };
+        if !bounds.is_empty() {
+            step.delete_below(&mut self.root, bounds, &mut self.summary);
+        }
+        step.deleted
+    }
+
     /// Deletes `key`, which must exist, at `position`.
+    #[cfg(test)]
     pub(crate) fn tombstone(&mut self, key: &[u8], position: Position) {
-        self.update(key, |existing| {
-            assert!(
-                existing.is_some_and(History::is_live),
-                "a deleted key must exist"
-            );
-            Restored {
-                change: Change::new(position, true),
-                created: Revision(0),
-                version: 0,
-            }
-        });
+        let key = KeyRange::Single(key.to_vec().into());
+        assert_eq!(self.tombstone_range(&key, position, 1).len(), 1);
     }
 
     /// Adds records of the file. They must be sorted by key and then position, and be later than all changes in the
@@ -572,6 +584,48 @@ impl Summary {
             live: self.live + after.live - before.live,
             newest: self.newest.max(after.newest),
             spare: self.spare + after.spare - before.spare,
+        }
+    }
+}
+
+/// The progress of [`KeyIndex::tombstone_range`].
+struct DeleteStep {
+    next: Position,
+    keys_max: usize,
+    deleted: Vec<(Vec<u8>, Position)>,
+}
+
+impl DeleteStep {
+    fn delete_below(&mut self, node: &mut Arc<Node>, bounds: Bounds<'_>, summary: &mut Summary) {
+        if summary.live == 0 || self.deleted.len() == self.keys_max {
+            return;
+        }
+        match Arc::make_mut(node) {
+            Node::Inner(inner) => {
+                let (first, last) = bounds.children(&inner.bounds);
+                for at in first..=last {
+                    let Child { node, summary: own } = &mut inner.children[at];
+                    let before = *own;
+                    self.delete_below(node, bounds.for_child(at, first, last), own);
+                    *summary = summary.replace(before, *own);
+                }
+            }
+            Node::Leaf(leaf) => {
+                let (first, end) = bounds.places(&leaf.keys);
+                for at in first..end {
+                    let history = &mut leaf.histories[at];
+                    if let Some(life) = history.life()
+                        && self.deleted.len() < self.keys_max
+                    {
+                        let before = Summary::of(history);
+                        history.push(Change::new(self.next, true), Revision(0), 0);
+                        *summary = summary.replace(before, Summary::of(history));
+                        self.deleted
+                            .push((leaf.keys.key(at).to_vec(), life.position));
+                        self.next.sub += 1;
+                    }
+                }
+            }
         }
     }
 }

@@ -9,7 +9,6 @@ use storage::{Bucket, Committed, Value};
 
 use crate::hash::KeyHash;
 use crate::index::Index;
-use crate::key_block::KeyParts;
 use crate::key_index::Towards;
 use crate::range::{
     Content, Filters, KeyRange, Order, RangeAnswer, RangeQuery, RecordList, SortBy,
@@ -291,21 +290,6 @@ impl State {
         }
         let all = all.into_iter();
         Ok(all.map(|one| one.expect("each has its turn")).collect())
-    }
-
-    /// The keys of a range at `revision`, each with the position of its value.
-    pub(crate) fn keys(&self, range: &KeyRange, revision: Revision) -> Vec<(Vec<u8>, Position)> {
-        let mut keys = Vec::new();
-        self.index.walk(
-            range,
-            revision,
-            Towards::Greater,
-            |key: KeyParts<'_>, position| {
-                keys.push((key.to_vec(), position));
-                ControlFlow::Continue(())
-            },
-        );
-        keys
     }
 
     /// All existing records from `from` on, in order: first the committed ones, then the recent ones.
