@@ -2,6 +2,8 @@
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::thread;
+use std::time::Duration;
 
 use holdfast::commands;
 use holdfast::config::{Config, Invocation, Refusal};
@@ -14,10 +16,26 @@ use holdfast::tools::Tool;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Half of the time for which mimalloc keeps free memory.
+const PURGE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Makes mimalloc return free memory to the kernel. It looks for such memory only while it is busy, or when a thread ends,
+/// so a member that is quiet after a burst would keep hundreds of megabytes. Calling `mi_collect` would need unsafe code.
+fn purge_free_memory() {
+    loop {
+        thread::sleep(PURGE_INTERVAL);
+        let allocate = || drop(std::hint::black_box(Box::new(0_u8)));
+        // If no thread can be started, the next round tries again.
+        let _ = thread::Builder::new()
+            .spawn(allocate)
+            .map(thread::JoinHandle::join);
+    }
+}
+
 /// Everything runs on a thread with the stack that deeply nested transactions in the log need.
 fn main() -> ExitCode {
-    let main = std::thread::Builder::new().stack_size(state_machine::STACK_BYTES);
-    match main.spawn(run).map(std::thread::JoinHandle::join) {
+    let main = thread::Builder::new().stack_size(state_machine::STACK_BYTES);
+    match main.spawn(run).map(thread::JoinHandle::join) {
         Ok(Ok(code)) => code,
         // The panic has been reported.
         Ok(Err(_)) => ExitCode::from(101),
@@ -39,7 +57,13 @@ fn run() -> ExitCode {
     }
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
     match Config::from_process(&arguments, &environment) {
-        Ok(Invocation::Serve(config)) => serve::run(*config),
+        Ok(Invocation::Serve(config)) => {
+            // Without this thread the member only keeps free memory for longer.
+            let _ = thread::Builder::new()
+                .name("purge".to_owned())
+                .spawn(purge_free_memory);
+            serve::run(*config)
+        }
         Ok(Invocation::Print(text)) => print(&format!("{text}\n")),
         Err(refusal) => {
             complain(&format!("holdfast: {refusal}"));
