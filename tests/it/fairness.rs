@@ -166,7 +166,11 @@ async fn responses_to_writes_are_not_built_before_they_have_memory() {
     client.everything().await;
     let before = member.resident();
     let mut raw = RawGrpc::connect(&member.endpoint(), 0);
-    let request = txn([Operation::RequestRange(list()), put("p", Bytes::new())]);
+    let page = RangeRequest {
+        limit: 500,
+        ..list()
+    };
+    let request = txn([Operation::RequestRange(page), put("p", Bytes::new())]);
     for _ in 0..60 {
         raw.call("KV/Txn", &request);
     }
@@ -192,8 +196,7 @@ async fn unread_small_responses_are_refused_past_the_limit() {
         client.put("k/0", noise).await.expect("a put");
         let mut raw = RawGrpc::connect(&member.endpoint(), 0);
         for _ in 0..400 {
-            let stream = raw.open("KV/Range", metadata);
-            raw.send(stream, &get("k/0"));
+            raw.call_with("KV/Range", metadata, &get("k/0"));
         }
         // Without a window, only errors can end a call.
         let mut frames = std::iter::repeat_with(|| raw.next_frame());

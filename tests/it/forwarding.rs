@@ -46,10 +46,17 @@ async fn make_leader(cluster: &Cluster, place: usize) {
 
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn renewals_reuse_tls_connections_also_after_a_restart_of_the_leader() {
+async fn renewals_reuse_connections_also_after_a_restart_of_the_leader() {
+    // Closed TLS connections may be reset, and the kernel then forgets them at once.
+    for https in [false, true] {
+        renew_through_a_follower(https).await;
+    }
+}
+
+async fn renew_through_a_follower(https: bool) {
     const RENEWALS: usize = 300;
     let surroundings = Surroundings {
-        https: true,
+        https,
         ..Surroundings::default()
     };
     let flags = ["--peer-auto-tls"];

@@ -95,7 +95,17 @@ impl RawGrpc {
 
     /// Sends a whole call with one message; returns its stream.
     pub fn call(&mut self, method: &str, message: &impl Message) -> u32 {
-        let stream = self.open(method, &[]);
+        self.call_with(method, &[], message)
+    }
+
+    /// Like [`RawGrpc::call`], with metadata.
+    pub fn call_with(
+        &mut self,
+        method: &str,
+        metadata: &[(&str, &str)],
+        message: &impl Message,
+    ) -> u32 {
+        let stream = self.open(method, metadata);
         self.put_frame(
             DATA,
             END_STREAM,
