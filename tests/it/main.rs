@@ -54,6 +54,7 @@ mod tidy;
 mod tls;
 mod tokens;
 mod trouble;
+mod undo;
 mod versions;
 mod watch;
 mod watch_limits;
