@@ -36,12 +36,11 @@ pub(super) enum AzureKey {
 /// When it has no key.
 pub(super) fn azure(text: &str, place: &str) -> Result<AzureKeys, StoreError> {
     let value = |name: &str| {
-        let mut parts = text
-            .trim()
+        let mut parts = unquoted(text.trim_start_matches('\u{feff}'))
             .split(';')
             .filter_map(|part| part.split_once('='));
         let found = parts.find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value.trim().to_owned())
+        found.map(|(_, value)| unquoted(value).to_owned())
     };
     let signature = || value("SharedAccessSignature").map(AzureKey::Signature);
     let key = value("AccountKey")
@@ -54,6 +53,13 @@ pub(super) fn azure(text: &str, place: &str) -> Result<AzureKeys, StoreError> {
             needed: "a connection string with AccountKey=... or SharedAccessSignature=...",
         })?,
     })
+}
+
+/// Removes surrounding white space and a pair of quotation marks, which are never part of a key.
+fn unquoted(value: &str) -> &str {
+    let value = value.trim();
+    let inside = |mark| value.strip_prefix(mark)?.strip_suffix(mark);
+    ['"', '\''].into_iter().find_map(inside).unwrap_or(value)
 }
 
 /// The profile to use if none is configured.
@@ -129,7 +135,7 @@ fn profiles(text: &str) -> Vec<Profile<'_>> {
             });
         } else if let (Some((key, value)), Some(last)) = (line.split_once('='), profiles.last_mut())
         {
-            last.lines.push((key.trim(), value.trim()));
+            last.lines.push((key.trim(), unquoted(value)));
         }
     }
     profiles
@@ -194,6 +200,28 @@ mod tests {
             "[a]\naws_access_key_id = AK\n[b]\naws_secret_access_key = x",
         ] {
             assert!(key(bad, None).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn quotation_marks_are_not_part_of_a_key() {
+        let text =
+            "aws_access_key_id = \"AK\"\naws_secret_access_key='s/+='\naws_session_token = \"\"\n";
+        let expected = AmazonKeys {
+            id: "AK".to_owned(),
+            secret: "s/+=".to_owned(),
+            token: None,
+        };
+        assert_eq!(amazon(text, None, "/k").expect("keys"), expected);
+        for text in [
+            "\"AccountName=fleet;AccountKey=a==\"\n",
+            "AccountName='fleet';AccountKey=\"a==\"",
+        ] {
+            let expected = AzureKeys {
+                account: Some("fleet".to_owned()),
+                key: AzureKey::Account("a==".to_owned()),
+            };
+            assert_eq!(azure(text, "/k").expect("a key"), expected);
         }
     }
 

@@ -27,6 +27,8 @@ pub(crate) enum StoreError {
         key: String,
         cause: String,
     },
+    #[error("{key} was replaced in {store} during its download; run the command again")]
+    Replaced { store: String, key: String },
     #[error("{store} rejected {key}: {message} ({code}, {status}){advice}")]
     Refused {
         store: String,

@@ -7,6 +7,9 @@
 mod credentials;
 mod error;
 mod open;
+mod signer;
+#[cfg(test)]
+mod tests;
 mod upload;
 mod wire;
 
@@ -16,10 +19,11 @@ pub(crate) use upload::Upload;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt};
+use object_store::{Error, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt};
 
 use wire::Wire;
 
@@ -110,31 +114,56 @@ impl Store {
         }
     }
 
-    /// Reads an object in chunks; returns the number of bytes. A connection that breaks is continued.
+    /// Reads an object in chunks; returns the number of bytes. A download that breaks is resumed for as long as each
+    /// attempt makes progress.
     ///
     /// # Errors
-    /// When it does not exist, the connection breaks repeatedly, or `sink` fails.
+    /// When it does not exist, is replaced meanwhile, an attempt receives nothing, or `sink` fails.
     pub(crate) fn read(
         &self,
         key: &str,
         mut sink: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<u64, StoreError> {
-        let object = self.ask(key, self.bucket.get(&self.path(key)?))?;
-        let whole = object.meta.size;
-        let mut pieces = object.into_stream();
-        let mut size = 0;
-        while let Some(piece) = self.runtime.block_on(pieces.next()) {
-            let piece = piece.map_err(|error| self.failure(key, &error))?;
-            sink(&piece)?;
-            size += piece.len() as u64;
-        }
-        match size == whole {
-            true => Ok(size),
-            false => Err(StoreError::BrokeOff {
-                store: self.shown.clone(),
-                key: key.to_owned(),
-                cause: format!("received {size} of {whole} bytes"),
-            }),
+        let path = self.path(key)?;
+        let mut response = self.ask(key, self.bucket.get(&path))?;
+        let original = response.meta.clone();
+        let mut received = 0;
+        // The library resumes too, but counts its retries and their timeout from the first request.
+        loop {
+            let start = received;
+            let mut chunks = response.into_stream();
+            let failure = loop {
+                match self.runtime.block_on(chunks.next()) {
+                    Some(Ok(chunk)) => {
+                        sink(&chunk)?;
+                        received += chunk.len() as u64;
+                    }
+                    Some(Err(error)) => break Some(self.failure(key, &error)),
+                    None => break None,
+                }
+            };
+            if received == original.size {
+                return Ok(received);
+            }
+            // Without an ETag, the rest could belong to another version of the object.
+            if received == start || received > original.size || original.e_tag.is_none() {
+                return Err(failure.unwrap_or_else(|| StoreError::BrokeOff {
+                    store: self.shown.clone(),
+                    key: key.to_owned(),
+                    cause: format!("received {received} of {} bytes", original.size),
+                }));
+            }
+            let rest = GetOptions {
+                range: Some(GetRange::Offset(received)),
+                ..GetOptions::default()
+            };
+            response = self.ask(key, self.bucket.get_opts(&path, rest))?;
+            if (&response.meta.e_tag, response.meta.size) != (&original.e_tag, original.size) {
+                return Err(StoreError::Replaced {
+                    store: self.shown.clone(),
+                    key: key.to_owned(),
+                });
+            }
         }
     }
 
@@ -164,7 +193,30 @@ impl Store {
     /// When the store does not respond.
     pub(crate) fn list(&self, prefix: &str) -> Result<Vec<Object>, StoreError> {
         let below = self.folder(prefix)?;
-        let objects = self.bucket.list(below.as_ref()).map_ok(|object| Object {
+        self.sorted(prefix, self.bucket.list(below.as_ref()))
+    }
+
+    /// The objects below `prefix` whose keys sort after `key`, ordered by key. `key` includes the prefix, and need not
+    /// exist.
+    ///
+    /// # Errors
+    /// When the store does not respond.
+    #[cfg_attr(not(test), expect(dead_code, reason = "for the archiver"))]
+    pub(crate) fn list_after(&self, prefix: &str, key: &str) -> Result<Vec<Object>, StoreError> {
+        let (below, offset) = (self.folder(prefix)?, self.path(key)?);
+        let listing = self.bucket.list_with_offset(below.as_ref(), &offset);
+        let mut objects = self.sorted(prefix, listing)?;
+        // Some stores ignore the offset.
+        objects.retain(|object| object.key.as_str() > key);
+        Ok(objects)
+    }
+
+    fn sorted(
+        &self,
+        prefix: &str,
+        listing: BoxStream<'_, Result<ObjectMeta, Error>>,
+    ) -> Result<Vec<Object>, StoreError> {
+        let objects = listing.map_ok(|object| Object {
             key: object.location.into(),
             size: object.size,
         });
@@ -173,7 +225,7 @@ impl Store {
         Ok(objects)
     }
 
-    /// The hexadecimal numbers among the names of the folders directly below `prefix`, which is empty or ends with `/`.
+    /// The directories directly below `prefix`, which is empty or ends with `/`, that are named `HEX` or `HEX-HEX`.
     /// Others may have objects there, with any names.
     ///
     /// # Errors
@@ -190,7 +242,8 @@ impl Store {
             })?,
             found => found.map_err(|error| self.failure(prefix, &error))?,
         };
-        names.retain(|name| name.chars().all(|digit| DIGITS.contains(digit)));
+        let is_number = |text: &str| !text.is_empty() && text.chars().all(|c| DIGITS.contains(c));
+        names.retain(|name| name.splitn(2, '-').all(is_number));
         Ok(names)
     }
 

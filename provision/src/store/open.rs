@@ -8,6 +8,7 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, RetryConfig};
 
 use super::credentials::{self, AzureKey};
+use super::signer::Signer;
 use super::wire::Wire;
 use super::{Bucket, StoreError};
 use crate::spec::{Remote, RemoteKind};
@@ -71,7 +72,9 @@ fn amazon(remote: &Remote, keys: Option<&str>, wire: &Wire) -> Result<Box<dyn Bu
     } else if let Ok(address) = std::env::var(METADATA_VARIABLE) {
         builder = builder.with_metadata_endpoint(address.trim_end_matches('/'));
     }
-    Ok(Box::new(builder.build().map_err(|error| setup(&error))?))
+    let bucket = builder.build().map_err(|error| setup(&error))?;
+    wire.sign_with(Signer::new(&bucket, &remote.region));
+    Ok(Box::new(bucket))
 }
 
 fn azure(remote: &Remote, keys: Option<&str>, wire: &Wire) -> Result<Box<dyn Bucket>, StoreError> {

@@ -1,18 +1,15 @@
 //! Carries the requests of `object_store`, each on a new connection, and remembers why one failed.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::{Method, Response, StatusCode, Uri, header};
-use md5::{Digest, Md5};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
@@ -27,8 +24,9 @@ use url::Url;
 
 use super::StoreError;
 use super::error::{Failure, is_error, passes, refusal};
+use super::signer::Signer;
 use crate::net::{Listener, root_cause, send};
-use crate::spec::{AbsolutePath, Remote, RemoteKind};
+use crate::spec::{AbsolutePath, Remote};
 
 /// Time limit for name resolution, TCP and TLS together.
 const CONNECT_LIMIT: Duration = Duration::from_secs(15);
@@ -47,7 +45,8 @@ pub(super) struct Wire(Arc<Way>);
 
 #[derive(Debug)]
 struct Way {
-    kind: RemoteKind,
+    /// Set for S3.
+    signer: OnceLock<Signer>,
     /// Where requests for the bucket go, without a trailing `/`.
     base: String,
     /// Host and port of the base.
@@ -72,7 +71,7 @@ impl Wire {
         }
         let ca_file = remote.ca_file.as_ref().map(AbsolutePath::as_path);
         Ok(Wire(Arc::new(Way {
-            kind: remote.kind,
+            signer: OnceLock::new(),
             base: base.as_str().trim_end_matches('/').to_owned(),
             authority: base.authority().to_owned(),
             tls: match base.scheme() {
@@ -86,6 +85,11 @@ impl Wire {
 
     pub(super) fn base(&self) -> &str {
         &self.0.base
+    }
+
+    /// Has `signer` add a checksum to every upload.
+    pub(super) fn sign_with(&self, signer: Signer) {
+        self.0.signer.get_or_init(|| signer);
     }
 
     /// Why the last request failed, if it did.
@@ -158,11 +162,7 @@ impl Wire {
         let body = body.map_err(|error| absent(error.to_string()))?.to_bytes();
         if let Some(headers) = request.headers_mut() {
             headers.extend(head.headers);
-            if !body.is_empty() && self.0.kind == RemoteKind::S3 {
-                // Buckets that protect objects from changes require it.
-                let digest = BASE64_STANDARD.encode(Md5::digest(&body));
-                headers.insert("content-md5", digest.parse().expect("it is ASCII"));
-            } else if body.is_empty() && matches!(head.method, Method::POST | Method::PUT) {
+            if body.is_empty() && matches!(head.method, Method::POST | Method::PUT) {
                 // Google rejects an upload that begins without it.
                 headers.insert(header::CONTENT_LENGTH, 0.into());
             }
@@ -223,6 +223,10 @@ impl HttpConnector for Wire {
 impl HttpService for Wire {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         self.note(None);
+        let request = match self.0.signer.get() {
+            Some(signer) => signer.with_content_md5(request).await?,
+            None => request,
+        };
         let server = request.uri().authority().map(ToString::to_string);
         let server = server.unwrap_or_default();
         // Amazon may begin with status 200 and fail afterwards.

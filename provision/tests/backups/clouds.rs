@@ -17,7 +17,7 @@ use base64::prelude::BASE64_STANDARD;
 
 use crate::ground::{Host, free_port, wait_for};
 use crate::remote::member;
-use crate::store::{BUCKET, KEY, SECRET, Special, Store};
+use crate::store::{BUCKET, KEY, SECRET, Special, Store, credentials};
 
 /// A stand-in for the metadata service of a cloud, whose machine has a role with the store's keys.
 fn metadata_service() -> String {
@@ -101,6 +101,21 @@ fn a_machine_s_role_signs_and_a_proxy_connects() {
     assert_eq!(store.objects("SHA256SUMS").len(), 1);
     assert!(clients.load(Ordering::SeqCst) > 3);
     drop(folder);
+}
+
+#[test]
+fn backup_needs_no_deletes_and_uploads_each_object_once() {
+    let (folder, member) = member(20, 1000);
+    let store = Store::plain();
+    store.refuse_deletes(true);
+    let keys = credentials(folder.path(), &format!("\"{SECRET}\""));
+    let host = Host::of(&member, &store.section(&keys, ""));
+    host.backup("create", &[]).expect(0);
+    let uploads = store.requests("PUT");
+    for name in ["snapshot.db", "SHA256SUMS"] {
+        let count = uploads.iter().filter(|path| path.ends_with(name)).count();
+        assert_eq!(count, 1, "{name}: {uploads:?}");
+    }
 }
 
 /// Azurite, Microsoft's own imitation of Azure's storage. It ends with the test.

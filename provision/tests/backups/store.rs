@@ -1,21 +1,24 @@
-//! A real S3 server on loopback: s3s, which verifies signatures and stores objects as files.
+//! A real S3 server on loopback: s3s, which verifies signatures and the size of parts, and stores objects as files.
+//! [`violation`] adds the rules of Amazon that s3s lacks, for a bucket with Object Lock.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use aws_lc_rs::signature::{RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey};
 use base64::Engine;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
-use hyper::service::{Service, service_fn};
-use hyper::{Request, Response};
+use hyper::http::request::Parts;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
+use md5::{Digest, Md5};
 use s3s::HttpError;
 use s3s::auth::SimpleAuth;
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -29,6 +32,15 @@ pub(crate) const BUCKET: &str = "backups";
 pub(crate) struct Store {
     pub(crate) address: SocketAddr,
     folder: tempfile::TempDir,
+    state: Arc<State>,
+}
+
+/// Shared by the server and the test.
+#[derive(Default)]
+struct State {
+    refuses_deletes: AtomicBool,
+    /// The method, and the path with its query.
+    requests: Mutex<Vec<(Method, String)>>,
 }
 
 /// Options of a store.
@@ -42,6 +54,8 @@ pub(crate) struct Special {
     pub(crate) account: Option<Vec<u8>>,
     /// Somebody else has an object there whose name is strange.
     pub(crate) is_shared: bool,
+    /// Each download breaks after this many bytes.
+    pub(crate) download_limit: Option<usize>,
 }
 
 impl Store {
@@ -51,6 +65,8 @@ impl Store {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
         listener.set_nonblocking(true).expect("nonblocking");
         let address = listener.local_addr().expect("an address");
+        let state = Arc::new(State::default());
+        let shared = Arc::clone(&state);
         let (ready, wait) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             if let Some(size) = special.disk_mib {
@@ -69,14 +85,31 @@ impl Store {
                 .build();
             runtime
                 .expect("a runtime")
-                .block_on(serve(listener, service, special));
+                .block_on(serve(listener, service, special, shared));
         });
         wait.recv().expect("a store");
-        Store { address, folder }
+        Store {
+            address,
+            folder,
+            state,
+        }
     }
 
     pub(crate) fn plain() -> Store {
         Store::start(Special::default())
+    }
+
+    /// Whether it denies deletes from now on, as for a key without that permission.
+    pub(crate) fn refuse_deletes(&self, refuse: bool) {
+        self.state.refuses_deletes.store(refuse, Ordering::SeqCst);
+    }
+
+    /// The path and query of each request with this method so far, including refused ones. A listing is a `GET` with
+    /// `list-type=2`.
+    pub(crate) fn requests(&self, method: &str) -> Vec<String> {
+        let requests = self.state.requests.lock().expect("no panic");
+        let matching = requests.iter().filter(|(used, _)| used == method);
+        matching.map(|(_, target)| target.clone()).collect()
     }
 
     /// The files of all objects with this name.
@@ -147,24 +180,13 @@ fn mount_small_disk(root: &Path, size: u32) {
     }
 }
 
-async fn serve(listener: TcpListener, service: S3Service, special: Special) {
+async fn serve(listener: TcpListener, service: S3Service, special: Special, state: Arc<State>) {
     let listener = tokio::net::TcpListener::from_std(listener).expect("listener");
-    let acceptor = special.tls.map(TlsAcceptor::from);
-    let account = special.account.map(Arc::new);
-    let service = service_fn(move |mut request: Request<Incoming>| {
-        if let Some(account) = &account {
-            let token = request.headers_mut().remove(header::AUTHORIZATION);
-            assert!(is_signed(token.as_ref(), account), "{token:?}");
-        }
-        let query = request.uri().query().unwrap_or_default().to_owned();
-        let answer = Service::call(&service, request);
-        async move {
-            let answer = answer.await?;
-            Ok::<_, HttpError>(match special.is_shared {
-                true => with_a_strange_name(&query, answer).await,
-                false => answer,
-            })
-        }
+    let acceptor = special.tls.clone().map(TlsAcceptor::from);
+    let special = Arc::new(special);
+    let service = service_fn(move |request| {
+        let (service, special, state) = (service.clone(), special.clone(), state.clone());
+        async move { respond(request, &service, &special, &state).await }
     });
     loop {
         let (stream, _) = listener.accept().await.expect("accept");
@@ -189,6 +211,91 @@ async fn serve(listener: TcpListener, service: S3Service, special: Special) {
             };
         });
     }
+}
+
+async fn respond(
+    request: Request<Incoming>,
+    service: &S3Service,
+    special: &Special,
+    state: &State,
+) -> Result<Response<s3s::Body>, HttpError> {
+    let (mut head, body) = request.into_parts();
+    let logged = (head.method.clone(), head.uri.to_string());
+    state.requests.lock().expect("no panic").push(logged);
+    let body = body.collect().await;
+    let body = body
+        .map_err(|error| HttpError::new(error.into()))?
+        .to_bytes();
+    if let Some(account) = &special.account {
+        let token = head.headers.remove(header::AUTHORIZATION);
+        assert!(is_signed(token.as_ref(), account), "{token:?}");
+    } else if let Some(refusal) = violation(&head, &body) {
+        return Ok(refusal);
+    }
+    if head.method == Method::DELETE && state.refuses_deletes.load(Ordering::SeqCst) {
+        return Ok(refusal(
+            StatusCode::FORBIDDEN,
+            "AccessDenied",
+            "Access Denied",
+        ));
+    }
+    let query = head.uri.query().unwrap_or_default().to_owned();
+    let is_download = head.method == Method::GET && query.is_empty();
+    let response = service.call(Request::from_parts(head, body.into())).await?;
+    Ok(match special.download_limit {
+        Some(limit) if is_download => truncated(response, limit).await,
+        _ if special.is_shared => with_a_strange_name(&query, response).await,
+        _ => response,
+    })
+}
+
+/// Amazon's response to a request with an unsigned header, or with a missing or wrong checksum.
+fn violation(head: &Parts, body: &[u8]) -> Option<Response<s3s::Body>> {
+    let value = |name: &str| head.headers.get(name).and_then(|it| it.to_str().ok());
+    let signed = value("authorization")
+        .and_then(|it| it.split_once("SignedHeaders=")?.1.split(',').next())
+        .unwrap_or_default();
+    let is_unsigned = |name: &str| {
+        (name == "content-md5" || name.starts_with("x-amz-"))
+            && !signed.split(';').any(|it| it == name)
+    };
+    if head.headers.keys().any(|name| is_unsigned(name.as_str())) {
+        let message = "There were headers present in the request which were not signed";
+        return Some(refusal(StatusCode::FORBIDDEN, "AccessDenied", message));
+    }
+    let (code, message) = match value("content-md5") {
+        Some(digest) if digest != BASE64_STANDARD.encode(Md5::digest(body)) => (
+            "BadDigest",
+            "The Content-MD5 you specified did not match what we received",
+        ),
+        None if head.method == Method::PUT => (
+            "InvalidRequest",
+            "Content-MD5 is required for Put Object requests with Object Lock parameters",
+        ),
+        _ => return None,
+    };
+    Some(refusal(StatusCode::BAD_REQUEST, code, message))
+}
+
+fn refusal(status: StatusCode, code: &str, message: &str) -> Response<s3s::Body> {
+    let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+    let response = Response::builder().status(status).body(body.into());
+    response.expect("a response")
+}
+
+/// Ends the body after `limit` bytes. It is then shorter than its `Content-Length`, so the connection is closed.
+async fn truncated(response: Response<s3s::Body>, limit: usize) -> Response<s3s::Body> {
+    let (head, body) = response.into_parts();
+    let mut body = body.collect().await.expect("an object").to_bytes();
+    body.truncate(limit);
+    // The server sends what it has buffered while the stream is pending.
+    let frame = Ok::<_, std::io::Error>(hyper::body::Frame::data(body));
+    let frames = futures_util::stream::unfold(Some(frame), async |frame| {
+        tokio::task::yield_now().await;
+        Some((frame?, None))
+    });
+    let body = s3s::Body::http_body_unsync(http_body_util::StreamBody::new(frames));
+    Response::from_parts(head, body)
 }
 
 /// Adds to lists what they would have if the bucket contained the object `fleet/one//1.jpg` of somebody else. It cannot be
