@@ -46,7 +46,7 @@ pub(crate) use managers::{Manager, managers};
 pub(crate) use name::name_host;
 pub(crate) use programs::{Program, forget_programs_but};
 pub(crate) use real::RealHost;
-pub(crate) use replace::{Ownership, replace_file, sync_parent};
+pub(crate) use replace::{Ownership, parent_dir, replace_file, sync_parent};
 pub(crate) use scratch_member::{ScratchMember, ScratchPlan};
 pub(crate) use secret::read_secret;
 pub(crate) use seed_disk::read_seed;

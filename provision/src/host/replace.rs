@@ -21,7 +21,7 @@ impl Ownership {
     /// # Errors
     /// When the owner of the folder cannot be read.
     pub(crate) fn of_the_folder(path: &Path, mode: u32) -> Result<Ownership, HostError> {
-        let folder = path.parent().unwrap_or(Path::new("/"));
+        let folder = parent_dir(path);
         let owner = std::fs::metadata(folder).map_err(file_error("access", folder.display()))?;
         let ids = nix::unistd::geteuid()
             .is_root()
@@ -77,9 +77,18 @@ fn aside(path: &Path) -> PathBuf {
     path.with_file_name(format!(".{name}.provision-new"))
 }
 
+/// The directory that contains `path`. [`Path::parent`] returns an empty path for a bare name, which cannot be opened.
+pub(crate) fn parent_dir(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+        Some(parent) => parent,
+        None => path,
+    }
+}
+
 /// Makes the directory entry of `path` durable.
 pub(crate) fn sync_parent(path: &Path) -> Result<(), HostError> {
-    let parent = path.parent().unwrap_or(Path::new("/"));
+    let parent = parent_dir(path);
     File::open(parent)
         .and_then(|folder| folder.sync_all())
         .map_err(file_error("sync the folder", parent.display()))
@@ -115,6 +124,22 @@ mod tests {
         let mode = std::fs::metadata(&path).expect("metadata").mode();
         assert_eq!(mode & 0o7777, 0o640);
         assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 1);
+    }
+
+    #[test]
+    fn bare_file_name_is_in_the_working_directory() {
+        let bare = Path::new("holdfast.prom");
+        Ownership::of_the_folder(bare, 0o644).expect("an owner");
+        sync_parent(bare).expect("synced");
+        for (path, parent) in [
+            ("a", "."),
+            ("a/", "."),
+            ("a/b", "a"),
+            ("/a", "/"),
+            ("/", "/"),
+        ] {
+            assert_eq!(parent_dir(Path::new(path)), Path::new(parent), "{path}");
+        }
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl Scratch {
     pub(crate) fn make(path: PathBuf, size: ByteSize) -> Result<Scratch, MaintenanceError> {
         Scratch::clear(&path)?;
         std::fs::create_dir(&path).map_err(file_error("create", path.display()))?;
-        give_to_owner_of(&path, path.parent().unwrap_or(Path::new("/")))?;
+        give_to_owner_of(&path, crate::host::parent_dir(&path))?;
         let scratch = Scratch(path);
         check_room(&scratch.0, size)?;
         Ok(scratch)

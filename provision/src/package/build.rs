@@ -222,9 +222,7 @@ fn put(root: &Path, path: &str, content: &[u8], mode: u32) -> Result<PathBuf, Ho
 
 /// Creates the parent folders with mode 0755, regardless of the umask.
 fn make_parent(path: &Path) -> Result<(), HostError> {
-    let Some(parent) = path.parent() else {
-        return Ok(());
-    };
+    let parent = crate::host::parent_dir(path);
     if parent.is_dir() {
         return Ok(());
     }

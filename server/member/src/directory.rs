@@ -18,7 +18,7 @@ use consensus::{ConfState, ConfigurationChange, Entry, HardState, Initial, NodeI
 use state_machine::{
     Command, CommandError, MemberId, Position, Settings, StateMachine, schema, version_numbers,
 };
-use storage::disk::Disk;
+use storage::disk::{Disk, parent_dir};
 use storage::raft_snapshot;
 use storage::{Fault, Store, wal};
 
@@ -171,10 +171,7 @@ pub fn make_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
         disk.create_dir(folder)
             .map_err(Fault::io("create", folder))?;
     }
-    let parent = match parent.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => parent,
-    };
+    let parent = parent_dir(folder);
     match disk.sync_dir(parent) {
         // If this user may not read the folder above, or it cannot be synced at all, no earlier start has created
         // this one.

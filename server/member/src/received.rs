@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use state_machine::read_position;
-use storage::disk::{Disk, File, Lock, Open};
+use storage::disk::{Disk, File, Lock, Open, parent_dir};
 use storage::wal::Index;
 use storage::{Fault, read_only};
 
@@ -87,7 +87,7 @@ impl Receiving {
         let renamed = self.disk.rename(&self.aside, &path);
         renamed.map_err(Fault::io("rename", &self.aside))?;
         self.is_finished = true;
-        let folder = path.parent().unwrap_or(Path::new("."));
+        let folder = parent_dir(&path);
         let synced = self.disk.sync_dir(folder);
         synced.map_err(Fault::io("sync", folder))?;
         Ok(self.size)

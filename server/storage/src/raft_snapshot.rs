@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use crate::Fault;
-use crate::disk::{Disk, Open};
+use crate::disk::{Disk, Open, parent_dir};
 use crate::wal::{
     ConfState, Fields, Index, Malformed, SnapshotMark, Term, parse_hex, put_bytes, put_number,
 };
@@ -305,7 +305,7 @@ pub fn set_aside(disk: &dyn Disk, path: &Path) -> Result<PathBuf, Fault> {
     let broken = PathBuf::from(broken);
     disk.rename(path, &broken)
         .map_err(Fault::io("rename", path))?;
-    let dir = path.parent().unwrap_or(Path::new("."));
+    let dir = parent_dir(path);
     disk.sync_dir(dir).map_err(Fault::io("sync", dir))?;
     Ok(broken)
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use crate::Fault;
 use crate::batch::Batch;
-use crate::disk::{Disk, File, Lock, Open};
+use crate::disk::{Disk, File, Lock, Open, parent_dir};
 use crate::free_list::FreeList;
 use crate::page::{
     BUCKET_FLAG, BUCKET_HEADER_SIZE, LeafItem, META_SIZE, Meta, NOT_PERSISTED, PageHeader,
@@ -139,7 +139,7 @@ impl Store {
         file.sync().map_err(Fault::io("sync", path))?;
         disk.rename(&aside, path)
             .map_err(Fault::io("rename", &aside))?;
-        let folder = path.parent().unwrap_or(Path::new("."));
+        let folder = parent_dir(path);
         disk.sync_dir(folder).map_err(Fault::io("sync", folder))?;
         Store::from_file(disk, path, file)
     }
@@ -165,7 +165,7 @@ impl Store {
             written => written?,
         }
         self.file.sync().map_err(Fault::io("sync", &self.path))?;
-        let folder = self.path.parent().unwrap_or(Path::new("."));
+        let folder = parent_dir(&self.path);
         self.disk
             .sync_dir(folder)
             .map_err(Fault::io("sync", folder))
@@ -300,7 +300,7 @@ impl Store {
 
     /// Copies all data into a new, compact file and replaces the old one with it. States held by readers stay readable.
     pub fn rewrite(&mut self) -> Result<Committed, Fault> {
-        let folder = self.path.parent().unwrap_or(Path::new(".")).to_owned();
+        let folder = parent_dir(&self.path).to_owned();
         let aside = folder.join(format!("db.tmp.{}", self.committed.transaction()));
         if self
             .disk
@@ -336,7 +336,7 @@ impl Store {
         self.disk
             .rename(other, &self.path)
             .map_err(Fault::io("rename", other))?;
-        let folder = self.path.parent().unwrap_or(Path::new("."));
+        let folder = parent_dir(&self.path);
         self.disk
             .sync_dir(folder)
             .map_err(Fault::io("sync", folder))?;

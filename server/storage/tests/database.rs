@@ -679,3 +679,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn database_can_have_a_bare_file_name() {
+    let home = Home::new();
+    // All other tests use absolute paths.
+    let before = std::env::current_dir().expect("a working directory");
+    std::env::set_current_dir(home.folder.path()).expect("a directory");
+    let created = Store::create(home.disk.clone(), "db".as_ref()).map(drop);
+    let opened = Store::open(home.disk.clone(), "db".as_ref()).map(drop);
+    std::env::set_current_dir(before).expect("a directory");
+    created.expect("created");
+    opened.expect("opened");
+    assert!(home.path().is_file());
+}

@@ -286,10 +286,7 @@ fn open_part(path: &Path) -> io::Result<Option<fs::File>> {
 
 /// The directory of a file.
 pub(super) fn folder_of(path: &Path) -> PathBuf {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
-        _ => PathBuf::from("."),
-    }
+    storage::disk::parent_dir(path).to_owned()
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -13,6 +13,15 @@ use std::sync::Arc;
 
 use map::Map;
 
+/// The directory that contains `path`. [`Path::parent`] returns an empty path for a bare name, which cannot be opened.
+pub fn parent_dir(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+        Some(parent) => parent,
+        None => path,
+    }
+}
+
 /// How [`Disk::open`] opens a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Open {

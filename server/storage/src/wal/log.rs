@@ -13,7 +13,7 @@ use super::recovered::{Recovered, Replay, SnapshotPoint, segments_for};
 use super::repair::{self, Tail, UNSYNCED_BYTES_MAX};
 use super::segment::{Segment, SegmentName, list_segments, lock};
 use crate::Fault;
-use crate::disk::{Disk, Open};
+use crate::disk::{Disk, Open, parent_dir};
 
 /// Maximum memory that the write buffer keeps between batches. That of a larger batch is freed.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
@@ -658,11 +658,7 @@ fn refuse_content(disk: &dyn Disk, dir: &Path) -> Result<(), Fault> {
 fn sync_above(disk: &dyn Disk, dir: &Path, was_there: bool) -> Result<(), Fault> {
     const NOT_OURS: [io::ErrorKind; 2] =
         [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
-    let above = match dir.parent() {
-        None => return Ok(()),
-        Some(above) if above.as_os_str().is_empty() => Path::new("."),
-        Some(above) => above,
-    };
+    let above = parent_dir(dir);
     match disk.sync_dir(above) {
         Err(error) if was_there && NOT_OURS.contains(&error.kind()) => Ok(()),
         synced => synced.map_err(Fault::io("sync", above)),

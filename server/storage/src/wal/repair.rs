@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use super::record::{FRAME_HEAD_SIZE, FrameHead, RawRecord, RecordKind};
 use super::segment::{FrameAt, Segment, SegmentReader};
 use crate::Fault;
-use crate::disk::{Disk, Open};
+use crate::disk::{Disk, Open, parent_dir};
 
 /// Maximum number of unsynced bytes in the log: [`super::Log`] syncs before it would exceed this. This limits how far a
 /// power loss reaches, before and after the end of the valid records. Recovery rewrites that many bytes before the end
@@ -201,7 +201,7 @@ pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, F
     copy.set_size(reader.size)
         .map_err(Fault::io("resize", &path))?;
     copy.sync().map_err(Fault::io("sync", &path))?;
-    let dir = path.parent().expect("a segment has a parent directory");
+    let dir = parent_dir(&path);
     disk.sync_dir(dir).map_err(Fault::io("sync", dir))?;
     Ok(path)
 }
