@@ -64,11 +64,16 @@ pub(crate) fn run(
     let in_sync = show_sync(&prepared, output);
     let units = show_units(&prepared, output)?;
     let healthy = show_member(spec, output);
-    show_cluster(spec, &others(spec, prepared.record()), output);
+    let cluster_healthy = show_cluster(spec, &others(spec, prepared.record()), output);
     show_backups(spec, output);
     show_defrag(output);
-    output.result(json!({ "in_sync": in_sync, "units": units, "healthy": healthy }));
-    Ok(match (healthy && units, in_sync) {
+    output.result(json!({
+        "in_sync": in_sync,
+        "units": units,
+        "healthy": healthy,
+        "cluster_healthy": cluster_healthy,
+    }));
+    Ok(match (healthy && cluster_healthy && units, in_sync) {
         (false, _) => Exit::Unhealthy,
         (true, false) => Exit::ChangesPending,
         (true, true) => Exit::Done,
@@ -89,13 +94,19 @@ fn without_systemd(
     let text = "systemd is not running on this host, so there are no units";
     show(output, false, "units", text, json!({ "systemd": false }));
     let healthy = show_member(&spec, output);
-    show_cluster(&spec, &others(&spec, record.as_ref()), output);
+    let cluster_healthy = show_cluster(&spec, &others(&spec, record.as_ref()), output);
     show_backups(&spec, output);
     show_defrag(output);
-    output.result(json!({ "in_sync": null, "units": null, "healthy": healthy }));
-    Ok(match healthy {
-        true => Exit::Done,
-        false => Exit::Unhealthy,
+    output.result(json!({
+        "in_sync": null,
+        "units": null,
+        "healthy": healthy,
+        "cluster_healthy": cluster_healthy,
+    }));
+    Ok(if healthy && cluster_healthy {
+        Exit::Done
+    } else {
+        Exit::Unhealthy
     })
 }
 
@@ -276,8 +287,8 @@ fn show_member(spec: &Spec, output: &Output) -> bool {
     }
 }
 
-/// The state of the cluster matters most when this host's member is down.
-fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) {
+/// Returns whether all members respond and one is the leader. A single member has only its own row.
+fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
     let asking = Asking {
         spec,
         peers,
@@ -285,7 +296,7 @@ fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) {
     };
     let members = asking.ask().members;
     if members.len() < 2 {
-        return;
+        return true;
     }
     let leader = leader_name(&members);
     let silent = members.iter().filter(|member| member.answer.is_err());
@@ -304,13 +315,9 @@ fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) {
         "answering": members.len() - silent.len(),
         "leader": leader,
     });
-    show(
-        output,
-        silent.is_empty() && leader.is_some(),
-        "cluster",
-        &text,
-        facts,
-    );
+    let healthy = silent.is_empty() && leader.is_some();
+    show(output, healthy, "cluster", &text, facts);
+    healthy
 }
 
 fn describe(status: &MemberStatus) -> String {

@@ -17,7 +17,7 @@ pub(super) fn meaning(exit: Exit) -> &'static str {
         }
         Exit::ChangesPending => "changes are pending, or a file was edited by hand",
         Exit::Deferred => "deferred: a lock is held, or a condition is not met",
-        Exit::Unhealthy => "the member does not respond, or reports that it is unhealthy",
+        Exit::Unhealthy => "a member does not respond, or reports that it is unhealthy",
         Exit::PartlyDone => "only part of the work is done",
         Exit::RefusedForSafety => "refused, because data could be lost",
         Exit::VerificationFailed => "the result failed its verification",

@@ -2,6 +2,7 @@
 
 mod archive;
 mod clouds;
+mod cluster_status;
 mod disaster;
 mod ground;
 mod local;
