@@ -3,9 +3,11 @@
 use std::future::ready;
 use std::sync::Arc;
 
+use consensus::NodeId;
 use mvcc::{KeyRange, RangeQuery};
 use state_machine::AlarmKind;
 
+use crate::config::{Config, ListenTls};
 use crate::http::{Alarms, CallLimits, Check, Pages, Versions};
 use crate::metrics::Metrics;
 use crate::prefix_sizes::PrefixSizes;
@@ -16,14 +18,44 @@ pub struct MemberPages {
     /// The member.
     pub member: Arc<Member>,
     prefix_sizes: Arc<PrefixSizes>,
+    prefix_metrics: PrefixMetrics,
+}
+
+/// When `/metrics`, which asks for no credentials, may name key prefixes.
+#[derive(Debug, Clone, Copy)]
+enum PrefixMetrics {
+    Always,
+    WhileAuthIsOff,
+    Never,
 }
 
 impl MemberPages {
-    /// The pages of this member.
-    pub fn new(member: Arc<Member>) -> MemberPages {
+    /// The pages for the listeners that also serve keys.
+    pub fn new(member: Arc<Member>, config: &Config) -> MemberPages {
         MemberPages {
             member,
             prefix_sizes: Arc::default(),
+            prefix_metrics: if config.metrics_key_prefixes {
+                PrefixMetrics::Always
+            } else {
+                PrefixMetrics::WhileAuthIsOff
+            },
+        }
+    }
+
+    /// The pages for the separate metrics and HTTP listeners, whose callers may lack the certificate that clients need.
+    pub fn for_separate_listeners(&self, config: &Config) -> MemberPages {
+        let needs_certificate = matches!(
+            &config.tls,
+            Some(ListenTls::Files(tls)) if tls.client_auth || tls.authorities.is_some()
+        );
+        MemberPages {
+            member: self.member.clone(),
+            prefix_sizes: self.prefix_sizes.clone(),
+            prefix_metrics: match self.prefix_metrics {
+                PrefixMetrics::WhileAuthIsOff if needs_certificate => PrefixMetrics::Never,
+                same => same,
+            },
         }
     }
 
@@ -73,7 +105,22 @@ impl Pages for MemberPages {
             let version = format!("{major}.{minor}");
             metrics.server.set_cluster_version(&version);
         }
-        self.prefix_sizes.refresh(&self.member);
+    }
+
+    fn prefix_metrics(&self) -> Option<String> {
+        let is_allowed = match self.prefix_metrics {
+            PrefixMetrics::Always => true,
+            PrefixMetrics::WhileAuthIsOff => !self.is_auth_enabled(),
+            PrefixMetrics::Never => false,
+        };
+        is_allowed.then(|| self.prefix_sizes.metrics(&self.member))
+    }
+
+    fn connected_peers(&self) -> Vec<u64> {
+        let (state, transport) = (self.member.state(), self.member.transport());
+        let ids = state.members.iter().map(|member| member.id.0);
+        ids.filter(|id| transport.active_for(NodeId(*id)).is_some())
+            .collect()
     }
 
     fn has_leader(&self) -> bool {

@@ -3,10 +3,11 @@
 //! That takes a look at the whole database, so it happens only while somebody reads the metrics, and with pauses that
 //! keep its share of a processor small. The numbers are those of an earlier reading.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::clock;
+use crate::metrics::prefix_metrics;
 use crate::this_member::Member;
 use crate::usage::Folders;
 
@@ -19,9 +20,15 @@ const PAUSE_MIN: Duration = Duration::from_secs(60);
 /// How much longer than a count the pause after it is.
 const PAUSE_FACTOR: u32 = 1_000;
 
-/// When to count next.
+/// The result of the last count, and when to count next.
 #[derive(Debug, Default)]
-pub(crate) struct PrefixSizes(Mutex<Next>);
+pub(crate) struct PrefixSizes(Mutex<Counts>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    metrics: String,
+    next: Next,
+}
 
 #[derive(Debug, Default, Clone, Copy)]
 enum Next {
@@ -32,33 +39,39 @@ enum Next {
 }
 
 impl PrefixSizes {
-    /// Begins to count, if it is time.
-    pub(crate) fn refresh(self: &Arc<PrefixSizes>, member: &Arc<Member>) {
-        let now = clock::monotonic();
-        {
-            let mut next = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            match *next {
-                Next::Now => {}
-                Next::At(due) if now >= due => {}
-                Next::Counting | Next::At(_) => return,
-            }
-            *next = Next::Counting;
+    /// The metrics of the last count. Starts the next one if it is due.
+    pub(crate) fn metrics(self: &Arc<PrefixSizes>, member: &Arc<Member>) -> String {
+        let mut counts = self.lock();
+        let is_due = match counts.next {
+            Next::Now => true,
+            Next::At(due) => clock::monotonic() >= due,
+            Next::Counting => false,
+        };
+        if is_due {
+            counts.next = Next::Counting;
+            let (sizes, member) = (self.clone(), member.clone());
+            tokio::task::spawn_blocking(move || sizes.count(&member));
         }
-        let (sizes, member) = (self.clone(), member.clone());
-        tokio::task::spawn_blocking(move || {
-            let minute_ago = member.minute_ago();
-            let folders = Folders::of(&member.state().view, b"", minute_ago, |_| ());
-            match folders {
-                Ok(folders) => {
-                    let mut sizes = folders.with_names(NAMES);
-                    sizes.truncate(SHOWN_MAX);
-                    member.metrics().prefixes.show(&sizes);
-                }
-                Err(fault) => drop(member.cannot_read(fault)),
+        counts.metrics.clone()
+    }
+
+    fn count(&self, member: &Member) {
+        let started = clock::monotonic();
+        let minute_ago = member.minute_ago();
+        match Folders::of(&member.state().view, b"", minute_ago, |_| ()) {
+            Ok(folders) => {
+                let mut sizes = folders.with_names(NAMES);
+                sizes.truncate(SHOWN_MAX);
+                self.lock().metrics = prefix_metrics(&sizes);
             }
-            let took = clock::monotonic() - now;
-            let pause = (took * PAUSE_FACTOR).max(PAUSE_MIN);
-            *sizes.0.lock().unwrap_or_else(PoisonError::into_inner) = Next::At(now + took + pause);
-        });
+            Err(fault) => drop(member.cannot_read(fault)),
+        }
+        let ended = clock::monotonic();
+        let pause = ((ended - started) * PAUSE_FACTOR).max(PAUSE_MIN);
+        self.lock().next = Next::At(ended + pause);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Counts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -355,7 +355,9 @@ async fn listen_and_publish(
         limits: connection_limits(config),
         lanes: Some(lanes.map_err(ServeError::system("start the threads for connections"))?),
     };
-    let pages: Arc<dyn Pages> = Arc::new(MemberPages::new(member.clone()));
+    let pages = MemberPages::new(member.clone(), config);
+    let separate_pages: Arc<dyn Pages> = Arc::new(pages.for_separate_listeners(config));
+    let pages: Arc<dyn Pages> = Arc::new(pages);
     let http_urls = &config.listen_client_http_urls;
     let of_clients = match http_urls.is_empty() {
         true => Serves::All,
@@ -376,9 +378,8 @@ async fn listen_and_publish(
     };
     for Socket { listening, urls } in open(&config.listen_metrics_urls, &terms, notify).await? {
         let until_end = listeners.until_end();
-        listeners
-            .tasks
-            .spawn(http::serve_metrics(listening, pages.clone(), until_end));
+        let served = http::serve_metrics(listening, separate_pages.clone(), until_end);
+        listeners.tasks.spawn(served);
         tracing::info!(address = urls, "serving metrics");
     }
 
@@ -413,7 +414,10 @@ async fn listen_and_publish(
             listening,
             api.clone(),
             Some(api.unary()),
-            pages.clone(),
+            match serves {
+                Serves::Pages => separate_pages.clone(),
+                Serves::All | Serves::Calls => pages.clone(),
+            },
             policy,
             until_end,
         );

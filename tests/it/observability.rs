@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use holdfast_tests::cluster::retry;
 use holdfast_tests::door::{Call, Door};
+use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::folder::Folder;
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::{Map, Value, json};
+use tonic::Status;
 
 const BOTH: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
 
@@ -360,4 +363,75 @@ async fn the_log_goes_where_it_is_told_to() {
     let status = member.wait_until_ready_or_ended().await;
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
     assert!(member.log().contains("/not/there"), "{}", member.log());
+}
+
+/// Scrapes until the prefixes have been counted; returns the lines that name them.
+async fn prefix_keys(endpoint: &str) -> BTreeSet<String> {
+    retry(async || {
+        let metrics = request("GET", endpoint, "/metrics").body;
+        let lines = metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix("holdfast_prefix_keys"));
+        let lines: BTreeSet<String> = lines.map(str::to_owned).collect();
+        if lines.is_empty() {
+            return Err(Status::unavailable("not counted yet"));
+        }
+        Ok(lines)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
+    let listener = format!("127.0.0.1:{}", free_port());
+    let urls = format!("--listen-metrics-urls=http://{listener}");
+    let flags = ["--bcrypt-cost=4", &urls];
+    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    member.client().put("/secret/k", "v").await.expect("a put");
+    let expected = BTreeSet::from([r#"{prefix="/secret/"} 1"#.to_owned()]);
+    assert_eq!(prefix_keys(&listener).await, expected);
+    assert_eq!(prefix_keys(&member.endpoint()).await, expected);
+
+    for line in [
+        "user add root:pw",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        etcdctl(EtcdVersion::V3_5, &member.endpoint(), line.split(' '));
+    }
+    for endpoint in [&listener, &member.endpoint()] {
+        for path in [
+            "/metrics",
+            "/debug/vars",
+            "/health",
+            "/readyz?verbose",
+            "/version",
+        ] {
+            let body = request("GET", endpoint, path).body;
+            assert!(!body.contains("/secret"), "{path}: {body}");
+        }
+    }
+
+    let flags = ["--metrics-key-prefixes", &urls];
+    let member = Member::start_on(Product::Holdfast, member.stop(), &flags).await;
+    assert_eq!(prefix_keys(&listener).await, expected);
+    assert_eq!(prefix_keys(&member.endpoint()).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn prefix_labels_are_printable_and_distinct() {
+    let member = Member::start(Product::Holdfast).await;
+    let cases: [(&[u8], &str); 6] = [
+        (b"\xfe/k", r"\\xfe/"),
+        (b"\xff/k", r"\\xff/"),
+        (br"\xff/k", r"\\x5cxff/"),
+        (b"\x1b[31m\n\x07/k", r"\\x1b[31m\\x0a\\x07/"),
+        ("\u{9b}/k".as_bytes(), r"\\xc2\\x9b/"),
+        ("größe\"/k".as_bytes(), r#"größe\"/"#),
+    ];
+    for (key, _) in cases {
+        member.client().put(key, "v").await.expect("a put");
+    }
+    let expected = cases.map(|(_, label)| format!("{{prefix=\"{label}\"}} 1"));
+    assert_eq!(prefix_keys(&member.endpoint()).await, expected.into());
 }

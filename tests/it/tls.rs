@@ -527,3 +527,40 @@ async fn what_cannot_be_served_is_told_at_the_start() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metrics_listener_names_no_keys_if_clients_need_certificates() {
+    let certificates = Certificates::new();
+    certificates.issue("server", "ca", "server");
+    certificates.issue("client", "ca", "client");
+    let path = |name: &str| certificates.path(name);
+    let client = certificates.trusting("ca", Some("client"));
+    // The key is "/secret/k".
+    let put = ["--data", r#"{"key": "L3NlY3JldC9r"}"#].map(str::to_owned);
+    let put = [client.as_slice(), put.as_slice()].concat();
+    for opts_in in [false, true] {
+        let listener = format!("127.0.0.1:{}", free_port());
+        let flags = [
+            "--cert-file",
+            &path("server.crt"),
+            "--key-file",
+            &path("server.key"),
+            "--trusted-ca-file",
+            &path("ca.crt"),
+            &format!("--listen-metrics-urls=http://{listener}"),
+            &format!("--metrics-key-prefixes={opts_in}"),
+        ];
+        let secure = Secure::start(Product::Holdfast, &flags);
+        assert_eq!(secure.ask_until(&put, "/v3/kv/put").await.status, 200);
+        holdfast_tests::cluster::retry(async || {
+            let metrics = secure.ask_until(&client, "/metrics").await;
+            let is_counted = metrics.text().contains("/secret/");
+            is_counted
+                .then_some(())
+                .ok_or_else(|| tonic::Status::unavailable("not counted yet"))
+        })
+        .await;
+        let metrics = holdfast_tests::http::request("GET", &listener, "/metrics").body;
+        assert_eq!(metrics.contains("/secret/"), opts_in, "{metrics}");
+    }
+}

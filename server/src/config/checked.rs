@@ -168,6 +168,8 @@ pub struct Config {
     pub log_outputs: Vec<LogOutput>,
     /// How detailed the metrics are.
     pub metrics: MetricsDetail,
+    /// Whether the metrics name key prefixes even if clients must authenticate.
+    pub metrics_key_prefixes: bool,
     /// Additional addresses for metrics and health checks.
     pub listen_metrics_urls: Vec<MetricsUrl>,
     /// Notes to log as soon as the log is open.
@@ -385,11 +387,8 @@ impl Config {
             log_level: log_level(settings)?,
             log_format: log_format(settings)?,
             log_outputs: log_outputs(settings)?,
-            // As in etcd, any other value means basic.
-            metrics: match flags::METRICS.text(settings) {
-                "extensive" => MetricsDetail::Extensive,
-                _ => MetricsDetail::Basic,
-            },
+            metrics: metrics_detail(settings),
+            metrics_key_prefixes: flags::METRICS_KEY_PREFIXES.read(settings)?,
             listen_metrics_urls: urls(settings, flags::LISTEN_METRICS_URLS, MetricsUrl::to_listen)?,
             name,
             notes: {
@@ -472,6 +471,14 @@ fn advertise_client_urls(settings: &Settings) -> Result<Vec<ClientUrl>, Refusal>
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
         )),
         _ => urls(settings, advertise, ClientUrl::to_advertise),
+    }
+}
+
+fn metrics_detail(settings: &Settings) -> MetricsDetail {
+    match flags::METRICS.text(settings) {
+        "extensive" => MetricsDetail::Extensive,
+        // As in etcd, any other value means basic.
+        _ => MetricsDetail::Basic,
     }
 }
 

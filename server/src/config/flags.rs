@@ -242,6 +242,8 @@ flags! {
             "stderr, stdout or files to append to; default is stderr";
         METRICS: Text = "metrics" "basic|extensive" "basic",
             "extensive adds call durations by method";
+        METRICS_KEY_PREFIXES: Boolean = "metrics-key-prefixes" "BOOL" "false",
+            "name key prefixes in /metrics even if clients need a user or a certificate";
         LISTEN_METRICS_URLS: List = "listen-metrics-urls" "URL,…" "",
             "additional addresses that serve only /metrics and health checks";
     }

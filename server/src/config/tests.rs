@@ -102,6 +102,7 @@ fn without_settings_etcds_defaults_hold() {
         listen_client_http_urls: Vec::new(),
         enable_grpc_gateway: true,
         status_page: false,
+        metrics_key_prefixes: false,
         max_concurrent_streams: u32::MAX,
         grpc_keepalive_interval: Duration::from_secs(7200),
         grpc_keepalive_timeout: Duration::from_secs(20),
@@ -184,6 +185,9 @@ const ACCEPTED: &[Accepted] = &[
         c.enable_grpc_gateway = false;
     }),
     ("status-page", "true", |c| c.status_page = true),
+    ("metrics-key-prefixes", "true", |c| {
+        c.metrics_key_prefixes = true
+    }),
     (
         "feature-gates",
         "LeaseCheckpoint=true,AllAlpha=false",

@@ -25,6 +25,16 @@ pub trait Pages: Send + Sync + 'static {
     /// Updates the metrics that are only computed on demand. Called before each scrape.
     fn refresh_metrics(&self) {}
 
+    /// The metrics that name key prefixes, in the text format, if the callers of this listener may see them now.
+    fn prefix_metrics(&self) -> Option<String> {
+        None
+    }
+
+    /// The ids of the other members whose messages are arriving.
+    fn connected_peers(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
     /// Whether the member has a leader.
     fn has_leader(&self) -> bool;
 
@@ -169,7 +179,9 @@ pub(super) async fn answer(
     let path = uri.path();
     if path == "/metrics" {
         pages.refresh_metrics();
-        return with_type(StatusCode::OK, METRICS, pages.metrics().text());
+        let mut text = pages.metrics().text();
+        text.extend(pages.prefix_metrics());
+        return with_type(StatusCode::OK, METRICS, text);
     }
     let query = Query::parse(uri.query().unwrap_or_default());
     let Some(resource) = Resource::find(path, audience) else {

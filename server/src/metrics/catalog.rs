@@ -17,7 +17,6 @@ use super::durations::Durations;
 use super::exposition;
 use super::lease::LeaseMetrics;
 use super::peer::PeerMetrics;
-use super::prefixes::PrefixMetrics;
 use super::process::ProcessCollector;
 use super::requests::RequestMetrics;
 use super::watch::WatchMetrics;
@@ -45,8 +44,6 @@ pub struct Metrics {
     pub disk: DiskMetrics,
     /// Reclaimed space of the database.
     pub space: SpaceMetrics,
-    /// Sizes by prefix.
-    pub prefixes: PrefixMetrics,
     /// Bytes to and from clients.
     pub network: NetworkMetrics,
     /// Other members.
@@ -77,7 +74,6 @@ impl Metrics {
             lease: LeaseMetrics::new(&mut registry),
             disk: DiskMetrics::new(&mut registry),
             space: SpaceMetrics::new(&mut registry),
-            prefixes: PrefixMetrics::new(&mut registry),
             network: NetworkMetrics::new(&mut registry),
             peers: PeerMetrics::new(&mut registry),
             grpc: GrpcMetrics::new(&mut registry, detail),

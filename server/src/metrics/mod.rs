@@ -25,6 +25,6 @@ pub use durations::Durations;
 pub use lease::LeaseMetrics;
 pub(crate) use peer::InFlight;
 pub use peer::PeerMetrics;
-pub use prefixes::PrefixMetrics;
+pub(crate) use prefixes::prefix_metrics;
 pub use requests::{RequestKind, RequestMetrics};
 pub use watch::WatchMetrics;

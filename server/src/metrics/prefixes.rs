@@ -1,67 +1,64 @@
 //! `holdfast_prefix_*`: what fills the database. etcd has no such metrics.
+//!
+//! They are the only metrics that name keys, so they are not in the registry that every scrape gets.
+
+use std::sync::atomic::AtomicU64;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::catalog::{Labels, add};
+use super::exposition;
 use crate::usage::Sum;
 
-/// The sizes of the largest prefixes.
-#[derive(Debug)]
-pub struct PrefixMetrics {
-    keys: Family<Labels, Gauge>,
-    bytes: Family<Labels, Gauge>,
-    past_bytes: Family<Labels, Gauge>,
-    writes: Family<Labels, Gauge>,
+/// The sizes of prefixes in Prometheus' text format.
+pub(crate) fn prefix_metrics(sizes: &[(Vec<u8>, Sum)]) -> String {
+    let mut registry = Registry::default();
+    let mut gauges = |name: &str, help: &str, value: fn(&Sum) -> u64| {
+        let family = Family::<Labels, Gauge<u64, AtomicU64>>::default();
+        let family = add(&mut registry, name, help, family);
+        for (prefix, sum) in sizes {
+            let labels = vec![("prefix", label(prefix))];
+            family.get_or_create(&labels).set(value(sum));
+        }
+    };
+    gauges("holdfast_prefix_keys", "Keys with this prefix", |sum| {
+        sum.keys
+    });
+    gauges(
+        "holdfast_prefix_bytes",
+        "Size of these keys and their current values",
+        |sum| sum.bytes,
+    );
+    gauges(
+        "holdfast_prefix_past_bytes",
+        "Size of their past versions, which compactions remove",
+        |sum| sum.past_bytes,
+    );
+    gauges(
+        "holdfast_prefix_writes_last_minute",
+        "Writes in the minute before they were counted",
+        |sum| sum.writes_last_minute,
+    );
+    exposition::text(&registry).expect("writing to a String succeeds")
 }
 
-impl PrefixMetrics {
-    pub(super) fn new(r: &mut Registry) -> PrefixMetrics {
-        PrefixMetrics {
-            keys: add(
-                r,
-                "holdfast_prefix_keys",
-                "Keys that begin with this",
-                Family::default(),
-            ),
-            bytes: add(
-                r,
-                "holdfast_prefix_bytes",
-                "Size of these keys and their current values",
-                Family::default(),
-            ),
-            past_bytes: add(
-                r,
-                "holdfast_prefix_past_bytes",
-                "Size of their past versions, which compactions remove",
-                Family::default(),
-            ),
-            writes: add(
-                r,
-                "holdfast_prefix_writes_last_minute",
-                "Writes in the minute before they were counted",
-                Family::default(),
-            ),
-        }
-    }
-
-    /// Replaces all sizes.
-    pub(crate) fn show(&self, sizes: &[(Vec<u8>, Sum)]) {
-        for family in [&self.keys, &self.bytes, &self.past_bytes, &self.writes] {
-            family.clear();
-        }
-        for (prefix, sum) in sizes {
-            let labels = vec![("prefix", String::from_utf8_lossy(prefix).into_owned())];
-            for (family, value) in [
-                (&self.keys, sum.keys),
-                (&self.bytes, sum.bytes),
-                (&self.past_bytes, sum.past_bytes),
-                (&self.writes, sum.writes_last_minute),
-            ] {
-                let value = i64::try_from(value).unwrap_or(i64::MAX);
-                family.get_or_create(&labels).set(value);
+/// Writes control characters and invalid UTF-8 as `\xNN`. Backslashes too, so that no two prefixes share a label.
+fn label(prefix: &[u8]) -> String {
+    let escape = |label: &mut String, bytes: &[u8]| {
+        label.extend(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
+    };
+    let mut label = String::new();
+    for chunk in prefix.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            if character.is_control() || character == '\\' {
+                escape(&mut label, character.encode_utf8(&mut [0; 4]).as_bytes());
+            } else {
+                label.push(character);
             }
         }
+        escape(&mut label, chunk.invalid());
     }
+    label
 }
