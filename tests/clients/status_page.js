@@ -1,10 +1,94 @@
 // Uses the status page in a browser: status_page.js URL [USER:PASSWORD]
+// or, to stop the members of a cluster of three, the page's own first: status_page.js URL --faults NAME=PID...
 const assert = require('assert');
 const { existsSync } = require('fs');
 const path = require('path');
 const { chromium } = require('playwright-core');
 
-const [url, user] = process.argv.slice(2);
+const [url, user, ...processes] = process.argv.slice(2);
+
+const says = (page, id, text) => page.locator(`#${id}`, { hasText: text }).waitFor();
+const cells = (page, id) => page.locator(`#${id} tr`)
+  .evaluateAll((rows) => rows.map((row) => [...row.cells].map((cell) => cell.textContent).join('\t')));
+
+async function faults(page) {
+  const [own, second, third] = processes.map((text) => text.split('=')).map(([name, pid]) => ({ name, pid: Number(pid) }));
+  // Like a browser behind a tunnel to one member.
+  await page.route((to) => to.origin !== url, (route) => route.abort());
+  await page.goto(`${url}/status`);
+  await says(page, 'state', 'All is well.');
+  await says(page, 'updated', /^Last update: 20\S+ \S+ UTC$/);
+
+  process.kill(own.pid, 'SIGSTOP');
+  await says(page, 'state', /^This member is not responding\.$/);
+  const updated = await page.textContent('#updated');
+  process.kill(own.pid, 'SIGCONT');
+  await says(page, 'state', 'All is well.');
+  assert.notStrictEqual(await page.textContent('#updated'), updated);
+
+  process.kill(third.pid, 'SIGSTOP');
+  await says(page, 'state', new RegExp(`^${third.name} is down`));
+  const isDown = (await cells(page, 'members')).map((row) => row.split('\t')[1] === 'down');
+  assert.deepStrictEqual(isDown, [false, false, true]);
+
+  process.kill(second.pid, 'SIGKILL');
+  await says(page, 'state', `There is no leader. ${second.name} is down`);
+}
+
+async function tour(page) {
+  const rows = (id) => cells(page, id);
+
+  await page.goto(`${url}/status`);
+  if (user) {
+    const [name, password] = user.split(':');
+    await says(page, 'state', 'Sign in to continue.');
+    assert(!await page.isVisible('#content'));
+    for (const [given, answer] of [['wrong', 'authentication failed'], [password, 'All is well.']]) {
+      await page.fill('#user', name);
+      await page.fill('#password', given);
+      await page.click('#sign-in button');
+      await says(page, 'state', answer);
+    }
+  }
+  await says(page, 'state', 'All is well.');
+  assert(!await page.isVisible('#sign-in'));
+  const members = await rows('members');
+  assert.strictEqual(members.length, 2, members);
+  const roles = members.map((member) => member.split('\t')[1]).sort();
+  assert.deepStrictEqual(roles, ['follower', 'leader']);
+  await says(page, 'prefixes', '/app/');
+  const app = (await rows('prefixes')).find((row) => row.startsWith('/app/'));
+  assert.match(app, /^\/app\/\t19 B\t43 B\t1\t5$/);
+
+  const look = async (key, answer) => {
+    await page.fill('#key', key);
+    await page.click('#look-up button');
+    await says(page, 'about', answer);
+    return (await rows('versions')).map((row) => row.split('\t').at(-1));
+  };
+  assert.deepStrictEqual(await look('/app/config', '3 changes'), ['<b>2</b>', '1', '0']);
+  assert.deepStrictEqual(await look('/never', '0 changes'), []);
+  const compacted = '2 changes; versions replaced before revision 3 were compacted';
+  assert.deepStrictEqual(await look('/app/gone', compacted), ['key deleted', 'x']);
+  assert.deepStrictEqual(await look('often', 'The newest 100 of 120 changes'), [...Array(100).keys()].map((n) => `${119 - n}`));
+  if (user) {
+    await look('mine', '1 change');
+    assert.match((await rows('versions'))[0], /^20\S+ \S+ by root\t/);
+  }
+  await page.click('#prefixes a:text-is("/app/")');
+  await says(page, 'about', 'Keys with this prefix');
+  assert.deepStrictEqual(await page.locator('#keys li').allTextContents(), ['/app/config']);
+  await page.click('#keys a');
+  await says(page, 'about', '3 changes');
+  await page.evaluate(() => { location.hash = '#/a/100%/k'; });
+  await says(page, 'about', '0 changes');
+  assert.strictEqual(await page.inputValue('#key'), '/a/100%/k');
+  await says(page, 'space', 'of 2.0 GiB in use');
+  const clipped = await page.locator('.wide').evaluateAll((tables) => tables.filter((it) => it.scrollWidth > it.clientWidth).length);
+  assert.strictEqual(clipped, 0, 'columns are off screen');
+  const width = await page.evaluate(() => document.documentElement.scrollWidth);
+  assert.strictEqual(width, 360, 'the page is wider than a telephone');
+}
 
 async function main() {
   const installed = path.join(process.env.NODE_PATH, '../../chromium');
@@ -17,48 +101,7 @@ async function main() {
   page.on('request', (request) => {
     if (new URL(request.url()).hostname !== '127.0.0.1') problems.push(`asks ${request.url()}`);
   });
-  const rows = (id) => page.locator(`#${id} tr`).allInnerTexts();
-  const says = (id, text) => page.locator(`#${id}`, { hasText: text }).waitFor();
-
-  await page.goto(`${url}/status`);
-  if (user) {
-    const [name, password] = user.split(':');
-    await says('state', 'Sign in to go on.');
-    assert(!await page.isVisible('#content'));
-    for (const [given, answer] of [['wrong', 'authentication failed'], [password, 'All is well.']]) {
-      await page.fill('#user', name);
-      await page.fill('#password', given);
-      await page.click('#sign-in button');
-      await says('state', answer);
-    }
-  }
-  await says('state', 'All is well.');
-  assert(!await page.isVisible('#sign-in'));
-  const members = await rows('members');
-  assert.strictEqual(members.length, 2, members);
-  const roles = members.map((member) => member.split('\t')[1]).sort();
-  assert.deepStrictEqual(roles, ['follower', 'leader']);
-  await says('prefixes', '/app/');
-  const app = (await rows('prefixes')).find((row) => row.startsWith('/app/'));
-  assert.match(app, /^\/app\/\t19 B\t43 B\t1\t5$/);
-
-  const look = async (key, answer) => {
-    await page.fill('#key', key);
-    await page.click('#look-up button');
-    await says('about', answer);
-    return (await rows('versions')).map((row) => row.split('\t').at(-1));
-  };
-  assert.deepStrictEqual(await look('/app/config', '3 changes'), ['<b>2</b>', '1', '0']);
-  assert.deepStrictEqual(await look('/never', '0 changes'), []);
-  const compacted = '2 changes; versions replaced before revision 3 were compacted';
-  assert.deepStrictEqual(await look('/app/gone', compacted), ['deleted', 'x']);
-  assert.deepStrictEqual(await look('often', 'The newest 100 of 120 changes'), [...Array(100).keys()].map((n) => `${119 - n}`));
-  if (user) {
-    await look('mine', '1 change');
-    assert.match((await rows('versions'))[0], /^20\S+ \S+ by root\t/);
-  }
-  const width = await page.evaluate(() => document.documentElement.scrollWidth);
-  assert.strictEqual(width, 360, 'the page is wider than a telephone');
+  await (user === '--faults' ? faults(page) : tour(page));
   assert.deepStrictEqual(problems, []);
   await browser.close();
   console.log('ok');

@@ -11,13 +11,13 @@ use holdfast_tests::tools::{EtcdVersion, checkout};
 const OURS: Product = Product::Holdfast;
 
 /// Runs `tests/clients/status_page.js` with a browser.
-fn browse(member: &Member, user: &[&str]) {
+fn browse(member: &Member, arguments: &[&str]) {
     let modules = checkout().join("target/clients/node/node_modules");
     assert!(modules.exists(), "`make clients` installs what is missing");
     let output = Command::new("node")
         .arg(checkout().join("tests/clients/status_page.js"))
         .arg(member.url())
-        .args(user)
+        .args(arguments)
         .env("NODE_PATH", modules)
         .output()
         .expect("node can be run: `make deps` installs it");
@@ -61,6 +61,18 @@ async fn a_browser_shows_the_cluster_its_sizes_and_the_history_of_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
+    let cluster = Cluster::start(&[OURS; 3], &["--status-page"]).await;
+    let members = cluster.members.iter().enumerate();
+    let processes: Vec<String> = members
+        .map(|(number, member)| format!("n{}={}", number + 1, member.pid()))
+        .collect();
+    let mut arguments = vec!["--faults"];
+    arguments.extend(processes.iter().map(String::as_str));
+    browse(&cluster.members[0], &arguments);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_page_is_there_only_if_somebody_asks_for_it() {
     let member = Member::start(OURS).await;
     assert_eq!(curl(&[&format!("{}/status", member.url())]).status, 404);
@@ -71,7 +83,9 @@ async fn the_page_is_there_only_if_somebody_asks_for_it() {
         ("/status", 200),
         ("/status/page.js", 200),
         ("/status/page.css", 200),
-        ("/status/", 404),
+        ("/status/", 200),
+        ("/status/peers", 200),
+        ("/status/other", 404),
         ("/status/../metrics", 404),
     ] {
         let url = format!("{}{path}", member.url());

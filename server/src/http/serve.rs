@@ -259,7 +259,7 @@ where
         let served = AbortOnDropHandle::new(served).await;
         served.unwrap_or_else(gateway::failed).map(Answer::Gateway)
     } else if policy.status_page
-        && let Some(page) = status_page::answer(request.method(), request.uri().path())
+        && let Some(page) = status_page::answer(&*pages, request.method(), request.uri().path())
     {
         page.map(|body| Answer::Page(Full::new(body)))
     } else {

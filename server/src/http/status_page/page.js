@@ -1,9 +1,13 @@
 "use strict";
 
-const EVERY_MS = 5000;
-const PATIENCE_MS = 4000;
+const REFRESH_MS = 2000;
+const STATUS_TIMEOUT_MS = 4000;
+/** For requests that read the whole database. */
+const SCAN_TIMEOUT_MS = 60_000;
+const KEYS_MAX = 100;
 const VERSIONS_MAX = 100;
 const TEXT_MAX = 300;
+const PERMISSION_DENIED = 7;
 const UNAUTHENTICATED = 16;
 /** What etcd says to somebody who has not signed in. */
 const NO_USER = /user name is empty|invalid auth token/;
@@ -13,15 +17,17 @@ let token = "";
 
 class Refused extends Error {
   constructor({ code, message }) {
-    super(message || "the member has refused the request");
+    super(message || "the member rejected the request");
+    this.code = code;
     this.needsUser = code === UNAUTHENTICATED || NO_USER.test(this.message);
   }
 }
 
-async function call(path, request = {}, base = "", patience = 60_000) {
+/** Without a request (null), this is a GET. */
+async function call(path, request = {}, { base = "", timeout = SCAN_TIMEOUT_MS } = {}) {
   const headers = token ? { Authorization: token } : {};
-  const signal = AbortSignal.timeout(patience);
-  const response = await fetch(base + path, { method: "POST", headers, body: JSON.stringify(request), signal });
+  const init = request ? { method: "POST", headers, body: JSON.stringify(request) } : {};
+  const response = await fetch(base + path, { ...init, signal: AbortSignal.timeout(timeout) });
   const text = await response.text();
   if (response.ok) return JSON.parse(text);
   // The gateway refuses some certificates in plain words.
@@ -33,33 +39,45 @@ const toBytes = (base64 = "") => Uint8Array.from(atob(base64), (letter) => lette
 const toText = (bytes) => new TextDecoder().decode(bytes);
 
 function size(bytes) {
-  const units = ["B", "kB", "MB", "GB", "TB"];
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
   let number = Number(bytes);
   let unit = 0;
-  while (number >= 1000 && unit < units.length - 1) {
-    number /= 1000;
+  while (number >= 1024 && unit < units.length - 1) {
+    number /= 1024;
     unit += 1;
   }
-  return `${unit && number < 10 ? number.toFixed(1) : Math.round(number)} ${units[unit]}`;
+  return `${unit ? number.toFixed(1) : number} ${units[unit]}`;
 }
 
 function duration(seconds) {
   const [name, length] = [["day", 86400], ["hour", 3600], ["minute", 60]]
     .find(([, length]) => seconds >= 2 * length) ?? ["second", 1];
-  return `${Math.round(seconds / length)} ${name}s`;
+  return counted(Math.round(seconds / length), name);
 }
 
-/** Replaces the rows of a table. A cell is a text, or a text and a class. */
+const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
+const utc = (date) => date.toISOString().slice(0, 19).replace("T", " ");
+
+/** A link to a key or prefix; only text if it is not UTF-8, because it could not be looked up. */
+function link(key) {
+  if (key.includes("\ufffd")) return key;
+  return Object.assign(document.createElement("a"), { href: `#${encodeURIComponent(key)}`, textContent: key });
+}
+
+/** Replaces the rows of a table. A cell is a text or an element, or one of them and a class. */
 function fill(id, rows) {
+  const headings = at(id).parentElement.querySelectorAll("th");
   at(id).replaceChildren(...rows.map((cells) => {
     const row = document.createElement("tr");
-    for (const cell of cells) {
-      const [text, name] = Array.isArray(cell) ? cell : [cell, ""];
+    cells.forEach((cell, column) => {
+      const [content, name] = Array.isArray(cell) ? cell : [cell, ""];
       const data = document.createElement("td");
-      data.textContent = text;
+      data.append(content);
       data.className = name;
+      // Narrow screens show the heading in each cell.
+      data.dataset.heading = headings[column].textContent;
       row.append(data);
-    }
+    });
     return row;
   }));
 }
@@ -68,20 +86,40 @@ const number = (value) => [Number(value ?? 0).toLocaleString("en"), "number"];
 
 // Members and space
 
-async function statusOf(member, own) {
-  if (member.ID === own.header.member_id) return own;
-  for (const url of member.clientURLs ?? []) {
-    try {
-      return await call("/v3/maintenance/status", {}, url, PATIENCE_MS);
-    } catch { /* The next address may be the one that this browser reaches. */ }
+/** The details of other members by id, as far as this browser reaches them. They do not affect the headline. */
+const details = new Map();
+const pendingDetails = new Set();
+
+async function fetchDetails(member) {
+  if (pendingDetails.has(member.ID)) return;
+  pendingDetails.add(member.ID);
+  let found = null;
+  for (const base of member.clientURLs ?? []) {
+    const status = await call("/v3/maintenance/status", {}, { base, timeout: STATUS_TIMEOUT_MS }).catch(() => null);
+    // A URL such as localhost may lead this browser to another member.
+    if (status?.header.member_id === member.ID) {
+      found = status;
+      break;
+    }
   }
-  return null;
+  details.set(member.ID, found);
+  pendingDetails.delete(member.ID);
 }
 
-function role(member, status, leader) {
-  if (member.ID === leader) return "leader";
-  if (member.isLearner) return "learner";
-  return status ? "follower" : "not reached from this browser";
+const nameOf = (member) => member.name || `${BigInt(member.ID).toString(16)} (not started)`;
+
+function showMembers(members, own, down) {
+  const statusOf = (member) => (member.ID === own.header.member_id ? own : details.get(member.ID));
+  fill("members", members.map((member) => {
+    if (down.includes(member)) return [nameOf(member), ["down", "bad"], "", "", ""];
+    const role = member.isLearner ? "learner" : "follower";
+    const cells = [nameOf(member), member.ID === own.leader ? "leader" : role];
+    const status = statusOf(member);
+    if (!status) return [...cells, "", "", ""];
+    const newest = Math.max(...members.map((other) => Number(statusOf(other)?.raftIndex ?? 0)));
+    const behind = newest - Number(status.raftAppliedIndex ?? 0);
+    return [...cells, number(behind), [size(status.dbSize ?? 0), "number"], status.version];
+  }));
 }
 
 /** When the page began to look, and what was used then. */
@@ -96,34 +134,62 @@ function showSpace(status) {
   const [grown, seconds] = [used - first.used, now - first.now];
   if (quota && grown > 0 && seconds >= 60) {
     const left = Math.max(0, (quota - used) / (grown / seconds));
-    text += ` If it grows as in the last ${duration(seconds)}, it is full in ${duration(left)}.`;
+    text += ` At the rate of the last ${duration(seconds)}, it will be full in ${duration(left)}.`;
+  } else if (quota && seconds < 60) {
+    text += " A forecast follows in a minute if the database grows.";
   }
   at("space").textContent = text;
   at("meter").hidden = !quota;
   at("meter").value = quota ? used / quota : 0;
 }
 
-async function showMembers() {
-  const own = await call("/v3/maintenance/status");
-  const { members } = await call("/v3/cluster/member/list", { linearizable: false });
-  const name = members.find((member) => member.ID === own.header.member_id)?.name;
-  at("title").textContent = document.title = `Holdfast ${name ?? ""}`.trim();
-  const statuses = await Promise.all(members.map((member) => statusOf(member, own)));
-  const newest = Math.max(...statuses.map((status) => Number(status?.raftIndex ?? 0)));
-  fill("members", members.map((member, place) => {
-    const status = statuses[place];
-    const cells = [member.name || "not started", role(member, status, own.leader)];
-    if (!status) return [...cells, "", "", ""];
-    const behind = newest - Number(status.raftAppliedIndex ?? 0);
-    return [...cells, number(behind), [size(status.dbSize ?? 0), "number"], status.version];
-  }));
+/** The arguments of the last `showMembers`, for details that arrive later. */
+let latest = null;
+
+/** Updates the headline, the members and the space from what this page's own member reports. */
+async function showCluster() {
+  const quick = { timeout: STATUS_TIMEOUT_MS };
+  const [own, { members }, { connected }] = await Promise.all([
+    call("/v3/maintenance/status", {}, quick),
+    call("/v3/cluster/member/list", { linearizable: false }, quick),
+    call("/status/peers", null, quick),
+  ]);
+  members.sort((left, right) => nameOf(left).localeCompare(nameOf(right), "en", { numeric: true }));
+  const others = members.filter((member) => member.ID !== own.header.member_id);
+  const down = others.filter((member) => !connected.includes(member.ID));
+  const name = members.find((member) => !others.includes(member))?.name ?? "";
+
+  const problems = [];
+  if (!own.leader || own.leader === "0") problems.push("There is no leader.");
+  problems.push(...down.map((member) => `${nameOf(member)} is down or cut off from this member.`));
+  for (const error of own.errors ?? []) {
+    const [, id, alarm] = error.match(/^memberID:(\d+) alarm:(\w+)/) ?? [];
+    const member = members.find(({ ID }) => ID === id);
+    if (alarm) problems.push(`Alarm ${alarm}${member ? ` on ${nameOf(member)}` : ""}.`);
+    else if (!error.endsWith("no leader")) problems.push(`${error}.`);
+  }
+  if (problems.length === 0) {
+    // A member whose disk hangs, or whose leader has just frozen, still reports a leader.
+    await call("/v3/cluster/member/list", { linearizable: true }, quick).catch(() => {
+      problems.push("This member cannot complete a linearizable read.");
+    });
+  }
+
+  at("title").textContent = document.title = `Holdfast ${name}`.trim();
+  showState(problems.join(" ") || "All is well.", problems.length > 0);
+  at("updated").textContent = `Last update: ${utc(new Date())} UTC`;
   showSpace(own);
-  const problems = own.errors ?? [];
-  if (!own.leader || own.leader === "0") problems.push("there is no leader");
-  tell(problems.join("; ") || "All is well.", problems.length > 0);
+  latest = [members, own, down];
+  showMembers(...latest);
+  for (const member of others) {
+    if (down.includes(member)) details.delete(member.ID);
+    else fetchDetails(member).then(() => showMembers(...latest));
+  }
 }
 
 async function showPrefixes() {
+  at("sizes").textContent = "";
+  fill("prefixes", []);
   const { prefixes = [], more, all } = await call("/v3/holdfast/usage", { top: 20 });
   const row = (name, sum) => [
     name,
@@ -132,8 +198,8 @@ async function showPrefixes() {
     number(sum.keys),
     number(sum.writes_last_minute),
   ];
-  const rows = prefixes.map((sum) => row(toText(toBytes(sum.prefix)) || "no slash", sum));
-  rows.push(row(more ? `in all, with ${more} more` : "in all", all));
+  const rows = prefixes.map((sum) => row(sum.prefix ? link(toText(toBytes(sum.prefix))) : "(no prefix)", sum));
+  rows.push(row(Number(more ?? 0) ? `total, including ${more} more` : "total", all));
   fill("prefixes", rows);
 }
 
@@ -198,11 +264,31 @@ function shown(pair) {
 
 let lookUps = 0;
 
+/** Lists the first keys below a prefix that ends in a slash. */
+async function showKeys(prefix, own) {
+  const range = { key: toBase64(`${prefix}\0`), range_end: toBase64(`${prefix.slice(0, -1)}0`) };
+  const { kvs = [], count } = await call("/v3/kv/range", { ...range, keys_only: true, limit: KEYS_MAX });
+  if (own !== lookUps) return;
+  const items = kvs.map(({ key }) => link(toText(toBytes(key))));
+  if (count > kvs.length) items.push(`and ${count - kvs.length} more`);
+  at("keys").replaceChildren(...items.map((content) => {
+    const item = document.createElement("li");
+    item.append(content);
+    return item;
+  }));
+}
+
 async function showHistory(key) {
   lookUps += 1;
   const own = lookUps;
-  at("about").textContent = "Looking…";
+  at("about").textContent = key && "Loading…";
+  at("keys").replaceChildren();
   fill("versions", []);
+  if (!key) return;
+  // A user may have permission for this key alone.
+  if (key.endsWith("/")) await showKeys(key, own).catch((error) => {
+    if (error.code !== PERMISSION_DENIED) throw error;
+  });
   let request = { key: toBase64(key), newest: VERSIONS_MAX };
   const changes = [];
   let answer;
@@ -214,51 +300,81 @@ async function showHistory(key) {
     if (own !== lookUps) return;
   } while (answer.next);
   fill("versions", changes.reverse().map(({ event: { type, kv }, second, user }) => {
-    const time = second ? new Date(second * 1000).toISOString().slice(0, 19).replace("T", " ") : "";
+    const time = second ? utc(new Date(second * 1000)) : "";
     const about = user ? `${time} by ${user}` : time;
-    return [about, number(kv.mod_revision), [type === "DELETE" ? "deleted" : shown(kv), "value"]];
+    return [about, number(kv.mod_revision), type === "DELETE" ? ["key deleted", "deletion"] : [shown(kv), "value"]];
   }));
   const count = changes.length + Number(answer.left_out ?? 0);
-  const all = count === 1 ? "1 change" : `${count} changes`;
+  const all = counted(count, "change");
   const some = count > changes.length ? `The newest ${changes.length} of ${all}` : all;
   const compacted = Number(answer.compact_revision ?? 0);
   const before = compacted ? `; versions replaced before revision ${compacted} were compacted` : "";
-  at("about").textContent = `${some}${before}. Times are in UTC.`;
+  const isPrefix = count === 0 && at("keys").childElementCount > 0;
+  at("about").textContent = isPrefix ? "Keys with this prefix:" : `${some}${before}. Times are in UTC.`;
 }
 
 // What the user does
 
-function tell(text, isBad) {
-  at("state").textContent = text;
+function showState(text, isBad) {
+  // Screen readers announce every assignment.
+  if (at("state").textContent !== text) at("state").textContent = text;
   at("state").className = isBad ? "bad" : "";
 }
 
-/** Runs something; if it fails, `place` says why. */
-async function attempt(work, place) {
-  let needsUser = false;
-  try {
-    await work();
-  } catch (error) {
-    needsUser = Boolean(error.needsUser);
-    if (needsUser) tell(token ? "The session has ended." : "Sign in to go on.", true);
-    else if (place === "state") tell(error.message, true);
-    else at(place).textContent = error.message;
-  }
-  at("sign-in").hidden = !needsUser;
-  at("content").hidden = needsUser;
-  return !needsUser;
+function describe(error) {
+  if (error.name === "TimeoutError") return "This member is not responding.";
+  if (error.name === "TypeError") return `This member cannot be reached (${error.message}).`;
+  return error.message;
 }
 
-const showKey = () => {
-  const key = decodeURIComponent(location.hash.slice(1));
+/** Runs `work` and passes its error to `report`, unless the user must sign in. Returns whether it succeeded. */
+async function attempt(work, report) {
+  try {
+    await work();
+    return true;
+  } catch (error) {
+    if (error.needsUser) {
+      showState(token ? "Your session has expired. Sign in again." : "Sign in to continue.", true);
+      at("sign-in").hidden = false;
+      at("content").hidden = true;
+    } else {
+      report(error);
+    }
+    return false;
+  }
+}
+
+function showKey() {
+  let key = location.hash.slice(1);
+  try {
+    key = decodeURIComponent(key);
+  } catch { /* A link that was written by hand, with a literal percent sign. */ }
   at("key").value = key;
-  return key ? attempt(() => showHistory(key), "about") : true;
-};
+  return attempt(() => showHistory(key), (error) => {
+    const isDenied = error.code === PERMISSION_DENIED;
+    at("about").textContent = isDenied ? "You do not have permission to read this key." : describe(error);
+  });
+}
 
-const showSizes = () => attempt(showPrefixes, "prefixes");
+const showSizes = () => attempt(showPrefixes, (error) => {
+  at("sizes").textContent = error.code === PERMISSION_DENIED
+    ? "This table requires permission to read all keys. For the sizes below your prefix, run: holdfast du PREFIX"
+    : describe(error);
+});
 
-async function showAll() {
-  return await attempt(showMembers, "state") && await showSizes() && await showKey();
+let isRefreshing = false;
+
+async function refresh() {
+  if (isRefreshing || document.hidden || !at("sign-in").hidden) return;
+  isRefreshing = true;
+  const isCurrent = await attempt(showCluster, (error) => showState(describe(error), true));
+  isRefreshing = false;
+  at("content").classList.toggle("stale", !isCurrent);
+  if (isCurrent && at("content").hidden && at("sign-in").hidden) {
+    at("content").hidden = false;
+    showSizes();
+    showKey();
+  }
 }
 
 at("sign-in").addEventListener("submit", (event) => {
@@ -268,8 +384,9 @@ at("sign-in").addEventListener("submit", (event) => {
   call("/v3/auth/authenticate", { name, password }).then((answer) => {
     ({ token } = answer);
     at("password").value = "";
-    return showAll();
-  }).catch((error) => tell(error.message, true));
+    at("sign-in").hidden = true;
+    return refresh();
+  }).catch((error) => showState(describe(error), true));
 });
 at("look-up").addEventListener("submit", (event) => {
   event.preventDefault();
@@ -278,8 +395,14 @@ at("look-up").addEventListener("submit", (event) => {
   else location.hash = hash;
 });
 at("count").addEventListener("click", showSizes);
-addEventListener("hashchange", showKey);
-setInterval(() => {
-  if (!document.hidden && !at("content").hidden) attempt(showMembers, "state");
-}, EVERY_MS);
-showAll();
+addEventListener("hashchange", () => {
+  at("look-up").scrollIntoView();
+  showKey();
+});
+// A hidden tab is not updated, so it must not come back with an old verdict.
+document.addEventListener("visibilitychange", () => {
+  if (at("sign-in").hidden) showState("Loading…", false);
+  refresh();
+});
+setInterval(refresh, REFRESH_MS);
+refresh();
