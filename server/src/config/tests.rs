@@ -186,7 +186,7 @@ const ACCEPTED: &[Accepted] = &[
     }),
     ("status-page", "true", |c| c.status_page = true),
     ("metrics-key-prefixes", "true", |c| {
-        c.metrics_key_prefixes = true
+        c.metrics_key_prefixes = true;
     }),
     (
         "feature-gates",
@@ -498,6 +498,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
     ),
     ("enable-grpc-gateway", "perhaps", "expected true or false"),
     ("status-page", "perhaps", "expected true or false"),
+    ("metrics-key-prefixes", "perhaps", "expected true or false"),
     ("max-concurrent-streams", "-1", "from 0 to"),
     ("grpc-keepalive-interval", "soon", "expected a time"),
     (
