@@ -349,6 +349,8 @@ fn panels_of_the_dashboard_do_not_lie_on_each_other() {
         .filter_map(|v| v["name"].as_str())
         .collect();
     assert_eq!(names, ["datasource", "environment", "job"]);
+    // Grafana would use it for "All" instead of the jobs that have members, and so select every target.
+    assert_eq!(variables[2].get("allValue"), None);
 }
 
 /// The names of all metrics: those of the server, from the list in its tests, and those of the host.
