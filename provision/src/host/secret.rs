@@ -7,6 +7,11 @@ use crate::spec::SecretSource;
 
 /// The folders in which systemd looks for credentials.
 const STORES: [&str; 2] = ["/run/credstore", "/etc/credstore"];
+/// The units load `/etc/credstore/NAME` a second time, by its path, as `NAME@etc`: systemd before 251 does not search
+/// the stores. No configured name contains `@`.
+const BY_PATH_SUFFIX: &str = "@etc";
+/// The value that the units set for `NAME@etc` if the file does not exist.
+const PLACEHOLDER: &[u8] = b"-";
 
 /// Reads a secret.
 ///
@@ -15,20 +20,42 @@ const STORES: [&str; 2] = ["/run/credstore", "/etc/credstore"];
 pub(crate) fn read_secret(source: &SecretSource) -> Result<String, HostError> {
     let path = match source {
         SecretSource::File(path) => path.as_path().to_owned(),
-        SecretSource::Credential(name) => credential_path(name)?,
+        SecretSource::Credential(name) => {
+            let of_unit = std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
+            credential_path(name, of_unit.as_deref())?
+        }
     };
     std::fs::read_to_string(&path).map_err(file_error("read the secret", path.display()))
 }
 
 /// A unit gets the folder of its credentials through its environment. For commands in a terminal, the same file in
 /// systemd's credential store is used.
-fn credential_path(name: &str) -> Result<PathBuf, HostError> {
-    let given = std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
-    let folders = given
-        .into_iter()
-        .chain(STORES.iter().map(|store| Path::new(store).to_owned()));
-    let mut paths = folders.map(|folder| folder.join(name));
+fn credential_path(name: &str, of_unit: Option<&Path>) -> Result<PathBuf, HostError> {
+    let by_name = of_unit.map(|directory| directory.join(name));
+    let by_path = of_unit
+        .map(|directory| directory.join(format!("{name}{BY_PATH_SUFFIX}")))
+        .filter(|path| std::fs::read(path).is_ok_and(|content| content != PLACEHOLDER));
+    let stored = STORES.iter().map(|store| Path::new(store).join(name));
+    let mut paths = by_name.into_iter().chain(by_path).chain(stored);
     paths
         .find(|path| path.is_file())
         .ok_or_else(|| HostError::NoCredential(name.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credential_loaded_by_path_is_the_fallback_unless_it_is_the_placeholder() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let [by_name, by_path] = ["test-key", "test-key@etc"].map(|it| directory.path().join(it));
+        let found = || credential_path("test-key", Some(directory.path())).ok();
+        std::fs::write(&by_path, "-").expect("placeholder");
+        assert_eq!(found(), None);
+        std::fs::write(&by_path, "secret").expect("credential");
+        assert_eq!(found(), Some(by_path));
+        std::fs::write(&by_name, "secret").expect("credential");
+        assert_eq!(found(), Some(by_name));
+    }
 }
