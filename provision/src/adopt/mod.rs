@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use crate::member::{PeerMember, TlsFiles};
-use crate::spec::{LeafRole, is_free_flag};
+use crate::spec::{API_SERVER_CLIENT, LeafRole, is_free_flag};
 
 #[cfg(test)]
 mod tests;
@@ -145,6 +145,20 @@ impl Settings {
         of_members.filter(|path| Some(path) != self.authorities().as_ref())
     }
 
+    /// kubeadm's certificate directory, if this is the etcd of a control plane host and uses the files there.
+    fn kubeadm_dir(&self) -> Option<PathBuf> {
+        let dir = self.authorities()?.parent()?.parent()?.to_owned();
+        let file = |name: &str| dir.join("etcd").join(name);
+        let pair = |name: &str| Some((file(&format!("{name}.crt")), file(&format!("{name}.key"))));
+        let is_kubeadms = self.authorities()? == file("ca.crt")
+            && self.peer_authorities().is_none()
+            && self.pair("") == pair("server")
+            && self.pair("peer-") == pair("peer")
+            && file("healthcheck-client.crt").exists()
+            && dir.join(format!("{API_SERVER_CLIENT}.crt")).exists();
+        is_kubeadms.then_some(dir)
+    }
+
     /// Certificates and keys to copy, so that the service can read them.
     ///
     /// # Errors
@@ -239,6 +253,11 @@ impl Settings {
         }
         if self.peer_authorities().is_some() {
             table.add("tls", "peer_ca", text(PEER_CA));
+        }
+        if let Some(dir) = self.kubeadm_dir() {
+            table.add("tls", "kubeadm_dir", text(&dir.display().to_string()));
+            // As kubeadm, whose upgrades renew them again after `adopt --back`.
+            table.add("tls", "validity", text("365d"));
         }
         Ok(())
     }

@@ -95,6 +95,28 @@ fn what_etcd_was_started_with_becomes_a_configuration() {
 }
 
 #[test]
+fn certificates_are_renewed_only_in_the_layout_of_a_kubeadm_control_plane() {
+    let root = tempfile::tempdir().expect("temporary directory");
+    let etcd = root.path().join("etcd");
+    std::fs::create_dir(&etcd).expect("directory");
+    std::fs::write(etcd.join("healthcheck-client.crt"), "").expect("file");
+    let kubeadm_dir = |peer: &str| {
+        let etcd = etcd.display();
+        let arguments = format!(
+            "--listen-client-urls=https://10.0.0.1:2379 --advertise-client-urls=https://10.0.0.1:2379 \
+             --trusted-ca-file={etcd}/ca.crt --cert-file={etcd}/server.crt --key-file={etcd}/server.key \
+             --peer-cert-file={etcd}/{peer}.crt --peer-key-file={etcd}/{peer}.key"
+        );
+        let spec = spec_of(&arguments.split(' ').collect::<Vec<_>>(), &[]);
+        spec.tls.kubeadm_dir.map(|dir| dir.as_path().to_owned())
+    };
+    assert_eq!(kubeadm_dir("peer"), None);
+    std::fs::write(root.path().join("apiserver-etcd-client.crt"), "").expect("file");
+    assert_eq!(kubeadm_dir("peer").as_deref(), Some(root.path()));
+    assert_eq!(kubeadm_dir("other"), None);
+}
+
+#[test]
 fn what_has_no_counterpart_is_refused() {
     for (arguments, why) in [
         (

@@ -217,11 +217,11 @@ fn tell_kubeadm(endpoints: &[String], output: &Output) {
             StepStatus::Changed,
             "kubeadm's configuration has an external etcd now, so that kubeadm upgrade and join go on working".to_owned(),
         ),
-        Recorded::Before => return,
+        Recorded::Unchanged => return,
         Recorded::Not(why) => (
             StepStatus::Warning,
             format!(
-                "kubeadm's configuration could not be changed ({why}). Before the next kubeadm upgrade or join, run kubectl --namespace=kube-system edit configmap kubeadm-config, and replace the section etcd by:\n{}",
+                "kubeadm's configuration could not be changed ({why}). Before the next kubeadm upgrade or join, run kubectl --namespace=kube-system edit configmap kubeadm-config, keep a copy of the section etcd for provision adopt --back, and replace it by:\n{}",
                 kubeadm::section(endpoints)
             ),
         ),
@@ -338,7 +338,12 @@ fn show(found: &Found, output: &Output) {
     let Found { etcd, spec, .. } = found;
     output.line(&found.text);
     let mut steps = vec![format!("write this to {}", paths::CONFIG_FILE)];
-    if !found.certificates.is_empty() {
+    if let Some(dir) = &spec.tls.kubeadm_dir {
+        steps.push(format!(
+            "copy its certificates to {}; holdfast-cert-renew.timer renews them and that of the API server in {dir}, because kubeadm no longer will",
+            spec.tls.dir
+        ));
+    } else if !found.certificates.is_empty() {
         steps.push(format!(
             "copy its certificates to {}; copy them again when they are renewed",
             spec.tls.dir

@@ -9,17 +9,19 @@ use serde_json::json;
 
 use super::adopt::{failed, reason, server_tool};
 use super::confirm::{PlannedStep, is_answered_yes, planned, show_steps};
+use super::kubeadm::{self, Recorded};
 use super::prepare::{WhenMissing, configuration, lock_host, prepare};
 use super::way_back::WayBack;
 use super::{CommandError, apply, backup, plan, restart};
 use crate::commands::arguments::Global;
 use crate::exit_code::Exit;
-use crate::host::{Host, HostError, RunningEtcd, file_error, sync_parent};
-use crate::member::{Address, Client};
-use crate::output::Output;
+use crate::host::{Host, HostError, Keeper, RunningEtcd, file_error, sync_parent};
+use crate::member::{Address, Client, runs_holdfast};
+use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::plan::Goal;
 use crate::rolling::{self, RealFleet, RollingError, Work};
+use crate::spec::Spec;
 
 const PHASE: &str = "adopt";
 /// The members report their versions within seconds.
@@ -70,7 +72,7 @@ pub(super) fn run(
     if is_unfinished {
         let _host = lock_host(global)?;
         way_back.go(global)?;
-        return finish(&way_back, &door, output);
+        return finish(&way_back, &spec, output);
     }
     let lock = restart::turn(&spec, &door, options.wait, PHASE, output)?;
     backup::first(global, &door, paths::SERVER_BINARY.as_ref(), output)?;
@@ -92,7 +94,7 @@ pub(super) fn run(
         work: &mut work,
     };
     rolling::on_trial(&mut fleet, spec.defrag.settle.as_duration())?;
-    finish(&way_back, &door, output)
+    finish(&way_back, &spec, output)
 }
 
 fn steps(way_back: &WayBack, lower: Option<&str>) -> Vec<PlannedStep> {
@@ -104,7 +106,10 @@ fn steps(way_back: &WayBack, lower: Option<&str>) -> Vec<PlannedStep> {
         "start holdfast again if etcd does not become healthy".to_owned(),
         format!("move {} to {}", paths::CONFIG_FILE, aside().display()),
     ];
-    let all = before.into_iter().chain(lower).chain(after);
+    let record = (way_back.keeper == Keeper::StaticPod).then(|| {
+        "restore the local etcd in kubeadm's configuration, if this is the last host".to_owned()
+    });
+    let all = before.into_iter().chain(lower).chain(after).chain(record);
     all.map(|step| (PHASE, step)).collect()
 }
 
@@ -141,12 +146,15 @@ fn numbers(version: &str) -> Option<(u64, u64)> {
     Some((next()?, next()?))
 }
 
-fn finish(way_back: &WayBack, door: &Address, output: &Output) -> Result<Exit, CommandError> {
-    let status = Client::connect(door)?.status()?;
+fn finish(way_back: &WayBack, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
+    let status = Client::connect(&Address::local(spec))?.status()?;
     // Without it, no later command starts holdfast beside etcd.
     let (from, to) = (paths::CONFIG_FILE, aside());
     std::fs::rename(from, &to).map_err(file_error("move", from))?;
     sync_parent(&to)?;
+    if way_back.keeper == Keeper::StaticPod {
+        restore_kubeadm_record(spec, output);
+    }
     let member = format!("{:x}", status.member_id);
     output.result(json!({ "changed": true, "member_id": member, "version": status.version }));
     output.line(&format!(
@@ -154,6 +162,51 @@ fn finish(way_back: &WayBack, door: &Address, output: &Output) -> Result<Exit, C
         status.version, way_back.keeper
     ));
     Ok(Exit::Done)
+}
+
+/// kubeadm upgrades etcd and renews its certificates only if its record has a local etcd, which needs a static pod on
+/// every host.
+fn restore_kubeadm_record(spec: &Spec, output: &Output) {
+    let recorded = match holdfast_member(spec) {
+        Ok(Some(name)) => {
+            let text = format!(
+                "kubeadm's configuration keeps its external etcd until the last host has returned: {name} still runs holdfast. Until then, nothing renews this host's certificates for etcd"
+            );
+            return output.log(StepStatus::Pending, PHASE, &text, json!({}));
+        }
+        Ok(None) => kubeadm::restore(),
+        Err(why) => Recorded::Not(why),
+    };
+    let (status, text) = match recorded {
+        Recorded::Changed => (
+            StepStatus::Changed,
+            "kubeadm's configuration has its local etcd again, so kubeadm upgrades it and renews its certificates. See when they expire: kubeadm certs check-expiration".to_owned(),
+        ),
+        Recorded::Unchanged => return,
+        Recorded::Not(why) => (
+            StepStatus::Warning,
+            format!(
+                "kubeadm's configuration was not restored ({why}), so kubeadm neither upgrades etcd nor renews its certificates. Once all hosts run etcd, run kubectl --namespace=kube-system edit configmap kubeadm-config, and replace the section etcd by that of the ConfigMap {}, or by:\netcd:\n  local:\n    dataDir: {}",
+                kubeadm::SAVED, spec.data_dir
+            ),
+        ),
+    };
+    output.log(status, PHASE, &text, json!({}));
+}
+
+/// The name of a member that runs holdfast; `None` only if all members respond as etcd.
+fn holdfast_member(spec: &Spec) -> Result<Option<String>, String> {
+    let members = Client::connect(&Address::local(spec)).and_then(|mut client| client.members());
+    let mut unreachable = None;
+    for member in members.map_err(|error| error.to_string())? {
+        let mut urls = member.client_urls.iter().filter_map(|url| url.parse().ok());
+        match urls.find_map(|url| runs_holdfast(&Address::of(spec, url))) {
+            Some(true) => return Ok(Some(member.name)),
+            Some(false) => {}
+            None => unreachable = Some(format!("member {} does not respond", member.name)),
+        }
+    }
+    unreachable.map_or(Ok(None), Err)
 }
 
 /// Where the configuration is kept.
@@ -202,7 +255,42 @@ impl Work for GiveBack<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::numbers;
+    use super::{Address, holdfast_member, numbers};
+    use crate::member::started::{Started, free_ports};
+
+    #[test]
+    fn last_host_has_not_returned_while_a_member_runs_holdfast_or_is_down() {
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let urls = free_ports::<6>().map(|port| format!("http://127.0.0.1:{port}"));
+        let initial = [0, 1, 2].map(|at| format!("n{at}={}", urls[3 + at]));
+        let spec = |at: usize| {
+            let text = format!("schema = 1\n[listen]\nclient = [\"{}\"]\n", urls[at]);
+            crate::spec::parse(&text, None).expect("valid")
+        };
+        let mut members = Vec::from([0, 1, 2].map(|at| {
+            let environment = [
+                ("ETCD_LISTEN_CLIENT_URLS", urls[at].clone()),
+                ("ETCD_ADVERTISE_CLIENT_URLS", urls[at].clone()),
+                ("ETCD_LISTEN_PEER_URLS", urls[3 + at].clone()),
+                ("ETCD_INITIAL_ADVERTISE_PEER_URLS", urls[3 + at].clone()),
+                ("ETCD_INITIAL_CLUSTER", initial.join(",")),
+            ];
+            let start = if at == 2 {
+                Started::start
+            } else {
+                Started::start_etcd
+            };
+            start(&format!("n{at}"), directory.path(), &environment)
+        }));
+        for (at, member) in members.iter_mut().enumerate() {
+            member.wait(&Address::local(&spec(at)));
+        }
+        assert_eq!(holdfast_member(&spec(0)), Ok(Some("n2".to_owned())));
+        drop(members.pop());
+        members[0].wait(&Address::local(&spec(0)));
+        let unknown = Err("member n2 does not respond".to_owned());
+        assert_eq!(holdfast_member(&spec(0)), unknown);
+    }
 
     #[test]
     fn versions_are_compared_by_their_first_two_numbers() {

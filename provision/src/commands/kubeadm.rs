@@ -3,52 +3,104 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::host::Child;
+use crate::clock;
+use crate::host::{Child, ChildError};
 
 const ADMIN: &str = "/etc/kubernetes/admin.conf";
 const LIMIT: Duration = Duration::from_secs(60);
+/// The API server needs some seconds to reconnect after its member has restarted.
+const RECONNECT_LIMIT: Duration = Duration::from_secs(30);
+/// The `ConfigMap` with the record.
+const RECORD: &str = "kubeadm-config";
+/// The `ConfigMap` with the record from before the adoption. It is in the cluster, because any host may return last.
+pub(super) const SAVED: &str = "kubeadm-config-before-holdfast";
 
 /// What was done with the record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Recorded {
-    /// It names the members now.
     Changed,
-    /// It already had an external etcd.
-    Before,
+    /// It already had that kind of etcd.
+    Unchanged,
     /// An operator must change it, because of this.
     Not(String),
 }
 
-/// Records the members with these client URLs as an external etcd.
+/// Records the members with these client URLs as an external etcd, and saves the old record.
 pub(super) fn record(endpoints: &[String]) -> Recorded {
-    let kubectl = |arguments: &[&str]| {
-        let child = Child::new("kubectl").limit(LIMIT);
-        let child = child.args(["--kubeconfig", ADMIN, "--namespace=kube-system"]);
-        let ended = child.args(arguments).succeed();
-        ended.map(|ended| ended.output)
+    let change = || {
+        let current = get(RECORD)?;
+        let Some(changed) = with_external(&current, endpoints) else {
+            return Ok(Recorded::Unchanged);
+        };
+        kubectl(&["delete", "configmap", SAVED, "--ignore-not-found"])?;
+        let content = format!("--from-literal=ClusterConfiguration={current}");
+        kubectl(&["create", "configmap", SAVED, &content])?;
+        patch(&changed)?;
+        Ok(Recorded::Changed)
     };
+    change().unwrap_or_else(Recorded::Not)
+}
+
+/// Puts the saved section `etcd` back. The rest of the record stays, as upgrades may have changed it.
+pub(super) fn restore() -> Recorded {
+    let change = || {
+        let current = get(RECORD)?;
+        let (rest, section) = split(&current);
+        if !is_external(&section) {
+            return Ok(Recorded::Unchanged);
+        }
+        let saved = get(SAVED)?;
+        if saved.is_empty() {
+            return Err("it has an external etcd, and no earlier section was saved".to_owned());
+        }
+        patch(&(rest + &saved_section(&saved, &current)?))?;
+        // A leftover is harmless: the next adoption replaces it.
+        let _ = kubectl(&["delete", "configmap", SAVED, "--ignore-not-found"]);
+        Ok(Recorded::Changed)
+    };
+    change().unwrap_or_else(Recorded::Not)
+}
+
+fn run(arguments: &[&str]) -> Result<String, ChildError> {
+    let child = Child::new("kubectl").limit(LIMIT);
+    let child = child.args(["--kubeconfig", ADMIN, "--namespace=kube-system"]);
+    Ok(child.args(arguments).succeed()?.output)
+}
+
+fn kubectl(arguments: &[&str]) -> Result<String, String> {
+    run(arguments).map_err(|error| error.to_string())
+}
+
+/// The `ClusterConfiguration` in a `ConfigMap`; empty if that does not exist.
+fn get(name: &str) -> Result<String, String> {
     let path = "jsonpath={.data.ClusterConfiguration}";
-    let found = match kubectl(&["get", "configmap", "kubeadm-config", "-o", path]) {
-        Ok(found) => found,
-        Err(error) => return Recorded::Not(error.to_string()),
-    };
-    let Some(changed) = with_external(&found, endpoints) else {
-        return Recorded::Before;
-    };
-    let patch = json!({ "data": { "ClusterConfiguration": changed } }).to_string();
-    match kubectl(&[
+    let arguments = ["get", "configmap", name, "--ignore-not-found", "-o", path];
+    let found = clock::wait_for(RECONNECT_LIMIT, || match run(&arguments) {
+        Err(ChildError::Failed { .. }) if std::path::Path::new(ADMIN).exists() => None,
+        result => Some(result.map_err(|error| error.to_string())),
+    });
+    let found = found.unwrap_or_else(|| kubectl(&arguments))?;
+    if found.is_empty() && name == RECORD {
+        return Err(format!(
+            "the ConfigMap {RECORD} has no ClusterConfiguration"
+        ));
+    }
+    Ok(found)
+}
+
+fn patch(configuration: &str) -> Result<(), String> {
+    let patch = json!({ "data": { "ClusterConfiguration": configuration } }).to_string();
+    kubectl(&[
         "patch",
         "configmap",
-        "kubeadm-config",
+        RECORD,
         "--type=merge",
         "--patch",
         &patch,
-    ]) {
-        Ok(_) => Recorded::Changed,
-        Err(error) => Recorded::Not(error.to_string()),
-    }
+    ])
+    .map(drop)
 }
 
 /// The section for an external etcd, with the certificates that kubeadm made for the API server.
@@ -62,23 +114,56 @@ pub(super) fn section(endpoints: &[String]) -> String {
 
 /// Replaces the section `etcd`; `None` if it is about an external one already.
 fn with_external(configuration: &str, endpoints: &[String]) -> Option<String> {
-    let mut rest = String::new();
+    let (rest, old) = split(configuration);
+    (!is_external(&old)).then(|| rest + &section(endpoints))
+}
+
+/// Everything but the section `etcd`, and that section.
+fn split(configuration: &str) -> (String, String) {
+    let (mut rest, mut section) = (String::new(), String::new());
     let mut is_in_section = false;
     for line in configuration.lines() {
-        let is_inner = line.starts_with([' ', '-']) || line.trim().is_empty();
-        is_in_section = match is_inner {
-            true => is_in_section,
-            false => line.trim_end() == "etcd:" || line.starts_with("etcd: "),
+        if !line.starts_with([' ', '-', '#']) && !line.trim().is_empty() {
+            is_in_section = line.trim_end() == "etcd:" || line.starts_with("etcd: ");
+        }
+        let part = if is_in_section {
+            &mut section
+        } else {
+            &mut rest
         };
-        if is_in_section && line.trim_end() == "  external:" {
-            return None;
-        }
-        if !is_in_section {
-            rest.push_str(line);
-            rest.push('\n');
-        }
+        part.push_str(line);
+        part.push('\n');
     }
-    Some(rest + &section(endpoints))
+    (rest, section)
+}
+
+fn is_external(section: &str) -> bool {
+    parse(section).is_ok_and(|parsed| parsed["etcd"]["external"].is_object())
+}
+
+fn parse(yaml: &str) -> Result<Value, String> {
+    serde_saphyr::from_str(yaml).map_err(|error| format!("it is not valid YAML: {error}"))
+}
+
+/// The section `etcd` of the `saved` record, in the API version of the `current` one.
+fn saved_section(saved: &str, current: &str) -> Result<String, String> {
+    let version = |record: &Value| record["apiVersion"].as_str().unwrap_or_default().to_owned();
+    let mut old = parse(saved)?;
+    let (from, to) = (version(&old), version(&parse(current)?));
+    if from == to {
+        return Ok(split(saved).1);
+    }
+    if (from.as_str(), to.as_str()) != ("kubeadm.k8s.io/v1beta3", "kubeadm.k8s.io/v1beta4") {
+        return Err(format!("it is in {to}, but the saved section in {from}"));
+    }
+    // The only difference in this section: the map of arguments became a list.
+    if let Some(arguments) = old.pointer_mut("/etcd/local/extraArgs") {
+        let pairs = arguments.as_object().into_iter().flatten();
+        let list = pairs.map(|(name, value)| json!({ "name": name, "value": value }));
+        *arguments = list.collect();
+    }
+    // JSON is valid YAML.
+    Ok(format!("etcd: {}\n", old["etcd"]))
 }
 
 #[cfg(test)]
@@ -93,5 +178,25 @@ mod tests {
         assert!(after.starts_with("apiVersion: kubeadm.k8s.io/v1beta4\ndns: {}\nkind: ClusterConfiguration\nkubernetesVersion: v1.37.3\netcd:\n  external:\n"), "{after}");
         assert!(after.ends_with("    endpoints:\n    - https://10.0.0.1:2379\n"));
         assert_eq!(with_external(&after, &endpoints), None);
+    }
+
+    #[test]
+    fn saved_section_is_restored_in_the_current_api_version() {
+        let section = "etcd:\n  local:\n    dataDir: /srv/etcd\n    extraArgs:\n      snapshot-count: \"5\"\n    serverCertSANs:\n    - db.example\n";
+        let record = |version: &str, section: &str| {
+            format!("apiVersion: kubeadm.k8s.io/{version}\n{section}kind: ClusterConfiguration\n")
+        };
+        let saved = record("v1beta3", section);
+        let restored =
+            |version: &str| saved_section(&saved, &record(version, "etcd:\n  external: {}\n"));
+        assert_eq!(restored("v1beta3").as_deref(), Ok(section));
+        let converted = parse(&restored("v1beta4").expect("converted")).expect("YAML");
+        let expected = json!({
+            "dataDir": "/srv/etcd",
+            "extraArgs": [{ "name": "snapshot-count", "value": "5" }],
+            "serverCertSANs": ["db.example"],
+        });
+        assert_eq!(converted, json!({ "etcd": { "local": expected } }));
+        restored("v2").expect_err("an unknown version");
     }
 }

@@ -124,6 +124,11 @@ pub(crate) fn run(
 fn require_tls(spec: &Spec, command: &PkiCommand) -> Result<(), CommandError> {
     let message = match (spec.tls.mode, command) {
         (TlsMode::ClusterCa, _) | (TlsMode::Files, PkiCommand::Status) => return Ok(()),
+        (TlsMode::Files, PkiCommand::Renew(_) | PkiCommand::FinishRenewal)
+            if spec.tls.is_renewed() =>
+        {
+            return Ok(());
+        }
         (TlsMode::Off, _) => {
             "[tls] is off; set tls.mode = \"cluster-ca\" in the configuration, and https:// addresses in [listen]"
         }
@@ -304,6 +309,9 @@ fn renew(
 ) -> Result<Exit, CommandError> {
     let _lock = lock_host(global)?;
     let folder = Folder::of_host(&spec.tls);
+    if let Some(dir) = &spec.tls.kubeadm_dir {
+        return renew_kubeadm(dir.as_path(), &folder, spec, arguments, output);
+    }
     let (host, now) = (pki::host_name(), clock::unix_seconds());
     let made = match (arguments.new_keys, arguments.all) {
         (true, _) => pki::renew_all(&folder, spec, &host, now, Keys::Change)?,
@@ -317,6 +325,40 @@ fn renew(
     } else {
         output.line("The server reloads the new files by itself.");
     }
+    Ok(Exit::Done)
+}
+
+fn renew_kubeadm(
+    dir: &Path,
+    folder: &Folder,
+    spec: &Spec,
+    arguments: &RenewArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if arguments.new_keys {
+        return Err(CommandError::Usage(format!(
+            "--new-keys does not replace kubeadm's keys; replace the keys and certificates in {}, then run: provision pki renew",
+            dir.display()
+        )));
+    }
+    let now = clock::unix_seconds();
+    let renewal = pki::kubeadm::renew(dir, folder, &spec.tls, arguments.all, now);
+    for (path, change) in &renewal.changed {
+        let text = format!("{} {change}", path.display());
+        output.log(StepStatus::Changed, PHASE, &text, json!({ "file": path }));
+    }
+    if !renewal.errors.is_empty() {
+        let mut errors: Vec<String> = renewal.errors.iter().map(ToString::to_string).collect();
+        errors.sort();
+        errors.dedup();
+        return Err(PkiError::Refused(errors.join("\n")).into());
+    }
+    output.result(json!({ "made": renewal.changed.len() }));
+    output.line(if renewal.changed.is_empty() {
+        "No certificate is due."
+    } else {
+        "The server and the Kubernetes API server reload the new files automatically."
+    });
     Ok(Exit::Done)
 }
 
@@ -450,6 +492,7 @@ fn status(spec: &Spec, output: &Output) -> Exit {
                 TlsMode::ClusterCa => {
                     "provision pki init; or if another host signs: provision pki join TOKEN@HOST:2382, with the token that provision token create printed there"
                 }
+                _ if spec.tls.is_renewed() => "provision pki renew",
                 _ => "install new files; the server reloads them by itself",
             };
             output.line(&format!(

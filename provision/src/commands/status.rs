@@ -24,7 +24,7 @@ use crate::render::{
     ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER,
     METRICS_TIMER,
 };
-use crate::spec::{ByteSize, HttpUrl, Spec, TimeSpan, TlsMode};
+use crate::spec::{ByteSize, HttpUrl, Spec, TimeSpan};
 
 /// How long each member may take to respond.
 const LOOK_LIMIT: Duration = Duration::from_secs(3);
@@ -162,7 +162,7 @@ fn wanted_units(spec: &Spec) -> Vec<(&'static str, bool)> {
     if spec.backup.archive.enabled {
         wanted.push((ARCHIVE_UNIT, true));
     }
-    if spec.tls.mode == TlsMode::ClusterCa {
+    if spec.tls.is_renewed() {
         wanted.push((CERT_RENEW_TIMER, true));
     }
     wanted

@@ -73,11 +73,14 @@ impl Health {
 
 /// Whether the member runs holdfast, not etcd.
 pub(crate) fn is_holdfast(client: &Address) -> bool {
-    let answer = page(client, "/version", VERSION_LIMIT);
-    answer.is_ok_and(|page| {
-        let program = page.header("server");
-        program.is_some_and(|program| program.starts_with("holdfast/"))
-    })
+    runs_holdfast(client) == Some(true)
+}
+
+/// As [`is_holdfast`], but `None` if the member does not respond.
+pub(crate) fn runs_holdfast(client: &Address) -> Option<bool> {
+    let page = page(client, "/version", VERSION_LIMIT).ok()?;
+    let program = page.header("server");
+    Some(program.is_some_and(|program| program.starts_with("holdfast/")))
 }
 
 /// Requests the health of a member.

@@ -12,6 +12,7 @@ mod client;
 mod exchange;
 mod folder;
 mod hosts;
+pub(crate) mod kubeadm;
 mod leaf;
 mod names;
 mod pace;

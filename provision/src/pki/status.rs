@@ -1,9 +1,9 @@
 //! The state of all certificates of a host.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::names::told_names;
-use super::{Folder, Leaf, request};
+use super::{Folder, Leaf, kubeadm, request};
 use crate::spec::{LeafRole, Spec, TlsMode};
 
 /// With fewer days left, a certificate needs attention.
@@ -83,6 +83,8 @@ pub(crate) fn rows(folder: &Folder, spec: &Spec, host: &str, now: u64) -> Vec<Ro
             .iter()
             .map(|role| row(folder, spec, *role, host, now)),
     );
+    let of_api_server = spec.tls.api_server_certificate();
+    rows.extend(of_api_server.map(|path| api_server(path.as_path(), spec, now)));
     rows
 }
 
@@ -114,20 +116,42 @@ fn row(folder: &Folder, spec: &Spec, role: LeafRole, host: &str, now: u64) -> Ro
         Ok(None) => (None, vec![Flaw::Missing.of("the file is missing")]),
         Err(error) => (None, vec![Flaw::File.of(error.to_string())]),
     };
-    let renewal = match (spec.tls.mode, &leaf) {
-        (TlsMode::ClusterCa, Some(leaf)) => {
-            let at = u64::try_from(leaf.at_share(spec.tls.renew_at)).unwrap_or(0);
-            format!("holdfast-cert-renew.timer from {}", moment::shown(at))
-        }
-        (TlsMode::ClusterCa, None) => "provision pki renew".to_owned(),
-        (TlsMode::Files | TlsMode::Off, _) => "you".to_owned(),
-    };
     Row {
         path: folder.certificate_path(role),
         role: role.name(),
         days_left: leaf.as_ref().map(|leaf| leaf.days_left(now)),
+        renewal: renewal(spec, leaf.as_ref()),
         leaf,
-        renewal,
+        troubles,
+    }
+}
+
+fn renewal(spec: &Spec, leaf: Option<&Leaf>) -> String {
+    match leaf {
+        _ if !spec.tls.is_renewed() => "you".to_owned(),
+        Some(leaf) => {
+            let at = u64::try_from(leaf.at_share(spec.tls.renew_at)).unwrap_or(0);
+            format!("holdfast-cert-renew.timer from {}", moment::shown(at))
+        }
+        None => "provision pki renew".to_owned(),
+    }
+}
+
+/// The client certificate of the Kubernetes API server, which has no copy in `tls.dir`.
+fn api_server(path: &Path, spec: &Spec, now: u64) -> Row {
+    let (leaf, troubles) = match kubeadm::read_leaf(path) {
+        Ok(leaf) => {
+            let troubles = time_trouble(&leaf, now).into_iter().collect();
+            (Some(leaf), troubles)
+        }
+        Err(error) => (None, vec![Flaw::File.of(error.to_string())]),
+    };
+    Row {
+        path: path.to_owned(),
+        role: "apiserver",
+        days_left: leaf.as_ref().map(|leaf| leaf.days_left(now)),
+        renewal: renewal(spec, leaf.as_ref()),
+        leaf,
         troubles,
     }
 }

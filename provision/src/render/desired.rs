@@ -112,7 +112,7 @@ pub(crate) const DEFRAG_TIMER: &str = "holdfast-defrag.timer";
 pub(crate) const BACKUP_TIMER: &str = "holdfast-backup.timer";
 /// Runs permanently; only with `backup.archive`.
 pub(crate) const ARCHIVE_UNIT: &str = "holdfast-archive.service";
-/// See [`DEFRAG_TIMER`]; only with the cluster's own CA.
+/// See [`DEFRAG_TIMER`]; only with the cluster's own CA, or kubeadm's.
 pub(crate) const CERT_RENEW_TIMER: &str = "holdfast-cert-renew.timer";
 /// Runs on the host with the CA's key while a token is valid or hosts have joined. `provision token create` and
 /// `provision bootstrap` start it.
@@ -165,49 +165,7 @@ impl Desired {
 /// A value that one of the formats cannot represent.
 pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<Desired, RenderError> {
     let folders = folders(spec);
-    let mut units = vec![
-        DesiredUnit {
-            name: SERVER_UNIT,
-            enabled: true,
-        },
-        DesiredUnit {
-            name: DEFRAG_TIMER,
-            enabled: spec.defrag.enabled,
-        },
-        DesiredUnit {
-            name: BACKUP_TIMER,
-            enabled: spec.backup.enabled,
-        },
-        DesiredUnit {
-            name: DRILL_TIMER,
-            enabled: spec.drill.enabled,
-        },
-        DesiredUnit {
-            name: CHECK_TIMER,
-            enabled: spec.checks.enabled,
-        },
-        DesiredUnit {
-            name: METRICS_TIMER,
-            enabled: spec.alerts.textfile_dir.is_some(),
-        },
-    ];
-    if spec.backup.archive.enabled {
-        units.push(DesiredUnit {
-            name: ARCHIVE_UNIT,
-            enabled: true,
-        });
-    }
-    let renews = spec.tls.mode == TlsMode::ClusterCa;
-    if renews {
-        // Systemd skips the second one on hosts without the CA's key.
-        units.extend([CERT_RENEW_TIMER, PKI_UNIT].map(|name| DesiredUnit {
-            name,
-            enabled: true,
-        }));
-    }
-    if spec.cluster == Cluster::Unset {
-        units.iter_mut().for_each(|unit| unit.enabled = false);
-    }
+    let units = units(spec);
     let unit = |name: &str, content| DesiredFile {
         path: format!("{}/{name}", paths::UNIT_DIR),
         content,
@@ -304,15 +262,17 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<Desired, RenderE
         let text = templates::data_grow_service(spec)?;
         files.push(unit("holdfast-data-grow.service", text));
     }
-    if renews {
+    if spec.tls.is_renewed() {
         files.extend([
             unit(
                 "holdfast-cert-renew.service",
                 templates::cert_renew_service(spec)?,
             ),
             unit(CERT_RENEW_TIMER, templates::cert_renew_timer()?),
-            unit(PKI_UNIT, templates::pki_service(spec)?),
         ]);
+    }
+    if spec.tls.mode == TlsMode::ClusterCa {
+        files.push(unit(PKI_UNIT, templates::pki_service(spec)?));
     }
     Ok(Desired {
         data_dir: spec.data_dir.to_string(),
@@ -321,6 +281,54 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<Desired, RenderE
         units,
         pieces: Vec::new(),
     })
+}
+
+fn units(spec: &Spec) -> Vec<DesiredUnit> {
+    let mut units = vec![
+        DesiredUnit {
+            name: SERVER_UNIT,
+            enabled: true,
+        },
+        DesiredUnit {
+            name: DEFRAG_TIMER,
+            enabled: spec.defrag.enabled,
+        },
+        DesiredUnit {
+            name: BACKUP_TIMER,
+            enabled: spec.backup.enabled,
+        },
+        DesiredUnit {
+            name: DRILL_TIMER,
+            enabled: spec.drill.enabled,
+        },
+        DesiredUnit {
+            name: CHECK_TIMER,
+            enabled: spec.checks.enabled,
+        },
+        DesiredUnit {
+            name: METRICS_TIMER,
+            enabled: spec.alerts.textfile_dir.is_some(),
+        },
+    ];
+    if spec.backup.archive.enabled {
+        units.push(DesiredUnit {
+            name: ARCHIVE_UNIT,
+            enabled: true,
+        });
+    }
+    // Systemd skips the signing service on hosts without the CA's key.
+    let pki_units = [
+        spec.tls.is_renewed().then_some(CERT_RENEW_TIMER),
+        (spec.tls.mode == TlsMode::ClusterCa).then_some(PKI_UNIT),
+    ];
+    units.extend(pki_units.into_iter().flatten().map(|name| DesiredUnit {
+        name,
+        enabled: true,
+    }));
+    if spec.cluster == Cluster::Unset {
+        units.iter_mut().for_each(|unit| unit.enabled = false);
+    }
+    units
 }
 
 fn folders(spec: &Spec) -> Vec<DesiredFolder> {

@@ -17,10 +17,11 @@ use crate::state::ClusterRecord;
 
 const CASES: [&str; 5] = ["prod", "dev", "full", "tls", "tls-files"];
 /// Cases whose trees contain only the files that differ from `prod`.
-const CLUSTER_CASES: [&str; 11] = [
+const CLUSTER_CASES: [&str; 12] = [
     "fleet",
     "join",
     "join-known",
+    "kubeadm",
     "srv",
     "srv-tls",
     "static-five",
@@ -255,10 +256,10 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
             paths.push(path);
         }
     }
-    let renewal = if ["tls", "fleet"].contains(&case) {
-        3
-    } else {
-        0
+    let renewal = match case {
+        "tls" | "fleet" => 3,
+        "kubeadm" => 2,
+        _ => 0,
     };
     let data_disk = if ["tls", "full", "fleet"].contains(&case) {
         2

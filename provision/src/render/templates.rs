@@ -102,6 +102,7 @@ struct TlsVariables<'a> {
 #[template(path = "etc/systemd/system/holdfast-cert-renew.service")]
 struct CertRenewService<'a> {
     dir: &'a str,
+    kubeadm_dir: Option<&'a str>,
 }
 
 #[derive(Template)]
@@ -214,7 +215,7 @@ pub(super) fn server_unit(spec: &Spec) -> Result<String, RenderError> {
             memory_low: spec.resources.memory_low.map(|size| size.bytes()),
             state_directory: spec.data_dir.as_str() == crate::paths::DATA_DIR,
             data_disk: spec.data_disk.is_some(),
-            renews_certificates: spec.tls.mode == TlsMode::ClusterCa,
+            renews_certificates: spec.tls.is_renewed(),
         },
     )
 }
@@ -437,7 +438,15 @@ pub(super) fn defrag_timer(spec: &Spec) -> Result<String, RenderError> {
 
 pub(super) fn cert_renew_service(spec: &Spec) -> Result<String, RenderError> {
     let dir = spec.tls.dir.as_str();
-    finish("holdfast-cert-renew.service", &CertRenewService { dir })
+    let kubeadm_dir = spec
+        .tls
+        .kubeadm_dir
+        .as_ref()
+        .map(crate::spec::AbsolutePath::as_str);
+    finish(
+        "holdfast-cert-renew.service",
+        &CertRenewService { dir, kubeadm_dir },
+    )
 }
 
 pub(super) fn pki_service(spec: &Spec) -> Result<String, RenderError> {

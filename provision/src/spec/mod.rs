@@ -43,6 +43,6 @@ pub(crate) use secret::SecretSource;
 pub(crate) use server::is_free_flag;
 pub(crate) use size::ByteSize;
 pub(crate) use time_span::TimeSpan;
-pub(crate) use tls::{LeafRole, Tls, TlsMode, is_certificate_name};
+pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, is_certificate_name};
 pub(crate) use typed::{LoadClass, Profile};
 pub(crate) use url::{Host, HttpUrl};

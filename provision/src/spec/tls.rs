@@ -22,6 +22,9 @@ const UNFIT_FOLDERS: [&str; 9] = [
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev",
 ];
 
+/// kubeadm's name for the certificate with which the Kubernetes API server connects to etcd.
+pub(crate) const API_SERVER_CLIENT: &str = "apiserver-etcd-client";
+
 /// The source of the certificates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -54,6 +57,7 @@ pub(crate) struct TypedTls {
     names_users: Option<bool>,
     plain: Option<Spanned<Vec<Caller>>>,
     peer_ca: Option<Spanned<String>>,
+    kubeadm_dir: Option<Spanned<AbsolutePath>>,
     names: Option<Spanned<Vec<String>>>,
 }
 
@@ -75,6 +79,8 @@ pub(crate) struct Tls {
     pub(crate) plain: Vec<Caller>,
     /// The file of the members' CA, if it is not the clients' one.
     pub(crate) peer_ca: Option<String>,
+    /// kubeadm's certificate directory. Its certificates for etcd are renewed, and copied to `dir`.
+    pub(crate) kubeadm_dir: Option<AbsolutePath>,
     /// Names and addresses for the server's certificate, in addition to those that it listens on or advertises.
     pub(crate) names: Vec<String>,
 }
@@ -122,6 +128,17 @@ impl fmt::Display for LeafRole {
 impl Tls {
     pub(crate) fn is_on(&self) -> bool {
         self.mode != TlsMode::Off
+    }
+
+    /// Whether `provision pki renew` and its timer renew the certificates.
+    pub(crate) fn is_renewed(&self) -> bool {
+        self.mode == TlsMode::ClusterCa || self.kubeadm_dir.is_some()
+    }
+
+    /// The certificate with which the Kubernetes API server connects, if kubeadm's certificates are renewed.
+    pub(crate) fn api_server_certificate(&self) -> Option<AbsolutePath> {
+        let path = format!("{}/{API_SERVER_CLIENT}.crt", self.kubeadm_dir.as_ref()?);
+        Some(AbsolutePath::try_from(path).expect("a checked directory and a constant name"))
     }
 
     /// Whether the scheme of `url` is allowed for `whose` URLs.
@@ -174,6 +191,9 @@ impl Tls {
         if self.is_on() {
             watch("ca", self.authorities());
         }
+        if let Some(path) = self.api_server_certificate() {
+            watch(API_SERVER_CLIENT, path);
+        }
         alerts
     }
 }
@@ -202,32 +222,45 @@ pub(super) fn check_tls(typed: &TypedTls, checking: &mut Checking<'_>) -> Tls {
         renew_at,
         client_auth: typed.client_auth.unwrap_or(true),
         names_users: typed.names_users.unwrap_or(true),
-        plain: for_own_files(typed, "plain", typed.plain.as_ref(), checking),
+        plain: for_own_files(typed, "plain", typed.plain.as_ref(), checking).unwrap_or_default(),
         peer_ca: check_peer_ca(typed, checking),
+        kubeadm_dir: check_kubeadm_dir(typed, checking),
         names: check_names(typed, checking),
     }
 }
 
 /// A setting that is only valid with the operator's own certificates.
-fn for_own_files<T: Clone + Default>(
+fn for_own_files<T: Clone>(
     typed: &TypedTls,
     key: &str,
     given: Option<&Spanned<T>>,
     checking: &mut Checking<'_>,
-) -> T {
-    let Some(given) = given else {
-        return T::default();
-    };
+) -> Option<T> {
+    let given = given?;
     if typed.mode != Some(TlsMode::Files) {
         let message = format!("tls.{key} is only valid with tls.mode = \"files\"; remove it");
         checking.refuse(Some(given.span()), message);
     }
-    given.get_ref().clone()
+    Some(given.get_ref().clone())
+}
+
+fn check_kubeadm_dir(typed: &TypedTls, checking: &mut Checking<'_>) -> Option<AbsolutePath> {
+    let given = typed.kubeadm_dir.as_ref()?;
+    let dir = for_own_files(typed, "kubeadm_dir", Some(given), checking)?;
+    let own = typed.dir.as_ref().map(Spanned::get_ref);
+    if own.is_some_and(|own| own.is_within(dir.as_str())) {
+        let message = format!(
+            "tls.dir must be outside tls.kubeadm_dir = \"{dir}\", because it receives copies of those files; omit tls.dir to use {}",
+            paths::PKI_DIR
+        );
+        checking.refuse(Some(given.span()), message);
+    }
+    Some(dir)
 }
 
 fn check_peer_ca(typed: &TypedTls, checking: &mut Checking<'_>) -> Option<String> {
     let given = typed.peer_ca.as_ref()?;
-    let name = for_own_files(typed, "peer_ca", Some(given), checking);
+    let name = for_own_files(typed, "peer_ca", Some(given), checking)?;
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if name.starts_with('.') || name.is_empty() || !name.bytes().all(fits) {
         let message = format!(

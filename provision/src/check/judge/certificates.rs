@@ -64,12 +64,17 @@ pub(super) fn chain(spec: &Spec, measured: &Measurements) -> Finding {
 pub(super) fn expiry(spec: &Spec, measured: &Measurements) -> Finding {
     let warning = days(spec);
     let threshold = format!("{warning} days, fails below 1 day");
+    let advice = if spec.tls.kubeadm_dir.is_some() {
+        "run provision pki renew; if a certificate is not valid yet, correct the clock"
+    } else {
+        "install new files, which the server reloads without a restart; if a certificate is not valid yet, correct the clock"
+    };
     let rule = Rule {
         id: CheckId::TlsExpiry,
         threshold: &threshold,
         flaws: &[Flaw::Ended, Flaw::Early],
         well: "all are valid",
-        advice: "install new files, which the server reloads without a restart; if a certificate is not valid yet, correct the clock",
+        advice,
     };
     let now = i64::try_from(measured.unix_seconds).unwrap_or(i64::MAX);
     let finding = rule.judge(spec, measured, |found| {

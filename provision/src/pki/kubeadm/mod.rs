@@ -1,0 +1,179 @@
+//! Renews the four certificates that kubeadm made for etcd, with kubeadm's CA.
+//!
+//! kubeadm leaves them out once its configuration has an external etcd. They are renewed in place, because the API
+//! server reads one of them there, and etcd needs the others after `adopt --back`. The member uses copies in `tls.dir`.
+
+#[cfg(test)]
+mod tests;
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::authority::Key;
+use super::{Authority, Folder, Leaf, PkiError, Request, Trust, Why, is_fit};
+use crate::host::{Ownership, file_error, replace_file};
+use crate::spec::{API_SERVER_CLIENT, LeafRole, Tls};
+
+/// The certificates that the member has copies of, below kubeadm's directory and without the extension.
+const OF_MEMBER: [(&str, LeafRole); 3] = [
+    ("etcd/server", LeafRole::Server),
+    ("etcd/peer", LeafRole::Peer),
+    ("etcd/healthcheck-client", LeafRole::Client),
+];
+const CA_CERTIFICATE: &str = "etcd/ca.crt";
+const CA_KEY: &str = "etcd/ca.key";
+
+/// The result of [`renew`]. A certificate that fails does not keep the others from being renewed.
+#[derive(Debug, Default)]
+pub(crate) struct Renewal {
+    /// The files that were replaced, each with a description of the change.
+    pub(crate) changed: Vec<(PathBuf, String)>,
+    pub(crate) errors: Vec<PkiError>,
+}
+
+/// Renews the certificates in kubeadm's `dir` that are due, or with `all` every one, and updates the copies in
+/// `folder`. The copies also follow certificates that somebody else has replaced.
+pub(crate) fn renew(dir: &Path, folder: &Folder, tls: &Tls, all: bool, now: u64) -> Renewal {
+    let mut renewal = Renewal::default();
+    let of_api_server = (API_SERVER_CLIENT, LeafRole::Client);
+    for (name, role) in OF_MEMBER.into_iter().chain([of_api_server]) {
+        let renewed = Pair::read(dir, name, role).and_then(|pair| {
+            let Some(why) = pair.due(tls, now).or(all.then_some(Why::Asked)) else {
+                return Ok(None);
+            };
+            let leaf = pair.renew(dir, tls, now)?;
+            let until = moment::shown(u64::try_from(leaf.not_after).unwrap_or(0));
+            Ok(Some((pair.path, format!("is valid until {until} ({why})"))))
+        });
+        match renewed {
+            Ok(changed) => renewal.changed.extend(changed),
+            Err(error) => renewal.errors.push(error),
+        }
+    }
+    if let Err(error) = update_copies(dir, folder, now, &mut renewal.changed) {
+        renewal.errors.push(error);
+    }
+    renewal
+}
+
+/// Copies nothing unless all three pairs are valid for kubeadm's CA: the present copies may still work.
+fn update_copies(
+    dir: &Path,
+    folder: &Folder,
+    now: u64,
+    changed: &mut Vec<(PathBuf, String)>,
+) -> Result<(), PkiError> {
+    let bundle_path = dir.join(CA_CERTIFICATE);
+    let bundle = read(&bundle_path)?;
+    let trust = Trust::read(&bundle).map_err(invalid(&bundle_path))?;
+    let mut pairs = Vec::new();
+    for (name, role) in OF_MEMBER {
+        let pair = Pair::read(dir, name, role)?;
+        let verified = pair.leaf.verify(role, &trust, now);
+        verified.map_err(invalid(&pair.path))?;
+        pairs.push(pair);
+    }
+    let contains = |path: &Path, text: &str| read(path).is_ok_and(|there| there == text);
+    let copied = |from: &Path| format!("is a copy of {} again", from.display());
+    if !contains(&folder.bundle_path(), &bundle) {
+        folder.write_bundle(&bundle)?;
+        changed.push((folder.bundle_path(), copied(&bundle_path)));
+    }
+    for pair in pairs {
+        let copy = folder.certificate_path(pair.role);
+        if !contains(&copy, &pair.certificate) || !contains(&folder.key_path(pair.role), &pair.key)
+        {
+            folder.write_pair(pair.role, &pair.certificate, &pair.key, |_| Ok(()))?;
+            changed.push((copy, copied(&pair.path)));
+        }
+    }
+    Ok(())
+}
+
+/// One of kubeadm's certificates, with its key.
+struct Pair {
+    /// Of the certificate.
+    path: PathBuf,
+    role: LeafRole,
+    certificate: String,
+    key: String,
+    leaf: Leaf,
+}
+
+impl Pair {
+    fn read(dir: &Path, name: &str, role: LeafRole) -> Result<Pair, PkiError> {
+        let path = dir.join(format!("{name}.crt"));
+        let (certificate, key) = (read(&path)?, read(&path.with_extension("key"))?);
+        let leaf = is_fit(&certificate, &key).and_then(|()| Leaf::read(&certificate));
+        Ok(Pair {
+            leaf: leaf.map_err(invalid(&path))?,
+            path,
+            role,
+            certificate,
+            key,
+        })
+    }
+
+    fn due(&self, tls: &Tls, now: u64) -> Option<Why> {
+        let is_due = self.leaf.at_share(tls.renew_at) <= i64::try_from(now).unwrap_or(i64::MAX);
+        is_due.then(|| Why::Age {
+            days_left: self.leaf.days_left(now),
+        })
+    }
+
+    /// Replaces the certificate by one for the same key, common name and names, so that a reader always gets a matching
+    /// pair. The API server reads both files for each new connection.
+    fn renew(&self, dir: &Path, tls: &Tls, now: u64) -> Result<Leaf, PkiError> {
+        let (bundle, ca_key) = (read(&dir.join(CA_CERTIFICATE))?, dir.join(CA_KEY));
+        if !ca_key.exists() {
+            return Err(invalid(&self.path)(format!(
+                "it cannot be renewed without {}; replace it with a certificate from your CA, then run provision pki renew",
+                ca_key.display()
+            )));
+        }
+        let authority =
+            Authority::read(Some(&bundle), &read(&ca_key)?).map_err(invalid(&ca_key))?;
+        let key = Key::read(self.key.clone())
+            .ok_or_else(|| invalid(&self.path)("its type of key is not supported".to_owned()))?;
+        let request = Request {
+            role: self.role,
+            common_name: self.leaf.common_name.clone(),
+            names: self.leaf.names.clone(),
+            validity: tls.validity,
+        };
+        let certificate = authority.sign(&request, &key.pair, now)?;
+        let verified = || {
+            is_fit(&certificate, &self.key)?;
+            let leaf = Leaf::read(&certificate)?;
+            leaf.verify(self.role, &Trust::read(&bundle)?, now)?;
+            Ok(leaf)
+        };
+        let leaf = verified()
+            .map_err(|why: String| invalid(&self.path)(format!("its renewal is invalid: {why}")))?;
+        let old =
+            std::fs::metadata(&self.path).map_err(file_error("access", self.path.display()))?;
+        let ownership = Ownership {
+            ids: Some((old.uid(), old.gid())),
+            mode: old.mode() & 0o777,
+        };
+        replace_file(&self.path, certificate.as_bytes(), ownership)?;
+        Ok(leaf)
+    }
+}
+
+/// Reads one of kubeadm's certificates.
+///
+/// # Errors
+/// When it is missing or damaged.
+pub(super) fn read_leaf(path: &Path) -> Result<Leaf, PkiError> {
+    Leaf::read(&read(path)?).map_err(invalid(path))
+}
+
+fn read(path: &Path) -> Result<String, PkiError> {
+    Ok(std::fs::read_to_string(path).map_err(file_error("read", path.display()))?)
+}
+
+fn invalid(path: &Path) -> impl FnOnce(String) -> PkiError {
+    let path = path.to_owned();
+    |why| PkiError::File { path, why }
+}
