@@ -68,6 +68,10 @@ impl Target {
         Ok(Target { address, tls })
     }
 
+    pub(crate) fn is_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
     /// Connects to the server.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use holdfast::commands;
 use holdfast::config::{Config, Invocation, Refusal};
 use holdfast::console::{complain, print};
 use holdfast::serve;
-use holdfast::tools::Tool;
+use holdfast::tools::{self, Tool};
 
 /// glibc's allocator stalls for up to 0.2 s after a compaction frees a large part of the key index, and makes puts take
 /// twice as long; measured with mvcc's example `costs`.
@@ -48,9 +48,20 @@ fn main() -> ExitCode {
 
 fn run() -> ExitCode {
     let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    // `help undo` is `undo --help`, and `version` is `--version`.
+    if arguments.first().is_some_and(|word| word == "help") {
+        arguments.remove(0);
+        arguments.push("--help".into());
+    } else if arguments == ["version"] {
+        arguments[0] = "--version".into();
+    }
     let word = arguments.first().and_then(|word| word.to_str());
     if let Some(tool) = word.and_then(Tool::called) {
         return commands::run(tool, &arguments[1..]);
+    }
+    if let Some(advice) = word.and_then(tools::advice_for) {
+        complain(&format!("holdfast: {advice}"));
+        return ExitCode::from(Refusal::EXIT_CODE);
     }
     if word == Some("serve") {
         arguments.remove(0);

@@ -27,6 +27,25 @@ pub enum Tool {
     Settings,
 }
 
+/// Where to find a command that people try with `holdfast`, but that belongs to another program.
+#[must_use]
+pub fn advice_for(word: &str) -> Option<String> {
+    const ETCDCTL: &str = "etcdctl works with Holdfast unchanged; it is in the package etcd-client and in etcd's releases";
+    let command = match word {
+        "put" | "get" | "del" | "txn" | "watch" | "lease" | "lock" | "elect" | "member"
+        | "endpoint" | "alarm" | "auth" | "user" | "role" | "compaction" | "move-leader" => {
+            format!("`etcdctl {word}`")
+        }
+        "status" | "health" => {
+            format!("`provision status` on a host that it manages, or `etcdctl endpoint {word}`")
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "there is no command \"{word}\"; use {command}. {ETCDCTL}"
+    ))
+}
+
 impl Tool {
     /// All tools, in the order of the help.
     pub const ALL: [Tool; 11] = [

@@ -70,7 +70,7 @@ async fn the_history_of_a_key_has_each_change_and_says_where_it_begins() {
                         revision 5  deleted\n\
                         revision 4  version 2  two\n\
                         revision 2  version 1  one\n\
-                        that is all: nothing was compacted\n";
+                        end of history: nothing was compacted\n";
         assert_eq!(told, expected, "{product:?}");
         let told = tool(&member, &["history", "a", "--prefix"]).success();
         assert!(told.contains("  ab  version 1  other\n"), "{told}");
@@ -146,15 +146,17 @@ async fn sizes_are_exact_however_many_pages_they_take() {
         assert!(told["database_bytes_in_use"].as_u64() > Some(0), "{told}");
         let told = tool(&member, &["du", "/a", "--top", "1"]).success();
         let line = match product {
-            Product::Holdfast => "  2.8 kB       7 B         400           401          401  /a/\n",
-            Product::Etcd(_) => "  2.8 kB         400           401  /a/\n",
+            Product::Holdfast => {
+                "   2.7 KiB         7 B         400           401          401  /a/\n"
+            }
+            Product::Etcd(_) => "   2.7 KiB         400           401  /a/\n",
         };
         assert!(told.contains(line), "{told}");
     }
     let empty = Member::start(Product::subject()).await;
     let told = tool(&empty, &["du"]).success();
     assert!(
-        told.contains("0 B           0             0            0  in all\n"),
+        told.contains("0 B           0             0            0  total\n"),
         "{told}"
     );
 }
@@ -228,16 +230,16 @@ async fn history_diff_and_undo_name_who_made_a_change() {
                         revision 4  TIME  by ann  /a/1  version 2  changed\n\
                         revision 3  TIME  by ann  /a/2  version 1  x\n\
                         revision 2  TIME  /a/1  version 1  before\n\
-                        that is all: nothing was compacted\n";
+                        end of history: nothing was compacted\n";
         assert_eq!(tell(&["history", "/a/", "--prefix"]), expected);
-        let expected = "changed  /a/1  changed  TIME by ann\n\
-                        deleted  /a/2  TIME by root\n\
+        let expected = "changed  /a/1  changed  TIME by ann  (was before)\n\
+                        deleted  /a/2  TIME by root  (was x)\n\
                         2 keys differ between revisions 3 and 6\n";
         assert_eq!(tell(&["diff", "/a/", "--since-revision", "3"]), expected);
-        let expected = "change   /a/1  before  (written TIME by ann)\n\
-                        nothing was changed; add --yes to do this\n";
+        let expected = "\nchange   /a/1  before  (written TIME by ann)\nTotal: ";
         let undo = ["undo", "/a/", "--prefix", "--to-revision", "2"];
-        assert_eq!(tell(&undo), expected);
+        let plan = tell(&undo);
+        assert!(plan.contains(expected), "{plan}");
         let sizes = tell(&["du", "/a/"]);
         assert!(
             sizes.contains("written in the last minute by: ann 2, root 1\n"),

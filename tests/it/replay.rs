@@ -296,7 +296,7 @@ async fn keys_go_back_to_a_time() {
     assert_eq!(client.value_of("/a/new").await, None);
     // Before the cluster there was nothing.
     let told = tool(&["undo", "/b", "--to", "3 days ago"]).success();
-    assert!(told.starts_with("delete   /b  (written 20"), "{told}");
+    assert!(told.contains("\ndelete   /b  (written 20"), "{told}");
     tool(&["undo", "/a/"]).refusal(2);
     let etcd = Member::start(Product::Etcd(EtcdVersion::V3_7)).await;
     let refusal = run(["diff", "--since", "1m", "--endpoints", &etcd.endpoint()]).refusal(1);

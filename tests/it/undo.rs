@@ -1,18 +1,79 @@
-//! `holdfast undo`, on both servers.
+//! `holdfast undo`, and the options of the tools that are used with it.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::process::{Command, Stdio};
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
+use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::dice::{self, Dice};
-use holdfast_tests::member::{Member, Product};
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
+use holdfast_tests::etcdctl::etcdctl;
+use holdfast_tests::folder::Folder;
+use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::offline_tool::{Ran, command, run};
+use holdfast_tests::tools::{EtcdVersion, etcd_program};
+use proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+};
+use serde_json::{Value, json};
 
+use crate::configuration::Server;
 use crate::past::{PRODUCTS, delete, tool, without_times};
 
 async fn content(client: &Client) -> BTreeMap<Bytes, Bytes> {
     let all = client.everything().await.kvs.into_iter();
     all.map(|pair| (pair.key, pair.value)).collect()
+}
+
+async fn keys(client: &Client) -> Vec<Bytes> {
+    content(client).await.into_keys().collect()
+}
+
+/// Returns the revision of the put.
+async fn put(client: &Client, key: &str, value: &str) -> i64 {
+    let response = client.put(key.to_owned(), value.to_owned()).await;
+    response.expect("a put").header.expect("a header").revision
+}
+
+async fn delete_all(client: &Client) {
+    let request = DeleteRangeRequest {
+        key: "/".into(),
+        range_end: "0".into(),
+        ..Default::default()
+    };
+    client
+        .kv
+        .clone()
+        .delete_range(request)
+        .await
+        .expect("a delete");
+}
+
+fn json(ran: &Ran) -> Value {
+    serde_json::from_str(&ran.clone().success()).expect("JSON")
+}
+
+/// Runs the command at the end of a plan, split into words by a shell.
+fn run_offered(plan: &str) -> Ran {
+    let line = plan.lines().last().expect("a command");
+    let script = format!(r"printf '%s\n' {line}");
+    let words = Command::new("sh").args(["-c", &script]).output();
+    let words = String::from_utf8(words.expect("a shell").stdout).expect("UTF-8");
+    run(words.lines().skip(1))
+}
+
+/// The output on a terminal up to `end`.
+fn read_until(terminal: &mut File, end: &str) -> String {
+    let mut text = String::new();
+    while !text.ends_with(end) {
+        let mut byte = [0];
+        let read = terminal.read_exact(&mut byte);
+        assert!(read.is_ok(), "no {end:?} in {text}");
+        text.push(byte[0].into());
+    }
+    text
 }
 
 /// After any writes, the keys are what they were at any revision.
@@ -61,38 +122,118 @@ async fn undo_brings_back_what_was_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_tells_what_it_would_do_and_refuses_what_makes_no_sense() {
+async fn plan_lists_keys_totals_and_the_pinned_command() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
-    client.put("changed", "old").await.expect("a put");
-    client.put("deleted", "gone").await.expect("a put");
-    client.put("changed", "new").await.expect("a put");
-    delete(&client, "deleted").await;
-    client.put("added", "").await.expect("a put");
-    let told = tool(&member, &["undo", "", "--prefix", "--to-revision", "3"]).success();
-    let expected = "delete   added  (written TIME)\n\
-                    change   changed  old  (written TIME)\n\
-                    restore  deleted  gone  (deleted TIME)\n\
-                    nothing was changed; add --yes to do this\n";
-    assert_eq!(without_times(&told), expected);
-    let told = tool(&member, &["undo", "changed", "--to-revision", "6"]).success();
-    assert_eq!(told, "nothing has changed between revisions 6 and 6\n");
+    put(&client, "/changed", "old").await;
+    put(&client, "/deleted", "gone").await;
+    put(&client, "/changed", "new").await;
+    delete(&client, "/deleted").await;
+    put(&client, "/added", "").await;
+    put(&client, "/it's", "").await;
+    let undo = ["undo", "", "--prefix", "--to-revision=3", "--exclude=/it'"];
+    let expected = format!(
+        "Back to revision 3; planned at revision 7\n\
+         delete   /added  (written TIME)\n\
+         change   /changed  old  (written TIME)\n\
+         restore  /deleted  gone  (deleted TIME)\n\
+         Total: 1 to restore, 1 to change, 1 to delete, 1 excluded\n\
+         Nothing was written. To execute this plan, run:\n\
+         holdfast undo '' --prefix --to-revision 3 --exclude '/it'\\''' --endpoints {} --plan-revision 7 --yes\n",
+        member.endpoint()
+    );
+    assert_eq!(without_times(&tool(&member, &undo).success()), expected);
+    let plan = json(&tool(&member, &[&undo[..], &["-w", "json"]].concat()));
+    assert_eq!(plan["executed"], false);
+    let restore = json!({"key": "L2RlbGV0ZWQ=", "action": "restore", "value": "Z29uZQ==", "lease": 0, "state": "pending"});
+    assert_eq!(plan["keys"][2], restore);
+    let diff = ["diff", "/", "--since-revision=3", "-w", "json"];
+    let change = &json(&tool(&member, &diff))["changes"][1];
+    assert_eq!(change["old"]["value"], "b2xk");
+    assert_eq!(change["new"]["value"], "bmV3");
 
-    // The lease of a key that is brought back has ended, and nothing is left to do after that.
-    let grant = LeaseGrantRequest { ttl: 1_000, id: 7 };
-    client
-        .lease
-        .clone()
-        .lease_grant(grant)
-        .await
-        .expect("a lease");
-    let put = PutRequest {
-        key: "leased".into(),
-        value: "v".into(),
-        lease: 7,
-        ..Default::default()
-    };
-    client.kv.clone().put(put).await.expect("a put");
+    for (arguments, code, expected) in [
+        ("/a --to-revision=0", 2, "the first revision is 1"),
+        ("/a --to-revision=99", 1, "future revision"),
+        (
+            "/a --to-revision=3 --plan-revision=99",
+            1,
+            "future revision",
+        ),
+        ("/a --to-revision=3 --plan-revision=2", 2, "is before"),
+        ("/ --to-revision=3 --yes", 2, "add --prefix"),
+    ] {
+        let arguments: Vec<_> = ["undo"].into_iter().chain(arguments.split(' ')).collect();
+        let refusal = tool(&member, &arguments).refusal(code);
+        assert!(refusal.contains(expected), "{refusal}");
+    }
+    // As in etcdctl, --endpoints can be repeated.
+    run_offered(&format!(
+        "{} --endpoints {}",
+        expected.trim(),
+        member.endpoint()
+    ))
+    .success();
+    assert_eq!(keys(&client).await, ["/changed", "/deleted", "/it's"]);
+    let diff = tool(&member, &["diff", "/d", "--since-revision=3"]).success();
+    assert!(diff.starts_with("0 keys differ"), "{diff}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pinned_plan_skips_later_writes_and_can_be_repeated() {
+    let member = Member::start(Product::Holdfast).await;
+    let client = member.client();
+    for key in ["/a", "/b", "/c", "/d"] {
+        put(&client, key, "good").await;
+    }
+    for key in ["/a", "/b", "/c"] {
+        delete(&client, key).await;
+    }
+    let plan = tool(&member, &["undo", "/", "--prefix", "--to-revision=5"]).success();
+    for key in ["/b", "/c", "/d", "/e"] {
+        put(&client, key, "later").await;
+    }
+    delete(&client, "/c").await;
+    for _ in 0..2 {
+        let ran = run_offered(&plan);
+        assert_eq!(ran.code, 1, "{ran:?}");
+        for line in [
+            "skip     /e  (written after the plan)\n",
+            "not undone: /b  (written after the plan)\nnot undone: /c ",
+            "Undone: 1 of 3 keys",
+        ] {
+            assert!(ran.printed.contains(line), "{ran:?}");
+        }
+        let values = [
+            ("/a", "good"),
+            ("/b", "later"),
+            ("/d", "later"),
+            ("/e", "later"),
+        ];
+        let values = values.map(|(key, value)| (key.into(), value.into()));
+        assert_eq!(content(&client).await, values.into());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leased_keys_never_become_permanent() {
+    let member = Member::start(Product::subject()).await;
+    let client = member.client();
+    for (id, key) in [(7, "/ended"), (8, "/living")] {
+        let grant = LeaseGrantRequest { ttl: 1_000, id };
+        client
+            .lease
+            .clone()
+            .lease_grant(grant)
+            .await
+            .expect("a lease");
+        let put = PutRequest {
+            key: key.into(),
+            lease: id,
+            ..Default::default()
+        };
+        client.kv.clone().put(put).await.expect("a put");
+    }
     let revoke = LeaseRevokeRequest { id: 7 };
     client
         .lease
@@ -100,13 +241,246 @@ async fn undo_tells_what_it_would_do_and_refuses_what_makes_no_sense() {
         .lease_revoke(revoke)
         .await
         .expect("revoked");
-    let undo = ["undo", "leased", "--to-revision", "7", "--yes"];
-    let told = tool(&member, &undo).success();
-    assert!(told.contains("1 of these had a lease"), "{told}");
-    let told = tool(&member, &undo).success();
-    assert!(told.starts_with("nothing has changed"), "{told}");
-    let refusal = tool(&member, &["undo", "a", "--to-revision", "0"]).refusal(2);
-    assert!(refusal.contains("the first revision is 1"), "{refusal}");
-    let refusal = tool(&member, &["undo", "a", "--to-revision", "99"]).refusal(1);
-    assert!(refusal.contains("future revision"), "{refusal}");
+    delete(&client, "/living").await;
+    let undo = ["undo", "/", "--prefix", "--to-revision=3", "--yes"];
+    let output = tool(&member, &undo).success();
+    assert!(output.contains("skip     /living  (it had or"), "{output}");
+    assert!(keys(&client).await.is_empty());
+    let output = tool(&member, &[&undo[..], &["--include-leased"]].concat()).success();
+    assert!(
+        output.contains("skip     /ended  (its lease has"),
+        "{output}"
+    );
+    let pairs = client.everything().await.kvs;
+    let leases: Vec<_> = pairs.iter().map(|pair| pair.lease).collect();
+    assert_eq!(leases, [8]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_adapts_to_request_limits_and_passes_a_busy_key() {
+    for product in PRODUCTS {
+        let flags = ["--max-txn-ops=7", "--max-request-bytes=4000"];
+        let member = Member::start_on(product, Folder::new(), &flags).await;
+        let client = member.client();
+        for number in 0..40 {
+            put(&client, &format!("/k{number:02}"), &"v".repeat(number * 40)).await;
+        }
+        // The largest value that a put takes, less a byte for a longer request ID.
+        let mut size = 4_000;
+        while client.put("/large", vec![b'v'; size]).await.is_err() {
+            size -= 1;
+        }
+        let revision = put(&client, "/large", &"v".repeat(size - 1)).await;
+        let expected = content(&client).await;
+        delete_all(&client).await;
+        put(&client, "/k20-busy", "").await;
+        let (endpoint, to) = (member.endpoint(), format!("--to-revision={revision}"));
+        let mut undo = command([
+            "undo",
+            "/",
+            "--prefix",
+            "--yes",
+            &to,
+            "--endpoints",
+            &endpoint,
+        ]);
+        let undo = tokio::task::spawn_blocking(move || undo.output());
+        while !undo.is_finished() {
+            put(&client, "/k20-busy", "").await;
+        }
+        let output = undo.await.expect("no panic").expect("it can be run");
+        delete(&client, "/k20-busy").await;
+        assert!(content(&client).await == expected, "{product:?} {output:?}");
+        let is_skipped = String::from_utf8_lossy(&output.stdout).contains("not undone: /k20-busy");
+        assert_eq!(output.status.code(), Some(is_skipped.into()), "{output:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undo_beyond_the_quota_does_not_start() {
+    let flags = ["--quota-backend-bytes=3000000"];
+    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let client = member.client();
+    for number in 0..18 {
+        put(&client, &format!("/{number}"), &"v".repeat(100_000)).await;
+    }
+    delete_all(&client).await;
+    while client.status().await.db_size_in_use < 1_800_000 {
+        tokio::task::yield_now().await;
+    }
+    let undo = ["undo", "/", "--prefix", "--to-revision=19", "--yes"];
+    let ran = tool(&member, &undo);
+    assert_eq!(ran.code, 1, "{ran:?}");
+    assert!(ran.errors.contains("of its quota of 2.9 MiB"), "{ran:?}");
+    assert!(keys(&client).await.is_empty());
+    tool(
+        &member,
+        &[&undo[..], &["--exclude=/1", "--exclude=/2", "--exclude=/3"]].concat(),
+    )
+    .success();
+    assert_eq!(keys(&client).await.len(), 7);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_restores_compacted_keys() {
+    let member = Member::start(Product::subject()).await;
+    let client = member.client();
+    put(&client, "/a/1", "good").await;
+    put(&client, "/b", "old").await;
+    let file = member.folder().beside("my backup.db");
+    let file = file.to_str().expect("UTF-8");
+    tool(&member, &["snapshot", "save", file]).success();
+    delete_all(&client).await;
+    let revision = put(&client, "/a/2", "bad").await;
+    let compaction = CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client
+        .kv
+        .clone()
+        .compact(compaction)
+        .await
+        .expect("compacted");
+    let refusal = tool(&member, &["undo", "/a/1", "--to-revision=3"]).refusal(1);
+    assert!(refusal.contains("`provision backup undo`"), "{refusal}");
+
+    let undo = ["undo", "/a/", "--prefix", "--from-snapshot", file];
+    let hidden = ["--snapshot-time=86400", "--repeat-command=provision x"];
+    let plan = tool(&member, &[&undo[..], &hidden].concat()).success();
+    assert!(plan.starts_with("Back to 1970-01-02T00:00:00Z ("), "{plan}");
+    assert!(
+        plan.ends_with("\nprovision x --plan-revision 5 --yes\n"),
+        "{plan}"
+    );
+    run_offered(&tool(&member, &undo).success()).success();
+    assert_eq!(
+        content(&client).await,
+        [("/a/1".into(), "good".into())].into()
+    );
+
+    let mut bytes = std::fs::read(file).expect("the snapshot");
+    bytes[10_000] ^= 1;
+    std::fs::write(file, bytes).expect("written");
+    let refusal = tool(&member, &undo).refusal(3);
+    assert!(refusal.contains("is damaged"), "{refusal}");
+}
+
+/// The leader, to which the tool is connected, dies while the tool waits for the confirmation.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn terminal_prompts_and_undo_survives_a_leader_change() {
+    let mut cluster = Cluster::start(&[Product::Holdfast; 3], &["--bcrypt-cost=4"]).await;
+    let leader = cluster.leader_place().await;
+    let endpoints = [0, 1, 2].map(|n| cluster.members[(leader + n) % 3].endpoint());
+    let ctl = |line: &str| etcdctl(EtcdVersion::V3_7, &endpoints[1], line.split(' '));
+    for line in [
+        "put /a good",
+        "put /b good",
+        "del / --prefix",
+        "user add root:sesame",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        ctl(line);
+    }
+    let all = endpoints.join(",");
+    let undo = [
+        "undo",
+        "/",
+        "--prefix",
+        "--to-revision=3",
+        "--endpoints",
+        &all,
+    ];
+    let plan = run([&undo[..], &["--user=root:sesame"]].concat()).success();
+    assert!(
+        plan.ends_with(" --user root --plan-revision 4 --yes\n"),
+        "{plan}"
+    );
+
+    let pty = nix::pty::openpty(None, None).expect("a terminal");
+    let stream = || pty.slave.try_clone().expect("a descriptor");
+    let child = command(undo)
+        .arg("--user=root")
+        .stdin(stream())
+        .stdout(stream())
+        .stderr(stream())
+        .spawn();
+    let mut child = Server(child.expect("it can be run"));
+    drop(pty.slave);
+    let mut terminal = File::from(pty.master);
+    read_until(&mut terminal, "Password of root: ");
+    terminal.write_all(b"sesame\n").expect("typed");
+    let plan = read_until(&mut terminal, "[y/N] ");
+    assert!(!plan.contains("sesame"), "{plan}");
+    ctl("--user=root:sesame put /b later");
+    cluster.members[leader].end_at_once();
+    terminal.write_all(b"y\n").expect("typed");
+    read_until(&mut terminal, "Undone: 1 of 2 keys");
+    assert_eq!(child.0.wait().expect("it ends").code(), Some(1));
+    let values = ctl("--user=root:sesame get / --prefix");
+    assert_eq!(values.trim(), "/a\ngood\n/b\nlater");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_has_limits_and_works_through_the_grpc_proxy() {
+    let member = Member::start(Product::Holdfast).await;
+    let client = member.client();
+    for (key, value) in [("/a/1", "x"), ("/a/1", "y"), ("/a/1", "z"), ("/b", "")] {
+        put(&client, key, value).await;
+    }
+    delete(&client, "/a/1").await;
+    put(&client, "/b", "").await;
+    let history = |flag| without_times(&tool(&member, &["history", "/a/1", flag]).success());
+    let newest = "revision 6  TIME  deleted\nrevision 4  TIME  version 3  z\n";
+    assert_eq!(
+        history("--limit=2"),
+        format!("{newest}2 older changes not shown\n")
+    );
+    assert_eq!(
+        history("--since-revision=3"),
+        format!("{newest}2 changes after revision 3\n")
+    );
+    let hint = tool(&member, &["history", "/a"]).errors;
+    assert!(hint.contains("add --prefix"), "{hint}");
+
+    let address = format!("127.0.0.1:{}", free_port());
+    let proxy = Command::new(etcd_program(EtcdVersion::V3_7, "etcd"))
+        .args(["grpc-proxy", "start", "--endpoints", &member.endpoint()])
+        .args([
+            "--listen-addr",
+            &address,
+            "--advertise-client-url",
+            &address,
+            "--data-dir",
+        ])
+        .arg(member.folder().beside("proxy"))
+        .stderr(Stdio::null())
+        .spawn();
+    let _proxy = Server(proxy.expect("the proxy starts"));
+    let through_proxy = Client::new(&format!("http://{address}"));
+    retry(async || through_proxy.try_status().await).await;
+    let history = run(["history", "/a/1", "-w", "json", "--endpoints", &address]);
+    let changes = &json(&history)["changes"];
+    assert_eq!(changes.as_array().map(Vec::len), Some(4), "{changes}");
+}
+
+#[test]
+fn commands_of_other_programs_get_directions() {
+    for (word, expected) in [("put", "`etcdctl put`"), ("status", "`provision status`")] {
+        let refusal = run([word, "key"]).refusal(2);
+        assert!(refusal.contains(expected), "{refusal}");
+    }
+    assert_eq!(run(["version"]).success(), run(["--version"]).success());
+    assert_eq!(run(["help"]).success(), run(["--help"]).success());
+    assert!(run(["help", "undo"]).success().contains("--plan-revision"));
+}
+
+#[test]
+fn time_without_a_zone_is_refused_outside_utc() {
+    let mut undo = command(["undo", "/a", "--to", "2025-01-15 14:03:10"]);
+    let output = undo.env("TZ", "CET-1").output().expect("it can be run");
+    let refusal = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{refusal}");
+    assert!(refusal.contains("2025-01-15T14:03:10+01:00"), "{refusal}");
 }

@@ -1,9 +1,12 @@
 //! Client connections of the tools, configured with etcdctl's flags and variables.
 
 use std::future::Future;
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use nix::sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr};
 use proto::etcdserverpb::AuthenticateRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
 use tonic::metadata::AsciiMetadataValue;
@@ -24,14 +27,14 @@ const PATIENCE: Timeouts = Timeouts {
 /// Endpoints and credentials.
 #[derive(clap::Args)]
 pub(super) struct ClientArguments {
-    /// URL of the member.
+    /// URLs of members, separated by commas; can be repeated.
     #[arg(
         long,
         env = "ETCDCTL_ENDPOINTS",
         value_name = "URL",
         default_value = "127.0.0.1:2379"
     )]
-    endpoints: String,
+    endpoints: Vec<String>,
     /// CA certificates that verify the member.
     #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE")]
     cacert: Option<PathBuf>,
@@ -41,7 +44,7 @@ pub(super) struct ClientArguments {
     /// Key of the client certificate.
     #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// User name, with the password unless --password is set.
+    /// User name. Without a password here or in --password, it is asked for on a terminal.
     #[arg(
         long,
         env = "ETCDCTL_USER",
@@ -58,6 +61,9 @@ pub(super) struct ClientArguments {
         requires = "user"
     )]
     password: Option<String>,
+    /// The password that was typed at the prompt.
+    #[arg(skip)]
+    typed_password: OnceLock<Option<String>>,
 }
 
 /// A connection to one member.
@@ -65,31 +71,35 @@ pub(super) struct Connection {
     /// The endpoint as the user wrote it.
     pub(super) endpoint: String,
     pub(super) channel: Channel,
+    pub(super) is_tls: bool,
     token: Option<AsciiMetadataValue>,
 }
 
 impl ClientArguments {
     /// All configured endpoints.
     pub(super) fn endpoints(&self) -> impl Iterator<Item = &str> {
-        let endpoints = self.endpoints.split(',').map(str::trim);
+        let endpoints = self.endpoints.iter().flat_map(|list| list.split(','));
+        let endpoints = endpoints.map(str::trim);
         endpoints.filter(|endpoint| !endpoint.is_empty())
     }
 
     /// The endpoint, for tools that accept only one; `reason` explains why.
     pub(super) fn endpoint(&self, reason: &str) -> Result<&str, Failure> {
-        match self.endpoints.contains(',') {
-            true => Err(Failure::of_request(format!(
+        match &self.endpoints[..] {
+            [endpoint] if !endpoint.contains(',') => Ok(endpoint),
+            all => Err(Failure::of_request(format!(
                 "--endpoints={}: {reason}",
-                self.endpoints
+                all.join(",")
             ))),
-            false => Ok(&self.endpoints),
         }
     }
 
     /// Connects to `endpoint` and authenticates if a user is set.
     pub(super) async fn connect(&self, endpoint: &str) -> Result<Connection, Failure> {
         let user = self.user()?;
-        let channel = self.target(endpoint)?.connect(PATIENCE).await;
+        let target = self.target(endpoint)?;
+        let is_tls = target.is_tls();
+        let channel = target.connect(PATIENCE).await;
         let channel = channel.map_err(|error| {
             Failure::of_surroundings(format!(
                 "cannot connect to a member at {endpoint}: {error}; set --endpoints to a running \
@@ -99,6 +109,7 @@ impl ClientArguments {
         let mut connection = Connection {
             endpoint: endpoint.to_owned(),
             channel,
+            is_tls,
             token: None,
         };
         if let Some((name, password)) = user {
@@ -121,15 +132,40 @@ impl ClientArguments {
         Err(unreachable.unwrap_or_else(|| Failure::of_request("--endpoints is empty")))
     }
 
+    /// The names and values of the flags that make the same connection, for a command that is printed.
+    pub(super) fn flags_without_password(&self) -> Vec<(&'static str, String)> {
+        let mut flags = vec![("endpoints", self.endpoints.join(","))];
+        for (name, path) in [
+            ("cacert", &self.cacert),
+            ("cert", &self.cert),
+            ("key", &self.key),
+        ] {
+            flags.extend(path.as_ref().map(|path| (name, path.display().to_string())));
+        }
+        // The flag would hide the variable, and with it a password in there.
+        let variable = std::env::var("ETCDCTL_USER").ok();
+        if let Some(user) = self.user.as_ref().filter(|_| self.user != variable) {
+            let name = match (user.split_once(':'), &self.password) {
+                (Some((name, _)), None) => name,
+                _ => user,
+            };
+            flags.push(("user", name.to_owned()));
+        }
+        flags
+    }
+
     fn user(&self) -> Result<Option<(&str, &str)>, Failure> {
         match (&self.user, &self.password) {
             (None, _) => Ok(None),
             (Some(name), Some(password)) => Ok(Some((name, password))),
             (Some(user), None) => match user.split_once(':') {
                 Some(user) => Ok(Some(user)),
-                None => Err(Failure::of_request(format!(
-                    "--user={user}: missing password; use --password"
-                ))),
+                None => match self.typed_password.get_or_init(|| prompt_password(user)) {
+                    Some(password) => Ok(Some((user, password))),
+                    None => Err(Failure::of_request(format!(
+                        "--user={user}: missing password; set ETCDCTL_PASSWORD, use --password, or run this on a terminal"
+                    ))),
+                },
             },
         }
     }
@@ -161,18 +197,40 @@ impl Connection {
         let endpoint = &self.endpoint;
         Failure::of_surroundings(match std::error::Error::source(status) {
             // The connection failed before the member answered.
-            Some(cause) => format!(
-                "{endpoint} failed to {action}: {}; if it serves https, use https://HOST:PORT and \
-                 the flags --cacert, --cert and --key that it requires",
+            Some(cause) if self.is_tls => format!(
+                "{endpoint} failed to {action}: the connection was lost; if it requires a client certificate, set \
+                 --cert and --key ({})",
                 with_causes(cause)
             ),
-            None => format!(
-                "{endpoint} failed to {action}: {} ({})",
-                status.message(),
-                status.code()
+            Some(cause) => format!(
+                "{endpoint} failed to {action}: the connection, which does not use TLS, was lost; if it serves https, \
+                 use https://HOST:PORT with --cacert, --cert and --key, or their ETCDCTL_ variables ({})",
+                with_causes(cause)
             ),
+            None if status.message().is_empty() => {
+                format!(
+                    "{endpoint} failed to {action}: gRPC status {:?}",
+                    status.code()
+                )
+            }
+            None => format!("{endpoint} failed to {action}: {}", status.message()),
         })
     }
+}
+
+/// Reads a password from the terminal without echo; `None` if standard input is not a terminal.
+fn prompt_password(user: &str) -> Option<String> {
+    let stdin = Some(io::stdin()).filter(IsTerminal::is_terminal)?;
+    let original = tcgetattr(&stdin).ok()?;
+    let mut silent = original.clone();
+    silent.local_flags.remove(LocalFlags::ECHO);
+    silent.local_flags.insert(LocalFlags::ECHONL);
+    tcsetattr(&stdin, SetArg::TCSANOW, &silent).ok()?;
+    // The password can be typed even if the prompt cannot be shown.
+    let _ = write!(io::stderr(), "Password of {user}: ");
+    let line = io::stdin().lines().next();
+    tcsetattr(&stdin, SetArg::TCSANOW, &original).ok()?;
+    line?.ok()
 }
 
 /// Runs a tool's client calls to completion.

@@ -11,6 +11,7 @@ mod level;
 mod moment;
 mod settings;
 mod snapshot;
+mod undo;
 mod written;
 
 pub use failure::Failure;
@@ -44,7 +45,7 @@ pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
         Tool::Snapshot => snapshot::run(arguments),
         Tool::History => keys::history::run(arguments),
         Tool::Diff => keys::diff::run(arguments),
-        Tool::Undo => keys::undo::run(arguments),
+        Tool::Undo => undo::run(arguments),
         Tool::Sizes => keys::sizes::run(arguments),
         Tool::Level => level::run(arguments),
         Tool::Check => check::run(arguments),

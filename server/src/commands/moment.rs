@@ -1,7 +1,13 @@
 //! Times in the arguments and the output of tools.
 
 use super::Failure;
+use super::written::counted;
 use crate::clock;
+
+/// For the help of the tools that take a time.
+pub(super) const EXAMPLES: &str = "Examples of TIME: 10m, \"an hour ago\", \"14:03:10 UTC\", \"yesterday 14:03 +01:00\", \
+    \"2026-12-20 14:03:10 Europe/Berlin\", 1797775390, or a time as date and journalctl print it. The zone may be left \
+    out on a host in UTC.";
 
 /// Parses a moment in the past, as seconds since 1970.
 pub(super) fn parse(flag: &str, text: &str) -> Result<i64, Failure> {
@@ -13,4 +19,14 @@ pub(super) fn parse(flag: &str, text: &str) -> Result<i64, Failure> {
 /// A time for people, in UTC.
 pub(super) fn shown(second: i64) -> String {
     moment::shown(second.cast_unsigned())
+}
+
+/// A time in UTC and how long ago it was, which exposes a misread zone: "2026-12-20T14:03:10Z (2 minutes ago)".
+pub(super) fn shown_with_age(second: i64) -> String {
+    let now = clock::since_unix_epoch().as_secs();
+    let age = usize::try_from(now.saturating_sub(second.cast_unsigned())).unwrap_or(usize::MAX);
+    let mut units = [(86_400, "day"), (3_600, "hour"), (60, "minute")].into_iter();
+    let unit = units.find(|(seconds, _)| age >= 2 * seconds);
+    let (seconds, name) = unit.unwrap_or((1, "second"));
+    format!("{} ({} ago)", shown(second), counted(age / seconds, name))
 }

@@ -122,6 +122,21 @@ fn table(columns: &[Column]) -> String {
     .concat()
 }
 
+/// A number with its noun: "1 key", "2 keys".
+pub(super) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// A size in binary units with one decimal place, as `provision` shows it.
+pub(super) fn binary_size(bytes: u64) -> String {
+    let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
+    let Some((shift, unit)) = units.find(|(shift, _)| bytes >> shift > 0) else {
+        return format!("{bytes} B");
+    };
+    let tenths = (u128::from(bytes) * 10 + (1 << (shift - 1))) >> shift;
+    format!("{}.{} {unit}", tenths / 10, tenths % 10)
+}
+
 /// A size in decimal units: below ten with one decimal place, otherwise with none.
 pub(super) fn rounded(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];

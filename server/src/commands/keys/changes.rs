@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use proto::holdfastpb::past_client::PastClient;
@@ -60,19 +61,36 @@ pub(super) async fn find(
     }))
 }
 
-/// When and by whom each key was changed last after a revision: " 2026-12-20T14:03:10Z by alice". With etcd, nothing.
-pub(super) async fn last_after(
+/// The last change of each key within these revisions, without its event. Empty with etcd.
+pub(in crate::commands) async fn last_in(
     connection: &Connection,
     keys: &Keys,
-    revision: i64,
-) -> Result<HashMap<Bytes, String>, Failure> {
-    let found = find(connection, keys, revision + 1).await?;
+    revisions: RangeInclusive<i64>,
+) -> Result<HashMap<Bytes, PastChange>, Failure> {
+    if revisions.is_empty() {
+        return Ok(HashMap::new());
+    }
+    let found = find(connection, keys, *revisions.start()).await?;
     let changes = found.map_or_else(Vec::new, |found| found.changes);
-    let last = changes.into_iter().filter_map(|change| {
-        let about = about(&change, " ");
-        Some((pair(&change)?.key.clone(), about))
+    let last = changes.into_iter().filter_map(|mut change| {
+        let pair = change.event.take()?.kv?;
+        let is_within = revisions.contains(&pair.mod_revision);
+        is_within.then_some((pair.key, change))
     });
     Ok(last.collect())
+}
+
+/// Whether the history has any of these keys; false if the server does not say.
+pub(super) async fn exist(connection: &Connection, keys: &Keys) -> bool {
+    let request = PastChangesRequest {
+        key: keys.key.clone().into(),
+        range_end: keys.end.clone().into(),
+        ..Default::default()
+    };
+    let client = PastClient::new(connection.channel.clone());
+    let mut client = client.max_decoding_message_size(usize::MAX);
+    let response = client.changes(connection.request(request)).await;
+    response.is_ok_and(|response| !response.get_ref().changes.is_empty())
 }
 
 pub(super) fn pair(change: &PastChange) -> Option<&KeyValue> {
@@ -80,14 +98,18 @@ pub(super) fn pair(change: &PastChange) -> Option<&KeyValue> {
 }
 
 /// When and by whom a change was made, as far as that is known, each after a gap.
-pub(super) fn about(change: &PastChange, gap: &str) -> String {
+pub(in crate::commands) fn about(change: &PastChange, gap: &str) -> String {
     let mut text = String::new();
     // Writing to a String cannot fail.
     if change.second != 0 {
         let _ = write!(text, "{gap}{}", moment::shown(change.second));
     }
     if !change.user.is_empty() {
-        let _ = write!(text, "{gap}by {}", super::shown(change.user.as_bytes()));
+        let _ = write!(
+            text,
+            "{gap}by {}",
+            super::display::key(change.user.as_bytes())
+        );
     }
     text
 }

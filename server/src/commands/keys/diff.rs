@@ -1,25 +1,33 @@
 //! `holdfast diff`: shows what has changed in keys since a time.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use clap::Parser;
+use proto::holdfastpb::PastChange;
 use proto::mvccpb::KeyValue;
+use serde_json::json;
 
-use super::{Keys, changes, read, refused_past, shown, times};
+use super::{Keys, changes, display, paired, read, refused_past, resolve};
 use crate::commands::client::{ClientArguments, block_on};
+use crate::commands::written::{TextOrJson, counted};
 use crate::commands::{Ended, Failure, moment, parse};
 
 /// Show which keys were created, changed and deleted since a time or revision.
 #[derive(Parser)]
-#[command(name = "holdfast diff", disable_version_flag = true)]
+#[command(name = "holdfast diff", disable_version_flag = true, after_help = moment::EXAMPLES)]
 struct Arguments {
     /// The beginning of the keys; without it, all keys.
     #[arg(value_name = "PREFIX", default_value = "")]
-    prefix: String,
-    /// A time, such as 10m, "2 hours ago" or "2026-12-20 14:03:10" (UTC).
+    name: String,
+    /// Has no effect; accepted because `history` and `undo` need it.
+    #[arg(long = "prefix", hide = true)]
+    _prefix: bool,
+    /// A time; see the examples below.
     #[arg(long, value_name = "TIME", required_unless_present = "since_revision")]
     since: Option<String>,
     /// A revision instead of a time; works with etcd, too.
@@ -27,95 +35,146 @@ struct Arguments {
     since_revision: Option<i64>,
     #[command(flatten)]
     client: ClientArguments,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
+    write_out: TextOrJson,
 }
 
-pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, Ended> {
-    let arguments: Arguments = parse("holdfast diff", arguments)?;
-    Ok(block_on(diff(&arguments))?)
-}
-
-async fn diff(arguments: &Arguments) -> Result<String, Failure> {
-    let since = match (&arguments.since, arguments.since_revision) {
-        (Some(since), _) => {
-            let second = moment::parse("since", since)?;
-            times::revision_at(&arguments.client, second).await?
-        }
-        (None, revision) => revision.unwrap_or_default(),
-    };
-    if since < 1 {
-        return Err(Failure::of_request(
-            "--since-revision: the first revision is 1",
-        ));
-    }
-    let connection = arguments.client.connect_any().await?;
-    let keys = Keys::new(&arguments.prefix, true);
-    let then = read(&connection, &keys, since).await;
-    let (then, _) = then.map_err(|status| refused_past(&connection, since, &status))?;
-    let (now, revision) = read(&connection, &keys, 0)
-        .await
-        .map_err(|status| connection.refused("read the keys", &status))?;
-    let changes = compare(then, now);
-    let last = changes::last_after(&connection, &keys, since).await?;
-    let mut text = listed(&changes, &last);
-    // Writing to a String cannot fail.
-    let _ = writeln!(
-        text,
-        "{} keys differ between revisions {since} and {revision}",
-        changes.len()
-    );
-    Ok(text)
+struct Diff {
+    since: i64,
+    /// The time of `since`, if the user gave one.
+    second: Option<i64>,
+    revision: i64,
+    /// In the order of the keys.
+    changes: Vec<Change>,
+    /// The number of keys that were written, but have their old value and lease again.
+    rewritten: usize,
+    last: HashMap<Bytes, PastChange>,
 }
 
 /// A key before and after.
 struct Change {
+    key: Bytes,
     then: Option<KeyValue>,
     now: Option<KeyValue>,
 }
 
-/// The keys that differ, in their order.
-fn compare(then: Vec<KeyValue>, now: Vec<KeyValue>) -> Vec<Change> {
-    let mut changes: BTreeMap<Bytes, Change> = BTreeMap::new();
-    for pair in then {
-        let then = Some(pair.clone());
-        changes.insert(pair.key, Change { then, now: None });
-    }
-    for pair in now {
-        match changes.get_mut(&pair.key) {
-            Some(change) => change.now = Some(pair),
-            None => {
-                let now = Some(pair.clone());
-                changes.insert(pair.key, Change { then: None, now });
-            }
+impl Change {
+    fn kind(&self) -> &'static str {
+        match (&self.then, &self.now) {
+            (None, _) => "created",
+            (_, None) => "deleted",
+            _ => "changed",
         }
     }
-    let written = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.mod_revision);
-    changes.retain(|_, change| written(&change.then) != written(&change.now));
-    changes.into_values().collect()
 }
 
-/// The changes in lines, with when and by whom each key was changed last.
-fn listed(changes: &[Change], last: &HashMap<Bytes, String>) -> String {
-    let mut text = String::new();
-    for change in changes {
-        let about = |pair: &KeyValue| match last.get(&pair.key) {
-            Some(about) if !about.is_empty() => format!(" {about}"),
-            _ => String::new(),
-        };
-        // Writing to a String cannot fail.
-        let _ = match (&change.then, &change.now) {
-            (None, None) => Ok(()),
-            (Some(then), None) => {
-                writeln!(text, "deleted  {}{}", shown(&then.key), about(then))
+pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+    let arguments: Arguments = parse("holdfast diff", arguments)?;
+    let diff = block_on(diff(&arguments))?;
+    Ok(match arguments.write_out {
+        TextOrJson::Simple => simple(&diff),
+        TextOrJson::Json => in_json(&diff),
+    })
+}
+
+async fn diff(arguments: &Arguments) -> Result<Diff, Failure> {
+    let (time, revision) = (arguments.since.as_deref(), arguments.since_revision);
+    let (since, second) = resolve(&arguments.client, "since", time, revision).await?;
+    let connection = arguments.client.connect_any().await?;
+    let keys = Keys::new(&arguments.name, true);
+    let advice = "`holdfast history` shows what is left, and `provision backup history` reads the log archive";
+    let then = read(&connection, &keys, since).await;
+    let (then, _) = then.map_err(|status| refused_past(&connection, since, &status, advice))?;
+    let (now, revision) = read(&connection, &keys, 0)
+        .await
+        .map_err(|status| connection.refused("read the keys", &status))?;
+    let (mut changes, mut rewritten) = (Vec::new(), 0);
+    for (key, versions) in paired(then, now) {
+        match versions {
+            (Some(then), Some(now)) if (&then.value, then.lease) == (&now.value, now.lease) => {
+                rewritten += usize::from(then.mod_revision != now.mod_revision);
             }
-            (then, Some(now)) => {
-                let is_new = then
-                    .as_ref()
-                    .is_none_or(|then| then.create_revision != now.create_revision);
-                let what = if is_new { "created" } else { "changed" };
-                let (key, value) = (shown(&now.key), shown(&now.value));
-                writeln!(text, "{what}  {key}  {value}{}", about(now))
-            }
-        };
+            (then, now) => changes.push(Change { key, then, now }),
+        }
     }
-    text
+    Ok(Diff {
+        since,
+        second,
+        revision,
+        changes,
+        rewritten,
+        last: changes::last_in(&connection, &keys, since + 1..=revision).await?,
+    })
+}
+
+fn simple(diff: &Diff) -> String {
+    let mut text = String::new();
+    // Writing to a String cannot fail.
+    if let Some(second) = diff.second {
+        let time = moment::shown_with_age(second);
+        let _ = writeln!(text, "Since {time}, revision {}", diff.since);
+    }
+    for change in &diff.changes {
+        let (old, new) = match (&change.then, &change.now) {
+            (Some(then), Some(now)) => {
+                let (old, new) = display::versions(&then.value, &now.value);
+                (Some(old), Some(new))
+            }
+            (then, now) => {
+                let value = |pair: &KeyValue| display::value(&pair.value);
+                (then.as_ref().map(value), now.as_ref().map(value))
+            }
+        };
+        let last = diff.last.get(&change.key);
+        let about = last.map(|last| changes::about(last, " ").trim_start().to_owned());
+        let about = about.filter(|about| !about.is_empty());
+        let _ = write!(text, "{}  {}", change.kind(), display::key(&change.key));
+        let cells = [new, about, old.map(|old| format!("(was {old})"))];
+        for cell in cells.into_iter().flatten() {
+            let _ = write!(text, "  {cell}");
+        }
+        text.push('\n');
+    }
+    let count = diff.changes.len();
+    let _ = write!(
+        text,
+        "{} {} between revisions {} and {}",
+        counted(count, "key"),
+        if count == 1 { "differs" } else { "differ" },
+        diff.since,
+        diff.revision
+    );
+    if diff.rewritten > 0 {
+        let keys = counted(diff.rewritten, "key");
+        let _ = write!(text, "; {keys} rewritten with the same value");
+    }
+    text + "\n"
+}
+
+/// Keys and values are in Base64, as in etcd's JSON.
+fn in_json(diff: &Diff) -> String {
+    let version = |pair: &KeyValue| {
+        let value = BASE64_STANDARD.encode(&pair.value);
+        json!({"value": value, "revision": pair.mod_revision, "lease": pair.lease})
+    };
+    let changes = diff.changes.iter().map(|change| {
+        let last = diff.last.get(&change.key);
+        json!({
+            "key": BASE64_STANDARD.encode(&change.key),
+            "change": change.kind(),
+            "old": change.then.as_ref().map(version),
+            "new": change.now.as_ref().map(version),
+            "time": last.filter(|last| last.second > 0).map(|last| moment::shown(last.second)),
+            "user": last.map(|last| &last.user).filter(|user| !user.is_empty()),
+        })
+    });
+    let object = json!({
+        "time": diff.second.map(moment::shown),
+        "since_revision": diff.since,
+        "revision": diff.revision,
+        "changes": changes.collect::<Vec<_>>(),
+        "rewritten": diff.rewritten,
+    });
+    format!("{object}\n")
 }

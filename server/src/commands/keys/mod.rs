@@ -1,12 +1,16 @@
 //! Tools for the keys of a running cluster. For the keys they use only calls that etcd has, too.
 
-mod changes;
+pub(super) mod changes;
 pub(super) mod diff;
+pub(super) mod display;
 pub(super) mod history;
 pub(super) mod sizes;
 mod times;
-pub(super) mod undo;
+mod watched;
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use mvcc::KeyRange;
 use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
@@ -14,8 +18,8 @@ use proto::mvccpb::KeyValue;
 use state_machine::key_range;
 use tonic::Status;
 
-use super::Failure;
-use super::client::Connection;
+use super::client::{ClientArguments, Connection};
+use super::{Failure, moment};
 use crate::prefix::keys_with;
 
 /// Keys that are read at first, and at most, with one request. The member holds a whole response in memory, so large
@@ -25,8 +29,6 @@ const PAGE_KEYS_MAX: i64 = 5_000;
 const PAGE_BYTES: usize = 4 << 20;
 /// What etcd says about a revision that a compaction has removed.
 const COMPACTED: &str = "required revision has been compacted";
-/// The bytes of a value that are shown.
-const SHOWN_BYTES: usize = 60;
 
 /// Keys as a command names them.
 #[derive(Debug, Clone)]
@@ -49,16 +51,51 @@ impl Keys {
         key_range(self.key.clone().into(), self.end.clone().into())
     }
 
-    fn first(&self) -> Keys {
+    pub(super) fn single(key: &[u8]) -> Keys {
         Keys {
-            key: self.key.clone(),
+            key: key.to_vec(),
             end: Vec::new(),
         }
     }
 }
 
+/// The revision that `--FLAG` names as a time or `--FLAG-revision` as a number, and that time in seconds since 1970.
+pub(super) async fn resolve(
+    client: &ClientArguments,
+    flag: &str,
+    time: Option<&str>,
+    revision: Option<i64>,
+) -> Result<(i64, Option<i64>), Failure> {
+    match (time, revision) {
+        (Some(time), _) => {
+            let second = moment::parse(flag, time)?;
+            Ok((times::revision_at(client, second).await?, Some(second)))
+        }
+        (None, Some(revision @ 1..)) => Ok((revision, None)),
+        (None, _) => Err(Failure::of_request(format!(
+            "--{flag}-revision: the first revision is 1"
+        ))),
+    }
+}
+
+/// Each key of two states, with its pair in the first and in the second.
+pub(super) fn paired(
+    first: Vec<KeyValue>,
+    second: Vec<KeyValue>,
+) -> BTreeMap<Bytes, (Option<KeyValue>, Option<KeyValue>)> {
+    let first = first.into_iter();
+    let mut pairs: BTreeMap<_, _> = first
+        .map(|pair| (pair.key.clone(), (Some(pair), None)))
+        .collect();
+    for pair in second {
+        let entry = pairs.entry(pair.key.clone()).or_default();
+        entry.1 = Some(pair);
+    }
+    pairs
+}
+
 /// All pairs at a revision, 0 for the newest, in the order of their keys; and that revision.
-async fn read(
+pub(super) async fn read(
     connection: &Connection,
     keys: &Keys,
     revision: i64,
@@ -107,41 +144,18 @@ async fn for_each(
     }
 }
 
-/// The error for a revision that cannot be read.
-fn refused_past(connection: &Connection, revision: i64, status: &Status) -> Failure {
-    match status.message().contains(COMPACTED) {
-        false => connection.refused("read the past", status),
-        true => Failure::of_surroundings(format!(
-            "revision {revision} was compacted; `holdfast history` shows what is left, and a backup may have more"
-        )),
-    }
-}
-
-/// Text for people: long and binary values are cut and escaped.
-fn shown(bytes: &[u8]) -> String {
-    let is_text = |text: &str| !text.chars().any(char::is_control);
-    let start = &bytes[..bytes.len().min(SHOWN_BYTES)];
-    let text = match std::str::from_utf8(bytes) {
-        Ok(text) if bytes.len() <= SHOWN_BYTES && is_text(text) => text.to_owned(),
-        _ => start.escape_ascii().to_string(),
-    };
-    match bytes.len() > SHOWN_BYTES {
-        true => format!("{text}... ({} bytes)", bytes.len()),
-        false => text,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_are_shown_in_one_line() {
-        assert_eq!(shown("käse".as_bytes()), "käse");
-        assert_eq!(shown(b"a\nb\xff"), "a\\nb\\xff");
-        assert_eq!(
-            shown(&[b'x'; 100]),
-            format!("{}... (100 bytes)", "x".repeat(60))
-        );
+/// The error for a revision that cannot be read; `advice` is the next step if it was compacted.
+pub(super) fn refused_past(
+    connection: &Connection,
+    revision: i64,
+    status: &Status,
+    advice: &str,
+) -> Failure {
+    if status.message().contains(COMPACTED) {
+        Failure::of_surroundings(format!("revision {revision} was compacted; {advice}"))
+    } else if revision == 0 {
+        connection.refused("read the keys", status)
+    } else {
+        connection.refused(&format!("read revision {revision}"), status)
     }
 }

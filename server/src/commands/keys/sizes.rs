@@ -12,9 +12,9 @@ use proto::mvccpb::KeyValue;
 use serde_json::json;
 use tonic::Code;
 
-use super::{Keys, for_each, shown};
+use super::{Keys, display, for_each};
 use crate::commands::client::{ClientArguments, Connection, block_on};
-use crate::commands::written::{TextOrJson, rounded};
+use crate::commands::written::{TextOrJson, binary_size};
 use crate::commands::{Ended, Failure, parse};
 use crate::usage::{Folders, Sum, total};
 
@@ -78,7 +78,7 @@ async fn ask(arguments: &Arguments) -> Result<(Usage, Database), Failure> {
     let status = MaintenanceClient::new(connection.channel.clone())
         .status(connection.request(StatusRequest {}))
         .await
-        .map_err(|status| connection.refused("tell the size of its database", &status))?
+        .map_err(|status| connection.refused("report the size of its database", &status))?
         .into_inner();
     let database = Database {
         used: status.db_size_in_use,
@@ -101,7 +101,7 @@ async fn ask_holdfast(
     let answer = match client.usage(connection.request(request)).await {
         Ok(answer) => answer.into_inner(),
         Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-        Err(status) => return Err(connection.refused("tell what its keys need", &status)),
+        Err(status) => return Err(connection.refused("report the sizes of its keys", &status)),
     };
     let sum = |row: &SpaceUsage| Sum {
         keys: row.keys,
@@ -174,36 +174,41 @@ fn simple(usage: &Usage, database: &Database) -> String {
         let _ = match usage.is_full {
             true => writeln!(
                 text,
-                "{size:>8}  {past:>8}  {keys:>10}  {writes:>12}  {minute:>11}  {what}"
+                "{size:>10}  {past:>10}  {keys:>10}  {writes:>12}  {minute:>11}  {what}"
             ),
-            false => writeln!(text, "{size:>8}  {keys:>10}  {writes:>12}  {what}"),
+            false => writeln!(text, "{size:>10}  {keys:>10}  {writes:>12}  {what}"),
         };
     };
     line(["size", "past", "keys", "writes", "last minute"], "prefix");
     let mut row = |sum: Sum, what: &str| {
         let numbers = [sum.keys, sum.writes, sum.writes_last_minute];
         let [keys, writes, minute] = numbers.map(|number| number.to_string());
-        let (size, past) = (rounded(sum.bytes), rounded(sum.past_bytes));
+        let (size, past) = (binary_size(sum.bytes), binary_size(sum.past_bytes));
         line([&size, &past, &keys, &writes, &minute], what);
     };
     for (prefix, sum) in &usage.rows {
         match prefix.is_empty() {
-            true => row(*sum, "no slash"),
-            false => row(*sum, &shown(prefix)),
+            true => row(*sum, "(no prefix)"),
+            false => row(*sum, &display::key(prefix)),
         }
     }
     if usage.more > 0 {
         row(usage.rest(), &format!("{} more", usage.more));
     }
-    row(usage.all, "in all");
+    row(usage.all, "total");
     if !usage.writers.is_empty() {
         let writers = usage.writers.iter().take(WRITERS_MAX);
-        let writers =
-            writers.map(|it| format!("{} {}", shown(it.user.as_bytes()), it.writes_last_minute));
+        let writers = writers.map(|it| {
+            format!(
+                "{} {}",
+                display::key(it.user.as_bytes()),
+                it.writes_last_minute
+            )
+        });
         let writers = writers.collect::<Vec<_>>().join(", ");
         let _ = writeln!(text, "written in the last minute by: {writers}");
     }
-    let size = |bytes: i64| rounded(u64::try_from(bytes).unwrap_or_default());
+    let size = |bytes: i64| binary_size(u64::try_from(bytes).unwrap_or_default());
     let _ = match database.quota {
         ..=0 => writeln!(text, "database: {} in use", size(database.used)),
         quota => writeln!(

@@ -4,6 +4,7 @@ mod fetch;
 mod file;
 mod history;
 mod log;
+mod pairs;
 mod rebuild;
 mod replay;
 mod restore;
@@ -16,6 +17,7 @@ use clap::{Parser, Subcommand};
 
 use super::{Ended, parse};
 
+pub(super) use pairs::SnapshotKeys;
 pub use rebuild::{HashCheck, check_backup};
 
 /// Save, inspect and restore backups. A backup is the database followed by its SHA-256, the same format as in etcdctl

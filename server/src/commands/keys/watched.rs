@@ -1,0 +1,166 @@
+//! The history of keys from a watch, for servers without Holdfast's `Past` service: etcd, and etcd's gRPC proxy.
+
+use std::time::Duration;
+
+use proto::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest};
+use proto::holdfastpb::PastChange;
+use proto::mvccpb::Event;
+use proto::mvccpb::event::EventType;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+
+use super::changes::Found;
+use super::{Keys, read};
+use crate::clock;
+use crate::commands::Failure;
+use crate::commands::client::Connection;
+
+/// A watcher reports its progress only when it has all events, so the request is repeated.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// After this time without a response, the server is assumed not to report progress.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest time without any response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How a watch ended.
+enum Watched {
+    Complete(Vec<Event>),
+    /// With the oldest revision that can be read.
+    Compacted(i64),
+    /// With the server's reason.
+    Canceled(String),
+    TimedOut,
+}
+
+/// The changes since the last compaction, and the versions that were current then.
+pub(super) async fn find(connection: &Connection, keys: &Keys) -> Result<Found, Failure> {
+    let refused = |status| connection.refused("read the key", &status);
+    let first = Keys::single(&keys.key);
+    let (_, newest) = read(connection, &first, 0).await.map_err(refused)?;
+    let endpoint = &connection.endpoint;
+    let mut compacted = 0;
+    let events = loop {
+        match events(connection, keys, compacted.max(1), newest).await? {
+            Watched::Complete(events) => break events,
+            Watched::Compacted(oldest) => compacted = oldest,
+            Watched::Canceled(reason) => {
+                let text = format!("{endpoint} did not return the changes: {reason}");
+                return Err(Failure::of_surroundings(text));
+            }
+            Watched::TimedOut => {
+                return Err(Failure::of_surroundings(format!(
+                    "{endpoint} does not report the progress of a watch; if it is a proxy, set --endpoints to a member"
+                )));
+            }
+        }
+    };
+    let mut kept = Vec::new();
+    if compacted > 0 {
+        (kept, _) = read(connection, keys, compacted).await.map_err(refused)?;
+        kept.retain(|pair| pair.mod_revision < compacted);
+        kept.sort_by_key(|pair| pair.mod_revision);
+    }
+    let kept = kept.into_iter().map(|pair| Event {
+        r#type: EventType::Put.into(),
+        kv: Some(pair),
+        prev_kv: None,
+    });
+    let changes = kept.chain(events).map(|event| PastChange {
+        event: Some(event),
+        ..PastChange::default()
+    });
+    Ok(Found {
+        changes: changes.collect(),
+        compacted,
+        newest,
+    })
+}
+
+/// The events of `keys` from one revision to another.
+async fn events(
+    connection: &Connection,
+    keys: &Keys,
+    from: i64,
+    to: i64,
+) -> Result<Watched, Failure> {
+    // Revision 1 is the empty store.
+    if to <= 1 {
+        return Ok(Watched::Complete(Vec::new()));
+    }
+    let watch =
+        async |watched, timeout| watch(connection, watched, keys, (from, to), timeout).await;
+    match watch(keys, PROGRESS_TIMEOUT).await? {
+        Watched::TimedOut => {}
+        watched => return Ok(watched),
+    }
+    // etcd's gRPC proxy ignores progress requests. A watch of all keys needs none: it has an event in every revision.
+    let all = Keys::new("", true);
+    match watch(&all, RESPONSE_TIMEOUT).await {
+        // The user may not read all keys, and the server may only have been slow.
+        Ok(Watched::Canceled(_)) | Err(_) => watch(keys, RESPONSE_TIMEOUT).await,
+        watched => watched,
+    }
+}
+
+/// Watches the keys `watched`, and keeps the events of `wanted`.
+async fn watch(
+    connection: &Connection,
+    watched: &Keys,
+    wanted: &Keys,
+    (from, to): (i64, i64),
+    timeout: Duration,
+) -> Result<Watched, Failure> {
+    let (requests, receiver) = mpsc::unbounded_channel();
+    let send = |request| {
+        let request_union = Some(request);
+        // The server ends the stream only with an error, which is read below.
+        let _ = requests.send(WatchRequest { request_union });
+    };
+    send(RequestUnion::CreateRequest(WatchCreateRequest {
+        key: watched.key.clone().into(),
+        range_end: watched.end.clone().into(),
+        start_revision: from,
+        ..Default::default()
+    }));
+    let stream = UnboundedReceiverStream::new(receiver);
+    let mut client =
+        WatchClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
+    let responses = client.watch(connection.request(stream)).await;
+    let refused = |status| connection.refused("return the changes", &status);
+    let mut responses = responses.map_err(refused)?.into_inner();
+    let wanted = wanted.range();
+    let mut events = Vec::new();
+    let mut last_response = clock::monotonic();
+    while last_response.elapsed() < timeout {
+        send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        let Ok(response) = tokio::time::timeout(PROGRESS_INTERVAL, responses.message()).await
+        else {
+            continue;
+        };
+        let Some(response) = response.map_err(refused)? else {
+            return Ok(Watched::Canceled("the stream has ended".to_owned()));
+        };
+        last_response = clock::monotonic();
+        if response.compact_revision > 0 {
+            return Ok(Watched::Compacted(response.compact_revision));
+        }
+        if response.canceled {
+            return Ok(Watched::Canceled(response.cancel_reason));
+        }
+        let reached = match response.events.last() {
+            Some(event) => event.kv.as_ref().map_or(0, |pair| pair.mod_revision),
+            None if response.created => 0,
+            None => response.header.map_or(0, |header| header.revision),
+        };
+        events.extend(response.events.into_iter().filter(|event| {
+            let pair = event.kv.as_ref();
+            pair.is_some_and(|pair| pair.mod_revision <= to && wanted.contains(&pair.key))
+        }));
+        if reached >= to {
+            return Ok(Watched::Complete(events));
+        }
+    }
+    Ok(Watched::TimedOut)
+}

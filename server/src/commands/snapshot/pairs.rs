@@ -1,0 +1,48 @@
+//! Reads the current keys of a backup.
+
+use std::any::Any;
+use std::path::Path;
+
+use mvcc::{KeyRange, RangeQuery, View};
+use proto::mvccpb::KeyValue;
+use storage::disk::real::RealDisk;
+use storage::read_only;
+
+use super::file::{ADVICE, SnapshotFile};
+use crate::commands::Failure;
+use crate::wire;
+
+/// A verified backup, open for reading.
+pub(in crate::commands) struct SnapshotKeys {
+    view: View,
+    _lock: Box<dyn Any>,
+}
+
+impl SnapshotKeys {
+    pub(in crate::commands) fn open(path: &Path) -> Result<SnapshotKeys, Failure> {
+        let file = SnapshotFile::open(&RealDisk, path)?;
+        if !file.has_hash() {
+            return Err(Failure::of_data(format!(
+                "{} has no hash at its end: it is truncated or not a snapshot; {ADVICE}",
+                path.display()
+            )));
+        }
+        file.check_hash()?;
+        let (committed, lock) = read_only(&RealDisk, path)?;
+        storage::check(&committed)?;
+        Ok(SnapshotKeys {
+            view: mvcc::Store::open(committed)?.store.view(),
+            _lock: Box::new(lock),
+        })
+    }
+
+    pub(in crate::commands) fn revision(&self) -> i64 {
+        self.view.revision().0
+    }
+
+    pub(in crate::commands) fn read(&self, keys: KeyRange) -> Result<Vec<KeyValue>, Failure> {
+        let range = self.view.range(&RangeQuery::new(keys));
+        let range = range.map_err(|error| Failure::of_data(format!("{error}; {ADVICE}")))?;
+        Ok(range.pairs.iter().map(wire::pair).collect())
+    }
+}

@@ -1,0 +1,113 @@
+//! The command line of `holdfast undo`, parsed and printed.
+
+use clap::{ArgGroup, Parser, value_parser};
+
+use crate::commands::client::ClientArguments;
+use crate::commands::keys::Keys;
+use crate::commands::moment;
+use crate::commands::written::TextOrJson;
+
+/// Return keys to their state at a time, at a revision or in a snapshot. Shows the plan first; then it asks on a
+/// terminal, and otherwise prints the command that executes this plan. A key that is written after the plan is skipped,
+/// and the exit code is then 1. With a revision or a snapshot, it works with etcd, too.
+#[derive(Parser)]
+#[command(name = "holdfast undo", disable_version_flag = true, after_help = moment::EXAMPLES)]
+#[command(group = ArgGroup::new("target").required(true))]
+pub(super) struct Arguments {
+    /// The key.
+    #[arg(value_name = "KEY")]
+    pub(super) name: String,
+    /// All keys that begin with KEY.
+    #[arg(long)]
+    pub(super) prefix: bool,
+    /// The time to go back to; see the examples below.
+    #[arg(long, value_name = "TIME", group = "target")]
+    pub(super) to: Option<String>,
+    /// The revision to go back to; `holdfast history KEY` shows them.
+    #[arg(long, value_name = "N", group = "target")]
+    pub(super) to_revision: Option<i64>,
+    /// Go back to the keys in a file from `holdfast snapshot save` or `holdfast snapshot replay`.
+    #[arg(long, value_name = "FILE", group = "target")]
+    pub(super) from_snapshot: Option<String>,
+    /// Repeat the plan that was made at this revision; keys that were written later are skipped.
+    #[arg(long, value_name = "N", value_parser = value_parser!(i64).range(1..))]
+    pub(super) plan_revision: Option<i64>,
+    /// Leave out the keys that begin with PREFIX; can be repeated.
+    #[arg(long, value_name = "PREFIX", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(super) exclude: Vec<String>,
+    /// Also undo keys that had or have a lease, such as locks. A key gets its lease back; if that has ended, the key is
+    /// skipped.
+    #[arg(long)]
+    pub(super) include_leased: bool,
+    /// Execute the plan without asking.
+    #[arg(long)]
+    pub(super) yes: bool,
+    #[command(flatten)]
+    pub(super) client: ClientArguments,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t = TextOrJson::Simple, value_name = "FORM")]
+    pub(super) write_out: TextOrJson,
+    /// For `provision backup undo`: the time of the snapshot, in seconds since 1970.
+    #[arg(long, hide = true, value_name = "SECONDS", requires = "from_snapshot")]
+    pub(super) snapshot_time: Option<i64>,
+    /// For `provision backup undo`: the command to print instead of this one.
+    #[arg(long, hide = true, value_name = "TEXT")]
+    repeat_command: Option<String>,
+}
+
+impl Arguments {
+    pub(super) fn keys(&self) -> Keys {
+        Keys::new(&self.name, self.prefix)
+    }
+
+    pub(super) fn excludes(&self, key: &[u8]) -> bool {
+        let mut prefixes = self.exclude.iter();
+        prefixes.any(|prefix| key.starts_with(prefix.as_bytes()))
+    }
+
+    /// The shell command that executes the plan with these revisions.
+    pub(super) fn pinned_command(&self, to_revision: i64, plan_revision: i64) -> String {
+        let pin = format!("--plan-revision {plan_revision} --yes");
+        if let Some(command) = &self.repeat_command {
+            return format!("{command} {pin}");
+        }
+        let mut words = Vec::new();
+        if self.prefix {
+            words.push("--prefix".to_owned());
+        }
+        words.push(match &self.from_snapshot {
+            Some(file) => flag("from-snapshot", file),
+            None => format!("--to-revision {to_revision}"),
+        });
+        words.extend(self.exclude.iter().map(|prefix| flag("exclude", prefix)));
+        if self.include_leased {
+            words.push("--include-leased".to_owned());
+        }
+        let connection = self.client.flags_without_password();
+        words.extend(connection.iter().map(|(name, value)| flag(name, value)));
+        if self.write_out == TextOrJson::Json {
+            words.push("-w json".to_owned());
+        }
+        let (key, flags) = (quoted(&self.name), words.join(" "));
+        if self.name.starts_with('-') {
+            format!("holdfast undo {flags} {pin} -- {key}")
+        } else {
+            format!("holdfast undo {key} {flags} {pin}")
+        }
+    }
+}
+
+fn flag(name: &str, value: &str) -> String {
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
+    format!("--{name}{separator}{}", quoted(value))
+}
+
+/// One word of a POSIX shell.
+fn quoted(word: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/.,:_-@+".contains(letter);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}

@@ -1,0 +1,171 @@
+//! The plan of an undo: which key gets which value, and what has become of each step. No I/O.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use bytes::Bytes;
+use proto::holdfastpb::PastChange;
+use proto::mvccpb::KeyValue;
+
+use super::arguments::Arguments;
+use crate::commands::keys::paired;
+
+pub(super) struct Plan {
+    /// The revision at which the keys were compared with the target.
+    pub(super) revision: i64,
+    /// In the order of the keys.
+    pub(super) steps: Vec<Step>,
+    /// The number of keys that differ but match --exclude.
+    pub(super) excluded: usize,
+    /// Keys that needed no step, but were written after the plan revision.
+    pub(super) written_later: BTreeSet<Bytes>,
+    /// The last change of each key up to the plan revision, if the server knows it.
+    pub(super) last_changes: HashMap<Bytes, PastChange>,
+}
+
+/// A key that differs from the target.
+pub(super) struct Step {
+    pub(super) key: Bytes,
+    /// Its `mod_revision` at the plan revision; 0 if it did not exist.
+    pub(super) seen: i64,
+    /// `None` if the target does not have the key.
+    pub(super) wanted: Option<KeyValue>,
+    pub(super) state: State,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Pending,
+    /// The key is as in the target, whoever wrote it.
+    Done,
+    /// Skipped by the plan: the key had or has a lease.
+    Leased,
+    /// Skipped by the plan: without its lease the key would never expire.
+    LeaseEnded,
+    /// Not undone: the key was written after the plan revision.
+    Busy,
+    /// Not undone: the lease ended after the plan was made.
+    LeaseLost,
+    /// Not undone: the value exceeds the server's request limit.
+    TooLarge,
+}
+
+impl Step {
+    /// The size of the key and the value that the step writes.
+    pub(super) fn bytes(&self) -> usize {
+        self.key.len() + self.wanted.as_ref().map_or(0, |pair| pair.value.len())
+    }
+
+    pub(super) fn lease(&self) -> i64 {
+        self.wanted.as_ref().map_or(0, |pair| pair.lease)
+    }
+
+    pub(super) fn is_unchanged(&self, current: Option<&KeyValue>) -> bool {
+        current.map_or(0, |pair| pair.mod_revision) == self.seen
+    }
+
+    /// The state of the step if the key was written after the plan revision, perhaps by an earlier attempt.
+    pub(super) fn state_after_write(&self, current: Option<&KeyValue>) -> State {
+        if is_same(self.wanted.as_ref(), current) {
+            State::Done
+        } else {
+            State::Busy
+        }
+    }
+}
+
+fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
+    one.map(|pair| (&pair.value, pair.lease)) == other.map(|pair| (&pair.value, pair.lease))
+}
+
+impl Plan {
+    /// The steps from the keys that were `seen` at `revision` to the `wanted` ones.
+    pub(super) fn new(
+        wanted: Vec<KeyValue>,
+        seen: Vec<KeyValue>,
+        revision: i64,
+        arguments: &Arguments,
+    ) -> Plan {
+        let (mut steps, mut excluded) = (Vec::new(), 0);
+        for (key, (wanted, seen)) in paired(wanted, seen) {
+            if is_same(wanted.as_ref(), seen.as_ref()) {
+                continue;
+            }
+            if arguments.excludes(&key) {
+                excluded += 1;
+                continue;
+            }
+            let is_leased = wanted.iter().chain(&seen).any(|pair| pair.lease != 0);
+            steps.push(Step {
+                key,
+                seen: seen.map_or(0, |pair| pair.mod_revision),
+                wanted,
+                state: if is_leased && !arguments.include_leased {
+                    State::Leased
+                } else {
+                    State::Pending
+                },
+            });
+        }
+        Plan {
+            revision,
+            steps,
+            excluded,
+            written_later: BTreeSet::new(),
+            last_changes: HashMap::new(),
+        }
+    }
+
+    pub(super) fn pending(&self) -> impl Iterator<Item = &Step> {
+        self.steps
+            .iter()
+            .filter(|step| step.state == State::Pending)
+    }
+
+    /// The steps that were planned but could not be executed.
+    pub(super) fn failed(&self) -> impl Iterator<Item = &Step> {
+        let states = [State::Busy, State::LeaseLost, State::TooLarge];
+        let steps = self.steps.iter();
+        steps.filter(move |step| states.contains(&step.state))
+    }
+
+    pub(super) fn count(&self, state: State) -> usize {
+        self.steps.iter().filter(|step| step.state == state).count()
+    }
+
+    /// The leases that pending steps attach.
+    pub(super) fn leases(&self) -> BTreeSet<i64> {
+        let leases = self.pending().map(Step::lease);
+        leases.filter(|lease| *lease != 0).collect()
+    }
+
+    pub(super) fn skip_lease(&mut self, lease: i64) {
+        for step in self.steps.iter_mut().filter(|step| step.lease() == lease) {
+            step.state = State::LeaseEnded;
+        }
+    }
+
+    /// Settles the steps whose keys were written after the plan revision, as the `current` keys show, or the history
+    /// (`written`).
+    pub(super) fn recheck(
+        &mut self,
+        current: Vec<KeyValue>,
+        written: &HashSet<Bytes>,
+        arguments: &Arguments,
+    ) {
+        let current = current.into_iter().map(|pair| (pair.key.clone(), pair));
+        let current: HashMap<Bytes, KeyValue> = current.collect();
+        let newer = current
+            .values()
+            .filter(|pair| pair.mod_revision > self.revision);
+        let later = newer.map(|pair| &pair.key).chain(written);
+        let later = later.filter(|key| !arguments.excludes(key));
+        self.written_later = later.cloned().collect();
+        for step in &mut self.steps {
+            let current = current.get(&step.key);
+            let is_written = self.written_later.remove(&step.key) || !step.is_unchanged(current);
+            if is_written && step.state == State::Pending {
+                step.state = step.state_after_write(current);
+            }
+        }
+    }
+}

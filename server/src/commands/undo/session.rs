@@ -1,0 +1,104 @@
+//! A connection that outlasts a leader change, the restart of a member and the expiry of its token.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use proto::mvccpb::KeyValue;
+use tonic::{Code, Status};
+
+use crate::clock;
+use crate::commands::Failure;
+use crate::commands::client::{ClientArguments, Connection};
+use crate::commands::keys::{self, Keys};
+
+/// How long a call is retried: enough for several elections.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) struct Session<'a> {
+    pub(super) client: &'a ClientArguments,
+    pub(super) connection: Connection,
+    /// Whether a call has succeeded. Until then, a broken connection means wrong flags, and is not retried.
+    is_established: bool,
+}
+
+impl<'a> Session<'a> {
+    pub(super) async fn connect(client: &'a ClientArguments) -> Result<Session<'a>, Failure> {
+        Ok(Session {
+            client,
+            connection: client.connect_any().await?,
+            is_established: false,
+        })
+    }
+
+    /// Makes a call, and repeats it at the next endpoint after a transient error. A call that failed may have been
+    /// applied, so it must be idempotent.
+    pub(super) async fn call<T>(
+        &mut self,
+        call: impl AsyncFn(&Connection) -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        let mut first_failure = None;
+        loop {
+            let status = match call(&self.connection).await {
+                Ok(response) => {
+                    self.is_established = true;
+                    return Ok(response);
+                }
+                Err(status) => status,
+            };
+            let since = *first_failure.get_or_insert_with(clock::monotonic);
+            if !self.is_transient(&status) || since.elapsed() > RETRY_TIMEOUT {
+                return Err(status);
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            self.reconnect().await;
+        }
+    }
+
+    fn is_transient(&self, status: &Status) -> bool {
+        if status.source().is_some() {
+            return self.is_established;
+        }
+        let codes = [
+            Code::Unavailable,
+            Code::DeadlineExceeded,
+            Code::Cancelled,
+            Code::Unauthenticated,
+        ];
+        let texts = [
+            "too many requests",
+            "revision of auth store is old",
+            "raft proposal dropped",
+        ];
+        codes.contains(&status.code()) || texts.iter().any(|text| status.message().contains(text))
+    }
+
+    /// Connects to the next endpoint that can be reached; the current one comes last.
+    async fn reconnect(&mut self) {
+        let mut endpoints: Vec<&str> = self.client.endpoints().collect();
+        let current = endpoints
+            .iter()
+            .position(|endpoint| *endpoint == self.connection.endpoint);
+        endpoints.rotate_left(current.map_or(0, |index| index + 1));
+        for endpoint in endpoints {
+            if let Ok(connection) = self.client.connect(endpoint).await {
+                self.connection = connection;
+                return;
+            }
+        }
+    }
+
+    /// All pairs at a revision, 0 for the newest; and that revision.
+    pub(super) async fn read(
+        &mut self,
+        keys: &Keys,
+        revision: i64,
+    ) -> Result<(Vec<KeyValue>, i64), Status> {
+        self.call(async |connection| keys::read(connection, keys, revision).await)
+            .await
+    }
+
+    pub(super) fn refused(&self, action: &str, status: &Status) -> Failure {
+        self.connection.refused(action, status)
+    }
+}
