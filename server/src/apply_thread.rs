@@ -274,7 +274,6 @@ impl ApplyThread {
             } = self.applying.take_changes();
             self.lessor.follow(leases, self.applying.applied());
             self.tokens.follow(auth);
-            self.note_moment();
             self.chronicle.authors.note(authors);
             self.publish();
             self.count_puts(&keys);
@@ -323,9 +322,15 @@ impl ApplyThread {
         let mut started = clock::monotonic();
         let mut logged = committed.logged.iter().peekable();
         for entry in &committed.entries {
+            let is_new = entry.index.0 > self.applying.applied().index;
+            let revision_before = self.revision();
             let applied = self.apply(entry)?;
             if self.is_cut_off {
                 return Ok(());
+            }
+            if is_new {
+                let revision = self.revision();
+                self.chronicle.note(entry, revision_before, revision);
             }
             let ended = clock::monotonic();
             let took = ended - started;
@@ -351,6 +356,10 @@ impl ApplyThread {
             answers.push((applied, passed));
         }
         Ok(())
+    }
+
+    fn revision(&mut self) -> i64 {
+        self.applying.machine_mut().store().revision().0
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<Option<Applied>, Fault> {
@@ -421,9 +430,9 @@ impl ApplyThread {
         // Whether they are still valid depends on entries that this member never receives.
         self.tokens.follow(vec![AuthChange::AllTokensDropped]);
         self.alarms.follow(self.applying.machine().alarms());
-        self.chronicle.forget();
         self.publish();
         let now_at = self.applying.machine().view().revision();
+        self.chronicle.note_snapshot(mark.index.0, now_at.0);
         self.watches.skip_to(revision.next(), now_at);
         self.consensus.has_applied(mark.index);
         self.raft.send(RaftInput::Installed(mark.index));
@@ -437,15 +446,6 @@ impl ApplyThread {
         );
         in_progress.set(0);
         Ok(())
-    }
-
-    /// Notes the second in which the entries since the last published state were applied.
-    fn note_moment(&self) {
-        let before = self.views.load();
-        let second = clock::since_unix_epoch().as_secs();
-        let revision = before.view.revision();
-        let index = before.applied.index;
-        self.chronicle.moments.note(second, index, revision.0);
     }
 
     fn publish(&mut self) {

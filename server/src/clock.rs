@@ -31,3 +31,15 @@ pub fn rfc3339() -> String {
 pub fn since_unix_epoch() -> Duration {
     wall().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
+
+/// A reading of another clock, and the monotonic time of the same moment.
+pub fn with_monotonic<T>(read: impl Fn() -> T) -> (T, Instant) {
+    /// A thread that takes longer was paused in between.
+    const READING_MAX: Duration = Duration::from_millis(50);
+    loop {
+        let (before, reading) = (monotonic(), read());
+        if monotonic() - before <= READING_MAX {
+            return (reading, before);
+        }
+    }
+}

@@ -30,6 +30,8 @@ impl CommitThread {
     /// Runs until the channel of jobs is closed.
     pub fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
+            // First: after a crash, only the entries that the database lacks are applied again.
+            self.chronicle.write();
             let started = clock::monotonic();
             let (outcome, vacuum) = match job {
                 Job::Commit(batch) => (self.commit(batch), None),
@@ -50,7 +52,6 @@ impl CommitThread {
                 vacuum,
                 took,
             });
-            self.chronicle.write();
             let failed = outcome.is_err();
             // If the receiver is gone, the member is stopping, and the log has what is lost here.
             let _ = self.outcomes.send(outcome);

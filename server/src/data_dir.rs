@@ -14,6 +14,7 @@ use storage::disk::Disk;
 use storage::{Fault, Store, wal};
 
 use crate::bootstrap::{self, Alone, Ask, Beginning};
+use crate::chronicle::Incarnation;
 use crate::config::{Config, ETCD_VERSION};
 use crate::identity::{ClusterId, Identity};
 use crate::start_error::StartError;
@@ -166,7 +167,13 @@ fn reopen(config: &Config, paths: &Paths, disk: &Arc<dyn Disk>) -> Result<Opened
         tracing::warn!(copy = %copy.display(), "removed a torn write from the end of the log");
     }
     let initial = match alone {
-        Some(alone) => write_alone(&mut log, found, alone)?,
+        Some(alone) => {
+            // First: the new cluster must never run under the identity of the old one.
+            let directory = paths.data.join("member");
+            let ended = Incarnation::end(&**disk, &directory, alone.kept.0);
+            ended.map_err(Fault::io("write to", &directory))?;
+            write_alone(&mut log, found, alone)?
+        }
         None => found,
     };
     let applied = wal::Index(machine.applied().index);

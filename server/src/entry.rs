@@ -3,7 +3,7 @@
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, message};
 use proto::etcdserverpb::{
-    DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestHeader, TxnRequest,
+    AlarmRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestHeader, TxnRequest,
 };
 
 /// The header's field of `InternalRaftRequest`.
@@ -37,6 +37,15 @@ impl Logged for TxnRequest {
 }
 
 impl Entry {
+    /// The data of an entry that changes nothing in any version of etcd: it lists the alarms.
+    pub(crate) fn without_effect() -> Vec<u8> {
+        let request = InternalRaftRequest {
+            alarm: Some(AlarmRequest::default()),
+            ..Default::default()
+        };
+        Entry::from(request).with(&RequestHeader::default())
+    }
+
     /// The data of the log entry.
     pub(crate) fn with(self, header: &RequestHeader) -> Vec<u8> {
         let Entry(mut data) = self;

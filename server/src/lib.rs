@@ -24,6 +24,7 @@ pub mod start_error;
 
 // The threads, and the channels between them and the API.
 pub mod apply_thread;
+mod change_times;
 mod chronicle;
 pub mod commit_thread;
 mod compaction_report;

@@ -11,6 +11,7 @@
 
 use std::io;
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Sender, channel, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -27,7 +28,8 @@ use tokio_util::task::TaskTracker;
 use crate::apply_thread::{ApplyThread, Beginning, Channels};
 use crate::asker::Asker;
 use crate::auth::Tokens;
-use crate::chronicle::Chronicle;
+use crate::chronicle::stamp::Stamper;
+use crate::chronicle::{Chronicle, Recovered};
 use crate::commit_thread::CommitThread;
 use crate::compaction_thread::CompactionThread;
 use crate::config::{Config, KeepFiles, Quota};
@@ -95,12 +97,17 @@ impl Node {
 
         // 1. The cores.
         let snapshot_index = initial.snapshot.index.0;
+        let recovered = Recovered {
+            applied_index: machine.applied().index,
+            revision: machine.view().revision().0,
+            last_index: snapshot_index + initial.entries.len() as u64,
+        };
         let (consensus, configuration) = start_consensus(config, &identity, initial, &machine)?;
         let views = Arc::new(Views::new(State::of(&mut machine)));
         let state = Arc::new(ConsensusState::default());
 
         let paths = paths_of(config);
-        let chronicle = Arc::new(Chronicle::open(disk, &paths.data.join("member")));
+        let chronicle = Arc::new(Chronicle::open(disk, &paths.data.join("member"), recovered));
 
         // 2. The channels between the threads.
         let (raft, raft_inbox) = raft_queue(QUEUE_LENGTH_MAX);
@@ -240,6 +247,8 @@ impl Node {
             uncommitted: Uncommitted::default(),
             effects: Vec::new(),
             rounds: Rounds::default(),
+            stamper: Stamper::new(random::seed() as u32),
+            chronicle: chronicle.clone(),
             applied: 0,
             started: clock::monotonic(),
         };
@@ -284,6 +293,7 @@ impl Node {
             failure,
             metrics,
             chronicle,
+            stopping: AtomicBool::new(false),
             log_place: LogPlace {
                 disk: disk.clone(),
                 folder: paths.wal,

@@ -17,6 +17,7 @@ use state_machine::MemberId;
 use tokio::sync::mpsc::UnboundedSender;
 use tonic::{Code, Status};
 
+use crate::change_times;
 use crate::config::ETCD_VERSION;
 use crate::failure::Failure;
 use crate::http::PROGRAM;
@@ -70,6 +71,16 @@ impl PeerHandler {
             "/members/hashkv" => {
                 method(&request, &Method::GET, Some("GET"))?;
                 hash_kv(&member, &request).await
+            }
+            change_times::REVISION_ROUTE => {
+                method(&request, &Method::GET, Some("GET"))?;
+                let found = member.own_revision_at(number(&request)?).await?;
+                Ok(page("application/protobuf", found.encode_to_vec().into()))
+            }
+            change_times::TIMES_ROUTE => {
+                method(&request, &Method::GET, Some("GET"))?;
+                let records = member.export_times(number(&request)?).await?;
+                Ok(page("application/octet-stream", records))
             }
             Question::RENEWAL_BATCH => {
                 method(&request, &Method::POST, None)?;
@@ -195,6 +206,12 @@ fn method(
             ..Refused::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")
         }),
     }
+}
+
+/// The body of a request that is one decimal number.
+fn number(request: &Request<Bytes>) -> Result<u64, Refused> {
+    let number = serde_json::from_slice(request.body());
+    number.map_err(|_| Refused::text(StatusCode::BAD_REQUEST, "expected a number"))
 }
 
 fn page(content_type: &'static str, body: Bytes) -> Response<Bytes> {

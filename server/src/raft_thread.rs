@@ -17,8 +17,11 @@ use state_machine::RequestId;
 use storage::raft_snapshot::{RaftSnapshot, SaveStep};
 use storage::{Fault, wal};
 
+use crate::chronicle::Chronicle;
+use crate::chronicle::stamp::Stamper;
 use crate::clock;
 use crate::data_dir::log_removed;
+use crate::entry::Entry;
 use crate::inputs::{ApplyInput, Proposal, RaftInput, Reader};
 use crate::metrics::Metrics;
 use crate::peer::Transport;
@@ -72,6 +75,10 @@ pub struct RaftThread {
     pub effects: Vec<Effect>,
     /// How many proposals usually come together.
     pub(crate) rounds: Rounds,
+    /// Makes the stamps of the entries, for when this member leads.
+    pub(crate) stamper: Stamper,
+    /// Knows the incarnation.
+    pub(crate) chronicle: Arc<Chronicle>,
     /// The applied index that `raft` knows.
     pub applied: u64,
     /// When the thread started.
@@ -81,6 +88,7 @@ pub struct RaftThread {
 impl RaftThread {
     /// Runs until it receives [`RaftInput::Stop`].
     pub fn run(mut self) -> Result<(), Fault> {
+        self.update_stamp();
         self.work()?;
         let mut next_tick = clock::monotonic() + self.heartbeat_interval;
         let mut commit_due: Option<Instant> = None;
@@ -121,10 +129,12 @@ impl RaftThread {
         while let Some(input) = next {
             match input {
                 RaftInput::Propose(proposal) => {
+                    self.update_stamp();
                     proposed += 1;
                     bytes += self.propose(proposal);
                 }
                 RaftInput::ProposeAll(proposals) => {
+                    self.update_stamp();
                     proposed += proposals.len();
                     for proposal in proposals {
                         bytes += self.propose(proposal);
@@ -132,6 +142,9 @@ impl RaftThread {
                 }
                 RaftInput::Read(reader) => self.raft.read(reader),
                 RaftInput::Step(envelope) => {
+                    if envelope.entry_bytes() > 0 && !envelope.is_append() {
+                        self.update_stamp();
+                    }
                     bytes += envelope.entry_bytes();
                     self.step(envelope);
                 }
@@ -196,6 +209,37 @@ impl RaftThread {
             self.applied = applied;
             self.raft.applied(Index(applied), &mut self.effects);
         }
+    }
+
+    /// Reads the clock. This follows the arrival of a proposal, so that a stamp is never earlier than its request, however
+    /// long the thread was paused.
+    fn update_stamp(&mut self) {
+        let clocks = clock::with_monotonic(|| self.transport.cluster_time());
+        let incarnation = self.chronicle.incarnation.get();
+        let Some(stamp) = self.stamper.update(clocks, incarnation) else {
+            return;
+        };
+        // Entries on both sides of a step show which seconds it affects, also in an idle cluster.
+        if stamp.is_after_step {
+            tracing::warn!(
+                "the clock was stepped; undo and restore refuse the times that it skipped or repeats"
+            );
+            self.propose_nothing();
+        }
+        self.raft.set_stamp(stamp.field);
+        if stamp.is_after_step {
+            self.propose_nothing();
+        }
+    }
+
+    /// Logs a request without an effect, if this member leads.
+    fn propose_nothing(&mut self) {
+        self.propose(Proposal {
+            id: RequestId(0),
+            content: Content::Request(Entry::without_effect().into()),
+            as_leader_in: Some(self.raft.status().term),
+            trace: None,
+        });
     }
 
     /// Proposes this, and returns its size.
@@ -355,6 +399,7 @@ impl RaftThread {
     }
 
     fn tick(&mut self, due: Instant) -> Result<Instant, Fault> {
+        self.update_stamp();
         self.note_applied();
         let is_waiting = |id| self.requests.is_waiting(id);
         let now = clock::monotonic();

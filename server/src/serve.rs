@@ -31,8 +31,8 @@ use crate::sockets::{self, Socket, Terms};
 use crate::start_error::StartError;
 use crate::this_member::Member;
 use crate::{
-    auto_compaction, cluster_version, corruption, lease_expiry, logging, nospace_disarm, publish,
-    settings_line,
+    auto_compaction, change_times, cluster_version, corruption, lease_expiry, logging,
+    nospace_disarm, publish, settings_line,
 };
 
 /// Exit code if the disk has failed, or if its data is corrupted or not for this server. A restart would not help,
@@ -221,6 +221,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
         // The running calls can get no response any more, so they fail at once.
         member.fail_calls();
     }
+    member.begin_shutdown();
     of_clients.end().await;
     member.release_queued_keys().await;
     member.transport().stop();
@@ -493,6 +494,7 @@ async fn go_on(
     tokio::select! {
         () = corruption => unreachable!("corruption checks never end"),
         () = cluster_version::run(member.clone()) => unreachable!("it never ends"),
+        () = change_times::run(member.clone()) => unreachable!("it never ends"),
         () = nospace_disarm => unreachable!("it never ends"),
         () = compaction => unreachable!("compaction never ends"),
         () = lease_expiry::run(member.clone()) => unreachable!("expiring leases never ends"),

@@ -3,6 +3,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use tonic::{Response, Status};
 
 use crate::auth::Tokens;
 use crate::caller::Caller;
-use crate::chronicle::{Chronicle, RevisionAt};
+use crate::chronicle::Chronicle;
 use crate::clock;
 use crate::entry::Entry;
 use crate::failure::Failure;
@@ -105,6 +106,7 @@ pub struct Member {
     pub(crate) failure: UnboundedSender<Failure>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) chronicle: Arc<Chronicle>,
+    pub(crate) stopping: AtomicBool,
     pub(crate) log_place: LogPlace,
 }
 
@@ -253,14 +255,13 @@ impl Member {
         }
     }
 
-    /// The revision of a minute ago; `None` if the member does not know it.
-    pub(crate) fn minute_ago(&self) -> Option<Revision> {
-        let second = clock::since_unix_epoch().as_secs().saturating_sub(60);
-        match self.chronicle.moments.revision_at(second).ok()? {
-            RevisionAt::Known(revision) => Some(Revision(revision)),
-            RevisionAt::Newest => Some(self.state().view.revision()),
-            RevisionAt::Unknown(_) => None,
-        }
+    /// The member has begun to shut down.
+    pub(crate) fn begin_shutdown(&self) {
+        self.stopping.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
     }
 
     /// Whether this member is a learner.

@@ -194,6 +194,7 @@ async fn the_log_after_the_highest_index_does_not_panic() {
     let request = PastLogRequest {
         after_index: u64::MAX,
         after_term: u64::MAX,
+        after_checksum: 0,
     };
     let response = call_with(
         &door,

@@ -4,6 +4,7 @@ mod admittance;
 mod auth;
 mod bad_input;
 mod certificate_kinds;
+mod change_times;
 mod clients;
 mod cluster;
 mod cluster_faults;

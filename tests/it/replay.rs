@@ -31,7 +31,7 @@ async fn log_after(client: &Client, index: u64) -> Vec<PastLogResponse> {
     let applied = client.status().await.raft_applied_index;
     let request = PastLogRequest {
         after_index: index,
-        after_term: 0,
+        ..Default::default()
     };
     let mut answers = past.log(request).await.expect("a log").into_inner();
     let mut pieces = Vec::new();
@@ -186,6 +186,7 @@ async fn a_log_with_a_gap_and_a_backup_that_is_too_new_are_refused() {
     let moment = |after_index| PastMoment {
         second: began,
         after_index,
+        clock: 0,
     };
     let write = |entries: &[PastEntry]| {
         let piece = PastLogResponse {
@@ -217,7 +218,12 @@ async fn a_log_with_a_gap_and_a_backup_that_is_too_new_are_refused() {
     let refusal = until(&format!("@{began}")).refusal(2);
     assert!(refusal.contains("use an older one"), "{refusal}");
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let told = until("0s").success();
+    let refusal = until("0s").refusal(2);
+    assert!(
+        refusal.contains("the log ends before that time"),
+        "{refusal}"
+    );
+    let told = until("latest").success();
     assert!(
         told.contains("after 3 entries of the log, which ends at"),
         "{told}"
@@ -244,6 +250,7 @@ async fn who_follows_the_log_notices_that_it_is_another_one() {
     let request = PastLogRequest {
         after_index: 3,
         after_term: 99,
+        after_checksum: 0,
     };
     let mut answers = past.log(request).await.expect("begun").into_inner();
     let refusal = answers.message().await.expect_err("another term");

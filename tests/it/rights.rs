@@ -289,6 +289,7 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ("holdfastpb.Past/Revision", json!({"second": "1"}), USERS),
         ("holdfastpb.Past/Changes", of_key("k/1"), ENTITLED),
         ("holdfastpb.Past/Changes", of_key("x/1"), ROOT),
+        ("holdfastpb.Past/Position", json!({}), USERS),
         ("holdfastpb.Past/Log", json!({}), ROOT),
         (
             "holdfastpb.Space/Usage",

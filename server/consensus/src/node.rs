@@ -108,6 +108,8 @@ pub struct Node {
     /// The configuration at the last applied entry. That of the raft crate is newer from the time it accepts a leader's
     /// snapshot until the snapshot is applied.
     members: ConfState,
+    /// See [`Node::set_suffix`].
+    suffix: Bytes,
 }
 
 impl Node {
@@ -181,6 +183,7 @@ impl Node {
             gone: None,
             waiting_changes: VecDeque::new(),
             members: members.clone(),
+            suffix: Bytes::new(),
         };
         node.draw_election_timeout();
         Ok(node)
@@ -213,6 +216,22 @@ impl Node {
     /// If the proposal will certainly not be committed.
     pub fn propose(&mut self, data: Bytes) -> Result<(), ProposeError> {
         self.propose_entry(EntryType::EntryNormal, data)
+    }
+
+    /// Sets the bytes that this member appends to each command that it accepts as the leader, whoever proposed it.
+    pub fn set_suffix(&mut self, suffix: Bytes) {
+        self.suffix = suffix;
+    }
+
+    fn append_suffix(&self, proposal: &mut Message) {
+        if self.led_term().is_none() || self.suffix.is_empty() {
+            return;
+        }
+        for entry in &mut *proposal.entries {
+            if entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty() {
+                entry.data = [&entry.data[..], &self.suffix].concat().into();
+            }
+        }
     }
 
     /// Proposes a configuration change. Only one can be in progress at a time.
@@ -308,6 +327,9 @@ impl Node {
         if is_proposal && self.must_wait(&message) {
             self.waiting_changes.push_back(message);
             return Ok(());
+        }
+        if is_proposal {
+            self.append_suffix(&mut message);
         }
         let stepped = self.raw.step(message);
         if is_proposal && self.led_term().is_some() {
@@ -574,12 +596,13 @@ impl Node {
             ..Default::default()
         };
         veil(&mut entry);
-        let message = eraftpb::Message {
+        let mut message = eraftpb::Message {
             msg_type: MessageType::MsgPropose,
             from: self.raw.raft.id,
             entries: vec![entry].into(),
             ..Default::default()
         };
+        self.append_suffix(&mut message);
         self.raw
             .raft
             .step(message)

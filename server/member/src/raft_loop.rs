@@ -161,6 +161,11 @@ impl<R, T> RaftLoop<R, T> {
         }
     }
 
+    /// Sets the stamp that this member appends to the requests that it accepts as the leader.
+    pub fn set_stamp(&mut self, stamp: Bytes) {
+        self.node.set_suffix(stamp);
+    }
+
     fn leads_in(&self, term: Term) -> bool {
         let status = self.node.status();
         status.role == Role::Leader && status.term == term

@@ -200,7 +200,7 @@ impl CalendarTime {
             (_, None) => Some(today),
         };
         let date = date.ok_or("this date does not exist")?;
-        Ok(date.to_datetime(self.time.unwrap_or(Time::midnight())))
+        Ok(date.to_datetime(self.time.unwrap_or_default()))
     }
 }
 

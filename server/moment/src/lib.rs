@@ -1,6 +1,7 @@
 //! Times as people write and paste them: `10m`, `18:43:21`, the output of `date`. docs/server.md lists the forms.
 
 mod calendar;
+pub mod timeline;
 
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};

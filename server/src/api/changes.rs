@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use moment::timeline::ClockId;
 use mvcc::{KeyRange, Position, Revision, View};
 use prost::Message;
 use proto::holdfastpb::{PastChange, PastChangesRequest, PastChangesResponse, PastPlace};
@@ -63,7 +64,8 @@ impl Changes {
         let chronicle = self.member.chronicle.clone();
         let found = tokio::task::spawn_blocking(move || {
             let _turn = turn;
-            find(&state.view, &keys, from, &chronicle)
+            let has_peers = state.members.iter().nth(1).is_some();
+            find(&state.view, &keys, from, &chronicle, has_peers)
         });
         let found = found.await;
         let found = found.map_err(|lost| of_lost_task(&lost))?;
@@ -81,6 +83,7 @@ fn find(
     keys: &KeyRange,
     from: Position,
     chronicle: &Chronicle,
+    has_peers: bool,
 ) -> Result<PastChangesResponse, ApplyError> {
     let mut response = PastChangesResponse {
         compact_revision: view.compact_revision().map_or(0, |revision| revision.0),
@@ -104,7 +107,8 @@ fn find(
         });
         let change = PastChange {
             event: Some(wire::event(&event)),
-            second: known.second.unwrap_or_default().cast_signed(),
+            second: known.time.map_or(0, |time| time.second.cast_signed()),
+            is_upper_bound: has_peers && known.time.is_some_and(|it| it.clock == ClockId::LOCAL),
             user: known.user.unwrap_or_default(),
         };
         bytes += change.encoded_len();

@@ -16,6 +16,7 @@ mod leader;
 mod lease;
 mod level;
 mod lock;
+mod log_stream;
 mod maintenance;
 mod ownership;
 mod past;

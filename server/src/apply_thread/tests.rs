@@ -14,7 +14,7 @@ use state_machine::{Position, StateMachine};
 use super::*;
 use crate::auth::TokenSetting;
 use crate::bootstrap::tests::{Fake, config};
-use crate::chronicle::Chronicle;
+use crate::chronicle::{Chronicle, Recovered};
 use crate::commit_thread::CommitThread;
 use crate::data_dir::{self, Opened, paths_of};
 use crate::lessor::LessorPace;
@@ -78,7 +78,11 @@ impl Rig {
         };
         let transport = Transport::start(settings, Arc::new(channels), runtime.handle().clone());
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let chronicle = Arc::new(Chronicle::open(&shared, &paths_of(&config).data));
+        let chronicle = Arc::new(Chronicle::open(
+            &shared,
+            &paths_of(&config).data,
+            Recovered::default(),
+        ));
         let commit_thread = CommitThread {
             store,
             jobs: jobs_inbox,

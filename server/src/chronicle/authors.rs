@@ -88,10 +88,6 @@ impl Authors {
         }
     }
 
-    pub(super) fn forget(&self) {
-        self.known().runs.tell(|runs| runs.cut(0));
-    }
-
     pub(super) fn write(&self) {
         if !lock(&self.waiting).is_empty() {
             drop(self.known());
@@ -144,7 +140,7 @@ impl Table<Run> {
             && known + 1 == run.first
         {
             run.first = before.first;
-            self.cut(self.len() - 1)?;
+            return self.replace_last(&run);
         }
         self.push(&run)
     }
@@ -258,12 +254,12 @@ mod tests {
         authors.note(written(10, 10, "cleo"));
         authors.write();
         assert_eq!(of(&on(&disk), 11), ".aaa\"..aac.");
-        authors.forget();
-        assert_eq!(of(&authors, 11), "...........");
         authors.note(written(20, 20, "cleo"));
-        assert_eq!(of(&on(&disk), 21), format!("{}.", ".".repeat(20)));
         authors.write();
-        assert_eq!(of(&on(&disk), 21), format!("{}c.", ".".repeat(19)));
+        assert_eq!(
+            of(&on(&disk), 21),
+            format!(".aaa\"..aac{}c.", ".".repeat(9))
+        );
     }
 
     #[test]

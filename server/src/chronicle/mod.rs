@@ -1,54 +1,109 @@
-//! What a member knows of its changes beyond the database, which has revisions, but neither times nor users.
+//! What a member knows of its changes beyond the database, which has revisions, but neither times nor users, and not the
+//! incarnation of the cluster.
 //!
-//! This is a convenience, not a promise: a failed write is only logged, and a member that received its state from a
-//! leader knows nothing older. What it does not know, it does not guess. etcd ignores these files.
+//! All of it comes from the entries of the log. The files are optional: a failed write is only logged, and etcd ignores
+//! them. What is not on record is unknown, never guessed.
 
 mod authors;
-mod moments;
+mod incarnation;
+pub(crate) mod stamp;
 mod table;
+mod times;
 
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use consensus::{Entry, EntryKind};
+use moment::timeline::{ClockId, Reading};
 use storage::disk::Disk;
+use tokio::sync::watch;
 
 use authors::Authors;
-use moments::Moments;
-pub(crate) use moments::RevisionAt;
+pub(crate) use incarnation::Incarnation;
+pub(crate) use times::RevisionAt;
+use times::{Batch, Times};
+
+use crate::clock;
 
 /// The times and the authors of a member's changes. `apply_thread` notes them, `commit_thread` writes them.
 pub(crate) struct Chronicle {
-    pub(crate) moments: Moments,
+    pub(crate) times: Times,
     pub(crate) authors: Authors,
+    pub(crate) incarnation: Incarnation,
+    /// The end of the log at startup. Entries up to there were committed at some earlier time.
+    recovered_index: u64,
+    /// The index and the revision of the last snapshot that was received.
+    snapshots: watch::Sender<Option<(u64, i64)>>,
+}
+
+/// The data of a member at startup.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Recovered {
+    pub(crate) applied_index: u64,
+    pub(crate) revision: i64,
+    /// Of the log.
+    pub(crate) last_index: u64,
 }
 
 /// When a change was made, and by whom, as far as that is known.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Circumstances {
-    /// Since 1970.
-    pub(crate) second: Option<u64>,
+    pub(crate) time: Option<Reading>,
     pub(crate) user: Option<String>,
 }
 
 impl Chronicle {
-    /// Continues the files in this folder.
-    pub(crate) fn open(disk: &Arc<dyn Disk>, folder: &Path) -> Chronicle {
+    /// Continues the files in this directory.
+    pub(crate) fn open(disk: &Arc<dyn Disk>, directory: &Path, found: Recovered) -> Chronicle {
         Chronicle {
-            moments: Moments::open(disk.clone(), folder),
-            authors: Authors::open(disk.clone(), folder),
+            times: Times::open(disk.clone(), directory, found.applied_index, found.revision),
+            authors: Authors::open(disk.clone(), directory),
+            incarnation: Incarnation::open(disk.clone(), directory, found.last_index),
+            recovered_index: found.last_index,
+            snapshots: watch::Sender::new(None),
         }
     }
 
-    /// Forgets everything: the changes up to now came with a leader's state.
-    pub(crate) fn forget(&self) {
-        self.moments.forget();
-        self.authors.forget();
+    /// An entry was applied, which took the store from one revision to another, or the same.
+    pub(crate) fn note(&self, entry: &Entry, revision_before: i64, last_revision: i64) {
+        if entry.kind != EntryKind::Normal || entry.data.is_empty() {
+            return;
+        }
+        let index = entry.index.0;
+        let time = match stamp::read(&entry.data) {
+            Some(stamp) => {
+                self.incarnation.note(&stamp, index);
+                stamp::reading(&stamp, entry.term.0)
+            }
+            None if index > self.recovered_index => Reading {
+                clock: ClockId::LOCAL,
+                second: clock::since_unix_epoch().as_secs(),
+            },
+            None => return,
+        };
+        self.times.note(Batch {
+            time,
+            last_index: index,
+            revision_before,
+            last_revision,
+        });
+    }
+
+    /// A leader's snapshot has replaced the entries up to `index`.
+    pub(crate) fn note_snapshot(&self, index: u64, revision: i64) {
+        self.snapshots.send_replace(Some((index, revision)));
+    }
+
+    /// Follows [`Chronicle::note_snapshot`].
+    pub(crate) fn snapshots(&self) -> watch::Receiver<Option<(u64, i64)>> {
+        self.snapshots.subscribe()
     }
 
     /// Writes what was noted.
     pub(crate) fn write(&self) {
-        self.moments.write();
+        self.incarnation.write();
+        self.times.write();
         self.authors.write();
     }
 
@@ -56,7 +111,7 @@ impl Chronicle {
     pub(crate) fn reader(&self) -> Reader<'_> {
         Reader {
             chronicle: self,
-            second: Until::default(),
+            time: Until::default(),
             user: Until::default(),
         }
     }
@@ -65,20 +120,20 @@ impl Chronicle {
 /// Looks only for what differs from the revision before.
 pub(crate) struct Reader<'a> {
     chronicle: &'a Chronicle,
-    second: Until<Option<u64>>,
+    time: Until<Option<Reading>>,
     user: Until<Option<String>>,
 }
 
 impl Reader<'_> {
     pub(crate) fn of(&mut self, revision: i64) -> io::Result<Circumstances> {
-        if revision > self.second.last {
-            self.second = self.chronicle.moments.of(revision)?;
+        if revision > self.time.last {
+            self.time = self.chronicle.times.of(revision)?;
         }
         if revision > self.user.last {
             self.user = self.chronicle.authors.of(revision)?;
         }
         Ok(Circumstances {
-            second: self.second.value,
+            time: self.time.value,
             user: self.user.value.clone(),
         })
     }

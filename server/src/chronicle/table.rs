@@ -2,6 +2,7 @@
 
 use std::io;
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,10 +13,22 @@ const NUMBER_BYTES: usize = size_of::<u64>();
 /// Some numbers, stored in little endian.
 pub(super) trait Record: Sized {
     const NUMBERS: usize;
+    const BYTES: usize = Self::NUMBERS * NUMBER_BYTES;
 
     fn numbers(&self) -> Vec<u64>;
 
     fn of(numbers: &[u64]) -> Self;
+
+    fn encode(&self) -> Vec<u8> {
+        let numbers = self.numbers().into_iter();
+        numbers.flat_map(u64::to_le_bytes).collect()
+    }
+
+    fn decode(bytes: &[u8]) -> Self {
+        let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
+        let numbers: Vec<u64> = bytes.chunks_exact(NUMBER_BYTES).map(number).collect();
+        Self::of(&numbers)
+    }
 }
 
 pub(super) struct Table<R> {
@@ -26,6 +39,7 @@ pub(super) struct Table<R> {
     parts: Vec<Part>,
     /// Of each file.
     records_max: u64,
+    rotations: u64,
     kind: PhantomData<R>,
 }
 
@@ -35,8 +49,6 @@ struct Part {
 }
 
 impl<R: Record> Table<R> {
-    const RECORD_BYTES: usize = R::NUMBERS * NUMBER_BYTES;
-
     /// Continues the files `name` and `name.old`. If they cannot be read, it is empty.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
@@ -50,27 +62,30 @@ impl<R: Record> Table<R> {
             name,
             parts: Vec::new(),
             records_max,
+            rotations: 0,
             kind: PhantomData,
         };
-        if let Err(error) = table.read() {
+        if let Err(error) = table.open_parts() {
             tracing::warn!(%error, folder = %folder.display(), name, "cannot read what is known of earlier changes");
             table.parts.clear();
         }
         table
     }
 
-    fn read(&mut self) -> io::Result<()> {
+    fn open_parts(&mut self) -> io::Result<()> {
         for path in [self.older(), self.newer()] {
             if !self.disk.exists(&path)? {
                 continue;
             }
             let file = self.disk.open(&path, Open::Write)?;
             let mut part = Part {
-                records: file.size()? / Self::RECORD_BYTES as u64,
+                records: file.size()? / R::BYTES as u64,
                 file,
             };
             // A power loss can leave zeros at the end.
-            while part.records > 0 && Self::numbers(&part, part.records - 1)?[0] == 0 {
+            while part.records > 0
+                && Self::bytes(&part, part.records - 1..part.records)?[..NUMBER_BYTES] == [0; 8]
+            {
                 part.records -= 1;
             }
             self.parts.push(part);
@@ -98,14 +113,25 @@ impl<R: Record> Table<R> {
         self.parts.iter().map(|part| part.records).sum()
     }
 
-    pub(super) fn get(&self, mut place: u64) -> io::Result<Option<R>> {
+    /// How often a file was begun, which changes the places of the records.
+    pub(super) fn rotations(&self) -> u64 {
+        self.rotations
+    }
+
+    /// The records at these places, as far as they exist.
+    pub(super) fn read(&self, places: Range<u64>) -> io::Result<Vec<R>> {
+        let (mut records, mut first) = (Vec::new(), 0);
         for part in &self.parts {
-            if place < part.records {
-                return Self::numbers(part, place).map(|numbers| Some(R::of(&numbers)));
-            }
-            place -= part.records;
+            let within = |place: u64| place.saturating_sub(first).min(part.records);
+            let bytes = Self::bytes(part, within(places.start)..within(places.end))?;
+            records.extend(bytes.chunks_exact(R::BYTES).map(R::decode));
+            first += part.records;
         }
-        Ok(None)
+        Ok(records)
+    }
+
+    pub(super) fn get(&self, place: u64) -> io::Result<Option<R>> {
+        Ok(self.read(place..place + 1)?.pop())
     }
 
     pub(super) fn last(&self) -> io::Result<Option<R>> {
@@ -117,7 +143,16 @@ impl<R: Record> Table<R> {
 
     /// The first place for which this is true. It must stay true from there on.
     pub(super) fn first_place(&self, is: impl Fn(&R) -> bool) -> io::Result<u64> {
-        let (mut from, mut to) = (0, self.len());
+        self.first_place_in(0..self.len(), is)
+    }
+
+    /// The same among some places; their end if it is true for none.
+    pub(super) fn first_place_in(
+        &self,
+        places: Range<u64>,
+        is: impl Fn(&R) -> bool,
+    ) -> io::Result<u64> {
+        let (mut from, mut to) = (places.start, places.end);
         while from < to {
             let middle = from.midpoint(to);
             match self.get(middle)?.is_some_and(|record| is(&record)) {
@@ -134,15 +169,38 @@ impl<R: Record> Table<R> {
             self.begin_file()?;
         }
         let part = self.parts.last_mut().expect("a file was begun");
-        let bytes = record.numbers().into_iter().flat_map(u64::to_le_bytes);
-        let bytes: Vec<u8> = bytes.collect();
-        part.file
-            .write_at(&bytes, part.records * bytes.len() as u64)?;
+        let offset = part.records * R::BYTES as u64;
+        part.file.write_at(&record.encode(), offset)?;
         part.records += 1;
         Ok(())
     }
 
+    /// Overwrites the last record, if there is one.
+    pub(super) fn replace_last(&mut self, record: &R) -> io::Result<()> {
+        let Some(part) = self.parts.iter().rfind(|part| part.records > 0) else {
+            return Ok(());
+        };
+        let offset = (part.records - 1) * R::BYTES as u64;
+        part.file.write_at(&record.encode(), offset)
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.parts.iter().try_for_each(|part| part.file.sync())?;
+        self.disk.sync_dir(&self.folder)
+    }
+
+    /// Removes the files.
+    pub(super) fn remove(self) -> io::Result<()> {
+        for path in [self.older(), self.newer()] {
+            if self.disk.exists(&path)? {
+                self.disk.remove(&path)?;
+            }
+        }
+        Ok(())
+    }
+
     fn begin_file(&mut self) -> io::Result<()> {
+        self.rotations += 1;
         let path = self.newer();
         if self.disk.exists(&path)? {
             self.disk.rename(&path, &self.older())?;
@@ -158,7 +216,7 @@ impl<R: Record> Table<R> {
         for part in &mut self.parts {
             let kept = place.min(part.records);
             if kept < part.records {
-                part.file.set_size(kept * Self::RECORD_BYTES as u64)?;
+                part.file.set_size(kept * R::BYTES as u64)?;
                 part.records = kept;
             }
             place -= kept;
@@ -166,12 +224,12 @@ impl<R: Record> Table<R> {
         Ok(())
     }
 
-    fn numbers(part: &Part, place: u64) -> io::Result<Vec<u64>> {
-        let mut record = vec![0; Self::RECORD_BYTES];
-        part.file
-            .read_at(&mut record, place * Self::RECORD_BYTES as u64)?;
-        let numbers = record.chunks_exact(NUMBER_BYTES);
-        let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
-        Ok(numbers.map(number).collect())
+    fn bytes(part: &Part, places: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; places.end.saturating_sub(places.start) as usize * R::BYTES];
+        if !bytes.is_empty() {
+            part.file
+                .read_at(&mut bytes, places.start * R::BYTES as u64)?;
+        }
+        Ok(bytes)
     }
 }

@@ -12,6 +12,7 @@
 //! blocks `raft_thread`.
 
 mod client;
+mod clock_correction;
 mod connect;
 mod listener;
 mod posts;

@@ -287,8 +287,13 @@ pub(super) async fn probe(shared: Arc<Shared>, peer: Arc<Peer>) {
         };
         let asked = tokio::time::timeout(POST_TIMEOUT, probe_one(&shared, &url)).await;
         let Ok(Some(probed)) = asked else {
+            shared.set_clock_offset(&peer, 0);
             continue;
         };
+        // The measurement is only as precise as the round trip is short.
+        if probed.round_trip < CLOCK_DIFFERENCE_MAX {
+            shared.set_clock_offset(&peer, probed.clock_offset());
+        }
         let metrics = &shared.settings.metrics.peers;
         metrics.round_trip(peer.id, probed.round_trip);
         let is_told = told.is_some_and(|told| clock::monotonic() - told < TELL_INTERVAL);
@@ -311,6 +316,16 @@ pub(super) struct Probed {
     pub(super) round_trip: Duration,
     /// The difference between its clock and this member's.
     pub(super) clock_difference: Duration,
+    /// Whether its clock is the later one.
+    is_ahead: bool,
+}
+
+impl Probed {
+    /// Milliseconds by which its clock is ahead.
+    fn clock_offset(&self) -> i64 {
+        let offset = i64::try_from(self.clock_difference.as_millis()).unwrap_or(i64::MAX);
+        if self.is_ahead { offset } else { -offset }
+    }
 }
 
 pub(super) async fn probe_one(shared: &Shared, url: &str) -> Option<Probed> {
@@ -330,6 +345,7 @@ pub(super) async fn probe_one(shared: &Shared, url: &str) -> Option<Probed> {
     Some(Probed {
         round_trip,
         clock_difference: difference(wall + round_trip / 2, answered),
+        is_ahead: answered > wall + round_trip / 2,
     })
 }
 

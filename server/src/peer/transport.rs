@@ -1,6 +1,7 @@
 //! Keeps the list of other members and routes messages to them.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -10,6 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
+use super::clock_correction::corrected;
 use super::connect::Dialer;
 use super::posts::{self, SNAPSHOTS_MAX};
 use super::streams::{self, Kind, Outlet};
@@ -37,6 +39,8 @@ pub(super) struct Shared {
     runtime: Handle,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
     snapshots: Arc<Semaphore>,
+    /// Milliseconds to add to this member's clock.
+    clock_correction: AtomicI64,
 }
 
 /// Another member.
@@ -54,6 +58,8 @@ pub(super) struct Peer {
     tasks: Mutex<Option<Vec<AbortHandle>>>,
     /// Whether it is not a member yet according to the log. Messages are sent to it, but no streams are opened to it.
     is_remote: bool,
+    /// Milliseconds by which its clock is ahead of this member's; 0 if unknown.
+    clock_offset: AtomicI64,
 }
 
 struct Urls {
@@ -73,6 +79,7 @@ impl Transport {
             runtime,
             peers: Mutex::default(),
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            clock_correction: AtomicI64::new(0),
         });
         shared.set_known(shared.settings.id, true);
         Transport { shared }
@@ -180,6 +187,7 @@ impl Transport {
         if let Some(peer) = removed {
             peer.end();
             self.shared.set_known(id, false);
+            self.shared.update_clock_correction();
             tracing::info!(
                 "local-member-id" = %self.shared.settings.id,
                 "removed-remote-peer-id" = %id,
@@ -195,6 +203,20 @@ impl Transport {
         since.map(|since| clock::monotonic() - since)
     }
 
+    /// The time since 1970 on this member's clock, or on those of the majority if they differ from it.
+    pub fn cluster_time(&self) -> Duration {
+        let correction = self.shared.clock_correction.load(Ordering::Relaxed);
+        let (own, by) = (
+            clock::since_unix_epoch(),
+            Duration::from_millis(correction.unsigned_abs()),
+        );
+        if correction < 0 {
+            own.saturating_sub(by)
+        } else {
+            own + by
+        }
+    }
+
     /// Closes all connections.
     pub fn stop(&self) {
         let peers = std::mem::take(&mut *self.shared.peers());
@@ -208,6 +230,21 @@ impl Shared {
     /// Permits to send snapshots.
     pub(super) fn snapshots(&self) -> Arc<Semaphore> {
         self.snapshots.clone()
+    }
+
+    /// Records by how many milliseconds the clock of a peer is ahead.
+    pub(super) fn set_clock_offset(&self, peer: &Peer, offset: i64) {
+        peer.clock_offset.store(offset, Ordering::Relaxed);
+        self.update_clock_correction();
+    }
+
+    fn update_clock_correction(&self) {
+        let peers = self.peers();
+        let members = peers.values().filter(|peer| !peer.is_remote);
+        let offsets = members.map(|peer| peer.clock_offset.load(Ordering::Relaxed));
+        let before = self.clock_correction.load(Ordering::Relaxed);
+        let correction = corrected(before, offsets.collect());
+        self.clock_correction.store(correction, Ordering::Relaxed);
     }
 
     /// The member with this id.
@@ -229,6 +266,7 @@ impl Shared {
             active_since: Mutex::new(None),
             tasks: Mutex::new(Some(Vec::new())),
             is_remote,
+            clock_offset: AtomicI64::new(0),
         });
         let waiting = Arc::new(tokio::sync::Mutex::new(waiting));
         for _ in 0..POSTS_AT_ONCE {

@@ -41,3 +41,4 @@ pub use members::{
 pub use nested::STACK_BYTES;
 pub use new_cluster::NewCluster;
 pub use txn::{foresee as foresee_txn, read as read_txn};
+pub use usual::{STAMP_FIELD, stamp_of};

@@ -1,4 +1,4 @@
-//! Reads entries of the usual form: one put, deletion or transaction, and behind it the header. Nearly all entries have
+//! Reads entries of the usual form: one put, deletion or transaction, and behind it the header and the stamp. Nearly all entries have
 //! it, whichever product wrote them, and the general decoder would prepare for each of the forty other requests.
 
 use std::ops::Range;
@@ -16,6 +16,20 @@ const PUT: u64 = 4;
 const DELETE_RANGE: u64 = 5;
 const TXN: u64 = 6;
 const HEADER: u64 = 100;
+/// The field in which a Holdfast leader records the time. It has no effect on the state, and etcd skips it.
+pub const STAMP_FIELD: u32 = 18_000;
+
+/// The value of [`STAMP_FIELD`] in the data of a normal entry.
+#[must_use]
+pub fn stamp_of(data: &[u8]) -> Option<&[u8]> {
+    let (mut at, mut last) = (0, None);
+    while let Some(field) = Field::next(data, &mut at).ok()? {
+        last = Some(field);
+    }
+    let is_stamp =
+        |field: &Field| field.number == u64::from(STAMP_FIELD) && field.is_length_delimited();
+    last.filter(is_stamp).map(|field| &data[field.value])
+}
 
 /// The command in an entry of the usual form; `None` for any other.
 pub(crate) fn command(data: &Bytes) -> Option<Command> {
@@ -24,7 +38,10 @@ pub(crate) fn command(data: &Bytes) -> Option<Command> {
     let (HEADER, header) = next_message(data, &mut at)? else {
         return None;
     };
-    if header.end != data.len() {
+    if at != data.len() && next_message(data, &mut at)?.0 != u64::from(STAMP_FIELD) {
+        return None;
+    }
+    if at != data.len() {
         return None;
     }
     let message = data.slice(place);

@@ -102,7 +102,12 @@ pub(in crate::commands) fn about(change: &PastChange, gap: &str) -> String {
     let mut text = String::new();
     // Writing to a String cannot fail.
     if change.second != 0 {
-        let _ = write!(text, "{gap}{}", moment::shown(change.second));
+        let bound = if change.is_upper_bound {
+            " or earlier"
+        } else {
+            ""
+        };
+        let _ = write!(text, "{gap}{}{bound}", moment::shown(change.second));
     }
     if !change.user.is_empty() {
         let _ = write!(

@@ -168,6 +168,7 @@ pub(in crate::commands) fn objects(changes: &[PastChange]) -> Vec<serde_json::Va
             "lease": pair.lease,
             "deleted": is_deletion(change),
             "time": (change.second > 0).then(|| moment::shown(change.second)),
+            "time_is_upper_bound": change.is_upper_bound,
             "user": (!change.user.is_empty()).then_some(&change.user),
         }))
     });

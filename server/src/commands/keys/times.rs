@@ -1,43 +1,88 @@
 //! The revisions of times, which only Holdfast knows.
 
-use proto::holdfastpb::PastRevisionRequest;
 use proto::holdfastpb::past_client::PastClient;
+use proto::holdfastpb::{PastRevisionRequest, PastRevisionResponse, PastUnknown};
 use tonic::Code;
 
-use crate::commands::client::ClientArguments;
+use crate::clock;
+use crate::commands::client::{ClientArguments, Connection};
 use crate::commands::{Failure, moment};
 
-/// The revision that the store had at a time, from the first member that knows it.
+/// Seconds by which the clocks of this host and of the cluster may differ.
+const CLOCK_DIFFERENCE_MAX: i64 = 2;
+
+/// The revision that the store had at a time. A member that does not know it asks the others.
 pub(super) async fn revision_at(client: &ClientArguments, second: i64) -> Result<i64, Failure> {
     let mut last = Failure::of_request("--endpoints is empty");
     for endpoint in client.endpoints() {
-        let connection = match client.connect(endpoint).await {
-            Ok(connection) => connection,
-            Err(failure) => {
-                last = failure;
-                continue;
-            }
-        };
-        let request = connection.request(PastRevisionRequest { second });
-        let answer = PastClient::new(connection.channel.clone())
-            .revision(request)
-            .await;
-        last = match answer.map(tonic::Response::into_inner) {
-            Ok(answer) if answer.revision > 0 => return Ok(answer.revision),
-            Ok(answer) => Failure::of_surroundings(format!(
-                "{endpoint} does not know the revision at {}: {}; another member may know more, and a revision can \
-                 be given instead",
-                moment::shown(second),
-                match answer.known_since {
-                    0 => "it has seen no change yet".to_owned(),
-                    since => format!("it knows times since {}", moment::shown(since)),
-                }
-            )),
-            Err(status) if status.code() == Code::Unimplemented => Failure::of_surroundings(
-                format!("{endpoint} is an etcd, which stores no times; give a revision instead"),
-            ),
-            Err(status) => connection.refused("tell the revision at a time", &status),
-        };
+        let found = async { request(&client.connect(endpoint).await?, second).await };
+        match found.await {
+            Ok(revision) => return Ok(revision),
+            Err(failure) => last = failure,
+        }
     }
     Err(last)
+}
+
+async fn request(connection: &Connection, second: i64) -> Result<i64, Failure> {
+    let endpoint = &connection.endpoint;
+    let own_clock = || clock::since_unix_epoch().as_secs().cast_signed();
+    let mut past = PastClient::new(connection.channel.clone());
+    let (response, sent) = loop {
+        let sent = own_clock();
+        let response = past.revision(connection.request(PastRevisionRequest { second }));
+        match response.await.map(tonic::Response::into_inner) {
+            // The second has begun here, and is about to begin there.
+            Ok(response) if (1..=CLOCK_DIFFERENCE_MAX).contains(&(second - response.now)) => {
+                tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            }
+            Ok(response) => break (response, sent),
+            Err(status) if status.code() == Code::Unimplemented => {
+                return Err(Failure::of_surroundings(format!(
+                    "{endpoint} is an etcd, which stores no times, or a proxy that forwards only etcd's API; \
+                     connect to a Holdfast member, or give a revision instead"
+                )));
+            }
+            Err(status) => return Err(connection.refused("find the revision of a time", &status)),
+        }
+    };
+    let agreeing = sent - CLOCK_DIFFERENCE_MAX..=own_clock() + CLOCK_DIFFERENCE_MAX;
+    let why = if response.now == 0 {
+        format!("{endpoint} runs an earlier release, whose times can be wrong")
+    } else if !agreeing.contains(&response.now) {
+        format!(
+            "the clock of the cluster shows {}, but that of this host {}",
+            moment::shown(response.now),
+            moment::shown(sent)
+        )
+    } else if response.revision > 0 {
+        return Ok(response.revision);
+    } else {
+        cause(&response)
+    };
+    Err(Failure::of_surroundings(format!(
+        "the revision at {} is unknown: {why}; give a revision instead, as `holdfast history` shows them, or \
+         use the log archive with `provision backup undo`",
+        moment::shown(second)
+    )))
+}
+
+fn cause(response: &PastRevisionResponse) -> String {
+    match response.unknown() {
+        PastUnknown::BeforeRecords if response.known_since > 0 => format!(
+            "the recorded times begin after {}",
+            moment::shown(response.known_since)
+        ),
+        PastUnknown::Future => "it is in the future for the cluster".to_owned(),
+        PastUnknown::ClockStep => {
+            "the clock of the leader was changed, and skipped that second or showed it twice"
+                .to_owned()
+        }
+        PastUnknown::TooFewMembers => {
+            "the leader of that time ran etcd or an earlier release, so all members must \
+                                       respond, and most of them must have run Holdfast then"
+                .to_owned()
+        }
+        _ => "no member that responds has recorded the times of the changes around it".to_owned(),
+    }
 }

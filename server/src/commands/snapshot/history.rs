@@ -26,7 +26,7 @@ pub(super) struct Arguments {
     /// All keys that begin with KEY.
     #[arg(long)]
     prefix: bool,
-    /// Only changes since this time, such as "2 hours ago" or "2026-12-20 14:03:10" (UTC).
+    /// Only changes since this time, such as "2 hours ago" or "2026-12-20 14:03:10 UTC".
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
     /// Only changes before this time.
@@ -46,14 +46,16 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let until = parse("until", &arguments.until, i64::MAX)?;
     let keys = Keys::new(&arguments.name, arguments.prefix).range();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let working = Working::beside(arguments.sources.log())?;
+    let working = Working::beside(&arguments.sources.beside_log()?)?;
     let mut found = Vec::new();
-    let mut follow = |changes, second: Option<i64>| {
-        if second.is_none_or(|second| second >= since) {
+    let follow = |changes, second: Option<i64>| {
+        if second.is_none_or(|second| (since..until).contains(&second)) {
             found.extend(wanted(changes, second, &keys));
         }
     };
-    let replay = Replay::of(&disk, &arguments.sources, until, &working, &mut follow)?;
+    let (mut replay, archive) = Replay::open(&disk, &arguments.sources, &working)?;
+    let cut = archive.cut_at(until.cast_unsigned());
+    replay.run(&archive, cut.or_else(|_| archive.end())?, follow)?;
     Ok(match arguments.write_out {
         TextOrJson::Simple => {
             let last = replay.second.map(moment::shown);
@@ -84,6 +86,7 @@ fn wanted(changes: Changes, second: Option<i64>, keys: &KeyRange) -> Vec<PastCha
         event: Some(wire::event(event)),
         second: second.unwrap_or_default(),
         user: user.clone().unwrap_or_default(),
+        is_upper_bound: false,
     };
     events.map(change).collect()
 }

@@ -3,17 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
 use consensus::{Entry, EntryKind, Index, Term};
 use member::{ApplyLoop, Beginning, Changes, Pace, Step, configuration};
-use prost::Message;
-use proto::holdfastpb::{PastEntry, PastLogResponse, PastMoment};
+use proto::holdfastpb::PastEntry;
 use state_machine::{Settings, StateMachine};
 use storage::disk::Disk;
 use storage::{Fault, Store};
 
+use super::archive::{Archive, Cut};
 use super::file::SnapshotFile;
 use super::rebuild::copy_database;
 use crate::commands::{Failure, moment};
@@ -29,15 +28,34 @@ pub(super) struct Sources {
     /// Backup from before that time.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Folder with the decompressed files of the archive, whose names are in the order of their entries.
+    /// Directory with the segments of the archive, compressed or not. Their names must be in the order of their entries.
     #[arg(long, value_name = "DIR")]
     log: PathBuf,
+    /// When the backup was complete, if the log begins after its last entry; defaults to the file's modification time.
+    #[arg(long, value_name = "TIME")]
+    backup_time: Option<String>,
 }
 
 impl Sources {
-    /// The folder of the log.
-    pub(super) fn log(&self) -> &Path {
-        &self.log
+    /// A path beside the directory of the log, never in it.
+    pub(super) fn beside_log(&self) -> Result<PathBuf, Failure> {
+        Ok(fs::canonicalize(&self.log).map_err(Fault::io("list", &self.log))?)
+    }
+
+    fn backup_time(&self) -> Result<u64, Failure> {
+        if let Some(time) = &self.backup_time {
+            // A backup has the time of the cluster, which may be ahead of this host's clock.
+            return match time.strip_prefix('@').and_then(|it| it.parse().ok()) {
+                Some(second) => Ok(second),
+                None => Ok(moment::parse("backup-time", time)?.cast_unsigned()),
+            };
+        }
+        let modified = fs::metadata(&self.file).and_then(|metadata| metadata.modified());
+        let modified = modified.map_err(Fault::io("examine", &self.file))?;
+        Ok(modified
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs())
     }
 }
 
@@ -65,62 +83,52 @@ impl Drop for Working {
     }
 }
 
-/// The files of the archive, in the order of their names.
-fn pieces(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let listed = fs::read_dir(folder).map_err(Fault::io("list", folder))?;
-    let paths = listed.map(|entry| entry.map(|entry| entry.path()));
-    let paths: Result<Vec<PathBuf>, _> = paths.collect();
-    let mut paths = paths.map_err(Fault::io("list", folder))?;
-    paths.sort();
-    Ok(paths)
-}
-
 pub(super) struct Replay {
     pub(super) applying: ApplyLoop<()>,
     pub(super) store: Store,
-    until: i64,
     /// Entries applied.
     pub(super) entries: u64,
-    /// When the last entry was applied by the member that archived it.
+    /// The time of the last entry.
     pub(super) second: Option<i64>,
-    /// When the first entry that is left out was applied.
-    pub(super) next: Option<i64>,
 }
 
-/// Sees what each entry has changed, and when it was applied.
-pub(super) type Follow<'a> = dyn FnMut(Changes, Option<i64>) + 'a;
-
 impl Replay {
-    /// Applies what was done before the second `until`. The database is `working`.
-    pub(super) fn of(
+    /// Copies the backup to `working`, and reads the log after it.
+    pub(super) fn open(
         disk: &Arc<dyn Disk>,
         sources: &Sources,
-        until: i64,
         working: &Working,
-        follow: &mut Follow<'_>,
-    ) -> Result<Replay, Failure> {
+    ) -> Result<(Replay, Archive), Failure> {
         let snapshot = SnapshotFile::open(&**disk, &sources.file)?;
         snapshot.check_hash()?;
         copy_database(&**disk, &snapshot, &working.0)?;
-        let mut replay = Replay::begin(disk, &working.0, until)?;
-        for path in pieces(&sources.log)? {
-            let content = fs::read(&path).map_err(Fault::io("read", &path))?;
-            let mut content = Bytes::from(content);
-            while !content.is_empty() && replay.next.is_none() {
-                let message = PastLogResponse::decode_length_delimited(&mut content);
-                let message = message.map_err(|error| {
-                    Failure::of_data(format!("{} is damaged: {error}", path.display()))
-                })?;
-                replay.take(&message, follow)?;
-            }
-        }
-        if replay.applying.machine().has_batch() {
-            replay.commit()?;
-        }
-        Ok(replay)
+        let replay = Replay::begin(disk, &working.0)?;
+        let backup = replay.applying.applied();
+        let archive = Archive::scan(&sources.log, backup, sources.backup_time()?)?;
+        Ok((replay, archive))
     }
 
-    fn begin(disk: &Arc<dyn Disk>, database: &Path, until: i64) -> Result<Replay, Failure> {
+    /// Applies the entries up to the cut. `follow` sees what each has changed, and its time.
+    pub(super) fn run(
+        &mut self,
+        archive: &Archive,
+        cut: Cut,
+        mut follow: impl FnMut(Changes, Option<i64>),
+    ) -> Result<(), Failure> {
+        archive.for_each_entry(cut, |entry, time| {
+            self.apply(entry)?;
+            let second = time.map(|time| time.second.cast_signed());
+            self.second = second.or(self.second);
+            follow(self.applying.take_changes(), second);
+            Ok(())
+        })?;
+        if self.applying.machine().has_batch() {
+            self.commit()?;
+        }
+        Ok(())
+    }
+
+    fn begin(disk: &Arc<dyn Disk>, database: &Path) -> Result<Replay, Failure> {
         let store = Store::open(disk.clone(), database)?;
         // Only the members depend on the limit of learners, and a restore replaces them.
         let settings = Settings {
@@ -146,61 +154,9 @@ impl Replay {
         Ok(Replay {
             applying: ApplyLoop::new(beginning, pace),
             store,
-            until,
             entries: 0,
             second: None,
-            next: None,
         })
-    }
-
-    /// Applies the entries of a message, as far as they are new and old enough.
-    fn take(&mut self, message: &PastLogResponse, follow: &mut Follow<'_>) -> Result<(), Failure> {
-        let mut moments = message.moments.iter().peekable();
-        let mut second = self.second;
-        for entry in &message.entries {
-            let is_before = |moment: &&PastMoment| moment.after_index < entry.index;
-            while let Some(moment) = moments.next_if(is_before) {
-                second = Some(moment.second);
-            }
-            let applied = self.applying.applied();
-            let is_late = second.is_some_and(|second| second >= self.until);
-            if entry.index <= applied.index {
-                if is_late {
-                    return Err(Failure::of_request(
-                        "the backup is from after that time; use an older one",
-                    ));
-                }
-                if entry.index == applied.index && entry.term != applied.term {
-                    return Err(Failure::of_data(format!(
-                        "the backup and the log have different entries {}: the cluster was made anew by force in \
-                         between; use a backup from after that",
-                        entry.index
-                    )));
-                }
-                continue;
-            }
-            if is_late {
-                self.next = second;
-                return Ok(());
-            }
-            if entry.index > applied.index + 1 {
-                return Err(self.gap(entry.index));
-            }
-            self.apply(entry)?;
-            self.second = second;
-            follow(self.applying.take_changes(), second);
-        }
-        Ok(())
-    }
-
-    fn gap(&self, next: u64) -> Failure {
-        let last = self.applying.applied().index;
-        let when = self.second.map_or_else(String::new, |second| {
-            format!(", which was applied at {}", moment::shown(second))
-        });
-        Failure::of_data(format!(
-            "the log has no entries between {last}{when}, and {next}; use a time before that, or a later backup"
-        ))
     }
 
     fn apply(&mut self, entry: &PastEntry) -> Result<(), Failure> {

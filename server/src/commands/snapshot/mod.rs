@@ -1,5 +1,6 @@
 //! `holdfast snapshot`: backups in etcd's format, from a member to a file and from a file to a new cluster.
 
+mod archive;
 mod fetch;
 mod file;
 mod history;

@@ -18,7 +18,8 @@ use crate::commands::{Failure, moment};
 pub(super) struct Arguments {
     #[command(flatten)]
     sources: Sources,
-    /// The time, such as "2 hours ago" or "2026-12-20 14:03:10" (UTC). What was done before this second is included.
+    /// The time, such as "2 hours ago" or "2026-12-20 14:03:10 UTC": what was done before this second is included. Or
+    /// "latest" for the whole log.
     #[arg(long, value_name = "TIME")]
     until: String,
     /// The new backup.
@@ -30,20 +31,23 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
-    let until = moment::parse("until", &arguments.until)?;
+    let until = match arguments.until.as_str() {
+        "latest" => None,
+        time => Some(moment::parse("until", time)?.cast_unsigned()),
+    };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let new = NewSnapshot::create(&arguments.output)?;
     let working = Working::beside(&arguments.output)?;
-    // What an entry has changed is of interest only to clients.
-    let replay = Replay::of(&disk, &arguments.sources, until, &working, &mut |_, _| ())?;
+    let (mut replay, archive) = Replay::open(&disk, &arguments.sources, &working)?;
+    let cut = until.map_or_else(|| archive.end(), |second| archive.cut_at(second))?;
+    replay.run(&archive, cut, |_, _| ())?;
     let Replay {
         applying,
         store,
         entries,
         second,
-        next,
-        ..
     } = replay;
+    let next = cut.next;
     let (revision, index) = (
         applying.machine().view().revision().0,
         applying.applied().index,

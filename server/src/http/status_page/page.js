@@ -299,8 +299,8 @@ async function showHistory(key) {
     // Somebody looks for another key by now.
     if (own !== lookUps) return;
   } while (answer.next);
-  fill("versions", changes.reverse().map(({ event: { type, kv }, second, user }) => {
-    const time = second ? utc(new Date(second * 1000)) : "";
+  fill("versions", changes.reverse().map(({ event: { type, kv }, second, user, is_upper_bound }) => {
+    const time = second ? utc(new Date(second * 1000)) + (is_upper_bound ? " or earlier" : "") : "";
     const about = user ? `${time} by ${user}` : time;
     return [about, number(kv.mod_revision), type === "DELETE" ? ["key deleted", "deletion"] : [shown(kv), "value"]];
   }));

@@ -21,6 +21,8 @@ pub struct Follower {
     last: SnapshotPoint,
     /// The term that the log has for the entry to begin after.
     found_term: Option<Term>,
+    /// The checksum of that entry.
+    start_checksum: Option<u32>,
     /// The entries after that, which a later leader may still replace.
     pending: VecDeque<Entry>,
     /// The commit index in the log, which may lag behind.
@@ -48,6 +50,13 @@ pub enum FollowError {
     },
 }
 
+impl Entry {
+    /// CRC-32C of the term and the data.
+    pub fn checksum(&self) -> u32 {
+        crc32c::crc32c_append(crc32c::crc32c(&self.term.0.to_le_bytes()), &self.data)
+    }
+}
+
 impl Follower {
     /// Begins after an entry; index 0 stands for the beginning of the log.
     ///
@@ -70,6 +79,7 @@ impl Follower {
             disk,
             last: after,
             found_term: None,
+            start_checksum: None,
             pending: VecDeque::new(),
             commit: Index(0),
         })
@@ -78,6 +88,11 @@ impl Follower {
     /// The last entry that was returned.
     pub fn last(&self) -> SnapshotPoint {
         self.last
+    }
+
+    /// The checksum of the entry to begin after, once it was read; the log may begin later.
+    pub fn start_checksum(&self) -> Option<u32> {
+        self.start_checksum
     }
 
     /// The next entries, up to about this many bytes. `committed` is an entry that was committed before this call, and
@@ -112,6 +127,7 @@ impl Follower {
             Record::Entry(entry) if entry.index <= self.last.index => {
                 if entry.index == self.last.index {
                     self.found_term = Some(entry.term);
+                    self.start_checksum = Some(entry.checksum());
                 }
                 self.pending.clear();
             }

@@ -1,0 +1,376 @@
+//! Which position of the log belongs to a second.
+//!
+//! The leader writes the time into each entry. Those times ascend while one leader's clock runs without a step: a
+//! *period*. Between two periods lies an election, a restart, a step of the clock, or entries without a time.
+//!
+//! ```text
+//! seconds    100 ─────── 140      143 ─────── 200         3800 ─── 3810
+//!            period, term 2       period, term 3          period after a step
+//!                          election             skipped by the clock
+//!                    205 ──────────── 260 ··· now
+//!                    period after the step back
+//! ```
+//!
+//! A second has a position if exactly one period contains it. The seconds of an election or a restart belong to the
+//! position between the two periods, unless another period overlaps them: then one of the clocks was wrong. Seconds that
+//! a clock skipped or showed twice have no position.
+
+use std::ops::{Range, RangeInclusive};
+
+/// Clocks of different members may differ by this many seconds without being wrong.
+const SKEW: u64 = 1;
+/// The low bits of a [`ClockId`], which count steps.
+const STEP_BITS: u32 = 16;
+
+/// Identifies a clock while it runs without a step: the leader's term, and the number of steps that it has seen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClockId(pub u64);
+
+impl ClockId {
+    /// The clock of a member that applied an entry, as opposed to the leader's.
+    pub const LOCAL: ClockId = ClockId(0);
+
+    /// The clock of the leader of `term` after a number of steps.
+    #[must_use]
+    pub fn of_leader(term: u64, steps: u32) -> ClockId {
+        ClockId(term << STEP_BITS | u64::from(steps) & ((1 << STEP_BITS) - 1))
+    }
+
+    fn term(self) -> u64 {
+        self.0 >> STEP_BITS
+    }
+}
+
+/// The time of some entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Reading {
+    /// The clock that was read.
+    pub clock: ClockId,
+    /// Since 1970.
+    pub second: u64,
+}
+
+impl Reading {
+    /// Whether this reading is in the same period as the one before it.
+    #[must_use]
+    pub fn continues(self, before: Reading) -> bool {
+        self.clock == before.clock && self.second >= before.second
+    }
+}
+
+/// Why a second has no position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unknown {
+    /// It is before the first reading, or there is none.
+    Before,
+    /// It is after the last reading, and the log may be incomplete there.
+    After,
+    /// Entries of that time are missing, or have no time.
+    Gap,
+    /// The clock skipped it, or showed it twice.
+    ClockStep,
+}
+
+#[derive(Clone, Debug)]
+struct Period {
+    first: u64,
+    last: Reading,
+    /// The numbers of its readings.
+    readings: Range<usize>,
+    /// Why the seconds between the previous period and this one have no position.
+    separation: Option<Unknown>,
+}
+
+/// The seconds after `after`, up to `until`.
+struct Claim {
+    after: u64,
+    until: u64,
+    position: Result<Range<usize>, Unknown>,
+    /// Whether a clock showed these seconds, so that no other claim to them is valid.
+    is_exclusive: bool,
+}
+
+impl Claim {
+    fn contains(&self, second: u64) -> bool {
+        self.after < second && second <= self.until
+    }
+}
+
+/// The readings of a log, in the order of its entries. They are numbered from 0.
+#[derive(Clone, Debug, Default)]
+pub struct Timeline {
+    periods: Vec<Period>,
+    is_interrupted: bool,
+}
+
+impl Timeline {
+    /// Adds the next reading.
+    pub fn push(&mut self, reading: Reading) {
+        let is_interrupted = std::mem::take(&mut self.is_interrupted);
+        let number = self.readings();
+        let separation = match self.periods.last_mut() {
+            None => Some(Unknown::Before),
+            Some(_) if is_interrupted => Some(Unknown::Gap),
+            Some(period) if reading.continues(period.last) => {
+                period.last = reading;
+                period.readings.end += 1;
+                return;
+            }
+            Some(period) if reading.clock.term() == period.last.clock.term() => {
+                Some(Unknown::ClockStep)
+            }
+            Some(_) => None,
+        };
+        self.periods.push(Period {
+            first: reading.second,
+            last: reading,
+            readings: number..number + 1,
+            separation,
+        });
+    }
+
+    /// Entries follow that are missing or have no time.
+    pub fn interrupt(&mut self) {
+        self.is_interrupted = true;
+    }
+
+    /// The number of readings.
+    #[must_use]
+    pub fn readings(&self) -> usize {
+        self.periods.last().map_or(0, |period| period.readings.end)
+    }
+
+    /// Whether every reading is at or after `second`, and no clock contradicts that.
+    #[must_use]
+    pub fn begins_after(&self, second: u64) -> bool {
+        let ascends = |pair: &[Period]| pair[1].first + SKEW >= pair[0].last.second;
+        !self.periods.is_empty()
+            && self.periods.iter().all(|period| period.first >= second)
+            && self.periods.windows(2).all(ascends)
+    }
+
+    /// The position of the log when `second` began: before the first of the returned readings that is at or after
+    /// `second`. They ascend. If there are none, it is the end of the log.
+    ///
+    /// `complete_until` is a second before which no further entry was committed, or 0.
+    ///
+    /// # Errors
+    /// Why the second has no position.
+    pub fn locate(&self, second: u64, complete_until: u64) -> Result<Range<usize>, Unknown> {
+        self.resolve(&self.claims(complete_until), second)
+    }
+
+    /// The seconds for which [`Timeline::locate`] succeeds, ascending.
+    #[must_use]
+    pub fn spans(&self, complete_until: u64) -> Vec<RangeInclusive<u64>> {
+        let claims = self.claims(complete_until);
+        let bounds = claims.iter().flat_map(|claim| [claim.after, claim.until]);
+        let mut bounds: Vec<u64> = bounds.collect();
+        bounds.sort_unstable();
+        bounds.dedup();
+        let known = bounds.windows(2);
+        let known = known.filter(|pair| self.resolve(&claims, pair[1]).is_ok());
+        merge(known.map(|pair| pair[0] + 1..=pair[1]))
+    }
+
+    fn resolve(&self, claims: &[Claim], second: u64) -> Result<Range<usize>, Unknown> {
+        let matching = || claims.iter().filter(|claim| claim.contains(second));
+        let mut exclusive = matching().filter(|claim| claim.is_exclusive);
+        match (exclusive.next(), exclusive.next()) {
+            (Some(only), None) => only.position.clone(),
+            (Some(_), Some(_)) => Err(Unknown::ClockStep),
+            (None, _) => match matching().next() {
+                Some(claim) => claim.position.clone(),
+                None if self.periods.iter().all(|period| period.first >= second) => {
+                    Err(if self.begins_after(second) || self.periods.is_empty() {
+                        Unknown::Before
+                    } else {
+                        Unknown::ClockStep
+                    })
+                }
+                None => Err(Unknown::After),
+            },
+        }
+    }
+
+    fn claims(&self, complete_until: u64) -> Vec<Claim> {
+        let mut claims = Vec::new();
+        let mut previous = None;
+        for period in &self.periods {
+            if let Some(after) = previous {
+                let position = self.between(after, period.first, period.separation);
+                claims.push(Claim {
+                    after,
+                    until: period.first,
+                    is_exclusive: position.is_ok(),
+                    position: position.map(|()| period.readings.clone()),
+                });
+            }
+            claims.push(Claim {
+                after: period.first,
+                until: period.last.second,
+                position: Ok(period.readings.clone()),
+                is_exclusive: true,
+            });
+            previous = Some(period.last.second);
+        }
+        if let Some(after) = previous {
+            let separation = self.is_interrupted.then_some(Unknown::Gap);
+            let position = self.between(after, complete_until, separation);
+            claims.push(Claim {
+                after,
+                until: complete_until,
+                position: position.map(|()| self.readings()..self.readings()),
+                is_exclusive: true,
+            });
+        }
+        claims.retain(|claim| claim.after < claim.until);
+        claims
+    }
+
+    /// Whether nothing was committed between two consecutive readings.
+    fn between(&self, after: u64, until: u64, separation: Option<Unknown>) -> Result<(), Unknown> {
+        let overlaps =
+            |period: &Period| period.last.second > after + SKEW && period.first + SKEW < until;
+        match separation {
+            Some(why) => Err(why),
+            None if self.periods.iter().any(overlaps) => Err(Unknown::ClockStep),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The union of spans, as few as possible and ascending.
+pub fn merge(spans: impl IntoIterator<Item = RangeInclusive<u64>>) -> Vec<RangeInclusive<u64>> {
+    let mut spans: Vec<_> = spans.into_iter().filter(|span| !span.is_empty()).collect();
+    spans.sort_unstable_by_key(|span| *span.start());
+    let mut merged: Vec<RangeInclusive<u64>> = Vec::new();
+    for span in spans {
+        match merged.last_mut() {
+            Some(last) if *span.start() <= last.end().saturating_add(1) => {
+                *last = *last.start()..=*span.end().max(last.end());
+            }
+            _ => merged.push(span),
+        }
+    }
+    merged
+}
+
+/// Names the restorable seconds that are nearest to one outside the spans, which ascend.
+#[must_use]
+pub fn nearest(spans: &[RangeInclusive<u64>], second: u64) -> String {
+    let before = spans
+        .iter()
+        .map(RangeInclusive::end)
+        .rfind(|end| **end < second);
+    let after = spans
+        .iter()
+        .map(RangeInclusive::start)
+        .find(|start| **start > second);
+    match (
+        before.map(|it| crate::shown(*it)),
+        after.map(|it| crate::shown(*it)),
+    ) {
+        (Some(before), Some(after)) => {
+            format!("the nearest restorable times are {before} and {after}")
+        }
+        (Some(only), None) | (None, Some(only)) => format!("the nearest restorable time is {only}"),
+        (None, None) => "no time is restorable".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `readings` are term, steps and second; term 0 stands for entries without a time.
+    fn timeline(readings: &[(u64, u32, u64)]) -> Timeline {
+        let mut timeline = Timeline::default();
+        for &(term, steps, second) in readings {
+            if term == 0 {
+                timeline.interrupt();
+            } else {
+                let clock = ClockId::of_leader(term, steps);
+                timeline.push(Reading { clock, second });
+            }
+        }
+        timeline
+    }
+
+    #[track_caller]
+    fn check(readings: &[(u64, u32, u64)], until: u64, expected: &[(u64, u64)]) {
+        let timeline = timeline(readings);
+        let spans = timeline.spans(until);
+        let found: Vec<_> = spans.iter().map(|it| (*it.start(), *it.end())).collect();
+        assert_eq!(found, expected);
+        for second in 0..1_200 {
+            let is_listed = spans.iter().any(|span| span.contains(&second));
+            assert_eq!(timeline.locate(second, until).is_ok(), is_listed);
+        }
+    }
+
+    #[test]
+    fn elections_and_idle_time_leave_no_gap() {
+        let readings = [(2, 0, 100), (2, 0, 140), (3, 0, 150), (3, 0, 200)];
+        check(&readings, 300, &[(101, 300)]);
+        check(&readings, 0, &[(101, 200)]);
+        let timeline = timeline(&readings);
+        assert_eq!(timeline.locate(100, 300), Err(Unknown::Before));
+        assert_eq!(timeline.locate(140, 300), Ok(0..2));
+        assert_eq!(timeline.locate(141, 300), Ok(2..4));
+        assert_eq!(timeline.locate(201, 300), Ok(4..4));
+        assert_eq!(timeline.locate(301, 300), Err(Unknown::After));
+    }
+
+    #[test]
+    fn entries_without_a_time_leave_a_gap() {
+        let readings = [(2, 0, 100), (2, 0, 110), (0, 0, 0), (4, 0, 150)];
+        check(&readings, 160, &[(101, 110), (151, 160)]);
+        check(&readings[..3], 160, &[(101, 110)]);
+        assert_eq!(timeline(&readings).locate(120, 160), Err(Unknown::Gap));
+    }
+
+    #[test]
+    fn skipped_and_repeated_seconds_are_unknown() {
+        let before = [(2, 0, 500), (2, 0, 600)];
+        let with = |more: &[(u64, u32, u64)]| [&before, more].concat();
+        let ahead_and_back = with(&[(2, 1, 1_100), (2, 1, 1_110), (2, 2, 610), (2, 2, 620)]);
+        check(
+            &ahead_and_back,
+            630,
+            &[(501, 600), (611, 630), (1_101, 1_110)],
+        );
+        let behind_and_back = with(&[(2, 1, 100), (2, 1, 110), (2, 2, 610)]);
+        check(&behind_and_back, 630, &[(101, 110), (501, 600), (611, 630)]);
+        check(
+            &with(&[(2, 1, 595), (2, 1, 620)]),
+            630,
+            &[(501, 595), (601, 630)],
+        );
+        check(&with(&[(2, 1, 595)]), 598, &[(501, 595), (599, 600)]);
+    }
+
+    #[test]
+    fn a_restart_with_a_wrong_clock_does_not_cover_the_true_time() {
+        let before = [(2, 0, 500), (2, 0, 600)];
+        let with = |more: &[(u64, u32, u64)]| [&before, more].concat();
+        let ahead = with(&[(3, 0, 1_100), (3, 0, 1_110), (4, 0, 620)]);
+        check(&ahead, 630, &[(501, 600), (621, 630), (1_101, 1_110)]);
+        let behind = with(&[(3, 0, 100), (3, 0, 110), (4, 0, 620)]);
+        check(&behind, 630, &[(101, 110), (501, 600), (621, 630)]);
+    }
+
+    #[test]
+    fn a_log_that_began_with_a_fast_clock_was_not_empty_before() {
+        assert!(timeline(&[(2, 0, 100), (3, 0, 110)]).begins_after(50));
+        let corrected = timeline(&[(2, 0, 1_100), (2, 1, 110)]);
+        assert!(!corrected.begins_after(105));
+        assert_eq!(corrected.locate(105, 120), Err(Unknown::ClockStep));
+    }
+
+    #[test]
+    fn leaders_that_differ_by_a_second_cost_at_most_that_second() {
+        let readings = [(2, 0, 90), (2, 0, 100), (3, 0, 99), (4, 0, 150)];
+        check(&readings, 160, &[(91, 99), (101, 160)]);
+    }
+}

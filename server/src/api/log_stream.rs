@@ -1,0 +1,186 @@
+//! Streams the committed entries of the log to an archiver, with their times.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::Stream;
+use futures_util::stream::unfold;
+use moment::timeline::Reading;
+use proto::holdfastpb::{PastEntry, PastLogRequest, PastLogResponse, PastMoment};
+use storage::wal::{self, EntryKind, FollowError, Follower, SnapshotPoint, Term};
+use tonic::Status;
+
+use crate::chronicle::stamp;
+use crate::clock;
+use crate::requests::NoAnswer;
+use crate::status::of_lost_task;
+use crate::this_member::Member;
+
+/// Bytes of entries in a message. One entry may have more.
+const MESSAGE_BYTES: usize = 1 << 20;
+/// Entries that were applied must appear in the log within this time.
+const UNREADABLE_AFTER: Duration = Duration::from_secs(30);
+/// How long a message waits for the confirmation of a quorum. With the second before it, this must fit into the time that
+/// calls get at a shutdown.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The log after an entry: a message when each second has begun, and more while the client is behind. When the member
+/// stops, the stream ends with everything that it has applied.
+pub(super) async fn open(
+    member: Arc<Member>,
+    request: PastLogRequest,
+) -> Result<impl Stream<Item = Result<PastLogResponse, Status>>, Status> {
+    let after = SnapshotPoint {
+        index: wal::Index(request.after_index),
+        term: Term(request.after_term),
+    };
+    let place = member.log_place.clone();
+    let follower = blocking(move || Follower::open(place.disk, &place.folder, after)).await?;
+    let stream = LogStream {
+        member,
+        follower: follower.map_err(|error| refused(&error))?,
+        unchecked: Some(request).filter(|request| request.after_checksum != 0),
+        read_at: clock::monotonic(),
+        is_behind: true,
+        has_ended: false,
+    };
+    Ok(unfold(Some(stream), |stream| async {
+        match stream?.next().await {
+            Ok((message, stream)) => Some((Ok(message), Some(stream))),
+            Err(status) => Some((Err(status), None)),
+        }
+    }))
+}
+
+struct LogStream {
+    member: Arc<Member>,
+    follower: Follower,
+    /// The request, until its last entry was compared with the log.
+    unchecked: Option<PastLogRequest>,
+    /// When the log was last as complete as it should be.
+    read_at: Instant,
+    /// Whether the next message is due at once.
+    is_behind: bool,
+    has_ended: bool,
+}
+
+impl LogStream {
+    async fn next(mut self) -> Result<(PastLogResponse, LogStream), Status> {
+        if self.has_ended {
+            return Err(NoAnswer::Stopped.into());
+        }
+        let member = self.member.clone();
+        let has_waited = !self.is_behind;
+        if has_waited {
+            let elapsed = member.transport.cluster_time().subsec_nanos();
+            tokio::time::sleep(Duration::from_nanos((1_000_000_000 - elapsed).into())).await;
+        }
+        let is_stopping = member.is_stopping();
+        let now = member.transport.cluster_time().as_secs();
+        let current = tokio::time::timeout(QUORUM_TIMEOUT, member.linearizable_state()).await;
+        let current = current.ok().and_then(Result::ok);
+        let state = current.clone().unwrap_or_else(|| member.state());
+        let applied = wal::Index(state.applied.index);
+        if current.is_some() && applied < self.follower.last().index {
+            return Err(Status::failed_precondition(format!(
+                "the log of the cluster ends at entry {}",
+                applied.0
+            )));
+        }
+
+        let mut follower = self.follower;
+        let (follower, entries) = blocking(move || {
+            let entries = follower.read(applied, MESSAGE_BYTES);
+            (follower, entries)
+        })
+        .await?;
+        let entries = entries.map_err(|error| refused(&error))?;
+        self.follower = follower;
+        let last = self.follower.last().index;
+        if !entries.is_empty() || last >= applied {
+            self.read_at = clock::monotonic();
+            self.compare_with_client(!entries.is_empty() || last == applied)?;
+        } else if clock::monotonic() - self.read_at > UNREADABLE_AFTER {
+            let text = format!("the log cannot be read after entry {}", last.0);
+            return Err(Status::internal(text));
+        }
+        self.is_behind = last < applied && !entries.is_empty();
+        self.has_ended = is_stopping && !self.is_behind;
+        let is_complete = current.is_some() && last >= applied;
+        let message = PastLogResponse {
+            header: member.header(state.view.revision()),
+            moments: moments(&entries),
+            last_checksum: entries.last().map_or(0, wal::Entry::checksum),
+            entries: entries.into_iter().map(to_wire).collect(),
+            incarnation: member.chronicle.incarnation.get().unwrap_or_default(),
+            last_index: last.0,
+            complete_until: if is_complete { now } else { 0 },
+        };
+        Ok((message, self))
+    }
+
+    /// Index and term do not identify an entry if a data directory was rolled back or copied.
+    fn compare_with_client(&mut self, is_committed: bool) -> Result<(), Status> {
+        let request = self.unchecked.take_if(|_| is_committed);
+        match request.zip(self.follower.start_checksum()) {
+            Some((request, found)) if found != request.after_checksum => {
+                let text = format!("the log has another entry {}", request.after_index);
+                Err(Status::failed_precondition(text))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The times of the requests among these entries. Other entries change nothing that a restore keeps.
+fn moments(entries: &[wal::Entry]) -> Vec<PastMoment> {
+    let mut moments: Vec<PastMoment> = Vec::new();
+    for entry in entries {
+        if entry.kind != EntryKind::Normal || entry.data.is_empty() {
+            continue;
+        }
+        let time = stamp::read(&entry.data).map(|it| stamp::reading(&it, entry.term.0));
+        let of_reading = |time: Reading| (time.second.cast_signed(), time.clock.0);
+        let (second, clock) = time.map(of_reading).unwrap_or_default();
+        if moments
+            .last()
+            .is_none_or(|last| (last.second, last.clock) != (second, clock))
+        {
+            moments.push(PastMoment {
+                second,
+                clock,
+                after_index: entry.index.0 - 1,
+            });
+        }
+    }
+    moments
+}
+
+fn to_wire(entry: wal::Entry) -> PastEntry {
+    PastEntry {
+        index: entry.index.0,
+        term: entry.term.0,
+        kind: match entry.kind {
+            EntryKind::Normal => 0,
+            EntryKind::ConfChange => 1,
+            EntryKind::ConfChangeV2 => 2,
+        },
+        data: entry.data,
+    }
+}
+
+fn refused(error: &FollowError) -> Status {
+    let text = error.to_string();
+    match error {
+        FollowError::Storage(_) => Status::internal(text),
+        FollowError::Gone(_) => Status::out_of_range(text),
+        FollowError::Differs { .. } => Status::failed_precondition(text),
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|lost| of_lost_task(&lost))
+}

@@ -1,0 +1,207 @@
+//! The revision at a time, from this member's records or from those of the others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::StatusCode;
+use moment::timeline::Unknown;
+use mvcc::Revision;
+use prost::Message;
+use proto::holdfastpb::{PastRevisionResponse, PastUnknown};
+use tonic::Status;
+
+use crate::chronicle::RevisionAt;
+use crate::status::of_lost_task;
+use crate::this_member::Member;
+
+/// The peer route for one member's revision at a time. The body is the second, in decimal.
+pub(crate) const REVISION_ROUTE: &str = "/holdfast/revision";
+/// The peer route for the times up to an entry. The body is its index, in decimal.
+pub(crate) const TIMES_ROUTE: &str = "/holdfast/times";
+/// Records of a response, which then stays below the limit of the peer client. They cover a day of constant writes.
+const EXPORTED_RECORDS_MAX: u64 = 86_400;
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Rounds in which a member requests the times of a snapshot, and the pause between them.
+const IMPORT_ROUNDS: u32 = 10;
+const IMPORT_PAUSE: Duration = Duration::from_secs(2);
+
+/// The outcome of a request to another member.
+enum PeerResponse {
+    Body(Bytes),
+    /// It runs etcd or an earlier release.
+    Unsupported,
+    Failed,
+}
+
+impl Member {
+    /// The revision that the store had when a second began.
+    pub(crate) async fn revision_at(&self, second: u64) -> Result<PastRevisionResponse, Status> {
+        let own = self.own_revision_at(second).await?;
+        if own.revision > 0 && !own.is_lower_bound {
+            return Ok(own);
+        }
+        let state = self.state();
+        let others = state
+            .members
+            .iter()
+            .filter(|it| it.id != self.identity.member);
+        let requests = others.map(|other| self.get(&other.peer_urls, REVISION_ROUTE, second));
+        let responses = join_all(requests).await;
+        let mut bounds = Vec::from_iter(own.is_lower_bound.then_some(own.revision));
+        for response in &responses {
+            let PeerResponse::Body(body) = response else {
+                continue;
+            };
+            match PastRevisionResponse::decode(&body[..]).unwrap_or_default() {
+                other if other.is_lower_bound => bounds.push(other.revision),
+                PastRevisionResponse { revision: 0, .. } => {}
+                PastRevisionResponse { revision, .. } => return Ok(own.with(Ok(revision))),
+            }
+        }
+        // Without stamps, the member that was furthest is right. Any member may be that one, and those with records must
+        // include one of each quorum.
+        let all_responded = !responses
+            .iter()
+            .any(|it| matches!(it, PeerResponse::Failed));
+        let is_majority = bounds.len() * 2 > responses.len() + 1;
+        Ok(match bounds.into_iter().max() {
+            Some(revision) if all_responded && is_majority => own.with(Ok(revision)),
+            Some(_) => own.with(Err(PastUnknown::TooFewMembers)),
+            None => own,
+        })
+    }
+
+    /// The same from this member's records alone.
+    pub(crate) async fn own_revision_at(
+        &self,
+        second: u64,
+    ) -> Result<PastRevisionResponse, Status> {
+        let now = self.transport.cluster_time().as_secs();
+        let newest = self.linearizable_state().await?.view.revision();
+        let chronicle = self.chronicle.clone();
+        let (found, first) = blocking(move || {
+            let found = chronicle.times.revision_at(second, now, newest.0)?;
+            Ok((found, chronicle.times.first_second()?))
+        })
+        .await?;
+        let response = PastRevisionResponse {
+            header: self.header(newest),
+            known_since: first.unwrap_or_default().cast_signed(),
+            now: now.cast_signed(),
+            ..Default::default()
+        };
+        Ok(match found {
+            RevisionAt::Exact(revision) => response.with(Ok(revision)),
+            RevisionAt::AtLeast(revision) => PastRevisionResponse {
+                is_lower_bound: true,
+                ..response.with(Ok(revision))
+            },
+            RevisionAt::Unknown(why) => response.with(Err(match why {
+                Unknown::Before => PastUnknown::BeforeRecords,
+                Unknown::After => PastUnknown::Future,
+                Unknown::Gap => PastUnknown::Gap,
+                Unknown::ClockStep => PastUnknown::ClockStep,
+            })),
+        })
+    }
+
+    /// About the revision of a minute ago; `None` if this member does not know it.
+    pub(crate) fn minute_ago(&self) -> Option<Revision> {
+        let now = self.transport.cluster_time().as_secs();
+        let newest = self.state().view.revision().0;
+        let found = self
+            .chronicle
+            .times
+            .revision_at(now.saturating_sub(60), now, newest);
+        match found.ok()? {
+            RevisionAt::Exact(revision) | RevisionAt::AtLeast(revision) => Some(Revision(revision)),
+            RevisionAt::Unknown(_) => None,
+        }
+    }
+
+    /// The body of a response of [`TIMES_ROUTE`].
+    pub(crate) async fn export_times(&self, index: u64) -> Result<Bytes, Status> {
+        let chronicle = self.chronicle.clone();
+        let records = blocking(move || chronicle.times.export(index, EXPORTED_RECORDS_MAX));
+        Ok(records.await?.into())
+    }
+
+    async fn get(&self, urls: &[String], route: &str, number: u64) -> PeerResponse {
+        for url in urls {
+            let (cluster, body) = (self.identity.cluster, number.to_string().into());
+            let response =
+                self.peer_client
+                    .get_from_member(url, route, cluster, body, PEER_TIMEOUT);
+            match response.await.map(|it| (it.status(), it.into_body())) {
+                Ok((StatusCode::OK, body)) => return PeerResponse::Body(body),
+                Ok((StatusCode::NOT_FOUND, _)) => return PeerResponse::Unsupported,
+                _ => {}
+            }
+        }
+        PeerResponse::Failed
+    }
+
+    /// Requests the times of the entries that a snapshot has replaced; returns whether a member had them.
+    async fn import_times(&self, index: u64, revision: i64) -> bool {
+        let state = self.state();
+        for other in state
+            .members
+            .iter()
+            .filter(|it| it.id != self.identity.member)
+        {
+            if let PeerResponse::Body(body) = self.get(&other.peer_urls, TIMES_ROUTE, index).await {
+                let chronicle = self.chronicle.clone();
+                match blocking(move || chronicle.times.import(&body, index, revision)).await {
+                    Ok(true) => return true,
+                    Ok(false) => {}
+                    Err(status) => tracing::warn!("{}", status.message()),
+                }
+            }
+        }
+        false
+    }
+}
+
+/// After each snapshot, fetches the times of its changes, so that they outlive the replacement of all members. Runs until
+/// it is dropped.
+pub(crate) async fn run(member: Arc<Member>) {
+    let mut snapshots = member.chronicle.snapshots();
+    loop {
+        let received = *snapshots.borrow_and_update();
+        if let Some((index, revision)) = received {
+            for _ in 0..IMPORT_ROUNDS {
+                if member.import_times(index, revision).await {
+                    break;
+                }
+                tokio::time::sleep(IMPORT_PAUSE).await;
+            }
+        }
+        // The sender belongs to `member`.
+        let _ = snapshots.changed().await;
+    }
+}
+
+trait WithOutcome {
+    fn with(self, outcome: Result<i64, PastUnknown>) -> Self;
+}
+
+impl WithOutcome for PastRevisionResponse {
+    fn with(self, outcome: Result<i64, PastUnknown>) -> PastRevisionResponse {
+        PastRevisionResponse {
+            revision: outcome.unwrap_or_default(),
+            unknown: outcome.err().unwrap_or_default().into(),
+            is_lower_bound: false,
+            ..self
+        }
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, Status> {
+    let done = tokio::task::spawn_blocking(work).await;
+    let done = done.map_err(|lost| of_lost_task(&lost))?;
+    done.map_err(|error| Status::internal(format!("cannot access the times of changes: {error}")))
+}

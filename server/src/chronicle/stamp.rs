@@ -1,0 +1,105 @@
+//! The stamp that a leader appends to each request in the log: the time, and the cluster's incarnation.
+//!
+//! It is one more field of `InternalRaftRequest`. etcd skips it, and it has no effect on the state. As part of the entry
+//! it reaches every member and the archive, however late they get the entry.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use moment::timeline::{ClockId, Reading};
+use prost::Message;
+use proto::holdfastpb::LogStamp;
+use state_machine::{STAMP_FIELD, stamp_of};
+
+/// A clock that moves by more than this against the monotonic clock was stepped. Slewing moves both.
+const STEP_MIN: Duration = Duration::from_millis(500);
+
+/// The stamp of a request in the log.
+pub(crate) fn read(request: &[u8]) -> Option<LogStamp> {
+    LogStamp::decode(stamp_of(request)?).ok()
+}
+
+/// The time in a stamp of an entry of this term.
+pub(crate) fn reading(stamp: &LogStamp, term: u64) -> Reading {
+    Reading {
+        clock: ClockId::of_leader(term, stamp.clock_steps),
+        second: stamp.second,
+    }
+}
+
+/// Makes the stamps of one process.
+pub(crate) struct Stamper {
+    /// The random part of the incarnation that this member proposes while it knows none.
+    random: u32,
+    last: LogStamp,
+    /// Both clocks at the last update.
+    clocks: Option<(Duration, Instant)>,
+}
+
+/// A stamp that differs from the one before.
+pub(crate) struct NewStamp {
+    /// The encoded field.
+    pub(crate) field: Bytes,
+    /// Whether the clock was stepped in between.
+    pub(crate) is_after_step: bool,
+}
+
+impl Stamper {
+    pub(crate) fn new(random: u32) -> Stamper {
+        Stamper {
+            random,
+            last: LogStamp::default(),
+            clocks: None,
+        }
+    }
+
+    /// Takes the time since 1970, the monotonic time of the same moment, and the incarnation if it is known.
+    pub(crate) fn update(
+        &mut self,
+        (wall, monotonic): (Duration, Instant),
+        incarnation: Option<u64>,
+    ) -> Option<NewStamp> {
+        let before = self.clocks.replace((wall, monotonic));
+        let expected = before.map_or(wall, |(wall, then)| wall + (monotonic - then));
+        let is_after_step = wall.abs_diff(expected) > STEP_MIN;
+        let second = wall.as_secs();
+        let stamp = LogStamp {
+            second,
+            clock_steps: self.last.clock_steps.wrapping_add(is_after_step.into()),
+            incarnation: incarnation.unwrap_or(second << 32 | u64::from(self.random)),
+            is_proposal: incarnation.is_none(),
+        };
+        if stamp == std::mem::replace(&mut self.last, stamp) {
+            return None;
+        }
+        let mut field = Vec::new();
+        prost::encoding::message::encode(STAMP_FIELD, &stamp, &mut field);
+        Some(NewStamp {
+            field: field.into(),
+            is_after_step,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock;
+
+    #[test]
+    fn steps_are_counted_and_pauses_are_not() {
+        let mut stamper = Stamper::new(7);
+        let start = clock::monotonic();
+        let mut update = |wall: u64, elapsed: u64| {
+            let monotonic = start + Duration::from_millis(elapsed);
+            let new = stamper.update((Duration::from_millis(wall), monotonic), Some(9))?;
+            let stamp = read(&new.field).expect("a stamp");
+            Some((stamp.second, stamp.clock_steps, new.is_after_step))
+        };
+        assert_eq!(update(100_000, 0), Some((100, 0, false)));
+        assert_eq!(update(100_900, 900), None);
+        assert_eq!(update(160_000, 60_000), Some((160, 0, false)));
+        assert_eq!(update(900_000, 60_100), Some((900, 1, true)));
+        assert_eq!(update(160_200, 60_200), Some((160, 2, true)));
+    }
+}

@@ -1,0 +1,198 @@
+//! The revision of a time is exact or unknown, whatever happened to the member that is asked, and to its clock.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use holdfast_tests::client::Client;
+use holdfast_tests::clocks::Clocks;
+use holdfast_tests::cluster::{Cluster, Surroundings, retry};
+use holdfast_tests::file_system::FileSystem;
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::offline_tool::run;
+use holdfast_tests::tools::EtcdVersion;
+use nix::sys::signal::Signal;
+use proto::etcdserverpb::MoveLeaderRequest;
+use proto::holdfastpb::past_client::PastClient;
+use proto::holdfastpb::{PastPositionRequest, PastRevisionRequest, PastUnknown};
+
+const ETCD: Product = Product::Etcd(EtcdVersion::V3_7);
+
+/// Writes, and waits for the next second. Returns that second, and the revision of the write.
+async fn write_and_wait(member: &Member) -> (i64, i64) {
+    let client = member.client();
+    retry(async || client.put("key", "value").await).await;
+    let revision = client.status().await.header.expect("a header").revision;
+    // Other members apply the write a moment later, which matters for entries without a stamp.
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    let now = UNIX_EPOCH.elapsed().expect("a clock after 1970");
+    let next = Duration::from_secs(now.as_secs() + 1);
+    tokio::time::sleep(next.saturating_sub(now) + Duration::from_millis(20)).await;
+    (next.as_secs().cast_signed(), revision)
+}
+
+async fn revision_at(member: &Member, second: i64) -> Result<i64, PastUnknown> {
+    let past = PastClient::new(member.client().channel);
+    let response = retry(async || past.clone().revision(PastRevisionRequest { second }).await);
+    let response = response.await.into_inner();
+    Some(response.revision)
+        .filter(|it| *it > 0)
+        .ok_or(response.unknown())
+}
+
+async fn incarnation(client: Client) -> u64 {
+    let mut past = PastClient::new(client.channel);
+    let position = past.position(PastPositionRequest {}).await;
+    position.expect("a position").into_inner().incarnation
+}
+
+async fn make_leader(cluster: &Cluster, place: usize) {
+    let status = cluster.members[place].client().status().await;
+    let target_id = status.header.expect("a header").member_id;
+    retry(async || {
+        let mut leader = cluster.leader().await.client().maintenance;
+        leader.move_leader(MoveLeaderRequest { target_id }).await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn times_and_incarnation_outlive_the_replacement_of_all_members() {
+    let flags = [
+        "--snapshot-count=1",
+        "--snapshot-catchup-entries=1",
+        "--strict-reconfig-check=false",
+    ];
+    let mut cluster = Cluster::start(&[Product::Holdfast; 2], &flags).await;
+    let before = incarnation(cluster.members[0].client()).await;
+    let (second, revision) = write_and_wait(&cluster.members[0]).await;
+    write_and_wait(&cluster.members[0]).await;
+    for place in 0..2 {
+        cluster.replace(place, Surroundings::default()).await;
+        let member = &cluster.members[place];
+        member.logged("applied snapshot", 0).await;
+        assert_eq!(revision_at(member, second).await, Ok(revision));
+        assert_eq!(incarnation(member.client()).await, before);
+        // The history shows only the member's own records.
+        retry(async || {
+            let history = run([
+                "history",
+                "key",
+                "-w",
+                "json",
+                "--endpoints",
+                &member.endpoint(),
+            ]);
+            let is_complete = !history.success().contains("\"time\":null");
+            is_complete
+                .then_some(())
+                .ok_or(tonic::Status::unavailable("no times yet"))
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_cluster_is_a_new_incarnation_and_time_under_etcd_is_unknown() {
+    let member = Member::start(Product::Holdfast).await;
+    let first = incarnation(member.client()).await;
+    let (before, revision) = write_and_wait(&member).await;
+    write_and_wait(&member).await;
+    let etcd = Member::start_on(ETCD, member.stop(), &[]).await;
+    let (during, _) = write_and_wait(&etcd).await;
+    let member = Member::start_on(Product::Holdfast, etcd.stop(), &[]).await;
+    assert_eq!(revision_at(&member, before).await, Ok(revision));
+    assert_eq!(revision_at(&member, during).await, Err(PastUnknown::Gap));
+    assert_eq!(incarnation(member.client()).await, first);
+
+    let forced = Member::start_on(Product::Holdfast, member.kill(), &["--force-new-cluster"]).await;
+    let second = incarnation(forced.client()).await;
+    assert!(second != 0 && second != first);
+    let member = Member::start_on(Product::Holdfast, forced.kill(), &[]).await;
+    assert_eq!(incarnation(member.client()).await, second);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn under_a_leader_that_runs_etcd_the_member_that_was_furthest_decides() {
+    let flags = ["--election-timeout=5000", "--heartbeat-interval=100"];
+    let mut cluster = Cluster::start(&[Product::Holdfast, Product::Holdfast, ETCD], &flags).await;
+    make_leader(&cluster, 2).await;
+    write_and_wait(&cluster.members[0]).await;
+    cluster.members[1].signal(Signal::SIGSTOP);
+    let (second, revision) = write_and_wait(&cluster.members[0]).await;
+    write_and_wait(&cluster.members[0]).await;
+    cluster.members[1].signal(Signal::SIGCONT);
+    assert_eq!(revision_at(&cluster.members[1], second).await, Ok(revision));
+    cluster.members[0].end_at_once();
+    let unknown = revision_at(&cluster.members[1], second).await;
+    assert_eq!(unknown, Err(PastUnknown::TooFewMembers));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seconds_on_a_wrong_clock_are_refused_and_the_others_stay_exact() {
+    let Some(clocks) = FileSystem::or_pass_over(Clocks::new(1), "a clock that is stepped") else {
+        return;
+    };
+    let surroundings = Surroundings {
+        clocks: Some(&clocks),
+        ..Surroundings::default()
+    };
+    let cluster = Cluster::start_in(&[Product::Holdfast], &[], surroundings).await;
+    let member = &cluster.members[0];
+    let (before, revision) = write_and_wait(member).await;
+    write_and_wait(member).await;
+    for days in [1, -1] {
+        clocks.set(0, days);
+        let (during, _) = write_and_wait(member).await;
+        write_and_wait(member).await;
+        let undo = [
+            "undo",
+            "key",
+            "--to",
+            &format!("@{during}"),
+            "--endpoints",
+            &member.endpoint(),
+        ];
+        let refusal = run(undo).refusal(1);
+        assert!(
+            refusal.contains("the clock of the cluster shows"),
+            "{refusal}"
+        );
+        clocks.set(0, 0);
+        let (after, newest) = write_and_wait(member).await;
+        assert_eq!(revision_at(member, before).await, Ok(revision));
+        assert_eq!(
+            revision_at(member, during).await,
+            Err(PastUnknown::ClockStep)
+        );
+        assert_eq!(revision_at(member, after).await, Ok(newest));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_a_wrong_clock_stamps_the_time_of_the_majority() {
+    let Some(clocks) = FileSystem::or_pass_over(Clocks::new(2), "a wrong clock") else {
+        return;
+    };
+    let surroundings = Surroundings {
+        clocks: Some(&clocks),
+        ..Surroundings::default()
+    };
+    // etcd applies the entries that mark the steps, too.
+    let mut cluster = Cluster::start_in(&[Product::Holdfast; 2], &[], surroundings).await;
+    cluster.join(ETCD).await;
+    make_leader(&cluster, 0).await;
+    clocks.set(0, 1);
+    let leader = &cluster.members[0];
+    retry(async || {
+        let steps = leader.log().matches("the clock was stepped").count();
+        (steps >= 2)
+            .then_some(())
+            .ok_or(tonic::Status::unavailable("not corrected yet"))
+    })
+    .await;
+    let (second, revision) = write_and_wait(leader).await;
+    write_and_wait(leader).await;
+    for member in &cluster.members[..2] {
+        assert_eq!(revision_at(member, second).await, Ok(revision));
+    }
+    cluster.same_hash().await;
+}
