@@ -1,19 +1,22 @@
 //! `provision backup`: saves, lists, verifies and prunes snapshots of the database, and tests that one can be
 //! restored.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::backup_list::counted;
 use super::defrag::remember;
 use super::maintenance_lock::{ANOTHER_RUNS, Held, await_maintenance, hold_maintenance};
 use super::prepare::{Configuration, WhenMissing, configuration};
-use super::{CommandError, archive, drill, history};
+use super::{CommandError, archiver, backup_list, backup_undo, drill, history};
 use crate::clock::{self, Deadline};
 use crate::commands::arguments::Global;
 use crate::exit_code::Exit;
 use crate::host::{ServerTool, file_error, give_to_owner_of};
+use crate::maintenance::catalog::{self, Repository};
 use crate::maintenance::{
     self, BackupInfo, Created, MaintenanceError, Making, Meta, RemoteBackups, RemoteInfo, Scratch,
     Source,
@@ -22,6 +25,7 @@ use crate::member::Address;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::spec::{ByteSize, HttpUrl, Remote, Spec};
+use crate::store::StoreError;
 
 /// The name of the log lines in the journal.
 const PHASE: &str = "backup";
@@ -33,8 +37,8 @@ pub(crate) enum BackupCommand {
     /// Save a snapshot, from a follower if there is one. It is verified with the server's own tool before it counts
     /// as a backup
     Create(CreateArguments),
-    /// List the backups, oldest first
-    List(ListArguments),
+    /// List the backups, oldest first, and the times that can be restored
+    List(backup_list::ListArguments),
     /// Read and open backups completely; a damaged one no longer counts
     Verify(VerifyArguments),
     /// Remove the backups that the configured retention does not keep; never the last verified one, and never after a
@@ -44,8 +48,10 @@ pub(crate) enum BackupCommand {
     Drill(drill::DrillArguments),
     /// Show the changes of a key in the log archive, the newest first: also those that were compacted
     History(history::HistoryArguments),
+    /// Bring keys of the running cluster back to what they were at a time, with the log archive
+    Undo(backup_undo::UndoArguments),
     /// Store the log of the cluster beside the backups, as it grows; holdfast-archive.service runs this
-    Archive(archive::ArchiveArguments),
+    Archive(archiver::ArchiveArguments),
 }
 
 #[derive(Debug, Args)]
@@ -61,15 +67,6 @@ pub(crate) struct CreateArguments {
     local: bool,
     #[command(flatten)]
     means: Means,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ListArguments {
-    /// List the backups of all clusters in backup.remote
-    #[arg(long)]
-    remote: bool,
-    #[command(flatten)]
-    place: Place,
 }
 
 #[derive(Debug, Args)]
@@ -153,13 +150,14 @@ pub(crate) fn run(
             remember(state, paths::BACKUP_RUNS, &ended, output);
             ended
         }
-        BackupCommand::List(arguments) => list(spec, arguments, output),
+        BackupCommand::List(arguments) => backup_list::run(spec, arguments, output),
+        BackupCommand::Undo(arguments) => backup_undo::run(spec, arguments, output),
         BackupCommand::Verify(arguments) => verify(spec, arguments, output),
         BackupCommand::Prune(arguments) => prune(spec, arguments, output),
         BackupCommand::Drill(arguments) => drill::run(spec, arguments, output),
         BackupCommand::History(arguments) => history::run(spec, arguments, output),
         BackupCommand::Archive(arguments) => {
-            archive::run(global, &configuration, arguments, output)
+            archiver::run(global, &configuration, arguments, output)
         }
     }
 }
@@ -213,7 +211,8 @@ pub(super) fn base_for_archive(
         place: Place {
             dir: place.dir.clone(),
         },
-        endpoint: None,
+        // A follower may not have the entry after which the archive begins.
+        endpoint: Some(configuration.spec.local_client()),
         local: false,
         means: Means {
             state_dir: means.state_dir.clone(),
@@ -289,6 +288,7 @@ fn save(
         folder: arguments.place.folder(spec),
         tool: &arguments.means.tool(),
         config: &configuration.text,
+        incarnations: &catalog::recorded_incarnations(&arguments.means.state_dir),
         deadline: Deadline::within(spec.backup.timeout.as_duration()),
         bar: &bar,
     };
@@ -335,12 +335,41 @@ fn save(
 
 /// Removes the backups that the retention does not keep, and returns their number.
 fn remove_old(folder: &Path, spec: &Spec, output: &Output) -> Result<usize, MaintenanceError> {
-    let removed = maintenance::prune(folder, spec.backup.retention, false)?;
+    let needed = needed_by_archive(spec, folder, None, output)?;
+    let removed = maintenance::prune(folder, spec.backup.retention, &needed, false)?;
     for name in &removed {
         let text = format!("removed {name}");
         output.log(StepStatus::Changed, PHASE, &text, json!({ "name": name }));
     }
     Ok(removed.len())
+}
+
+/// The backups that the log archive needs for the time that it keeps: those of one cluster in the remote, or else those on
+/// this host.
+fn needed_by_archive(
+    spec: &Spec,
+    folder: &Path,
+    in_remote: Option<&str>,
+    output: &Output,
+) -> Result<BTreeSet<String>, MaintenanceError> {
+    let mut needed = BTreeSet::new();
+    if !spec.backup.archive.enabled || in_remote.is_some() != spec.backup.remote.is_some() {
+        return Ok(needed);
+    }
+    let keep = spec.backup.archive.keep.as_duration().as_secs();
+    let repository = Repository::open(&spec.backup, folder, output.bar(PHASE))?;
+    let ids = match in_remote {
+        Some(id) => BTreeSet::from([id.to_owned()]),
+        None => repository.ids()?,
+    };
+    for id in ids {
+        let mut incarnation = repository.incarnation(&id)?;
+        incarnation
+            .bases
+            .retain(|base| base.remote.is_some() == in_remote.is_some());
+        needed.extend(incarnation.needed_backups(clock::unix_seconds().saturating_sub(keep)));
+    }
+    Ok(needed)
 }
 
 fn send(
@@ -353,7 +382,7 @@ fn send(
     let began = clock::now();
     let backups = RemoteBackups::open(remote, output.bar(PHASE))?;
     let stored = backups.send(path, meta, deadline)?;
-    let place = format!("{}{}/{}", backups.shown(), meta.cluster_id, meta.name);
+    let place = format!("{}{}/{}", backups.shown(), meta.filed_under(), meta.name);
     let text = format!(
         "sent to {place} ({}{}, read back and compared, took {:.3} s)",
         ByteSize::from_bytes(stored.size).rounded(),
@@ -369,72 +398,10 @@ fn send(
     Ok(place)
 }
 
-fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
+pub(super) fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
     spec.backup.remote.as_ref().ok_or_else(|| {
         CommandError::Usage("--remote needs backup.remote, which is not configured".to_owned())
     })
-}
-
-fn list(spec: &Spec, arguments: &ListArguments, output: &Output) -> Result<Exit, CommandError> {
-    if arguments.remote {
-        return list_remote(remote_of(spec)?, output);
-    }
-    let folder = arguments.place.folder(spec);
-    let backups = maintenance::list(folder)?;
-    for backup in &backups {
-        output.event(json!({ "backup": backup }));
-        let size = ByteSize::from_bytes(backup.size).rounded();
-        let word = if backup.verified {
-            ""
-        } else {
-            "  NOT VERIFIED"
-        };
-        let text = format!(
-            "{}  {size:>10}  revision {:<12} {}{word}",
-            backup.time, backup.revision, backup.name
-        );
-        output.line(&text);
-    }
-    output.line(&format!(
-        "{} backups in {}",
-        backups.len(),
-        folder.display()
-    ));
-    let reach = match maintenance::cluster_of_newest(folder)? {
-        Some(cluster) if spec.backup.archive.enabled => {
-            let shelf = maintenance::archive::open(&spec.backup, folder, &cluster)?;
-            archive::reach(&backups, &*shelf)?
-        }
-        _ => None,
-    };
-    if let Some((first, last)) = &reach {
-        let text =
-            format!("with the log archive, any second from {first} to {last} can be restored");
-        output.line(&text);
-    }
-    output.result(json!({ "count": backups.len(), "folder": folder, "archive": reach }));
-    Ok(Exit::Done)
-}
-
-fn list_remote(remote: &Remote, output: &Output) -> Result<Exit, CommandError> {
-    let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
-    let backups = remote.list(None)?;
-    for backup in &backups {
-        output.event(json!({ "backup": backup }));
-        let size = ByteSize::from_bytes(backup.size).rounded();
-        let word = if backup.verified {
-            ""
-        } else {
-            "  NOT VERIFIED"
-        };
-        output.line(&format!(
-            "{}  {size:>10}  cluster {} {}{word}",
-            backup.time, backup.cluster, backup.name
-        ));
-    }
-    output.line(&format!("{} backups in {}", backups.len(), remote.shown()));
-    output.result(json!({ "count": backups.len(), "remote": remote.shown() }));
-    Ok(Exit::Done)
 }
 
 fn verify(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> Result<Exit, CommandError> {
@@ -532,13 +499,29 @@ fn prune(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exi
     }
     refuse_after_a_failure(&arguments.means)?;
     let folder = arguments.place.folder(spec);
-    let removed = maintenance::prune(folder, spec.backup.retention, arguments.plan)?;
+    let needed = needed_by_archive(spec, folder, None, output)?;
+    let removed = maintenance::prune(folder, spec.backup.retention, &needed, arguments.plan)?;
     // Only the folder of this host's own cluster is pruned in the remote.
     let cluster = maintenance::cluster_of_newest(folder)?;
     let removed_there = match (&spec.backup.remote, cluster) {
         (Some(remote), Some(cluster)) if !arguments.local => {
             let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
-            remote.prune(&cluster, spec.backup.retention, arguments.plan)?
+            let needed = needed_by_archive(spec, folder, Some(&cluster), output)?;
+            // The listing shows that the credentials work.
+            remote.list(Some(&cluster))?;
+            match remote.prune(&cluster, spec.backup.retention, &needed, arguments.plan) {
+                // A bucket may refuse deletes by design.
+                Err(
+                    error @ MaintenanceError::Remote(StoreError::Refused {
+                        status: 400..500, ..
+                    }),
+                ) => {
+                    let text = format!("old backups stay in the remote: {error}");
+                    output.log(StepStatus::Warning, PHASE, &text, json!({}));
+                    Vec::new()
+                }
+                removed => removed?,
+            }
         }
         _ => Vec::new(),
     };
@@ -558,7 +541,7 @@ fn prune(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exi
     } else {
         kept
     };
-    let text = format!("{word} {} backups, {kept} kept", removed.len());
+    let text = format!("{word} {}, {kept} kept", counted(removed.len(), "backup"));
     let facts = json!({ "removed": removed.len(), "kept": kept });
     output.log(StepStatus::Ok, PHASE, &text, facts);
     output

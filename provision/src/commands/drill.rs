@@ -1,19 +1,16 @@
 //! `provision backup drill`: restores the newest backup into a test member, and records the result.
 
-use std::path::Path;
-
 use clap::Args;
 use serde_json::json;
 
 use super::CommandError;
 use super::backup::{Means, Place, SCRATCH, deferred};
 use super::maintenance_lock::{Held, hold_maintenance};
-use super::past_log::BACKUP_TAKES;
+use super::point_in_time::{Recovery, Target};
 use crate::clock::{self, Deadline};
 use crate::exit_code::Exit;
-use crate::host::ServerTool;
 use crate::maintenance::{
-    self, LastDrill, MaintenanceError, Meta, RemoteBackups, RemoteInfo, Scratch, archive,
+    self, LastDrill, MaintenanceError, Meta, RemoteBackups, RemoteInfo, Scratch,
 };
 use crate::member::Address;
 use crate::output::{Output, StepStatus};
@@ -24,6 +21,8 @@ use crate::spec::{ByteSize, Remote, Spec};
 const PHASE: &str = "drill";
 /// For the test member's log, including the part that is filled in advance.
 const SPARE_ROOM: ByteSize = ByteSize::from_mib(256);
+/// Seconds after a backup by which the log archive must have passed it, besides its interval.
+const ARCHIVE_DELAY_MAX: u64 = 300;
 
 #[derive(Debug, Args)]
 pub(crate) struct DrillArguments {
@@ -114,7 +113,13 @@ fn try_newest(
         Some(remote) => {
             let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
             drill.origin = remote.shown();
-            let there = remote.list(newest.map(|meta| &*meta.cluster_id))?;
+            // Never that of another cluster, if this one is known.
+            let member = maintenance::connect(&Address::local(spec));
+            let running = member.and_then(|mut member| member.position()).ok();
+            let own = newest
+                .map(Meta::filed_under)
+                .or(running.map(|it| it.filed_under()));
+            let there = remote.list(own.as_deref())?;
             let Some(backup) = there.iter().rev().find(|backup| backup.verified) else {
                 return Err(MaintenanceError::NoBackup(remote.shown()));
             };
@@ -149,8 +154,8 @@ fn try_newest(
             drill.keys = held.keys;
             drill.hash = held.key_hash.hash;
             if spec.backup.archive.enabled && may_read_archive(spec) {
-                let place = (folder, scratch.path());
-                match try_a_second(spec, place, &snapshot, &meta, &tool, deadline)? {
+                drop(scratch);
+                match try_a_second(spec, arguments, &meta, deadline, output)? {
                     Ok(second) => drill.second = second,
                     Err(why) => {
                         drill.passed = false;
@@ -164,35 +169,52 @@ fn try_newest(
     Ok(())
 }
 
-/// Brings the snapshot to a random second that the log archive has, and compares the result with the history of the
+/// Restores a random second of those that the backup's cluster offers, and compares the result with the history of the
 /// running member, as far as that still has it. The inner result is the verdict: the second, `None` if the archive has
-/// nothing yet.
+/// only just begun.
 fn try_a_second(
     spec: &Spec,
-    (folder, scratch): (&Path, &Path),
-    snapshot: &Path,
+    arguments: &DrillArguments,
     meta: &Meta,
-    tool: &ServerTool,
     deadline: Deadline,
+    output: &Output,
 ) -> Result<Result<Option<u64>, String>, MaintenanceError> {
-    let shelf = archive::open(&spec.backup, folder, &meta.cluster_id)?;
-    let first = meta.unix_seconds() + BACKUP_TAKES;
-    let newest = archive::newest(&shelf.list()?);
-    let Some(range @ 1..) = newest.and_then(|newest| newest.unix_seconds.checked_sub(first)) else {
+    let directories = (arguments.place.folder(spec), spec.data_dir.as_path());
+    let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
+    let id = meta.filed_under();
+    let incarnation = recovery.repository.incarnation(&id)?;
+    let spans = incarnation.spans();
+    let is_overdue = clock::unix_seconds()
+        > meta.unix_seconds()
+            + ARCHIVE_DELAY_MAX
+            + spec.backup.archive.interval.as_duration().as_secs();
+    if is_overdue
+        && spans
+            .last()
+            .is_none_or(|span| *span.end() < meta.usable_from())
+    {
+        return Ok(Err("no time after this backup can be restored".to_owned()));
+    }
+    let count: u64 = spans.iter().map(|span| span.end() - span.start() + 1).sum();
+    let random = getrandom::u64().unwrap_or_default() % count.max(1);
+    let second = spans.into_iter().flatten().nth(random as usize);
+    let Some((second, route)) = second.and_then(|it| Some((it, incarnation.route(it)?))) else {
         return Ok(Ok(None));
     };
-    let second = first + getrandom::u64().unwrap_or_default() % range;
-    let log = scratch.join("log-archive");
-    archive::fetch(&*shelf, meta.unix_seconds(), second, &log)?;
-    let output = scratch.join("second.db");
-    let replayed = tool
-        .replay(snapshot, &log, second, &output, deadline.remaining())
-        .and_then(|done| Ok((done, tool.key_hash(&output, None, deadline.remaining())?)));
-    let (replayed, found) = match replayed {
-        Err(error) if error.is_verdict() => return Ok(Err(error.to_string())),
+    let restored = match recovery.replay(&route, Target::Second(second), deadline) {
+        Err(error @ (MaintenanceError::Tool(_) | MaintenanceError::Refused(_))) => {
+            return Ok(Err(error.to_string()));
+        }
         other => other?,
     };
-    let revision = i64::try_from(replayed.revision).unwrap_or(i64::MAX);
+    if recovery.host.running != Some(id) {
+        return Ok(Ok(Some(second)));
+    }
+    let found = arguments
+        .means
+        .tool()
+        .key_hash(&restored.snapshot, None, deadline.remaining())?;
+    let revision = i64::try_from(restored.replayed.revision).unwrap_or(i64::MAX);
     let mut client = maintenance::connect(&Address::local(spec))?;
     Ok(match client.hash_kv(revision, deadline.remaining()) {
         Ok((hash, compacted)) if compacted == found.compact_revision && hash != found.hash => {

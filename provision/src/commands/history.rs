@@ -5,11 +5,12 @@ use clap::Args;
 use super::CommandError;
 use super::backup::{Means, Place};
 use super::maintenance_lock::demand_maintenance;
-use super::past_log::{self, Wanted};
-use crate::clock::{self, Deadline};
+use super::point_in_time::{Choice, Recovery, parse_time};
+use crate::clock::Deadline;
 use crate::exit_code::Exit;
 use crate::host::ChangesOf;
 use crate::maintenance::MaintenanceError;
+use crate::maintenance::catalog::{Lineage, Route};
 use crate::output::Output;
 use crate::spec::Spec;
 
@@ -21,7 +22,7 @@ pub(crate) struct HistoryArguments {
     /// All keys that begin with KEY
     #[arg(long)]
     prefix: bool,
-    /// Only changes since this time: "10 minutes ago", 10m, or "2026-12-20 14:03:10" (UTC)
+    /// Only changes since this time: "10 minutes ago", 10m, or "2026-12-20 14:03:10 UTC"
     #[arg(long, value_name = "TIME", default_value = "1d")]
     since: String,
     /// Only changes before this time
@@ -38,29 +39,33 @@ pub(super) fn run(
     arguments: &HistoryArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let now = clock::unix_seconds();
-    let second = |flag: &str, time: &str| {
-        let second = moment::parse(time, now);
-        second.map_err(|what| CommandError::Usage(format!("{flag} {time}: {what}")))
-    };
-    let since = second("--since", &arguments.since)?;
-    let until = match &arguments.until {
-        Some(time) => Some(second("--until", time)?),
-        None => None,
-    };
-    // The drill uses the same scratch folder.
+    let since = parse_time("--since", &arguments.since)?;
+    let until = arguments
+        .until
+        .as_ref()
+        .map(|time| parse_time("--until", time));
+    let until = until.transpose()?;
+    // The drill uses the same scratch directory.
     let _lock = demand_maintenance(&arguments.means.state_dir)?;
-    let wanted = Wanted {
-        name: None,
-        only_remote: false,
-        from: since,
-        until: until.unwrap_or(now),
-        or_oldest: true,
+    let directories = (arguments.place.folder(spec), spec.data_dir.as_path());
+    let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
+    let times = (since, until.unwrap_or(u64::MAX));
+    let lineage = recovery.lineage(Choice::default(), |own| route(own, times).is_some())?;
+    let Some(route) = route(&lineage, times) else {
+        let text = "the log archive has nothing from that time; see: provision backup list";
+        return Err(MaintenanceError::Refused(text.to_owned()).into());
     };
-    let folder = arguments.place.folder(spec);
+    let first = route.base.meta.usable_from();
+    if first > since {
+        output.progress(&format!(
+            "This part of the archive, of cluster {}, begins at {}; --until shows an earlier part, if there is one",
+            route.id,
+            moment::shown(first)
+        ));
+    }
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
+    let material = recovery.fetch(&route, deadline)?;
     let tool = arguments.means.tool();
-    let material = past_log::gather(spec, folder, &wanted, &tool, deadline, output)?;
     let wanted = ChangesOf {
         key: &arguments.key,
         is_prefix: arguments.prefix,
@@ -68,11 +73,16 @@ pub(super) fn run(
         until,
         in_json: output.is_json(),
     };
-    let told = tool.history(&material.base, &material.log, &wanted, deadline.remaining());
+    let told = tool.history(&material.sources, &wanted, deadline.remaining());
     let told = told.map_err(MaintenanceError::Tool)?;
     match serde_json::from_str(&told) {
         Ok(told) if output.is_json() => output.result(told),
         _ => output.raw(&told),
     }
     Ok(Exit::Done)
+}
+
+fn route(lineage: &Lineage, (since, until): (u64, u64)) -> Option<Route<'_>> {
+    let mut newest_first = lineage.incarnations.iter().rev();
+    newest_first.find_map(|it| it.route_between(since, until.min(it.replaced_at.unwrap_or(until))))
 }

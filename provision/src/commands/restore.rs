@@ -1,26 +1,26 @@
 //! `provision restore`: replaces this member's data with a backup.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
 
 use super::CommandError;
-use super::backup::{Means, Place, SCRATCH};
+use super::backup::{Means, Place, remote_of};
 use super::confirm::confirm;
 use super::local_member::{MemberHere, OwnUrls, ServiceArguments};
 use super::maintenance_lock::demand_maintenance;
-use super::past_log::{self, Material, Wanted, newest};
+use super::point_in_time::{Choice, Recovery, Target};
 use super::prepare::{WhenMissing, configuration};
 use super::split_check;
-use crate::clock::{self, Deadline};
+use crate::clock::Deadline;
 use crate::cluster::cluster_of;
 use crate::commands::arguments::Global;
 use crate::exit_code::Exit;
-use crate::maintenance::{self, Folders, MaintenanceError, NewMember, RemoteBackups, Scratch};
+use crate::maintenance::{self, Folders, MaintenanceError, NewMember, Scratch, catalog};
 use crate::output::{Output, StepStatus};
-use crate::spec::{ByteSize, Remote, Spec};
+use crate::spec::{ByteSize, Spec};
 
 /// The name of the log lines in the journal.
 const PHASE: &str = "restore";
@@ -40,10 +40,13 @@ pub(crate) struct RestoreArguments {
     /// Restore from backup.remote
     #[arg(long)]
     remote: bool,
-    /// Restore what the cluster had when this second began, with the log archive: "10 minutes ago", 10m, or
-    /// "2026-12-20 14:03:10" (UTC)
+    /// Restore what the cluster had when this second began, with the log archive: "10 minutes ago", 10m,
+    /// "2026-12-20 14:03:10 UTC", or "latest" for all that is archived
     #[arg(long, value_name = "TIME", conflicts_with = "file")]
     at: Option<String>,
+    /// Restore this cluster instead of this host's, as `provision backup list --remote` names it
+    #[arg(long, value_name = "ID", conflicts_with = "file")]
+    cluster: Option<String>,
     /// All members of the new cluster, the same on each of their hosts; defaults to this member alone
     #[arg(long, value_name = "NAME=URL,...")]
     initial_cluster: Option<String>,
@@ -51,7 +54,7 @@ pub(crate) struct RestoreArguments {
     /// revision
     #[arg(long, value_name = "N", default_value_t = BUMP_DEFAULT)]
     bump_revision: u64,
-    /// Print the plan and change nothing
+    /// Print the plan and change nothing; the cluster may be running
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
     /// The cluster's name (cluster.token), to confirm without a prompt
@@ -72,6 +75,8 @@ struct Chosen {
     /// Part of the new cluster's token: the same on all hosts that restore the same backup.
     mark: String,
     revision: u64,
+    /// What the backup is filed under, unless it is a file.
+    origin: Option<String>,
     /// Holds the snapshot if it was fetched.
     _scratch: Option<Scratch>,
 }
@@ -83,20 +88,24 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let here = MemberHere::of(&spec, &arguments.service)?;
-    let _host = here.lock(global)?;
-    if let Some(says) = here.answers() {
-        return Err(MaintenanceError::Refused(format!(
+    let _host = if arguments.plan {
+        None
+    } else {
+        here.lock(global)?
+    };
+    let running = here.answers().map(|says| {
+        MaintenanceError::Refused(format!(
             "the server answers at {} ({says}), and a restore would replace its data. To restore anyway, first run on all hosts of the cluster: systemctl disable --now holdfast.service",
             spec.local_client()
         ))
-        .into());
-    }
+    });
+    let running = match running {
+        Some(refusal) if !arguments.plan => return Err(refusal.into()),
+        running => running,
+    };
     let _lock = demand_maintenance(&arguments.means.state_dir)?;
     let deadline = Deadline::within(LIMIT);
-    let chosen = match &arguments.at {
-        None => choose(&spec, arguments, deadline, output)?,
-        Some(at) => bring_to(&spec, arguments, at, deadline, output)?,
-    };
+    let chosen = choose(&spec, arguments, &here, deadline, output)?;
     let own = OwnUrls::of(&spec)?;
     let initial_cluster = arguments
         .initial_cluster
@@ -128,16 +137,29 @@ pub(crate) fn run(
         id: cluster_of(&initial_cluster, &token),
         own: &own.advertised,
     };
-    split_check::refuse_beside(&spec, peers, Some(&new), output)?;
-    show_plan(&spec, arguments, &here, &chosen, &initial_cluster, output);
+    let allowed = match running {
+        Some(refusal) => Err(refusal.into()),
+        None => split_check::refuse_beside(&spec, peers, Some(&new), output),
+    };
     if arguments.plan {
-        output.result(json!({ "backup": chosen.shown, "revision": chosen.revision }));
+        show_plan(&spec, arguments, &here, &chosen, &initial_cluster, output);
+        let obstacle = allowed.err().map(|refusal| refusal.to_string());
+        if let Some(obstacle) = &obstacle {
+            let text = format!("this would be refused now: {obstacle}");
+            output.log(StepStatus::Warning, PHASE, &text, json!({}));
+        }
+        output.result(
+            json!({ "backup": chosen.shown, "revision": chosen.revision, "obstacle": obstacle }),
+        );
         return Ok(Exit::ChangesPending);
     }
+    allowed?;
+    show_plan(&spec, arguments, &here, &chosen, &initial_cluster, output);
     let given = arguments.confirm.as_deref();
     confirm(spec.token.as_str(), given, "the restore", output)?;
 
     here.stop()?;
+    record_lineage(&spec, arguments, &here, &chosen, output);
     let folders = Folders {
         data: here.data_dir(),
         wal: here.wal_dir(),
@@ -237,6 +259,7 @@ fn show_plan(
 fn choose(
     spec: &Spec,
     arguments: &RestoreArguments,
+    here: &MemberHere<'_>,
     deadline: Deadline,
     output: &Output,
 ) -> Result<Chosen, CommandError> {
@@ -249,15 +272,27 @@ fn choose(
             shown: file.display().to_string(),
             mark: format!("{:08x}", status.hash),
             revision: status.revision,
+            origin: None,
             _scratch: None,
         });
     }
     let folder = arguments.place.folder(spec);
     if arguments.remote {
-        let remote = spec.backup.remote.as_ref().ok_or_else(|| {
-            CommandError::Usage("--remote needs backup.remote, which is not configured".to_owned())
-        })?;
-        return fetch(remote, folder, arguments, deadline, output);
+        remote_of(spec)?;
+    }
+    if arguments.remote || arguments.at.is_some() || arguments.cluster.is_some() {
+        let target = arguments.at.as_ref().map(|at| Target::parse("--at", at));
+        let target = target.transpose()?;
+        let recovery = Recovery::open(spec, (folder, here.data_dir()), &arguments.means, output)?;
+        let choice = Choice {
+            backup: arguments.name.as_deref(),
+            cluster: arguments.cluster.as_deref(),
+            is_remote_only: arguments.remote,
+        };
+        return match target {
+            Some(target) => at_time(&recovery, target, choice, deadline),
+            None => newest(&recovery, choice, deadline),
+        };
     }
     let there = maintenance::list(folder)?;
     let found = there.iter().rev().find(|backup| match &arguments.name {
@@ -285,97 +320,109 @@ fn choose(
         shown: backup.name.clone(),
         mark: format!("{:08x}", meta.content_hash),
         revision: meta.revision,
+        origin: Some(meta.filed_under()),
         _scratch: None,
     })
 }
 
 /// Brings the last backup before a time to that time, with the log archive.
-fn bring_to(
-    spec: &Spec,
-    arguments: &RestoreArguments,
-    at: &str,
+fn at_time(
+    recovery: &Recovery<'_>,
+    target: Target,
+    choice: Choice<'_>,
     deadline: Deadline,
-    output: &Output,
 ) -> Result<Chosen, CommandError> {
-    let second = moment::parse(at, clock::unix_seconds());
-    let second = second.map_err(|what| CommandError::Usage(format!("--at {at}: {what}")))?;
-    let folder = arguments.place.folder(spec);
-    let wanted = Wanted {
-        name: arguments.name.as_deref(),
-        only_remote: arguments.remote,
-        from: second,
-        until: second,
-        or_oldest: false,
+    let restored = recovery.restore(target, choice, deadline)?;
+    let (origin, replayed) = (restored.base.filed_under(), restored.replayed);
+    let end = match (target, replayed.last) {
+        (Target::Second(second), _) => format!("up to {}", moment::shown(second)),
+        (Target::Latest, Some(last)) => format!("the last from {}", moment::shown(last)),
+        (Target::Latest, None) => "which has no more".to_owned(),
     };
-    let tool = arguments.means.tool();
-    let material = past_log::gather(spec, folder, &wanted, &tool, deadline, output)?;
-    let bar = output.bar(PHASE);
-    bar.say("applying the log");
-    let Material {
-        scratch,
-        base,
-        log,
-        name,
-    } = material;
-    let snapshot = scratch.path().join("snapshot.db");
-    let replayed = tool.replay(&base, &log, second, &snapshot, deadline.remaining());
-    let replayed = replayed.map_err(MaintenanceError::Tool)?;
-    bar.clear();
-    if replayed.next.is_none() {
-        let last = replayed
-            .last
-            .map_or_else(|| "the backup".to_owned(), moment::shown);
-        let text = format!(
-            "the log archive ends at {last}: what was written after that and before {} is missing, if there was anything",
-            moment::shown(second)
-        );
-        output.log(StepStatus::Warning, PHASE, &text, json!({}));
-    }
     Ok(Chosen {
-        snapshot,
+        snapshot: restored.snapshot,
         shown: format!(
-            "{name} and {} entries of the log, up to {}",
-            replayed.entries,
-            moment::shown(second)
+            "{} of cluster {origin} and {} of the log, {end}",
+            restored.base.name,
+            if replayed.entries == 1 {
+                "1 entry".to_owned()
+            } else {
+                format!("{} entries", replayed.entries)
+            },
         ),
         // The same on all hosts, whichever backups they begin with.
         mark: format!("{:x}", replayed.index),
         revision: replayed.revision,
+        origin: Some(origin),
+        _scratch: Some(restored.scratch),
+    })
+}
+
+/// The newest backup of the chosen cluster.
+fn newest(
+    recovery: &Recovery<'_>,
+    choice: Choice<'_>,
+    deadline: Deadline,
+) -> Result<Chosen, CommandError> {
+    let lineage = recovery.lineage(choice, |_| false)?;
+    let repository = &recovery.repository;
+    let remote = repository
+        .remote
+        .as_ref()
+        .map(maintenance::RemoteBackups::shown);
+    let local = repository.directory.display().to_string();
+    let Some(base) = lineage.newest_backup() else {
+        let location = remote.unwrap_or(local);
+        if repository.others(&lineage)?.is_empty() {
+            return Err(MaintenanceError::NoBackup(location).into());
+        }
+        let text = format!("{location} has no verified backup of this host's cluster");
+        return Err(recovery.refusal(text, &lineage));
+    };
+    let (scratch, snapshot) = recovery.fetch_backup(base, 0, deadline)?;
+    let (meta, origin) = (&base.meta, base.meta.filed_under());
+    let location = remote.filter(|_| base.remote.is_some()).unwrap_or(local);
+    Ok(Chosen {
+        snapshot,
+        shown: format!("{} of cluster {origin} from {location}", meta.name),
+        mark: format!("{:08x}", meta.content_hash),
+        revision: meta.revision,
+        origin: Some(origin),
         _scratch: Some(scratch),
     })
 }
 
-fn fetch(
-    remote: &Remote,
-    folder: &Path,
+/// Records what the new cluster replaces, so that a second attempt finds the same backups: the cluster that this host had,
+/// or on a host without data the one that is restored.
+fn record_lineage(
+    spec: &Spec,
     arguments: &RestoreArguments,
-    deadline: Deadline,
+    here: &MemberHere<'_>,
+    chosen: &Chosen,
     output: &Output,
-) -> Result<Chosen, CommandError> {
-    let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
-    let there = remote.list(None)?;
-    let found = match &arguments.name {
-        Some(name) => there.iter().rev().find(|backup| backup.name == *name),
-        None => newest(&there, maintenance::cluster_of_newest(folder)?.as_deref())?,
+) {
+    // Other backups are on this host, which is record enough, and the bucket may be down.
+    if !(arguments.remote || arguments.at.is_some() || arguments.cluster.is_some()) {
+        return;
+    }
+    let record = || {
+        let directories = (arguments.place.folder(spec), here.data_dir());
+        let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
+        let own = recovery.repository.lineage(&recovery.host)?;
+        let ids = if own.has_data()
+            || own
+                .get(chosen.origin.as_deref().unwrap_or_default())
+                .is_some()
+        {
+            own.incarnations.into_iter().map(|it| it.id).collect()
+        } else {
+            Vec::from_iter(chosen.origin.clone())
+        };
+        ids.iter()
+            .try_for_each(|id| catalog::record_incarnation(&arguments.means.state_dir, id))
     };
-    let Some(backup) = found else {
-        return Err(MaintenanceError::NoBackup(remote.shown()).into());
-    };
-    let room = ByteSize::from_bytes(backup.size.saturating_mul(2));
-    let scratch = Scratch::make(folder.join(SCRATCH), room)?;
-    let snapshot = scratch.path().join("snapshot.db");
-    let tool = arguments.means.tool();
-    let meta = remote.verify(backup, &snapshot, &tool, deadline)?;
-    Ok(Chosen {
-        snapshot,
-        shown: format!(
-            "{} of cluster {} from {}",
-            backup.name,
-            backup.cluster,
-            remote.shown()
-        ),
-        mark: format!("{:08x}", meta.content_hash),
-        revision: meta.revision,
-        _scratch: Some(scratch),
-    })
+    if let Err(error) = record() {
+        let text = format!("another restore of the previous cluster may need --cluster: {error}");
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
 }

@@ -66,18 +66,22 @@ pub(crate) fn run(
     let healthy = show_member(spec, output);
     let cluster_healthy = show_cluster(spec, &others(spec, prepared.record()), output);
     show_backups(spec, output);
+    let restorable = show_archive(spec, output);
     show_defrag(output);
     output.result(json!({
         "in_sync": in_sync,
         "units": units,
         "healthy": healthy,
         "cluster_healthy": cluster_healthy,
+        "archive_healthy": restorable,
     }));
-    Ok(match (healthy && cluster_healthy && units, in_sync) {
-        (false, _) => Exit::Unhealthy,
-        (true, false) => Exit::ChangesPending,
-        (true, true) => Exit::Done,
-    })
+    Ok(
+        match (healthy && cluster_healthy && restorable && units, in_sync) {
+            (false, _) => Exit::Unhealthy,
+            (true, false) => Exit::ChangesPending,
+            (true, true) => Exit::Done,
+        },
+    )
 }
 
 /// For example in a container, where a server may run anyway.
@@ -96,14 +100,16 @@ fn without_systemd(
     let healthy = show_member(&spec, output);
     let cluster_healthy = show_cluster(&spec, &others(&spec, record.as_ref()), output);
     show_backups(&spec, output);
+    let restorable = show_archive(&spec, output);
     show_defrag(output);
     output.result(json!({
         "in_sync": null,
         "units": null,
         "healthy": healthy,
         "cluster_healthy": cluster_healthy,
+        "archive_healthy": restorable,
     }));
-    Ok(if healthy && cluster_healthy {
+    Ok(if healthy && cluster_healthy && restorable {
         Exit::Done
     } else {
         Exit::Unhealthy
@@ -181,6 +187,16 @@ fn show(output: &Output, good: bool, phase: &str, detail: &str, facts: serde_jso
         elapsed: None,
         facts,
     });
+}
+
+/// Returns whether the bucket and the log archive work, as far as they are configured.
+fn show_archive(spec: &Spec, output: &Output) -> bool {
+    let rows = super::status_archive::rows(spec);
+    for (name, row) in &rows {
+        let (Ok(text) | Err(text)) = row;
+        show(output, row.is_ok(), name, text, json!({}));
+    }
+    rows.iter().all(|(_, row)| row.is_ok())
 }
 
 fn show_sync(prepared: &Prepared, output: &Output) -> bool {
@@ -384,8 +400,8 @@ fn show_backups(spec: &Spec, output: &Output) {
                 let is_old = age > spec.alerts.backup_warning.as_duration().as_secs();
                 let size = ByteSize::from_bytes(newest.size).rounded();
                 let text = format!(
-                    "{} backups, the newest from {} ({size}, revision {}){}{failed}",
-                    backups.len(),
+                    "{}, the newest from {} ({size}, revision {}){}{failed}",
+                    super::backup_list::counted(backups.len(), "backup"),
                     newest.time,
                     newest.revision,
                     if is_old { ", which is too old" } else { "" }

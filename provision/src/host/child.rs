@@ -5,6 +5,8 @@ use std::ffi::OsString;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::signal::unix::{SignalKind, signal};
@@ -238,6 +240,37 @@ impl Ended {
             message,
         }
     }
+}
+
+/// From here on, SIGTERM and SIGINT set the returned flag, and end the process only after `timeout`.
+///
+/// # Errors
+/// When the handlers cannot be installed.
+pub(crate) fn catch_termination(timeout: Duration) -> std::io::Result<Arc<AtomicBool>> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()?;
+    let (mut terminate, mut interrupt) = {
+        let _entered = runtime.enter();
+        (
+            signal(SignalKind::terminate())?,
+            signal(SignalKind::interrupt())?,
+        )
+    };
+    let flag = Arc::new(AtomicBool::new(false));
+    let is_caught = flag.clone();
+    std::thread::spawn(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+        });
+        is_caught.store(true, Ordering::Relaxed);
+        std::thread::sleep(timeout);
+        std::process::exit(1);
+    });
+    Ok(flag)
 }
 
 /// Removes variables with `prefix` from the environment of `command`.

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 pub(crate) use account::service_reads;
 pub(crate) use builder::become_builder;
-pub(crate) use child::{Child, ChildError, outlive_terminal};
+pub(crate) use child::{Child, ChildError, catch_termination, outlive_terminal};
 pub(crate) use data_disk::{attach_data_disk, grow_data_disk};
 pub(crate) use etcd::{Keeper, RunningEtcd};
 pub(crate) use google::read_google_seed;
@@ -52,7 +52,9 @@ pub(crate) use secret::read_secret;
 pub(crate) use seed_disk::read_seed;
 #[cfg(test)]
 pub(crate) use server_tool::tests::built as server_tool_built;
-pub(crate) use server_tool::{ChangesOf, Checked, KeyHash, Rebuild, ServerTool, ToolError};
+pub(crate) use server_tool::{
+    ChangesOf, Checked, KeyHash, LogSources, Rebuild, Replayed, ServerTool, ToolError,
+};
 pub(crate) use set_aside::{is_set_aside, set_aside};
 pub(crate) use sysprep::empty_baked_guest;
 pub(crate) use systemd::unit_trouble;

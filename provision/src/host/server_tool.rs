@@ -4,6 +4,7 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -74,8 +75,27 @@ pub(crate) struct Replayed {
     pub(crate) entries: u64,
     /// When the last of them was made, in seconds since 1970.
     pub(crate) last: Option<u64>,
-    /// When the first one that is left out was made; `None` if the log has no more.
-    pub(crate) next: Option<u64>,
+}
+
+/// A backup, and a directory with the segments after it.
+#[derive(Clone, Debug)]
+pub(crate) struct LogSources {
+    pub(crate) backup: PathBuf,
+    /// The backup has no entry from after this second.
+    pub(crate) backup_time: u64,
+    pub(crate) log: PathBuf,
+}
+
+impl LogSources {
+    fn arguments(&self) -> [OsString; 4] {
+        let time = format!("--backup-time=@{}", self.backup_time);
+        [
+            time.into(),
+            "--log".into(),
+            (&self.log).into(),
+            (&self.backup).into(),
+        ]
+    }
 }
 
 /// What `holdfast snapshot history` is asked. Times are in seconds since 1970.
@@ -207,16 +227,8 @@ impl ServerTool {
         struct Told {
             level: String,
         }
-        let mut child = self
-            .child(limit)
-            .args(["level", "-w", "json"])
-            .args(["--endpoints".to_owned(), door.url.to_string()]);
-        if let Some(tls) = &door.tls {
-            child = child.arg("--cacert").arg(&tls.authorities);
-            if let Some((certificate, key)) = &tls.pair {
-                child = child.arg("--cert").arg(certificate).arg("--key").arg(key);
-            }
-        }
+        let child = self.child(limit).args(["level", "-w", "json"]);
+        let child = child.args(connection_flags(door));
         let said = child.args(new).succeed()?.output;
         let told: Result<Told, _> = serde_json::from_str(&said);
         let told = told.map_err(|_| ToolError::Strange {
@@ -226,22 +238,21 @@ impl ServerTool {
         Ok(told.level)
     }
 
-    /// Brings a backup to a later second with the entries in the folder `log`, as the new backup `output`.
+    /// Brings a backup to a later second or to the end of the log, as the new backup `output`.
     ///
     /// # Errors
     /// When entries are missing, something is damaged, or the tool cannot be run.
     pub(crate) fn replay(
         &self,
-        backup: &Path,
-        log: &Path,
-        until: u64,
+        sources: &LogSources,
+        until: Option<u64>,
         output: &Path,
         limit: Duration,
     ) -> Result<Replayed, ToolError> {
         let child = self.child(limit).args(["snapshot", "replay", "-w", "json"]);
-        let child = child.args(["--until".to_owned(), format!("@{until}")]);
-        let child = child.arg("--log").arg(log).arg("--output").arg(output);
-        let said = child.arg(backup).succeed()?.output;
+        let until = until.map_or("latest".to_owned(), |second| format!("@{second}"));
+        let child = child.args(["--until", &until, "--output"]).arg(output);
+        let said = child.args(sources.arguments()).succeed()?.output;
         serde_json::from_str(&said).map_err(|_| ToolError::Strange {
             command: "holdfast snapshot replay".to_owned(),
             said,
@@ -254,8 +265,7 @@ impl ServerTool {
     /// When entries are missing, something is damaged, or the tool cannot be run.
     pub(crate) fn history(
         &self,
-        backup: &Path,
-        log: &Path,
+        sources: &LogSources,
         wanted: &ChangesOf<'_>,
         limit: Duration,
     ) -> Result<String, ToolError> {
@@ -264,8 +274,33 @@ impl ServerTool {
         let child = child.args(wanted.is_prefix.then_some("--prefix"));
         let child = child.args(["--since".to_owned(), format!("@{}", wanted.since)]);
         let until = wanted.until.map(|until| format!("--until=@{until}"));
-        let child = child.args(until).arg("--log").arg(log).arg(backup);
+        let child = child.args(until).args(sources.arguments());
         Ok(child.args(["--", wanted.key]).succeed()?.output)
+    }
+
+    /// Runs `holdfast undo` towards a snapshot, on the operator's terminal and with their `ETCDCTL_USER`. Returns its exit
+    /// code.
+    ///
+    /// # Errors
+    /// When the tool cannot be run.
+    pub(crate) fn undo(
+        &self,
+        member: &Address,
+        snapshot: &Path,
+        flags: &[String],
+        key: &str,
+    ) -> Result<Option<i32>, ToolError> {
+        let status = Command::new(&self.program)
+            .args(["undo", "--from-snapshot"])
+            .arg(snapshot)
+            .args(connection_flags(member))
+            .args(flags)
+            .args(["--", key])
+            .status();
+        let program = self.program.to_string_lossy().into_owned().into();
+        Ok(status
+            .map_err(|source| ChildError::NotRun { program, source })?
+            .code())
     }
 
     /// The peer URLs of all members in a stopped member's data, including its own.
@@ -332,6 +367,22 @@ impl ServerTool {
         // The tools would read the server's environment as their own flags.
         Child::new(program).without_variables("ETCD").limit(limit)
     }
+}
+
+fn connection_flags(member: &Address) -> Vec<OsString> {
+    let mut flags = vec!["--endpoints".into(), member.url.to_string().into()];
+    if let Some(tls) = &member.tls {
+        flags.extend(["--cacert".into(), (&tls.authorities).into()]);
+        if let Some((certificate, key)) = &tls.pair {
+            flags.extend([
+                "--cert".into(),
+                certificate.into(),
+                "--key".into(),
+                key.into(),
+            ]);
+        }
+    }
+    flags
 }
 
 /// Parses `keys       7 exist, in 9 records; revision 12, never compacted`.

@@ -12,7 +12,7 @@
 //! a name without `.part` was once a complete and verified backup. A file `DAMAGED` in it means that a later check
 //! failed; such a backup no longer counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -43,6 +43,8 @@ const TRAILER_BYTES: usize = 32;
 const PAGE_ALIGNMENT: u64 = 512;
 /// Space that must be free in addition to the database's size.
 const SPARE_ROOM: ByteSize = ByteSize::from_mib(16);
+/// A backup that does not record when it was complete may have entries from this many seconds after its name.
+const SAVING_TAKES: u64 = 5;
 /// Size of a read.
 const READ_BYTES: usize = 1 << 20;
 
@@ -64,6 +66,8 @@ pub(crate) struct Making<'a> {
     pub(crate) tool: &'a ServerTool,
     /// The host's configuration.
     pub(crate) config: &'a str,
+    /// The incarnations that the host has been part of, besides those of its backups.
+    pub(crate) incarnations: &'a [String],
     pub(crate) deadline: Deadline,
     pub(crate) bar: &'a Bar,
 }
@@ -84,6 +88,15 @@ pub(crate) struct Meta {
     /// RFC 3339, UTC.
     pub(crate) time: String,
     pub(crate) cluster_id: String,
+    /// 16 hexadecimal digits; absent if the member had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) incarnation: Option<String>,
+    /// What the earlier incarnations on this host are filed under.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) predecessors: Vec<String>,
+    /// The snapshot has no entry from after this second, on the clock of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) completed: Option<u64>,
     pub(crate) member_id: String,
     pub(crate) server_version: String,
     /// Of the snapshot file, including its trailer.
@@ -107,6 +120,20 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
+    /// The name of its directory in a bucket, and of that of its log archive.
+    pub(crate) fn filed_under(&self) -> String {
+        match &self.incarnation {
+            Some(incarnation) => format!("{}-{incarnation}", self.cluster_id),
+            None => self.cluster_id.clone(),
+        }
+    }
+
+    /// The first second that it can restore together with the log.
+    pub(crate) fn usable_from(&self) -> u64 {
+        self.completed
+            .map_or(self.unix_seconds() + SAVING_TAKES, |second| second + 1)
+    }
+
     /// When the backup was started, in seconds since 1970, according to its name.
     pub(crate) fn unix_seconds(&self) -> u64 {
         BackupName::parse(&self.name).map_or(0, |name| name.unix_seconds)
@@ -160,7 +187,13 @@ pub(crate) fn create(
 ) -> Result<Created, MaintenanceError> {
     let began = clock::now();
     let folder = making.folder;
+    let before = client.position()?;
     let status = client.status()?;
+    let local = list(folder)?;
+    let local = local.iter().filter_map(BackupInfo::verified_meta);
+    let mut predecessors: BTreeSet<String> = local.map(Meta::filed_under).collect();
+    predecessors.extend(making.incarnations.iter().cloned());
+    predecessors.remove(&before.filed_under());
     remove_leftovers(folder)?;
     check_room(folder, status.size)?;
     let mut name = BackupName {
@@ -178,6 +211,11 @@ pub(crate) fn create(
         give_to_owner_of(&part, folder)?;
         let snapshot = part.join(SNAPSHOT);
         let (size, sha256) = stream(client, &snapshot, making)?;
+        let after = client.position()?;
+        if after.filed_under() != before.filed_under() {
+            let why = "the cluster was replaced while it was saved".to_owned();
+            return Err(MaintenanceError::NotWhole(why));
+        }
         making.bar.say("verifying the snapshot");
         let judged = judge(making.tool, &snapshot, making.deadline)?;
         if judged.revision < name.revision {
@@ -191,6 +229,9 @@ pub(crate) fn create(
             name: name.to_string(),
             time: moment::shown(name.unix_seconds),
             cluster_id: format!("{:x}", status.cluster_id),
+            incarnation: before.incarnation.map(|it| format!("{it:016x}")),
+            predecessors: Vec::from_iter(predecessors),
+            completed: Some(after.now),
             member_id: format!("{:x}", status.member_id),
             server_version: status.version.clone(),
             size,
@@ -418,14 +459,14 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<BackupInfo>, MaintenanceError> {
     Ok(names.into_iter().map(|name| info(folder, name)).collect())
 }
 
-/// The cluster of the newest verified backup in `folder`, in hexadecimal digits.
+/// What the newest verified backup in `folder` is filed under.
 ///
 /// # Errors
 /// When the folder cannot be read.
 pub(crate) fn cluster_of_newest(folder: &Path) -> Result<Option<String>, MaintenanceError> {
     let backups = list(folder)?;
     let newest = backups.iter().rev().find_map(BackupInfo::verified_meta);
-    Ok(newest.map(|meta| meta.cluster_id.clone()))
+    Ok(newest.map(Meta::filed_under))
 }
 
 fn info(folder: &Path, name: BackupName) -> BackupInfo {
@@ -549,14 +590,15 @@ pub(super) fn hash_file(path: &Path) -> std::io::Result<Sha256Hex> {
     }
 }
 
-/// Removes the backups that `retention` does not keep, oldest first; never the last verified one. With `only_named`,
-/// removes nothing and only returns the names.
+/// Removes the backups that `retention` does not keep, oldest first; never the last verified one, nor one that the
+/// log archive has `needed`. With `only_named`, removes nothing and only returns the names.
 ///
 /// # Errors
 /// When the folder cannot be read or a backup cannot be removed.
 pub(crate) fn prune(
     folder: &Path,
     retention: Retention,
+    needed: &BTreeSet<String>,
     only_named: bool,
 ) -> Result<Vec<String>, MaintenanceError> {
     let there = list(folder)?;
@@ -567,13 +609,14 @@ pub(crate) fn prune(
     // Keeps the last backup of each cluster: this host's present cluster may have been created by mistake.
     let mut last_of_all = BTreeMap::new();
     for meta in there.iter().filter_map(BackupInfo::verified_meta) {
-        last_of_all.insert(&meta.cluster_id, meta.name.as_str());
+        last_of_all.insert(meta.filed_under(), meta.name.as_str());
     }
     let now = clock::unix_seconds();
     let mut removed = Vec::new();
     for name in to_prune(&backups, retention, now) {
         let is_last = last_of_all.values().any(|last| *last == name.to_string());
-        if is_last && now.saturating_sub(name.unix_seconds) < LAST_OF_A_CLUSTER_STAYS {
+        let is_recent = now.saturating_sub(name.unix_seconds) < LAST_OF_A_CLUSTER_STAYS;
+        if is_last && is_recent || needed.contains(&name.to_string()) {
             continue;
         }
         if !only_named {
@@ -614,4 +657,4 @@ fn file_names(folder: &Path) -> Result<Vec<String>, MaintenanceError> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -39,12 +39,17 @@ impl LastDefrag {
 }
 
 /// The state of the log archive, as this host last saw it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ArchiveState {
     /// When it looked.
     pub(crate) unix_seconds: u64,
-    /// How long entries have been missing.
+    /// How long entries have been missing, or the archiver has been failing.
     pub(crate) behind_seconds: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failing_since: Option<u64>,
+    /// Why it fails.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) problem: Option<String>,
 }
 
 /// The state of the log archive; `None` before the first look.
@@ -60,7 +65,7 @@ pub(crate) fn archive_state(path: &Path) -> Result<Option<ArchiveState>, Mainten
 /// # Errors
 /// When the file at `path` cannot be written.
 pub(crate) fn remember_archive(path: &Path, state: &ArchiveState) -> Result<(), MaintenanceError> {
-    let bytes = serde_json::to_vec(state).expect("numbers always serialize");
+    let bytes = serde_json::to_vec(state).expect("strings and numbers serialize");
     let ownership = Ownership::of_the_folder(path, 0o640)?;
     Ok(replace_file(path, &bytes, ownership)?)
 }

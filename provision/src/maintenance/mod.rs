@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 mod backup;
 mod backup_name;
+pub(crate) mod catalog;
 mod decision;
 mod disaster;
 mod drill;

@@ -1,11 +1,11 @@
-//! Backups in a bucket: `PREFIX/CLUSTER/NAME/{snapshot.db, provision.toml, meta.json, SHA256SUMS}`; an encrypted
+//! Backups in a bucket: `PREFIX/CLUSTER-INCARNATION/NAME/{snapshot.db, provision.toml, meta.json, SHA256SUMS}`; an encrypted
 //! snapshot is compressed first and named `snapshot.db.gz.age`.
 //!
 //! `SHA256SUMS` is written last, after everything else was read back and its hashes matched, and removed first: a
 //! backup without it does not count. The hosts of a cluster share one folder. A backup that another host is still
 //! writing has no `SHA256SUMS` yet, and is too recent to be pruned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -50,6 +50,8 @@ pub(crate) struct RemoteBackups<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct RemoteInfo {
     pub(crate) cluster: String,
+    /// What it is filed under: the cluster, and its incarnation if the member had one.
+    pub(crate) directory: String,
     pub(crate) name: String,
     /// RFC 3339, UTC.
     pub(crate) time: String,
@@ -70,13 +72,6 @@ pub(super) fn open_store(remote: &Remote) -> Result<Store, MaintenanceError> {
         KeySource::Secret(source) => Some(read_secret(source)?),
     };
     Ok(Store::open(remote, keys.as_deref())?)
-}
-
-impl RemoteInfo {
-    /// When it was started, in seconds since 1970, according to its name.
-    pub(crate) fn unix_seconds(&self) -> u64 {
-        BackupName::parse(&self.name).map_or(0, |name| name.unix_seconds)
-    }
 }
 
 impl<'a> RemoteBackups<'a> {
@@ -114,7 +109,7 @@ impl<'a> RemoteBackups<'a> {
         meta: &Meta,
         deadline: Deadline,
     ) -> Result<Stored, MaintenanceError> {
-        let key = |file: &str| self.key(&meta.cluster_id, &meta.name, file);
+        let key = |file: &str| self.key(&meta.filed_under(), &meta.name, file);
         if !self.store.list(&key(""))?.is_empty() {
             return Err(MaintenanceError::Refused(format!(
                 "{} already has objects at {}, from another host of this cluster; run the command again",
@@ -226,6 +221,14 @@ impl<'a> RemoteBackups<'a> {
         }
     }
 
+    /// What the backups are filed under.
+    ///
+    /// # Errors
+    /// When the store does not respond.
+    pub(crate) fn clusters(&self) -> Result<Vec<String>, MaintenanceError> {
+        Ok(self.store.numbered_folders(&self.remote.prefix)?)
+    }
+
     /// The backups of one cluster or of all, the newest last.
     ///
     /// # Errors
@@ -234,7 +237,7 @@ impl<'a> RemoteBackups<'a> {
         let prefix = &self.remote.prefix;
         let clusters = match cluster {
             Some(cluster) => vec![cluster.to_owned()],
-            None => self.store.numbered_folders(prefix)?,
+            None => self.clusters()?,
         };
         let mut objects = Vec::new();
         for cluster in clusters {
@@ -271,7 +274,8 @@ impl<'a> RemoteBackups<'a> {
             && files.contains_key(SUMS)
             && !files.contains_key(DAMAGED);
         Ok(RemoteInfo {
-            cluster,
+            cluster: cluster.split('-').next().unwrap_or_default().to_owned(),
+            directory: cluster,
             name: name.to_string(),
             time: moment::shown(name.unix_seconds),
             size: size.unwrap_or(0),
@@ -291,7 +295,7 @@ impl<'a> RemoteBackups<'a> {
         deadline: Deadline,
     ) -> Result<Meta, MaintenanceError> {
         let damaged = |damage: String| MaintenanceError::Damaged {
-            backup: format!("{}{}/{}", self.shown(), backup.cluster, backup.name),
+            backup: format!("{}{}/{}", self.shown(), backup.directory, backup.name),
             damage,
         };
         let known = backup.meta.as_ref();
@@ -304,7 +308,7 @@ impl<'a> RemoteBackups<'a> {
             (true, Some(identity)) => Some(read_secret(identity)?),
             (true, None) => return Err(EncryptionError::IdentityMissing.into()),
         };
-        let key = |file: &str| self.key(&backup.cluster, &backup.name, file);
+        let key = |file: &str| self.key(&backup.directory, &backup.name, file);
         let sums = String::from_utf8_lossy(&self.store.read_small(&key(SUMS))?).into_owned();
         let line = format!("{}  {}", stored.sha256.as_str(), stored.file);
         if !sums.lines().any(|other| other == line) {
@@ -385,20 +389,20 @@ impl<'a> RemoteBackups<'a> {
     ) -> Result<Meta, MaintenanceError> {
         let looked = self.fetch(backup, to, deadline).and_then(|meta| {
             look_inside(to, meta, tool, deadline)?.map_err(|damage| MaintenanceError::Damaged {
-                backup: format!("{}{}/{}", self.shown(), backup.cluster, backup.name),
+                backup: format!("{}{}/{}", self.shown(), backup.directory, backup.name),
                 damage,
             })
         });
         self.bar.clear();
         if let Err(MaintenanceError::Damaged { damage, .. }) = &looked {
-            let key = self.key(&backup.cluster, &backup.name, DAMAGED);
+            let key = self.key(&backup.directory, &backup.name, DAMAGED);
             self.store.put(&key, Bytes::from(format!("{damage}\n")))?;
         }
         looked
     }
 
-    /// Removes the backups of `cluster` that `retention` does not keep, oldest first; never the last verified one.
-    /// With `only_named`, removes nothing and only returns the names.
+    /// Removes the backups of `cluster` that `retention` does not keep, oldest first; never the last verified one,
+    /// nor one that the log archive has `needed`. With `only_named`, removes nothing and only returns the names.
     ///
     /// # Errors
     /// When the store rejects a request or does not respond.
@@ -406,6 +410,7 @@ impl<'a> RemoteBackups<'a> {
         &self,
         cluster: &str,
         retention: Retention,
+        needed: &BTreeSet<String>,
         only_named: bool,
     ) -> Result<Vec<String>, MaintenanceError> {
         let backups: BTreeMap<BackupName, bool> = self
@@ -415,6 +420,9 @@ impl<'a> RemoteBackups<'a> {
             .collect();
         let mut removed = Vec::new();
         for name in to_prune(&backups, retention, clock::unix_seconds()) {
+            if needed.contains(&name.to_string()) {
+                continue;
+            }
             if !only_named {
                 self.remove(cluster, &name.to_string())?;
             }

@@ -19,6 +19,8 @@ use crate::spec::ByteSize;
 mod log;
 mod reading;
 
+pub(crate) use log::LogPosition;
+
 /// A host on the same network accepts a connection quickly or not at all.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// Limit for calls that only read; the server responds from memory.

@@ -16,7 +16,7 @@ pub(crate) mod started;
 mod tls_tests;
 
 pub(crate) use address::{Address, TlsError, TlsFiles};
-pub(crate) use client::{Alarm, Client, MemberError, MemberStatus};
+pub(crate) use client::{Alarm, Client, LogPosition, MemberError, MemberStatus};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
 pub(crate) use membership::{MemberList, Membership};
 pub(crate) use peers::{Heard, PeerMember, READY_PATH, Ready, hear, peer_address, told_date};

@@ -191,14 +191,17 @@ fn archive(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
         return Ok(());
     }
     let state = maintenance::archive_state(&below(sources.maintenance, paths::ARCHIVE_STATE));
-    if let Some(state) = state.map_err(|error| error.to_string())? {
-        let behind = number(state.behind_seconds);
-        page.set("holdfast_archive_behind_seconds", behind);
-        page.set(
-            "holdfast_archive_last_run_seconds",
-            number(state.unix_seconds),
-        );
-    }
+    // An archiver that has never run has the time 0, which raises the alert.
+    let found = state.as_ref().ok().cloned().flatten().unwrap_or_default();
+    page.set(
+        "holdfast_archive_behind_seconds",
+        number(found.behind_seconds),
+    );
+    page.set(
+        "holdfast_archive_last_run_seconds",
+        number(found.unix_seconds),
+    );
+    state.map_err(|error| error.to_string())?;
     Ok(())
 }
 

@@ -201,7 +201,6 @@ impl Store {
     ///
     /// # Errors
     /// When the store does not respond.
-    #[cfg_attr(not(test), expect(dead_code, reason = "for the archiver"))]
     pub(crate) fn list_after(&self, prefix: &str, key: &str) -> Result<Vec<Object>, StoreError> {
         let (below, offset) = (self.folder(prefix)?, self.path(key)?);
         let listing = self.bucket.list_with_offset(below.as_ref(), &offset);

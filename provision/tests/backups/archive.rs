@@ -1,21 +1,27 @@
-//! The log archive: any second comes back, through a bucket or a folder, and whoever archived it.
+//! The log archive: it restores exactly the seconds that it lists, and shows when it does not work.
 
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
+
+use nix::sys::signal::Signal;
+use proto::etcdserverpb::CompactionRequest;
+use proto::etcdserverpb::kv_client::KvClient;
+use serde_json::Value;
 
 use crate::disaster::{NAME, run};
-use crate::ground::{Host, Member, cluster, holdfast, start, wait_for};
+use crate::ground::{Host, Member, call, cluster, end, holdfast, wait_for};
 use crate::store::{SECRET, Store, credentials};
 
 const ARCHIVE: &str = "[backup]\narchive = { enabled = true, interval = \"1s\" }\n";
 
-fn now() -> u64 {
+pub(crate) fn now() -> u64 {
     let since = UNIX_EPOCH.elapsed();
     since.expect("a clock after 1970").as_secs()
 }
 
 /// Waits until another second has begun, and returns it.
-fn next_second() -> u64 {
+pub(crate) fn next_second() -> u64 {
     let before = now();
     wait_for("the next second", || {
         Some(now()).filter(|now| *now > before)
@@ -23,10 +29,10 @@ fn next_second() -> u64 {
 }
 
 /// `provision backup archive`, as the unit runs it.
-struct Archiver(Child);
+pub(crate) struct Archiver(Child);
 
 impl Archiver {
-    fn start(host: &Host) -> Archiver {
+    pub(crate) fn start(host: &Host) -> Archiver {
         let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
         command
             .arg("--config")
@@ -37,96 +43,328 @@ impl Archiver {
             .arg(host.path("state"))
             .arg("--server")
             .arg(holdfast())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
+            .stdin(Stdio::null());
+        let log = std::fs::File::options()
+            .append(true)
+            .create(true)
+            .open(host.path("archive.log"));
+        let log = log.expect("a file");
+        command.stdout(log.try_clone().expect("a file")).stderr(log);
         Archiver(command.spawn().expect("provision runs"))
+    }
+
+    pub(crate) fn end(&mut self, signal: Signal) {
+        end(&mut self.0, signal);
     }
 }
 
 impl Drop for Archiver {
     fn drop(&mut self) {
-        // SIGKILL: it has no chance to store anything more.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        self.end(Signal::SIGKILL);
     }
 }
 
-/// Writes, notes a second, writes again, loses the member, and brings that second back.
-fn comes_back(host: &Host, member: Member, pieces: impl Fn() -> usize) {
-    let archiver = Archiver::start(host);
-    // It begins with a backup.
-    wait_for("the first backup", || {
-        let listed = host.backup("list", &[]);
-        (listed.result()["count"] == 1).then_some(())
-    });
-    // The backup may have what was written in these seconds.
-    std::thread::sleep(Duration::from_secs(6));
+/// Archives what there is. Returns the last second that can be restored.
+fn archive(host: &Host) -> u64 {
+    host.backup("archive", &["--once"]).expect(0);
+    *host.spans(&[]).last().expect("a span").end()
+}
+
+/// Replaces the data of the member with that of a second, and starts it again.
+#[track_caller]
+fn restore(host: &Host, member: &mut Member, second: u64) {
+    member.end(Signal::SIGKILL);
+    let at = format!("--at=@{second}");
+    run(host, "restore", &member.data, &[&at, "--confirm", NAME]).expect(0);
+    member.restart();
+    member.leader();
+}
+
+#[track_caller]
+fn refusal(host: &Host, member: &Member, second: u64) -> String {
+    let at = format!("--at=@{second}");
+    run(host, "restore", &member.data, &[&at, "--plan"])
+        .expect(8)
+        .text()
+}
+
+/// The length of the value that [`Member::fill`] has written last.
+fn length(member: &Member) -> Option<usize> {
+    member.get("key-0").map(|value| value.len())
+}
+
+/// The files of the only incarnation.
+fn segments(host: &Host) -> Vec<PathBuf> {
+    let list = |path| {
+        std::fs::read_dir(path)
+            .expect("a directory")
+            .map(|it| it.expect("an entry").path())
+    };
+    let mut files: Vec<PathBuf> = list(host.backups().join("log")).flat_map(list).collect();
+    files.sort();
+    files
+}
+
+#[test]
+fn a_bucket_that_refuses_deletes_gets_each_segment_once_and_serves_every_tool() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut member = cluster(directory.path(), &["n1"]).remove(0);
+    let store = Store::plain();
+    store.refuse_deletes(true);
+    let section = store.section(&credentials(directory.path(), SECRET), "");
+    let host = Host::of(&member, &format!("{ARCHIVE}{section}"));
+    let mut archiver = Archiver::start(&host);
+    wait_for("the archive", || host.spans(&[]).pop());
     member.fill(20, 100);
-    wait_for("a piece", || (pieces() > 0).then_some(()));
-    drop(archiver);
+    archiver.end(Signal::SIGKILL);
     let second = next_second();
     member.fill(5, 200);
-    // Another run continues where the killed one ended.
-    host.backup("archive", &["--once"]).expect(0);
-    member.fill(1, 300);
+    archive(&host);
 
-    // Each version that was archived is in the log, whatever is compacted.
     let until = format!("@{second}");
     for (question, changes) in [
         (vec!["key-0"], 2),
-        (vec!["key-", "--prefix", "--until", until.as_str()], 20),
+        (vec!["key-", "--prefix", "--until", &until], 20),
     ] {
         let history = host.backup("history", &question).expect(0);
         let found = history.result()["changes"].as_array().map(Vec::len);
         assert_eq!(found, Some(changes), "{history:?}");
     }
-
-    // The drill tries one of these seconds.
     host.backup("drill", &[]).expect(0);
     assert!(host.drill_verdict()["second"].is_u64());
-    let listed = host.backup("list", &[]).expect(0);
-    assert!(listed.result()["archive"].is_array(), "{listed:?}");
-    let (port, data) = (member.port(), member.kill());
-    let at = format!("@{second}");
-    let restore = ["--at", &at, "--confirm", NAME];
-    let restored = run(host, "restore", &data, &restore).expect(0);
-    assert_eq!(restored.result()["keys"], 20, "{restored:?}");
-    let again = start(&data, "n1", port, &[]);
-    again.leader();
-    let length = |key| again.get(key).map(|value| value.len());
-    assert_eq!((length("key-0"), length("key-19")), (Some(100), Some(100)));
-}
+    let mut uploads = store.requests("PUT");
+    let count = uploads.len();
+    uploads.dedup();
+    assert_eq!((uploads.len(), store.requests("DELETE").len()), (count, 0));
 
-#[test]
-fn any_second_comes_back_through_a_bucket() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let member = cluster(folder.path(), &["n1"]).remove(0);
-    let store = Store::plain();
-    let section = store.section(&credentials(folder.path(), SECRET), "");
-    let host = Host::of(&member, &format!("{ARCHIVE}{section}"));
-    comes_back(&host, member, || store.pieces());
-}
-
-#[test]
-fn any_second_comes_back_from_a_folder_and_others_are_refused() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let member = cluster(folder.path(), &["n1"]).remove(0);
-    let host = Host::of(&member, ARCHIVE);
-    let data = member.data.clone();
-    let log = host.backups().join("log");
-    let pieces = || {
-        let clusters = std::fs::read_dir(&log).into_iter().flatten().flatten();
-        let pieces = clusters.flat_map(|cluster| std::fs::read_dir(cluster.path()));
-        pieces.flatten().count()
+    // The revision of that second is compacted, so only the archive has it.
+    let compaction = CompactionRequest {
+        revision: member.revision(),
+        physical: true,
     };
-    comes_back(&host, member, pieces);
-    for (at, code, why) in [
-        ("2 days ago", 8, "no backup from before"),
-        ("2100-01-01", 3, "in the future"),
-        ("soon", 3, "expected a time such as"),
+    call(&member.url, async |it| {
+        KvClient::new(it).compact(compaction).await
+    })
+    .expect("compacted");
+    let undo = ["key-", "--prefix", "--to", &until];
+    let plan = host.backup("undo", &undo).expect(0);
+    assert!(
+        plan.text().contains("backup undo"),
+        "the command to execute it: {plan:?}"
+    );
+    assert_eq!(length(&member), Some(200));
+    host.backup("undo", &[&undo[..], &["--yes"]].concat())
+        .expect(0);
+    assert_eq!(length(&member), Some(100));
+
+    // Retention keeps the only base, and goes on when the bucket refuses to delete another.
+    for _ in 0..2 {
+        host.backup("create", &[]).expect(0);
+        next_second();
+    }
+    host.configure(&format!(
+        "{ARCHIVE}retention = {{ hourly = 1, daily = 0, weekly = 0 }}\n{section}"
+    ));
+    assert!(
+        host.backup("prune", &[])
+            .expect(0)
+            .text()
+            .contains("old backups stay")
+    );
+    store.refuse_deletes(false);
+    host.backup("prune", &[]).expect(0);
+    assert_eq!(host.backup("list", &["--remote"]).result()["count"], 2);
+
+    // A new host finds the only cluster in the bucket.
+    member.end(Signal::SIGKILL);
+    std::fs::remove_dir_all(&member.data).expect("removed");
+    std::fs::create_dir(&member.data).expect("created");
+    restore(
+        &Host::of(&member, &format!("{ARCHIVE}{section}")),
+        &mut member,
+        second,
+    );
+    assert_eq!(length(&member), Some(100));
+}
+
+#[test]
+fn a_missing_segment_leaves_a_gap_that_is_refused() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut member = cluster(directory.path(), &["n1"]).remove(0);
+    let host = Host::of(&member, ARCHIVE);
+    // The archive begins with the backup that is there.
+    host.backup("create", &[]).expect(0);
+    let seconds = [1, 2, 3].map(|bytes| {
+        member.fill(1, bytes);
+        archive(&host)
+    });
+    assert_eq!(host.backup("list", &[]).result()["count"], 1);
+    let plan = run(
+        &host,
+        "restore",
+        &member.data,
+        &[&format!("--at=@{}", seconds[1]), "--plan"],
+    );
+    assert_eq!(
+        plan.expect(4).result()["revision"],
+        3,
+        "while the member runs"
+    );
+
+    let has_entries = |path: &&PathBuf| {
+        let name = path.file_name().expect("a name").to_string_lossy();
+        name.split('-').nth(1) != Some("0")
+    };
+    let all = segments(&host);
+    std::fs::remove_file(all.iter().filter(has_entries).nth(1).expect("three")).expect("removed");
+    assert_eq!(
+        host.spans(&[]).last().map(|span| *span.end()),
+        Some(seconds[0])
+    );
+    for second in [seconds[1], seconds[2], seconds[0] - 1_000] {
+        let why = refusal(&host, &member, second);
+        assert!(why.contains("the nearest restorable time is"), "{why}");
+    }
+    for (at, why) in [
+        ("2100-01-01 00:00 UTC", "in the future"),
+        ("soon", "expected a time such as"),
     ] {
-        let refused = run(&host, "restore", &data, &["--at", at, "--plan"]).expect(code);
+        let refused = run(&host, "restore", &member.data, &["--at", at, "--plan"]).expect(3);
         assert!(refused.text().contains(why), "{refused:?}");
     }
+    restore(&host, &mut member, seconds[0]);
+    assert_eq!(length(&member), Some(1));
+}
+
+#[test]
+fn a_clean_stop_of_the_member_or_the_archiver_stores_the_rest() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut member = cluster(directory.path(), &["n1"]).remove(0);
+    let host = Host::of(
+        &member,
+        "[backup]\narchive = { enabled = true, interval = \"1h\" }",
+    );
+    let mut archiver = Archiver::start(&host);
+    wait_for("the archiver", || {
+        host.path("state/archive.json").exists().then_some(())
+    });
+    member.fill(1, 1);
+    let first = now() + 1;
+    archiver.end(Signal::SIGTERM);
+    assert!(host.spans(&[])[0].contains(&first));
+
+    std::fs::remove_file(host.path("state/archive.json")).expect("removed");
+    let _archiver = Archiver::start(&host);
+    wait_for("the archiver", || {
+        host.path("state/archive.json").exists().then_some(())
+    });
+    member.fill(1, 2);
+    let second = now() + 1;
+    member.end(Signal::SIGTERM);
+    wait_for("the rest", || {
+        host.spans(&[])[0].contains(&second).then_some(())
+    });
+    restore(&host, &mut member, second);
+    assert_eq!(length(&member), Some(2));
+}
+
+/// The copy has the same incarnation, and writes other entries under the same indexes and terms.
+#[test]
+fn a_data_directory_that_was_rolled_back_does_not_continue_the_archive() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut member = cluster(directory.path(), &["n1"]).remove(0);
+    let host = Host::of(&member, ARCHIVE);
+    let copy = directory.path().join("copy");
+    member.end(Signal::SIGTERM);
+    let copied = Command::new("cp")
+        .args(["-a", "--sparse=always"])
+        .arg(&member.data)
+        .arg(&copy)
+        .status();
+    assert!(copied.expect("cp runs").success());
+    let mut seconds = Vec::new();
+    for (count, bytes) in [(2, 1), (5, 2)] {
+        member.restart();
+        member.leader();
+        if seconds.is_empty() {
+            archive(&host);
+        }
+        member.fill(count, bytes);
+        archive(&host);
+        seconds.push((archive(&host), bytes));
+        member.end(Signal::SIGKILL);
+        if copy.exists() {
+            std::fs::remove_dir_all(&member.data).expect("removed");
+            std::fs::rename(&copy, &member.data).expect("moved");
+        }
+    }
+    for (second, bytes) in seconds {
+        restore(&host, &mut member, second);
+        assert_eq!(length(&member), Some(bytes));
+    }
+}
+
+/// Both have the default peer URL and token, and so the same cluster ID.
+#[test]
+fn hosts_with_the_same_cluster_id_keep_apart_in_one_bucket() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = Store::plain();
+    let settings = format!(
+        "{ARCHIVE}{}",
+        store.section(&credentials(directory.path(), SECRET), "")
+    );
+    let peer = "http://127.0.0.1:2380";
+    let [(first, one), (second, other)] = [1, 2].map(|bytes| {
+        let flags = [
+            ("initial-advertise-peer-urls", peer.to_owned()),
+            ("initial-cluster", format!("n1={peer}")),
+        ];
+        let member = crate::ground::start(
+            &directory.path().join(bytes.to_string()),
+            "n1",
+            crate::ground::free_port(),
+            &flags,
+        );
+        member.leader();
+        member.fill(1, bytes);
+        (Host::of(&member, &settings), member)
+    });
+    let early = archive(&first);
+    let refused = run(&second, "restore", &other.data, &["--remote", "--plan"]).expect(8);
+    assert!(refused.text().contains("--cluster"), "{refused:?}");
+    archive(&second);
+    assert!(refusal(&second, &other, early).contains("no backup from before"));
+    for (host, mut member, bytes) in [(&first, one, 1), (&second, other, 2)] {
+        member.end(Signal::SIGKILL);
+        run(
+            host,
+            "restore",
+            &member.data,
+            &["--remote", "--confirm", NAME],
+        )
+        .expect(0);
+        member.restart();
+        member.leader();
+        assert_eq!(length(&member), Some(bytes));
+    }
+}
+
+#[test]
+fn an_archive_that_has_never_worked_is_reported() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let member = cluster(directory.path(), &["n1"]).remove(0);
+    let store = Store::plain();
+    let section = store.section(&credentials(directory.path(), "wrong"), "");
+    let host = Host::of(&member, &format!("{ARCHIVE}{section}"));
+    let _archiver = Archiver::start(&host);
+    let state: Value = wait_for("the state", || {
+        serde_json::from_slice(&std::fs::read(host.path("state/archive.json")).ok()?).ok()
+    });
+    assert!(
+        state["failing_since"].is_u64() && state["problem"].is_string(),
+        "{state}"
+    );
+    assert_eq!(host.names(), [""; 0], "no snapshot is taken for nothing");
+    let status = host.run(&["status".to_owned()]).expect(6);
+    assert_eq!(status.result()["archive_healthy"], false, "{status:?}");
 }

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest, StatusResponse};
@@ -61,6 +64,7 @@ pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T 
 /// A running member; killed when dropped.
 pub(crate) struct Member {
     process: Child,
+    command: Command,
     pub(crate) url: String,
     pub(crate) data: PathBuf,
 }
@@ -123,12 +127,61 @@ pub(crate) fn start(data: &Path, name: &str, port: u16, flags: &[(&str, String)]
         .stderr(Stdio::null());
     Member {
         process: command.spawn().expect("the server runs"),
+        command,
         url,
         data: data.to_owned(),
     }
 }
 
+/// Sends a signal to a process unless it has exited, and waits until it has.
+pub(crate) fn end(process: &mut Child, signal: Signal) {
+    if process.try_wait().expect("a process").is_none() {
+        kill(Pid::from_raw(process.id().cast_signed()), signal).expect("a signal");
+        process.wait().expect("a process");
+    }
+}
+
+/// One call on a new connection, with a short timeout.
+pub(crate) fn call<T>(
+    url: &str,
+    request: impl AsyncFnOnce(Channel) -> Result<tonic::Response<T>, tonic::Status>,
+) -> Result<T, String> {
+    block_on(async {
+        let response = async {
+            let channel = channel(url.to_owned()).await.ok_or("no connection")?;
+            request(channel).await.map_err(|status| status.to_string())
+        };
+        let response = tokio::time::timeout(Duration::from_secs(2), response).await;
+        Ok(response
+            .map_err(|elapsed| elapsed.to_string())??
+            .into_inner())
+    })
+}
+
+/// The JSON that a tool of `holdfast` prints for a member, or its error.
+pub(crate) fn tool(member: &Member, arguments: &[&str]) -> Result<Value, String> {
+    let mut command = Command::new(holdfast());
+    command
+        .args(arguments)
+        .args(["-w", "json", "--endpoints", &member.url]);
+    let mut ran = ended(command.stdin(Stdio::null()));
+    ran.lines.pop().filter(|_| ran.code == 0).ok_or(ran.errors)
+}
+
 impl Member {
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.process.id().cast_signed()), signal).expect("a signal");
+    }
+
+    pub(crate) fn end(&mut self, signal: Signal) {
+        end(&mut self.process, signal);
+    }
+
+    /// Starts it again after [`Member::end`].
+    pub(crate) fn restart(&mut self) {
+        self.process = self.command.spawn().expect("the server runs");
+    }
+
     pub(crate) fn kill(mut self) -> PathBuf {
         self.process.kill().expect("killed");
         self.process.wait().expect("waited");
@@ -244,6 +297,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 /// A host with all its folders below a temporary one.
 pub(crate) struct Host {
     folder: tempfile::TempDir,
+    /// The beginning of its configuration.
+    own: String,
 }
 
 /// The result of a command.
@@ -281,16 +336,36 @@ impl Host {
     }
 
     pub(crate) fn named(member: &Member, name: &str, more: &str) -> Host {
+        Host::at(&member.url, name, more)
+    }
+
+    pub(crate) fn at(url: &str, name: &str, more: &str) -> Host {
         let folder = tempfile::tempdir().expect("temporary folder");
         for name in ["backups", "state"] {
             std::fs::create_dir(folder.path().join(name)).expect("a folder");
         }
-        let text = format!(
-            "schema = 1\n[node]\nname = \"{name}\"\n[listen]\nclient = [\"{}\"]\n{more}\n",
-            member.url
-        );
-        std::fs::write(folder.path().join("provision.toml"), text).expect("configuration");
-        Host { folder }
+        let own =
+            format!("schema = 1\n[node]\nname = \"{name}\"\n[listen]\nclient = [\"{url}\"]\n");
+        let host = Host { folder, own };
+        host.configure(more);
+        host
+    }
+
+    /// Replaces what follows the host's own settings in its configuration.
+    pub(crate) fn configure(&self, more: &str) {
+        let text = format!("{}{more}\n", self.own);
+        std::fs::write(self.path("provision.toml"), text).expect("configuration");
+    }
+
+    /// The seconds that `backup list` offers with these arguments.
+    pub(crate) fn spans(&self, arguments: &[&str]) -> Vec<RangeInclusive<u64>> {
+        let listed = self.backup("list", arguments).expect(0);
+        let second =
+            |time: &Value| moment::parse(time.as_str().expect("a time"), u64::MAX).expect("a time");
+        let spans = listed.result()["spans"].as_array().expect("a list").iter();
+        spans
+            .map(|span| second(&span["from"])..=second(&span["until"]))
+            .collect()
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -326,13 +401,11 @@ impl Host {
     ) -> Ran {
         let mut all = vec!["backup".to_owned(), word.to_owned(), "--dir".to_owned()];
         all.push(self.backups().display().to_string());
-        if word != "list" {
-            all.extend([
-                "--state-dir".to_owned(),
-                self.path("state").display().to_string(),
-            ]);
-            all.extend(["--server".to_owned(), holdfast().display().to_string()]);
-        }
+        all.extend([
+            "--state-dir".to_owned(),
+            self.path("state").display().to_string(),
+        ]);
+        all.extend(["--server".to_owned(), holdfast().display().to_string()]);
         all.extend(arguments.iter().map(|argument| (*argument).to_owned()));
         self.run_with(&all, variables)
     }

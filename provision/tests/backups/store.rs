@@ -121,14 +121,6 @@ impl Store {
         found
     }
 
-    /// The number of pieces of logs.
-    pub(crate) fn pieces(&self) -> usize {
-        let mut found = Vec::new();
-        below(&self.folder.path().join(BUCKET), &mut found);
-        let names = found.iter().map(|path| path.display().to_string());
-        names.filter(|name| name.ends_with(".log.gz")).count()
-    }
-
     /// The section `backup.remote` for this store, with `more` keys.
     pub(crate) fn section(&self, credentials: &Path, more: &str) -> String {
         section(&format!("http://{}", self.address), credentials, more)

@@ -1,136 +1,231 @@
-//! Collects what a member sends of its log, and stores it in pieces.
+//! Collects what a member sends of its log, and stores it in segments.
 
 use std::io::Write;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use moment::timeline::{ClockId, Reading};
 use prost::Message;
-use proto::holdfastpb::PastLogResponse;
+use proto::holdfastpb::{PastLogResponse, PastMoment};
 
 use super::super::MaintenanceError;
-use super::{Piece, Shelf};
+use super::{Segment, Storage};
 
-/// A piece with this many compressed bytes is full: it is uploaded again each time it grows.
-const PIECE_BYTES: usize = 1 << 20;
-/// A piece of this age is full, in seconds.
-const PIECE_SECONDS: u64 = 3600;
-
-/// Stores the entries that follow each other.
+/// Continues a chain.
 pub(crate) struct Writer<'s> {
-    shelf: &'s dyn Shelf,
-    /// The newest piece and its content, until it is full.
-    growing: Option<(Piece, Vec<u8>)>,
-    /// Messages that are not stored yet, and the piece that they would make.
-    waiting: Option<(Piece, Vec<u8>)>,
-    /// The time of the last entry.
-    second: u64,
+    storage: &'s Storage<'s>,
+    /// The last segment that was stored.
+    head: Segment,
+    /// The next one, without its checksum.
+    open: Segment,
+    content: Vec<u8>,
+    /// Whether `open` has requests, and so times of its own.
+    has_requests: bool,
+    /// The checksums of the segments that were stored since [`Writer::take_stored`].
+    stored: Vec<u64>,
 }
 
 impl<'s> Writer<'s> {
-    /// Stores new pieces. `now` is the time of entries whose time the member does not know.
-    pub(crate) fn new(shelf: &'s dyn Shelf, now: u64) -> Writer<'s> {
+    pub(crate) fn after(storage: &'s Storage<'s>, head: Segment) -> Writer<'s> {
         Writer {
-            shelf,
-            growing: None,
-            waiting: None,
-            second: now,
+            storage,
+            head,
+            open: Segment {
+                first: head.last + 1,
+                from: head.to,
+                previous: head.checksum,
+                ..head
+            },
+            content: Vec::new(),
+            has_requests: false,
+            stored: Vec::new(),
         }
     }
 
-    /// Takes what the member has sent.
-    pub(crate) fn take(&mut self, message: &PastLogResponse) {
-        let (Some(first), Some(last)) = (message.entries.first(), message.entries.last()) else {
-            return;
+    /// Begins a chain after an entry that was made before the second `time`.
+    ///
+    /// # Errors
+    /// When its first segment cannot be stored.
+    pub(crate) fn begin(
+        storage: &'s Storage<'s>,
+        index: u64,
+        time: u64,
+    ) -> Result<Writer<'s>, MaintenanceError> {
+        let before = Segment {
+            last: index,
+            clock: Some(ClockId::LOCAL),
+            to: time,
+            ..Segment::default()
         };
-        if let Some(moment) = message.moments.last() {
-            self.second = moment.second.cast_unsigned();
-        }
-        let (piece, content) = self.waiting.get_or_insert_with(|| {
-            let piece = Piece {
-                first: first.index,
-                last: 0,
-                term: 0,
-                unix_seconds: 0,
-            };
-            (piece, Vec::new())
-        });
-        piece.last = last.index;
-        piece.term = last.term;
-        piece.unix_seconds = self.second;
-        content.extend(message.encode_length_delimited_to_vec());
+        let mut writer = Writer::after(storage, before);
+        writer.seal()?;
+        Ok(writer)
     }
 
-    /// The time of the last entry that was taken and is not stored; `None` if everything is.
-    pub(crate) fn waiting_since(&self) -> Option<u64> {
-        self.waiting.as_ref().map(|(piece, _)| piece.unix_seconds)
+    pub(crate) fn head(&self) -> Segment {
+        self.head
+    }
+
+    pub(crate) fn take_stored(&mut self) -> Vec<u64> {
+        std::mem::take(&mut self.stored)
+    }
+
+    /// Takes a message of the member. A change of the clock ends a segment, which is stored then.
+    ///
+    /// # Errors
+    /// When a segment cannot be stored. The writer is of no more use then.
+    pub(crate) fn take(&mut self, mut message: PastLogResponse) -> Result<(), MaintenanceError> {
+        for moment in std::mem::take(&mut message.moments) {
+            let time = reading(&moment);
+            let last = self.open.clock.map(|clock| Reading {
+                clock,
+                second: self.open.to,
+            });
+            let continues = match (last, time) {
+                (Some(last), Some(time)) => time.continues(last),
+                (last, time) => last == time,
+            };
+            if self.has_requests && !continues {
+                self.append(&split_off_up_to(&mut message, moment.after_index));
+                self.seal()?;
+            }
+            let second = time.map_or(self.open.to, |time| time.second);
+            if !std::mem::replace(&mut self.has_requests, true) {
+                self.open.clock = time.map(|time| time.clock);
+                self.open.from = second;
+            }
+            (self.open.to, self.open.until) = (second, 0);
+            message.moments.push(moment);
+        }
+        self.append(&message);
+        Ok(())
+    }
+
+    fn append(&mut self, message: &PastLogResponse) {
+        if let Some(last) = message.entries.last() {
+            self.open.last = last.index;
+            self.open.entry_checksum = message.last_checksum;
+        }
+        if message.complete_until != 0 {
+            self.open.until = message.complete_until;
+        }
+        self.content
+            .extend(message.encode_length_delimited_to_vec());
+    }
+
+    /// Whether entries wait to be stored.
+    pub(crate) fn has_entries(&self) -> bool {
+        self.open.last > self.head.last
     }
 
     /// Bytes that wait to be stored.
     pub(crate) fn waiting_bytes(&self) -> usize {
-        self.waiting
-            .as_ref()
-            .map_or(0, |(_, content)| content.len())
+        self.content.len()
     }
 
-    /// Stores what was taken. After an error it still waits.
+    /// Stores what was taken, if it is new.
     ///
     /// # Errors
-    /// When the shelf does not take it.
+    /// When the segment cannot be stored. The writer is of no more use then.
     pub(crate) fn store(&mut self) -> Result<(), MaintenanceError> {
-        let Some((new, messages)) = &self.waiting else {
-            return Ok(());
-        };
-        // Compressed parts one after the other are a compressed file, too.
-        let part = compressed(messages);
-        let is_full = |(piece, content): &&(Piece, Vec<u8>)| {
-            content.len() >= PIECE_BYTES
-                || new.unix_seconds.saturating_sub(piece.unix_seconds) >= PIECE_SECONDS
-        };
-        let before = self.growing.as_ref().filter(|growing| !is_full(growing));
-        let (piece, content) = match before {
-            Some((piece, content)) => {
-                let piece = Piece {
-                    first: piece.first,
-                    ..*new
-                };
-                (piece, [&content[..], &part].concat())
-            }
-            None => (*new, part),
-        };
-        self.shelf.put(piece, &content)?;
-        let replaced = before.map(|(piece, _)| *piece);
-        self.growing = Some((piece, content));
-        self.waiting = None;
-        match replaced {
-            // If this fails, its entries are there twice, which does no harm.
-            Some(replaced) => self.shelf.remove(replaced),
-            None => Ok(()),
+        if self.has_entries() || self.open.until != self.head.until {
+            self.seal()?;
         }
+        Ok(())
+    }
+
+    fn seal(&mut self) -> Result<(), MaintenanceError> {
+        // A busy cluster pays for a higher level with CPU time on the leader's host.
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        let compressed = encoder
+            .write_all(&self.content)
+            .and_then(|()| encoder.finish());
+        let compressed = compressed.expect("memory can always be written");
+        let segment = self.storage.put(self.open, &compressed)?;
+        let mut stored = self.take_stored();
+        stored.push(segment.checksum);
+        *self = Writer {
+            stored,
+            ..Writer::after(self.storage, segment)
+        };
+        Ok(())
     }
 }
 
-/// Stores an empty piece after an entry with which the archive begins: it continues there even if nothing is written
-/// for long.
-///
-/// # Errors
-/// When the shelf does not take it.
-pub(crate) fn begin(
-    shelf: &dyn Shelf,
-    index: u64,
-    term: u64,
-    now: u64,
-) -> Result<(), MaintenanceError> {
-    let piece = Piece {
-        first: index + 1,
-        last: index,
-        term,
-        unix_seconds: now,
-    };
-    shelf.put(piece, &compressed(&[]))
+fn reading(moment: &PastMoment) -> Option<Reading> {
+    (moment.second > 0).then_some(Reading {
+        clock: ClockId(moment.clock),
+        second: moment.second.cast_unsigned(),
+    })
 }
 
-fn compressed(content: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    let written = encoder.write_all(content).and_then(|()| encoder.finish());
-    written.expect("memory can always be written")
+/// Moves the entries up to `index`, and all moments, into a message of their own.
+fn split_off_up_to(message: &mut PastLogResponse, index: u64) -> PastLogResponse {
+    let count = message
+        .entries
+        .partition_point(|entry| entry.index <= index);
+    PastLogResponse {
+        entries: message.entries.drain(..count).collect(),
+        moments: std::mem::take(&mut message.moments),
+        incarnation: message.incarnation,
+        last_index: index,
+        ..PastLogResponse::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::holdfastpb::PastEntry;
+
+    use super::super::Chain;
+    use super::*;
+
+    /// Entries from `first` on, with the steps of their clock and their second; second 0 for none.
+    fn message(first: u64, times: &[(u32, i64)], complete_until: u64) -> PastLogResponse {
+        let mut message = PastLogResponse {
+            complete_until,
+            ..PastLogResponse::default()
+        };
+        for (index, &(steps, second)) in (first..).zip(times) {
+            message.entries.push(PastEntry {
+                index,
+                ..PastEntry::default()
+            });
+            message.moments.push(PastMoment {
+                second,
+                after_index: index - 1,
+                clock: ClockId::of_leader(2, steps).0,
+            });
+        }
+        message
+    }
+
+    #[test]
+    fn the_names_show_idle_time_clock_steps_and_entries_without_a_time() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let storage = Storage::local(directory.path(), "c-1");
+        let mut writer = Writer::begin(&storage, 4, 100).expect("stored");
+        let mut spans_after = |message| {
+            writer
+                .take(message)
+                .and_then(|()| writer.store())
+                .expect("stored");
+            let chains = Chain::all(&storage.list().expect("listed"));
+            assert_eq!(chains.len(), 1);
+            chains[0].spans()
+        };
+        assert_eq!(spans_after(message(5, &[], 105)), [101..=105]);
+        let stepped = [(0, 106), (0, 108), (1, 200), (1, 202)];
+        assert_eq!(spans_after(message(5, &stepped, 0)), [101..=108, 201..=202]);
+        let untimed = [(0, 0), (1, 210)];
+        let expected = [101..=108, 201..=202, 211..=215];
+        assert_eq!(spans_after(message(9, &untimed, 215)), expected);
+
+        let segments = storage.list().expect("listed");
+        assert!(storage.read(segments[2]).is_ok());
+        let path = directory.path().join(format!("log/c-1/{}", segments[2]));
+        std::fs::write(path, storage.read(segments[3]).expect("read")).expect("written");
+        let refused = storage.read(segments[2]).expect_err("other content");
+        assert!(refused.to_string().contains("checksum"), "{refused}");
+    }
 }

@@ -147,6 +147,7 @@ fn names(folder: &Path) -> Vec<String> {
 fn create_in(folder: &Path, client: &mut Client) -> MaintenanceError {
     let tool = built();
     let making = Making {
+        incarnations: &[],
         folder,
         tool: &tool,
         config: "schema = 1\n",
@@ -169,11 +170,18 @@ fn plant_noted(folder: &Path, name: &str) {
 
 fn plant_of(cluster: &str, folder: &Path, name: &str) {
     plant(folder, name);
-    let meta = Meta {
+    write_beside(&folder.join(name), &meta(cluster, name), "").expect("notes");
+}
+
+pub(in super::super) fn meta(cluster: &str, name: &str) -> Meta {
+    Meta {
         schema: META_SCHEMA,
         name: name.to_owned(),
         time: String::new(),
         cluster_id: cluster.to_owned(),
+        incarnation: None,
+        predecessors: Vec::new(),
+        completed: None,
         member_id: "m".to_owned(),
         server_version: "3.6.0".to_owned(),
         size: 1,
@@ -190,8 +198,7 @@ fn plant_of(cluster: &str, folder: &Path, name: &str) {
         provision_version: "0".to_owned(),
         config_sha256: Sha256Hex::of(b""),
         stored: None,
-    };
-    write_beside(&folder.join(name), &meta, "").expect("notes");
+    }
 }
 
 #[test]
@@ -262,7 +269,7 @@ fn a_cluster_founded_by_mistake_does_not_cost_the_last_backup_of_the_right_one()
             weekly: 0,
         },
     );
-    let mut gone = prune(folder, alone, false).expect("prune");
+    let mut gone = prune(folder, alone, &BTreeSet::new(), false).expect("prune");
     gone.sort();
     assert_eq!(gone, [of_old_times, older, first]);
     assert_eq!(names(folder), [last, newest]);
@@ -282,11 +289,14 @@ fn pruning_keeps_the_newest_that_counts_and_what_is_not_ours() {
         daily,
         weekly: 0,
     };
-    let named = prune(folder, retention(2), true).expect("dry run");
+    let named = prune(folder, retention(2), &BTreeSet::new(), true).expect("dry run");
     assert_eq!(named, ["holdfast-20260101T000000Z-r1"]);
     assert_eq!(names(folder).len(), 5);
-    assert_eq!(prune(folder, retention(2), false).expect("prune"), named);
-    prune(folder, retention(0), false).expect("prune");
+    assert_eq!(
+        prune(folder, retention(2), &BTreeSet::new(), false).expect("prune"),
+        named
+    );
+    prune(folder, retention(0), &BTreeSet::new(), false).expect("prune");
     assert_eq!(
         names(folder),
         [
@@ -305,7 +315,7 @@ fn pruning_keeps_the_newest_that_counts_and_what_is_not_ours() {
             .all(|backup| !backup.verified)
     );
     assert_eq!(
-        prune(folder, retention(0), false).expect("prune"),
+        prune(folder, retention(0), &BTreeSet::new(), false).expect("prune"),
         Vec::<String>::new()
     );
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::holdfastpb::past_client::PastClient;
-use proto::holdfastpb::{PastLogRequest, PastLogResponse};
+use proto::holdfastpb::{PastLogRequest, PastLogResponse, PastPositionRequest};
 use tonic::{Code, Streaming};
 
 use super::{Client, MemberError, refusal};
@@ -16,16 +16,74 @@ pub(crate) struct LogStream<'c> {
     messages: Streaming<PastLogResponse>,
 }
 
+/// Which log a member has, and how far it has applied it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LogPosition {
+    pub(crate) cluster_id: u64,
+    /// `None` with etcd and earlier releases, as the member or as the leader.
+    pub(crate) incarnation: Option<u64>,
+    pub(crate) applied_index: u64,
+    pub(crate) revision: i64,
+    /// On the clock that stamps the entries, in seconds since 1970.
+    pub(crate) now: u64,
+}
+
+impl LogPosition {
+    /// The name of the directory for the backups of this log, and of that for its archive.
+    pub(crate) fn filed_under(&self) -> String {
+        match self.incarnation {
+            Some(incarnation) => format!("{:x}-{incarnation:016x}", self.cluster_id),
+            None => format!("{:x}", self.cluster_id),
+        }
+    }
+}
+
 impl Client {
-    /// Follows the log after an entry with this index and term; 0 if they are unknown.
+    /// Requests the position of the member's log.
+    ///
+    /// # Errors
+    /// When the call fails.
+    pub(crate) fn position(&mut self) -> Result<LogPosition, MemberError> {
+        let mut past = PastClient::new(self.channel.clone());
+        let request = async move { past.position(PastPositionRequest {}).await };
+        match self.call("Past.Position", self.look_limit, request) {
+            Ok(position) => {
+                let header = position.header.unwrap_or_default();
+                Ok(LogPosition {
+                    cluster_id: header.cluster_id,
+                    incarnation: Some(position.incarnation).filter(|it| *it != 0),
+                    applied_index: position.applied_index,
+                    revision: header.revision,
+                    now: position.now,
+                })
+            }
+            // A learner that runs etcd refuses all calls that it does not serve as unavailable.
+            Err(MemberError::Refused { code, message, .. })
+                if code == Code::Unimplemented || message.contains("for learner") =>
+            {
+                let status = self.status()?;
+                Ok(LogPosition {
+                    cluster_id: status.cluster_id,
+                    incarnation: None,
+                    applied_index: status.applied_index,
+                    revision: status.revision,
+                    now: crate::clock::unix_seconds(),
+                })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Follows the log after an entry with this index and checksum; 0 if that is unknown.
     ///
     /// # Errors
     /// When the member does not have the next entry any more, or is not a Holdfast.
-    pub(crate) fn log(&mut self, index: u64, term: u64) -> Result<LogStream<'_>, MemberError> {
+    pub(crate) fn log(&mut self, index: u64, checksum: u32) -> Result<LogStream<'_>, MemberError> {
         let mut past = PastClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         let request = PastLogRequest {
             after_index: index,
-            after_term: term,
+            after_term: 0,
+            after_checksum: checksum,
         };
         let limit = self.look_limit;
         let messages = self.call(CALL, limit, async move { past.log(request).await })?;
@@ -64,6 +122,11 @@ impl LogStream<'_> {
 }
 
 impl MemberError {
+    /// Whether the member no longer has the entries after the caller's, or never had them.
+    pub(crate) fn lacks_entries(&self) -> bool {
+        matches!(self, MemberError::Refused { code, .. } if *code == Code::OutOfRange)
+    }
+
     /// Whether the log has no entry that continues the caller's.
     pub(crate) fn is_other_log(&self) -> bool {
         matches!(

@@ -1,0 +1,249 @@
+//! `provision backup archive`: stores the log of the cluster beside the backups, as it grows.
+//!
+//! It runs on every host. With a bucket, the one whose member leads archives, and another takes over if the archive falls
+//! behind; several at a time do no harm. Without a bucket, each host keeps an archive of its own.
+
+mod session;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::json;
+
+use super::CommandError;
+use super::backup::{Means, Place};
+use super::prepare::{Configuration, WhenMissing, configuration};
+use crate::commands::arguments::Global;
+use crate::exit_code::Exit;
+use crate::maintenance::archive::{self, Chain, Segment};
+use crate::maintenance::{self, ArchiveState, MaintenanceError, catalog};
+use crate::member::{Address, Client, LogPosition};
+use crate::output::{Output, StepStatus};
+use crate::{clock, host, paths};
+
+/// The name of the log lines in the journal.
+const PHASE: &str = "archive";
+/// How often a host that does not archive checks whether its member leads, and how long it waits after a first error.
+const POLL: Duration = Duration::from_millis(500);
+/// How often it looks at the configuration and at the work of other hosts, and records its state.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest pause after an error of the storage.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Another host takes over when the archive is this much more than `interval` behind.
+const TAKEOVER_AFTER: Duration = Duration::from_secs(120);
+/// After failing for this long, the process exits: only a restart of its unit brings new credentials.
+const RESTART_AFTER: Duration = Duration::from_secs(600);
+/// The time to store the rest after SIGTERM.
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Args)]
+pub(crate) struct ArchiveArguments {
+    /// Archive what there is now, then exit
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    place: Place,
+    #[command(flatten)]
+    means: Means,
+}
+
+struct Archiver<'a> {
+    global: &'a Global,
+    configuration: &'a Configuration,
+    arguments: &'a ArchiveArguments,
+    output: &'a Output,
+    is_stopping: Arc<AtomicBool>,
+    state: ArchiveState,
+    /// When this process began to fail.
+    failing: Option<Instant>,
+    /// When it last tried to make a backup, and failed.
+    backup_failed: Option<(Instant, String)>,
+    /// Whether it has reported that old segments cannot be removed.
+    has_reported_pruning: bool,
+}
+
+/// Why a host archives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    /// The archive is its own.
+    Alone,
+    Leader,
+    /// The leader's host does not.
+    Substitute,
+}
+
+pub(super) fn run(
+    global: &Global,
+    configuration: &Configuration,
+    arguments: &ArchiveArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let recorded = maintenance::archive_state(&arguments.means.remembered(paths::ARCHIVE_STATE));
+    let mut archiver = Archiver {
+        global,
+        configuration,
+        arguments,
+        output,
+        is_stopping: host::catch_termination(STOP_TIMEOUT)
+            .map_err(host::file_error("handle", "signals"))?,
+        state: recorded.ok().flatten().unwrap_or_default(),
+        failing: None,
+        backup_failed: None,
+        has_reported_pruning: false,
+    };
+    let mut pause = POLL;
+    loop {
+        let is_last = archiver.is_last_run();
+        let error = match archiver.work() {
+            Ok(()) if is_last || archiver.must_exit() => return Ok(Exit::Done),
+            Ok(()) => continue,
+            Err(error) => error,
+        };
+        // A member that restarts is back in a moment.
+        let is_of_member = matches!(
+            error,
+            CommandError::Maintenance(MaintenanceError::Member(_))
+        );
+        let is_first = archiver.failing.is_none();
+        pause = if is_first || is_of_member {
+            POLL
+        } else {
+            (pause * 2).min(PAUSE_MAX)
+        };
+        archiver.record(0, Some(error.to_string()));
+        if arguments.once
+            || archiver
+                .failing
+                .is_some_and(|it| it.elapsed() > RESTART_AFTER)
+        {
+            return Err(error);
+        }
+        clock::wait_for(pause, || archiver.is_last_run().then_some(()));
+        if is_last || archiver.has_new_configuration() {
+            return Ok(Exit::Done);
+        }
+    }
+}
+
+impl Archiver<'_> {
+    /// Whether to archive what there is now, and exit.
+    fn is_last_run(&self) -> bool {
+        self.arguments.once || self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    fn must_exit(&self) -> bool {
+        self.is_last_run() || self.has_new_configuration()
+    }
+
+    /// Its unit starts it again.
+    fn has_new_configuration(&self) -> bool {
+        configuration(self.global, WhenMissing::Defaults)
+            .is_ok_and(|new| new.spec.backup != self.configuration.spec.backup)
+    }
+
+    /// Waits until it is this host's turn, and archives for as long as it is.
+    fn work(&mut self) -> Result<(), CommandError> {
+        let address = Address::local(&self.configuration.spec);
+        let mut member = maintenance::connect(&address).map_err(MaintenanceError::from)?;
+        match self.await_turn(&mut member)? {
+            Some((role, position)) => session::run(self, member, role, &position),
+            None => Ok(()),
+        }
+    }
+
+    fn await_turn(
+        &mut self,
+        member: &mut Client,
+    ) -> Result<Option<(Role, LogPosition)>, MaintenanceError> {
+        let spec = &self.configuration.spec;
+        let mut head: Option<(String, Segment)> = None;
+        let mut checked: Option<Instant> = None;
+        let began = clock::now();
+        loop {
+            let (status, position) = (member.status()?, member.position()?);
+            let id = position.filed_under();
+            if position.incarnation.is_none() {
+                return Err(MaintenanceError::Refused(
+                    "the log has no times: this member or the leader runs etcd or an earlier release of Holdfast".to_owned(),
+                ));
+            }
+            let is_due = checked.is_none_or(|checked| checked.elapsed() >= CHECK_INTERVAL);
+            if is_due {
+                self.record_incarnation(&position);
+            }
+            if spec.backup.remote.is_none() {
+                return Ok(Some((Role::Alone, position)));
+            }
+            if status.leader_id == Some(status.member_id) || self.is_last_run() {
+                return Ok(Some((Role::Leader, position)));
+            }
+            if is_due {
+                checked = Some(clock::now());
+                let storage = archive::open(&spec.backup, self.arguments.place.folder(spec), &id)?;
+                let newest = match head.take().filter(|(of, _)| *of == id) {
+                    Some((_, head)) => {
+                        let later = storage.list_after(head)?.into_iter().chain([head]);
+                        later.max_by_key(|segment| (segment.end(), segment.last))
+                    }
+                    None => Chain::all(&storage.list()?).last().map(Chain::head),
+                };
+                head = newest.map(|newest| (id, newest));
+                let age = newest.map_or(began.elapsed().as_secs(), |it| {
+                    position.now.saturating_sub(it.end())
+                });
+                let is_complete = newest.is_some_and(|it| it.last >= position.applied_index);
+                let limit = TAKEOVER_AFTER + spec.backup.archive.interval.as_duration();
+                if age > limit.as_secs() && status.leader_id.is_some() && !status.is_learner {
+                    return Ok(Some((Role::Substitute, position)));
+                }
+                self.record(if is_complete { 0 } else { age }, None);
+                if self.has_new_configuration() {
+                    return Ok(None);
+                }
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// After the data is lost, the record tells this host's backups from those of other clusters.
+    fn record_incarnation(&self, position: &LogPosition) {
+        let state = &self.arguments.means.state_dir;
+        if position.revision > 1
+            && let Err(error) = catalog::record_incarnation(state, &position.filed_under())
+        {
+            self.warn(&error.to_string());
+        }
+    }
+
+    /// Records the state for the metrics and for `provision status`. A new problem is also logged.
+    fn record(&mut self, behind_seconds: u64, problem: Option<String>) {
+        let now = clock::unix_seconds();
+        let is_new = self.failing.is_none() || problem != self.state.problem;
+        if let Some(problem) = problem.as_ref().filter(|_| is_new && !self.arguments.once) {
+            self.warn(problem);
+        }
+        self.failing = problem
+            .as_ref()
+            .map(|_| self.failing.unwrap_or_else(clock::now));
+        let failing_since = problem
+            .as_ref()
+            .map(|_| self.state.failing_since.unwrap_or(now));
+        self.state = ArchiveState {
+            unix_seconds: now,
+            behind_seconds: behind_seconds.max(now.saturating_sub(failing_since.unwrap_or(now))),
+            failing_since,
+            problem,
+        };
+        let path = self.arguments.means.remembered(paths::ARCHIVE_STATE);
+        if let Err(error) = maintenance::remember_archive(&path, &self.state) {
+            // The alert fires when the state is old.
+            self.warn(&error.to_string());
+        }
+    }
+
+    fn warn(&self, text: &str) {
+        self.output.log(StepStatus::Warning, PHASE, text, json!({}));
+    }
+}

@@ -1,0 +1,416 @@
+//! Archives the log for as long as that is this host's task.
+
+use std::time::{Duration, Instant};
+
+use proto::holdfastpb::PastMoment;
+use serde_json::json;
+
+use super::super::CommandError;
+use super::super::backup::base_for_archive;
+use super::{Archiver, CHECK_INTERVAL, PHASE, Role};
+use crate::clock;
+use crate::maintenance::archive::{self, Chain, Segment, Storage, Writer};
+use crate::maintenance::catalog::{Base, HostIdentity, Repository};
+use crate::maintenance::{self, MaintenanceError, Meta};
+use crate::member::{Address, Client, LogPosition, MemberError};
+use crate::output::StepStatus;
+
+/// A member sends a message every second or two.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Unstored entries are held in memory up to this size.
+const WAITING_BYTES_MAX: usize = 4 << 20;
+/// After this long without entries, one segment in this time records that there were none.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// How long the last run waits for a quorum to confirm that it has everything.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest time between two rounds of pruning.
+const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+/// Segments that are removed between two messages, so that pruning does not hold up the archive.
+const REMOVALS_MAX: usize = 5;
+/// The pause after a backup has failed: each attempt reads the whole database.
+const BACKUP_RETRY: Duration = Duration::from_secs(1800);
+/// An entry is stamped before it is committed; this covers that time, in seconds.
+const COMMIT_TIME: u64 = 2;
+/// Of the messages of a member that stamps no incarnation.
+const NO_INCARNATION: u64 = 0;
+
+struct Session<'a, 'c> {
+    archiver: &'a mut Archiver<'c>,
+    /// This host's member.
+    member: Client,
+    role: Role,
+    position: &'a LogPosition,
+    storage: &'a Storage<'c>,
+    /// Segments to remove, the oldest last, each with the incarnation that it is filed under.
+    obsolete: Vec<(String, Segment)>,
+    upkeep_due: Instant,
+}
+
+pub(super) fn run(
+    archiver: &mut Archiver<'_>,
+    member: Client,
+    role: Role,
+    position: &LogPosition,
+) -> Result<(), CommandError> {
+    let spec = &archiver.configuration.spec;
+    let directory = archiver.arguments.place.folder(spec);
+    let storage = archive::open(&spec.backup, directory, &position.filed_under())?;
+    let mut session = Session {
+        archiver,
+        member,
+        role,
+        position,
+        storage: &storage,
+        obsolete: Vec::new(),
+        upkeep_due: clock::now(),
+    };
+    let head = Chain::all(&storage.list()?).last().map(Chain::head);
+    let mut writer = match head {
+        Some(head) => Writer::after(&storage, head),
+        None => session.begin(0)?,
+    };
+    let local = Address::local(spec);
+    let lacking = match session.follow(&local, &mut writer) {
+        Err(CommandError::Maintenance(MaintenanceError::Member(error))) if error.is_other_log() => {
+            error
+        }
+        ended => return ended,
+    };
+    // A member that has received a snapshot lacks entries that others still have.
+    if lacking.lacks_entries() && session.fill_from_others(&mut writer)? {
+        return Ok(());
+    }
+    session.archiver.warn(&format!(
+        "the archive ends at entry {}, but {lacking}; times between then and the next backup cannot be restored",
+        writer.head().last
+    ));
+    let mut writer = session.begin(writer.head().end())?;
+    session.follow(&local, &mut writer)
+}
+
+impl<'a, 'c: 'a> Session<'a, 'c> {
+    /// Begins a new chain: at the oldest backup from after the second `end` that the member's log continues, or else now.
+    /// Then its first segment precedes the new backup, so that no snapshot is taken for a storage that accepts nothing.
+    fn begin(&mut self, end: u64) -> Result<Writer<'a>, MaintenanceError> {
+        let position = self.member.position()?;
+        self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
+        let (index, time, base) = match self.continued_backup(end)? {
+            Some((index, meta)) => (index, meta.usable_from() - 1, meta.name),
+            None => (
+                position.applied_index,
+                position.now,
+                "a new backup".to_owned(),
+            ),
+        };
+        let writer = Writer::begin(self.storage, index, time.saturating_sub(COMMIT_TIME))?;
+        let text = format!("the archive begins after entry {index}, with {base}");
+        self.archiver
+            .output
+            .log(StepStatus::Changed, PHASE, &text, json!({}));
+        self.upkeep_due = clock::now();
+        Ok(writer)
+    }
+
+    fn continued_backup(&mut self, end: u64) -> Result<Option<(u64, Meta)>, MaintenanceError> {
+        let spec = &self.archiver.configuration.spec;
+        let directory = self.archiver.arguments.place.folder(spec);
+        let repository =
+            Repository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
+        let keep = spec.backup.archive.keep.as_duration().as_secs();
+        let after = end.max(self.position.now.saturating_sub(keep));
+        for base in repository.incarnation(&self.position.filed_under())?.bases {
+            let Base { meta, remote } = base;
+            let is_candidate =
+                remote.is_some() == spec.backup.remote.is_some() && meta.usable_from() > after + 1;
+            let Some(index @ 1..) = meta.log_index.filter(|_| is_candidate) else {
+                continue;
+            };
+            // If the data directory was rolled back since, the backup's last entry here is younger than the backup.
+            let is_younger = |it: &PastMoment| {
+                it.after_index < index && it.second.cast_unsigned() >= meta.usable_from()
+            };
+            match self
+                .member
+                .log(index - 1, 0)
+                .and_then(|mut log| log.next(SILENCE_MAX))
+            {
+                Ok(first) if first.last_index >= index && !first.moments.iter().any(is_younger) => {
+                    return Ok(Some((index, meta)));
+                }
+                Err(error) if !error.is_other_log() => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(None)
+    }
+
+    fn check_incarnation(&self, found: u64) -> Result<(), MaintenanceError> {
+        if Some(found) == self.position.incarnation {
+            return Ok(());
+        }
+        let text = "the member belongs to a new incarnation of the cluster".to_owned();
+        Err(MaintenanceError::Refused(text))
+    }
+
+    /// Archives from another member, as far as this host's member has got. Returns whether one had the entries.
+    fn fill_from_others(&mut self, writer: &mut Writer<'_>) -> Result<bool, MaintenanceError> {
+        let spec = &self.archiver.configuration.spec;
+        let (own, applied) = (
+            self.member.status()?.member_id,
+            self.member.position()?.applied_index,
+        );
+        let others = self.member.members()?.into_iter().filter(|it| it.id != own);
+        for url in others
+            .flat_map(|other| other.client_urls)
+            .filter_map(|url| url.parse().ok())
+        {
+            let fill = || {
+                let mut source = maintenance::connect(&Address::of(spec, url))?;
+                let head = writer.head();
+                let mut log = source.log(head.last, head.entry_checksum)?;
+                let deadline = clock::now() + SILENCE_MAX;
+                while clock::now() < deadline {
+                    let message = log.next(SILENCE_MAX)?;
+                    self.check_incarnation(message.incarnation)?;
+                    writer.take(message)?;
+                    writer.store()?;
+                    if writer.head().last >= applied {
+                        break;
+                    }
+                }
+                Ok::<_, MaintenanceError>(writer.head().last > head.last)
+            };
+            match fill() {
+                Ok(true) => return Ok(true),
+                Ok(false) | Err(MaintenanceError::Member(_) | MaintenanceError::Refused(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(false)
+    }
+
+    fn follow(&mut self, address: &Address, writer: &mut Writer<'_>) -> Result<(), CommandError> {
+        let interval = self
+            .archiver
+            .configuration
+            .spec
+            .backup
+            .archive
+            .interval
+            .as_duration();
+        let mut source = maintenance::connect(address).map_err(MaintenanceError::from)?;
+        let mut checked_head = writer.head();
+        let log = source.log(checked_head.last, checked_head.entry_checksum);
+        let mut log = log.map_err(MaintenanceError::from)?;
+        let (mut stored, mut changed) = (clock::now(), clock::now());
+        let mut checked: Option<Instant> = None;
+        let mut last_run: Option<(LogPosition, Instant)> = None;
+        loop {
+            let message = match log.next(SILENCE_MAX) {
+                Ok(message) => message,
+                Err(error) => {
+                    writer.store()?;
+                    return Err(MaintenanceError::from(error).into());
+                }
+            };
+            self.check_incarnation(message.incarnation)?;
+            let (last_index, complete_until) = (message.last_index, message.complete_until);
+            let now = clock::now();
+            if !message.entries.is_empty() {
+                changed = now;
+            }
+            writer.take(message)?;
+            let is_idle = now - changed > IDLE_INTERVAL && !writer.has_entries();
+            let due = if is_idle {
+                interval.max(IDLE_INTERVAL)
+            } else {
+                interval
+            };
+            // Messages come once a second, not exactly.
+            if now - stored + Duration::from_millis(500) >= due
+                || writer.waiting_bytes() >= WAITING_BYTES_MAX
+            {
+                writer.store()?;
+                stored = now;
+            }
+            if now >= self.upkeep_due {
+                writer.store()?;
+                self.upkeep()?;
+            }
+            self.remove_obsolete();
+
+            if last_run.is_none() && self.archiver.is_last_run() {
+                last_run = self.member.position().ok().map(|it| (it, clock::now()));
+            }
+            if let Some((end, since)) = &last_run {
+                let is_confirmed =
+                    complete_until > end.now || since.elapsed() > CONFIRMATION_TIMEOUT;
+                if last_index >= end.applied_index && is_confirmed {
+                    return self.finish(writer);
+                }
+            } else if checked.is_none_or(|checked| now - checked >= CHECK_INTERVAL) {
+                checked = Some(now);
+                let is_relieved = self.is_relieved(checked_head, writer)?;
+                checked_head = writer.head();
+                self.record(writer);
+                if is_relieved || self.archiver.has_new_configuration() {
+                    return Ok(writer.store()?);
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self, writer: &mut Writer<'_>) -> Result<(), CommandError> {
+        writer.store()?;
+        self.record(writer);
+        while self.archiver.arguments.once && !self.obsolete.is_empty() {
+            self.remove_obsolete();
+        }
+        let last = writer.head().last;
+        let text = format!("entries up to {last} are in {}", self.storage.shown());
+        let output = self.archiver.output;
+        output.log(StepStatus::Ok, PHASE, &text, json!({ "last": last }));
+        output.result(json!({ "last": last }));
+        Ok(())
+    }
+
+    fn record(&mut self, writer: &Writer<'_>) {
+        let position = self.member.position().ok();
+        position
+            .iter()
+            .for_each(|it| self.archiver.record_incarnation(it));
+        let head = writer.head();
+        let lacking = position.filter(|position| position.applied_index > head.last);
+        let behind = lacking.map_or(0, |position| position.now.saturating_sub(head.end()));
+        let problem = if head.clock.is_none() {
+            Some("the newest entries have no time, because the leader runs etcd or an earlier release".to_owned())
+        } else {
+            self.archiver
+                .backup_failed
+                .as_ref()
+                .map(|(_, why)| why.clone())
+        };
+        self.archiver.record(behind, problem);
+    }
+
+    /// Whether another host archives now. `since` was the head at the previous call.
+    fn is_relieved(
+        &mut self,
+        since: Segment,
+        writer: &mut Writer<'_>,
+    ) -> Result<bool, MaintenanceError> {
+        let own = writer.take_stored();
+        Ok(match self.role {
+            Role::Alone => false,
+            // Without a leader nobody else would. A member that stops ends the stream itself, after its last entries.
+            Role::Leader => (self.member.status().ok())
+                .is_some_and(|it| it.leader_id.is_some_and(|leader| leader != it.member_id)),
+            Role::Substitute => {
+                let is_other =
+                    |it: &Segment| !own.contains(&it.checksum) && it.end() >= self.position.now;
+                self.storage.list_after(since)?.iter().any(is_other)
+            }
+        })
+    }
+
+    /// Makes a backup if the chain has none, or none within `keep`, and finds the segments that are no longer needed.
+    fn upkeep(&mut self) -> Result<(), CommandError> {
+        let Archiver {
+            configuration,
+            arguments,
+            output,
+            ..
+        } = *self.archiver;
+        let spec = &configuration.spec;
+        let keep = spec.backup.archive.keep.as_duration();
+        self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
+        let position = self.member.position().map_err(MaintenanceError::from)?;
+        let since = position.now.saturating_sub(keep.as_secs());
+        let directory = arguments.place.folder(spec);
+        let repository = Repository::open(&spec.backup, directory, output.bar(PHASE))?;
+        let host = HostIdentity::of(
+            Some(&position),
+            spec.data_dir.as_path(),
+            &arguments.means.state_dir,
+        );
+        let mut lineage = repository.lineage(&host)?;
+        // An archive in a bucket must not depend on this host's disk.
+        lineage.retain_bases(|base| base.remote.is_some() == spec.backup.remote.is_some());
+
+        self.obsolete.clear();
+        for incarnation in &lineage.incarnations {
+            // A predecessor that still runs, as the origin of a copy does, prunes its own archive.
+            if incarnation
+                .replaced_at
+                .is_none_or(|at| incarnation.has_ended_by(at))
+            {
+                let all = repository.storage(&incarnation.id)?.list()?;
+                let obsolete = incarnation.obsolete_segments(&all, since).into_iter();
+                self.obsolete
+                    .extend(obsolete.map(|it| (incarnation.id.clone(), it)));
+            }
+        }
+        self.obsolete.reverse();
+
+        let own = lineage.get(&position.filed_under());
+        let newest = own.and_then(|own| own.bases_of(own.chains.last()?).pop());
+        if newest.is_some_and(|(base, _)| base.meta.usable_from() > since) {
+            self.archiver.backup_failed = None;
+            return Ok(());
+        }
+        let failed = &mut self.archiver.backup_failed;
+        if failed
+            .as_ref()
+            .is_none_or(|(at, _)| at.elapsed() >= BACKUP_RETRY)
+        {
+            *failed =
+                match base_for_archive(configuration, &arguments.place, &arguments.means, output) {
+                    Ok(()) => None,
+                    // That says nothing about the next attempt.
+                    Err(error @ CommandError::Member(MemberError::Unreachable { .. })) => {
+                        return Err(error);
+                    }
+                    Err(error @ CommandError::Maintenance(MaintenanceError::Member(_))) => {
+                        return Err(error);
+                    }
+                    Err(error) if arguments.once => return Err(error),
+                    Err(error) => Some((
+                        clock::now(),
+                        format!("the backup that the archive needs has failed: {error}"),
+                    )),
+                };
+        }
+        if failed.is_some() {
+            self.upkeep_due = self.upkeep_due.min(clock::now() + IDLE_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// A bucket may refuse deletes by design, so that is no failure of the archive.
+    fn remove_obsolete(&mut self) {
+        let spec = &self.archiver.configuration.spec;
+        let directory = self.archiver.arguments.place.folder(spec);
+        let count = if spec.backup.remote.is_some() {
+            REMOVALS_MAX
+        } else {
+            100 * REMOVALS_MAX
+        };
+        let now = self
+            .obsolete
+            .split_off(self.obsolete.len().saturating_sub(count));
+        let removed = now.iter().rev().try_for_each(|(id, segment)| {
+            if *id == self.position.filed_under() {
+                self.storage.remove(*segment)
+            } else {
+                archive::open(&spec.backup, directory, id)?.remove(*segment)
+            }
+        });
+        if let Err(error) = removed {
+            self.obsolete.clear();
+            if !std::mem::replace(&mut self.archiver.has_reported_pruning, true) {
+                self.archiver
+                    .warn(&format!("old segments stay in the archive: {error}"));
+            }
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! Chooses the cluster, the backup and the log for a time, and makes a snapshot of that time from them.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::CommandError;
+use super::backup::{Means, SCRATCH};
+use crate::clock::{self, Deadline};
+use crate::host::{LogSources, Replayed, ServerTool, file_error};
+use crate::maintenance::catalog::{Base, HostIdentity, Incarnation, Lineage, Repository, Route};
+use crate::maintenance::{self, MaintenanceError, Meta, Scratch};
+use crate::member::{Address, Client};
+use crate::output::{Output, StepStatus};
+use crate::spec::{ByteSize, Spec};
+
+/// The name of the progress bars.
+const PHASE: &str = "backup";
+/// A member that does not respond in this time counts as stopped.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Enough to read the keys of a large database.
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// What to restore.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Target {
+    /// What the cluster had when this second began.
+    Second(u64),
+    /// Everything that is archived.
+    Latest,
+}
+
+impl Target {
+    pub(super) fn parse(flag: &str, text: &str) -> Result<Target, CommandError> {
+        match text {
+            "latest" => Ok(Target::Latest),
+            _ => Ok(Target::Second(parse_time(flag, text)?)),
+        }
+    }
+}
+
+pub(super) fn parse_time(flag: &str, text: &str) -> Result<u64, CommandError> {
+    let second = moment::parse(text, clock::unix_seconds());
+    second.map_err(|what| CommandError::Usage(format!("{flag} {text}: {what}")))
+}
+
+/// What the operator has asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Choice<'a> {
+    /// The name of the backup to begin with.
+    pub(super) backup: Option<&'a str>,
+    /// The cluster, as `backup list --remote` prints it.
+    pub(super) cluster: Option<&'a str>,
+    pub(super) is_remote_only: bool,
+}
+
+/// The backups and the log that this host can reach.
+pub(super) struct Recovery<'a> {
+    pub(super) repository: Repository<'a>,
+    pub(super) host: HostIdentity,
+    data: &'a Path,
+    tool: ServerTool,
+    output: &'a Output,
+}
+
+/// A verified backup and the log after it.
+pub(super) struct Material {
+    /// Holds the files.
+    pub(super) scratch: Scratch,
+    pub(super) sources: LogSources,
+}
+
+/// A snapshot of a past time.
+pub(super) struct Restored {
+    /// Holds the snapshot.
+    pub(super) scratch: Scratch,
+    pub(super) snapshot: PathBuf,
+    /// The backup that it was made from.
+    pub(super) base: Meta,
+    pub(super) replayed: Replayed,
+}
+
+impl<'a> Recovery<'a> {
+    /// `directory` is that of the backups, `data` that of the member.
+    pub(super) fn open(
+        spec: &'a Spec,
+        (directory, data): (&'a Path, &'a Path),
+        means: &Means,
+        output: &'a Output,
+    ) -> Result<Recovery<'a>, MaintenanceError> {
+        let member = Client::looking(&Address::local(spec), MEMBER_TIMEOUT);
+        let position = member.and_then(|mut member| member.position()).ok();
+        Ok(Recovery {
+            repository: Repository::open(&spec.backup, directory, output.bar(PHASE))?,
+            host: HostIdentity::of(position.as_ref(), data, &means.state_dir),
+            data,
+            tool: means.tool(),
+            output,
+        })
+    }
+
+    /// Whether the host has belonged to a known cluster that stored something. A host that was only set up has not.
+    pub(super) fn has_data(&self, own: &Lineage) -> bool {
+        let is_written = || {
+            let database = self.data.join("member/snap/db");
+            let hash = self.tool.key_hash(&database, None, DATABASE_TIMEOUT);
+            !hash.is_ok_and(|hash| hash.revision <= 1)
+        };
+        own.has_data() || self.host.incarnation.is_some() && is_written()
+    }
+
+    /// The lineage to restore from: the one that is named, or this host's. A host without data takes the only other
+    /// one, unless its own `suffices`.
+    pub(super) fn lineage(
+        &self,
+        choice: Choice<'_>,
+        suffices: impl Fn(&Lineage) -> bool,
+    ) -> Result<Lineage, CommandError> {
+        let repository = &self.repository;
+        let mut lineage = match (choice.cluster, choice.backup) {
+            (None, None) => repository.lineage(&self.host)?,
+            _ => self.named(choice)?,
+        };
+        let is_named = choice.cluster.or(choice.backup).is_some();
+        if !is_named && !suffices(&lineage) && !self.has_data(&lineage) {
+            match &repository.others(&lineage)?[..] {
+                [] => {}
+                [only] => lineage = repository.lineage_of(&only.id)?,
+                several => {
+                    return Err(CommandError::Usage(format!(
+                        "the remote has backups of several clusters; name the backup, or the cluster with --cluster.{}",
+                        newest_of_each(several)
+                    )));
+                }
+            }
+        }
+        lineage.retain_bases(|base| {
+            choice.backup.is_none_or(|name| base.meta.name == name)
+                && (base.remote.is_some() || !choice.is_remote_only)
+        });
+        Ok(lineage)
+    }
+
+    fn named(&self, choice: Choice<'_>) -> Result<Lineage, CommandError> {
+        let mut ids = Vec::from_iter(self.repository.ids()?);
+        if let Some(cluster) = choice.cluster {
+            ids.retain(|id| id == cluster);
+        }
+        if let Some(name) = choice.backup {
+            let mut with_backup = Vec::new();
+            for id in ids {
+                let bases = self.repository.incarnation(&id)?.bases;
+                with_backup.extend(bases.iter().any(|it| it.meta.name == name).then_some(id));
+            }
+            ids = with_backup;
+        }
+        // A name has only the second and the revision, so two clusters can have the same.
+        if ids.len() > 1 {
+            let own = self.repository.lineage(&self.host)?;
+            if let [only] = &Vec::from_iter(ids.iter().filter(|id| own.get(id).is_some()))[..] {
+                return Ok(self.repository.lineage_of(only)?);
+            }
+        }
+        let wanted = choice.backup.or(choice.cluster).unwrap_or_default();
+        match &ids[..] {
+            [only] => Ok(self.repository.lineage_of(only)?),
+            [] => Err(CommandError::Usage(format!(
+                "there is no verified backup for {wanted:?}; see: provision backup list, also with --remote"
+            ))),
+            several => Err(CommandError::Usage(format!(
+                "several clusters have a backup {wanted}; choose one with --cluster: {}",
+                several.join(", ")
+            ))),
+        }
+    }
+
+    /// A refusal because the lineage has nothing suitable. It names the other clusters that have backups.
+    pub(super) fn refusal(&self, mut text: String, lineage: &Lineage) -> CommandError {
+        let others = self.repository.others(lineage).unwrap_or_default();
+        if !others.is_empty() {
+            text.push_str(
+                ". Other clusters are restored only with --cluster or the name of a backup.",
+            );
+            text.push_str(&newest_of_each(&others));
+        }
+        MaintenanceError::Refused(text).into()
+    }
+
+    /// Makes a snapshot of a past time.
+    pub(super) fn restore(
+        &self,
+        target: Target,
+        choice: Choice<'_>,
+        deadline: Deadline,
+    ) -> Result<Restored, CommandError> {
+        let lineage = self.lineage(choice, |own| match target {
+            Target::Second(second) => own.route(second).is_some(),
+            Target::Latest => false,
+        })?;
+        let route = match target {
+            Target::Second(second) => lineage
+                .route(second)
+                .ok_or_else(|| outside(&lineage, second)),
+            Target::Latest => lineage
+                .route_to_end()
+                .ok_or_else(|| "this cluster has no backup".to_owned()),
+        };
+        let route = route.map_err(|why| self.refusal(why, &lineage))?;
+        if route.segments.iter().any(|it| it.legacy_term.is_some()) {
+            let text = "an earlier release wrote this part of the archive: its times are those at which one member applied the changes, which is too late if that member was down";
+            self.output.log(StepStatus::Warning, PHASE, text, json!({}));
+        }
+        Ok(self.replay(&route, target, deadline)?)
+    }
+
+    pub(super) fn replay(
+        &self,
+        route: &Route<'_>,
+        target: Target,
+        deadline: Deadline,
+    ) -> Result<Restored, MaintenanceError> {
+        let Material { scratch, sources } = self.fetch(route, deadline)?;
+        let bar = self.output.bar(PHASE);
+        bar.say("applying the log");
+        let snapshot = scratch.path().join("snapshot.db");
+        let until = match target {
+            Target::Second(second) => Some(second),
+            Target::Latest => None,
+        };
+        let replayed = self
+            .tool
+            .replay(&sources, until, &snapshot, deadline.remaining())?;
+        bar.clear();
+        Ok(Restored {
+            scratch,
+            snapshot,
+            base: route.base.meta.clone(),
+            replayed,
+        })
+    }
+
+    /// Verifies a backup, after downloading it if necessary. The scratch directory has space for `copies` more.
+    pub(super) fn fetch_backup(
+        &self,
+        base: &Base,
+        copies: u64,
+        deadline: Deadline,
+    ) -> Result<(Scratch, PathBuf), MaintenanceError> {
+        let Repository {
+            directory, remote, ..
+        } = &self.repository;
+        let copies = copies + 2 * u64::from(base.remote.is_some());
+        let space = ByteSize::from_bytes(base.meta.size.saturating_mul(copies));
+        let scratch = Scratch::make(directory.join(SCRATCH), space)?;
+        let path = if let Some((remote, backup)) = remote.as_ref().zip(base.remote.as_ref()) {
+            let path = scratch.path().join("base.db");
+            remote.verify(backup, &path, &self.tool, deadline)?;
+            path
+        } else {
+            maintenance::verify(directory, &base.meta.name, &self.tool, deadline)?;
+            directory.join(&base.meta.name).join("snapshot.db")
+        };
+        Ok((scratch, path))
+    }
+
+    pub(super) fn fetch(
+        &self,
+        route: &Route<'_>,
+        deadline: Deadline,
+    ) -> Result<Material, MaintenanceError> {
+        let (scratch, backup) = self.fetch_backup(route.base, 2, deadline)?;
+        let log = scratch.path().join("log");
+        std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;
+        let storage = self.repository.storage(route.id)?;
+        let bar = self.output.bar(PHASE);
+        let last = route.segments.len().saturating_sub(1);
+        for (number, segment) in route.segments.iter().enumerate() {
+            // Of the segments without entries, only the last one adds something.
+            if segment.last >= segment.first || number == last {
+                bar.say(&format!("reading the log archive: {number} of {last}"));
+                let path = log.join(format!("{number:08}.log.gz"));
+                let written = std::fs::write(&path, storage.read(*segment)?);
+                written.map_err(file_error("write", path.display()))?;
+            }
+        }
+        bar.clear();
+        let sources = LogSources {
+            backup,
+            backup_time: route.base.meta.usable_from() - 1,
+            log,
+        };
+        Ok(Material { scratch, sources })
+    }
+}
+
+/// Why a second cannot be restored.
+fn outside(lineage: &Lineage, second: u64) -> String {
+    let spans = lineage.spans();
+    let mut bases = lineage.incarnations.iter().flat_map(|it| &it.bases);
+    let (cause, advice) = match (spans.first(), spans.last()) {
+        _ if !bases.any(|base| base.meta.usable_from() <= second) => {
+            ("there is no backup from before it", "")
+        }
+        (Some(first), _) if second < *first.start() => ("the log archive begins later", ""),
+        (_, Some(last)) if second > *last.end() => (
+            "the log archive ends before it",
+            ". `--at latest` restores all that is archived. If a member still has later changes, start it and run: \
+             provision backup archive --once",
+        ),
+        (Some(_), _) => (
+            "the log archive has a gap there: the archiver did not run, segments are missing, or the leader's \
+             clock was changed",
+            "",
+        ),
+        (None, _) => ("no log archive continues a backup; see backup.archive", ""),
+    };
+    let nearest = moment::timeline::nearest(&spans, second);
+    let time = moment::shown(second);
+    format!("{time} cannot be restored: {cause}; {nearest}; see: provision backup list{advice}")
+}
+
+fn newest_of_each(incarnations: &[Incarnation]) -> String {
+    let mut text = " The newest of each:".to_owned();
+    for (id, base) in incarnations
+        .iter()
+        .filter_map(|it| Some((&it.id, it.bases.last()?)))
+    {
+        // Writing to a String cannot fail.
+        let _ = write!(
+            text,
+            "\n  {}  of cluster {id}, {}",
+            base.meta.name, base.meta.time
+        );
+    }
+    text
+}

@@ -1,0 +1,185 @@
+//! Unbroken sequences of segments, and the seconds that they cover. Pure.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::RangeInclusive;
+
+use moment::timeline::{ClockId, Reading, Timeline};
+
+use super::Segment;
+
+/// Segments of which each continues the one before it.
+#[derive(Clone, Debug)]
+pub(crate) struct Chain {
+    /// Never empty.
+    segments: Vec<Segment>,
+    timeline: Timeline,
+    /// For each reading of the timeline, its second and the position of its segment.
+    readings: Vec<(u64, usize)>,
+}
+
+impl Chain {
+    /// The chains among the segments of one incarnation, the newest last.
+    ///
+    /// Two hosts that archive at the same time continue the same segment, so the segments form trees. All branches of a
+    /// tree have the same entries; the longest one counts.
+    pub(crate) fn all(segments: &[Segment]) -> Vec<Chain> {
+        let (mut legacy, mut linked): (Vec<Segment>, Vec<Segment>) =
+            segments.iter().partition(|it| it.legacy_term.is_some());
+        let by_checksum: HashMap<u64, Segment> =
+            linked.iter().map(|it| (it.checksum, *it)).collect();
+        let continued: HashSet<u64> = linked.iter().map(|it| it.previous).collect();
+        linked.retain(|it| !continued.contains(&it.checksum));
+        linked.sort_by_key(|leaf| std::cmp::Reverse((leaf.last, leaf.end())));
+        let mut visited = HashSet::new();
+        let mut chains = Vec::new();
+        'leaves: for leaf in linked {
+            let mut branch = Vec::new();
+            let mut next = Some(leaf);
+            while let Some(segment) = next {
+                if !visited.insert(segment.checksum) {
+                    continue 'leaves;
+                }
+                branch.push(segment);
+                next = by_checksum.get(&segment.previous).copied();
+            }
+            branch.reverse();
+            chains.push(Chain::of(branch));
+        }
+
+        // Version 2 has only the indexes, and its segments may overlap.
+        legacy.sort();
+        let mut runs: Vec<(u64, Vec<Segment>)> = Vec::new();
+        for segment in legacy {
+            match runs.last_mut() {
+                Some((last, run)) if segment.first <= *last + 1 => {
+                    *last = segment.last.max(*last);
+                    run.push(segment);
+                }
+                _ => runs.push((segment.last, vec![segment])),
+            }
+        }
+        chains.extend(runs.into_iter().map(|(_, run)| Chain::of(run)));
+        chains.sort_by_key(|chain| (chain.head().end(), chain.head().last));
+        chains
+    }
+
+    fn of(segments: Vec<Segment>) -> Chain {
+        let (mut timeline, mut readings) = (Timeline::default(), Vec::new());
+        let mut last = 0;
+        for (position, segment) in segments.iter().enumerate() {
+            let seconds = match (segment.clock, segment.legacy_term) {
+                (None, _) => {
+                    timeline.interrupt();
+                    continue;
+                }
+                (_, None) => vec![segment.from, segment.to],
+                // Its name lacks the time of the first entry. A backup is needed anyway, and sets the lower bound.
+                _ if position == 0 && segment.last < segment.first => vec![0],
+                _ if position == 0 => vec![0, segment.to],
+                _ if segment.last > last && segment.last >= segment.first => vec![segment.to],
+                _ => continue,
+            };
+            last = segment.last;
+            for second in seconds {
+                let clock = segment.clock.unwrap_or(ClockId::LOCAL);
+                timeline.push(Reading { clock, second });
+                readings.push((second, position));
+            }
+        }
+        Chain {
+            segments,
+            timeline,
+            readings,
+        }
+    }
+
+    pub(crate) fn segments(&self) -> &[Segment] {
+        &self.segments
+    }
+
+    /// The segment with the last entry.
+    pub(crate) fn head(&self) -> Segment {
+        let last = self.segments.iter().max_by_key(|segment| segment.last);
+        *last.expect("a chain has segments")
+    }
+
+    pub(crate) fn is_legacy(&self) -> bool {
+        self.segments[0].legacy_term.is_some()
+    }
+
+    /// The seconds whose position in the log is known.
+    pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
+        self.timeline
+            .spans(self.segments[self.segments.len() - 1].until)
+    }
+
+    /// The position of the segment that decides which entries were committed when a second began.
+    pub(crate) fn locate(&self, second: u64) -> Option<usize> {
+        let last = self.segments.len() - 1;
+        let period = self
+            .timeline
+            .locate(second, self.segments[last].until)
+            .ok()?;
+        let next = self.readings[period].iter().find(|it| it.0 >= second);
+        Some(next.map_or(last, |next| next.1))
+    }
+
+    /// The position of the first segment that is needed after a backup with the entry `index`, which was complete
+    /// before the second `time`. `None` if the chain does not continue that backup.
+    pub(crate) fn after_backup(&self, index: u64, time: u64) -> Option<usize> {
+        let position = self.segments.iter().position(|it| it.last >= index)?;
+        let segment = self.segments[position];
+        // After a rollback of the data directory, an older backup has other entries under the same indexes.
+        let is_older = !self.is_legacy() && segment.first <= index && time < segment.from;
+        let is_before_root = segment.previous == 0 && !self.is_legacy() && time < segment.from;
+        (segment.first <= index + 1 && !is_older && !is_before_root).then_some(position)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// The segment after `previous`, with the entries up to `last`, made in these seconds.
+    pub(crate) fn after(previous: Segment, last: u64, (from, to): (u64, u64)) -> Segment {
+        let segment = Segment {
+            first: previous.last + 1,
+            last,
+            clock: Some(ClockId::of_leader(2, 0)),
+            from,
+            to,
+            until: to,
+            previous: previous.checksum,
+            ..Segment::default()
+        };
+        segment.sealed("c", b"")
+    }
+
+    fn spans(segments: &[Segment]) -> Vec<Vec<RangeInclusive<u64>>> {
+        Chain::all(segments).iter().map(Chain::spans).collect()
+    }
+
+    #[test]
+    fn a_missing_or_foreign_segment_breaks_the_chain() {
+        let one = after(Segment::default(), 10, (100, 110));
+        let two = after(one, 20, (111, 120));
+        let three = after(two, 30, (125, 130));
+        assert_eq!(spans(&[one, two, three]), [[101..=130]]);
+        assert_eq!(spans(&[one, three]), [[101..=110], [126..=130]]);
+        let foreign = after(after(Segment::default(), 10, (1, 2)), 20, (111, 120));
+        assert_eq!(spans(&[one, foreign, three]).len(), 3);
+    }
+
+    #[test]
+    fn the_longest_branch_counts() {
+        let one = after(Segment::default(), 10, (100, 110));
+        let abandoned = after(one, 25, (111, 126));
+        let two = after(one, 20, (111, 120));
+        let three = after(two, 30, (125, 130));
+        let chains = Chain::all(&[one, abandoned, two, three]);
+        assert_eq!(chains.len(), 1);
+        assert_eq!(chains[0].segments(), [one, two, three]);
+        let found = [110, 111, 121, 131].map(|second| chains[0].locate(second));
+        assert_eq!(found, [Some(0), Some(1), Some(2), None]);
+    }
+}

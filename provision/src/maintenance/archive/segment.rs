@@ -1,0 +1,170 @@
+//! The names of segments.
+//!
+//! ```text
+//! FIRST-ENTRIES-CLOCK-FROM-SECONDS-UNTIL-ENTRY-PREVIOUS-CHECKSUM.log.gz    see the fields of `Segment`
+//! FIRST-LAST-TERM-TIME.log.gz                                              format version 2, in log/CLUSTER
+//! ```
+//!
+//! `FROM` and `TIME` are in UTC, the rest is hexadecimal. Names are kept short: some stores derive a file name from the
+//! whole key.
+
+use std::fmt;
+
+use moment::timeline::ClockId;
+use sha2::{Digest, Sha256};
+
+use super::super::backup_name::{compact, parse_compact};
+
+const SUFFIX: &str = ".log.gz";
+const NO_CLOCK: &str = "none";
+
+/// A part of the log whose times ascend on one clock. Segments sort by their entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Segment {
+    /// `last + 1` in a segment without entries, which only shows that nothing was written.
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    /// `None` if its requests have no time. Without requests, clock and times continue those of the previous segment.
+    pub(crate) clock: Option<ClockId>,
+    /// The times of its first and last request, in seconds since 1970.
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+    /// No further entry was committed before this second; 0 if that is unknown.
+    pub(crate) until: u64,
+    /// Of the entry `last`, for the member to compare with its log; 0 if it is unknown.
+    pub(crate) entry_checksum: u32,
+    /// The checksum of the segment before it; 0 where the archive begins.
+    pub(crate) previous: u64,
+    /// 48 bits of the SHA-256 of the directory's name, the other fields and the content.
+    pub(crate) checksum: u64,
+    /// Only in format version 2, which has no checksums, and only the time at which one member applied the last entry.
+    pub(crate) legacy_term: Option<u64>,
+}
+
+impl fmt::Display for Segment {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Segment {
+            first,
+            last,
+            from,
+            to,
+            ..
+        } = *self;
+        if let Some(term) = self.legacy_term {
+            return write!(
+                formatter,
+                "{first:016x}-{last:016x}-{term:x}-{}{SUFFIX}",
+                compact(to)
+            );
+        }
+        write!(formatter, "{first:012x}-{:x}-", last + 1 - first)?;
+        match self.clock {
+            Some(clock) => write!(formatter, "{:x}", clock.0)?,
+            None => formatter.write_str(NO_CLOCK)?,
+        }
+        write!(
+            formatter,
+            "-{}-{:x}-{:x}-{:x}-{:x}-{:x}{SUFFIX}",
+            compact(from),
+            to - from,
+            self.until,
+            self.entry_checksum,
+            self.previous,
+            self.checksum
+        )
+    }
+}
+
+impl Segment {
+    /// Parses a name exactly as [`Segment`] writes it; others are not ours.
+    pub(crate) fn parse(name: &str) -> Option<Segment> {
+        let number = |text| u64::from_str_radix(text, 16).ok();
+        let parts: Vec<&str> = name.strip_suffix(SUFFIX)?.split('-').collect();
+        let segment = match parts[..] {
+            [first, last, term, time] => Segment {
+                first: number(first)?,
+                last: number(last)?,
+                clock: Some(ClockId::LOCAL),
+                from: parse_compact(time)?,
+                to: parse_compact(time)?,
+                legacy_term: Some(number(term)?),
+                ..Segment::default()
+            },
+            [
+                first,
+                entries,
+                clock,
+                from,
+                seconds,
+                until,
+                entry,
+                previous,
+                checksum,
+            ] => Segment {
+                first: number(first)?,
+                last: number(first)?
+                    .checked_add(number(entries)?)?
+                    .checked_sub(1)?,
+                clock: number(clock).map(ClockId),
+                from: parse_compact(from)?,
+                to: parse_compact(from)?.checked_add(number(seconds)?)?,
+                until: number(until)?,
+                entry_checksum: u32::from_str_radix(entry, 16).ok()?,
+                previous: number(previous)?,
+                checksum: number(checksum)?,
+                legacy_term: None,
+            },
+            _ => return None,
+        };
+        (segment.to_string() == name).then_some(segment)
+    }
+
+    /// This segment with the checksum that it has with this content, in the directory `cluster`.
+    pub(crate) fn sealed(self, cluster: &str, content: &[u8]) -> Segment {
+        let unsealed = Segment {
+            checksum: 0,
+            ..self
+        };
+        let hash = Sha256::new_with_prefix(format!("{cluster}/{unsealed}"));
+        let hash = hash.chain_update(content).finalize();
+        Segment {
+            checksum: u64::from_be_bytes(*hash.first_chunk().expect("32 bytes")) >> 16,
+            ..self
+        }
+    }
+
+    /// The last second that it says something about.
+    pub(crate) fn end(&self) -> u64 {
+        self.to.max(self.until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_both_formats_read_back_and_others_are_ignored() {
+        let old = "0000000000000001-0000000000001234-11-20260131T020000Z.log.gz";
+        let parsed = Segment::parse(old).expect("version 2");
+        assert_eq!((parsed.last, parsed.to), (0x1234, 1_769_824_800));
+        for clock in [None, Some(ClockId::of_leader(2, 1))] {
+            let segment = Segment {
+                clock,
+                legacy_term: None,
+                ..parsed
+            };
+            let sealed = segment.sealed("a-1", b"content");
+            assert_eq!(Segment::parse(&sealed.to_string()), Some(sealed));
+            assert_ne!(sealed, segment.sealed("a-2", b"content"));
+            assert_ne!(sealed, segment.sealed("a-1", b"other"));
+        }
+        for other in [
+            "0000000000000001-0000000000001234-11-20260131T020000Z.log",
+            "1-1234-11-20260131T020000Z.log.gz",
+            "notes",
+        ] {
+            assert_eq!(Segment::parse(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Where the segments are: in the bucket of the backups, or without one in their directory.
+
+use std::fs;
+use std::io::{ErrorKind, Read, Write};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::super::MaintenanceError;
+use super::super::remote::open_store;
+use super::Segment;
+use crate::encryption::{self, EncryptionError};
+use crate::host::{
+    Ownership, file_error, give_to_owner_of, parent_dir, read_secret, replace_file, sync_parent,
+};
+use crate::spec::{Backup, Remote};
+use crate::store::{Object, Store};
+
+/// The directory of all logs, beside the backups.
+const DIRECTORY: &str = "log";
+const ENCRYPTED: &str = ".age";
+
+/// The segments of one incarnation.
+pub(crate) struct Storage<'s> {
+    cluster: String,
+    location: Location<'s>,
+}
+
+enum Location<'s> {
+    Directory(PathBuf),
+    Bucket(Box<Bucket<'s>>),
+}
+
+/// Segments in a bucket, encrypted like the backups there.
+struct Bucket<'s> {
+    store: Store,
+    remote: &'s Remote,
+    prefix: String,
+}
+
+/// The segments that are filed under `cluster`. `directory` is that of the backups.
+///
+/// # Errors
+/// When the credentials of the remote cannot be read.
+pub(crate) fn open<'s>(
+    backup: &'s Backup,
+    directory: &Path,
+    cluster: &str,
+) -> Result<Storage<'s>, MaintenanceError> {
+    let Some(remote) = &backup.remote else {
+        return Ok(Storage::local(directory, cluster));
+    };
+    Ok(Storage {
+        cluster: cluster.to_owned(),
+        location: Location::Bucket(Box::new(Bucket {
+            store: open_store(remote)?,
+            prefix: format!("{}{DIRECTORY}/{cluster}/", remote.prefix),
+            remote,
+        })),
+    })
+}
+
+impl Storage<'_> {
+    pub(super) fn local(directory: &Path, cluster: &str) -> Storage<'static> {
+        Storage {
+            cluster: cluster.to_owned(),
+            location: Location::Directory(directory.join(DIRECTORY).join(cluster)),
+        }
+    }
+
+    /// The location, to show to the operator.
+    pub(crate) fn shown(&self) -> String {
+        match &self.location {
+            Location::Directory(path) => format!("{}/", path.display()),
+            Location::Bucket(bucket) => format!("{}/{}", bucket.store.shown(), bucket.prefix),
+        }
+    }
+
+    /// All segments, ordered by their entries.
+    pub(crate) fn list(&self) -> Result<Vec<Segment>, MaintenanceError> {
+        match &self.location {
+            Location::Directory(path) => match fs::read_dir(path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+                entries => {
+                    let entries = entries.map_err(file_error("read", path.display()))?;
+                    let name = |entry: fs::DirEntry| entry.file_name().into_string().ok();
+                    Ok(parse(entries.filter_map(|entry| name(entry.ok()?))))
+                }
+            },
+            Location::Bucket(bucket) => Ok(bucket.parse(&bucket.store.list(&bucket.prefix)?)),
+        }
+    }
+
+    /// The segments whose names sort after that of `segment`. In a bucket this is one request, not one per thousand.
+    pub(crate) fn list_after(&self, segment: Segment) -> Result<Vec<Segment>, MaintenanceError> {
+        let mut segments = match &self.location {
+            Location::Directory(_) => self.list()?,
+            Location::Bucket(bucket) => {
+                let key = bucket.key(segment, false);
+                bucket.parse(&bucket.store.list_after(&bucket.prefix, &key)?)
+            }
+        };
+        let name = segment.to_string();
+        segments.retain(|other| other.to_string() > name);
+        Ok(segments)
+    }
+
+    /// Stores a segment, durably and completely or not at all. Returns it with its checksum.
+    pub(super) fn put(
+        &self,
+        segment: Segment,
+        content: &[u8],
+    ) -> Result<Segment, MaintenanceError> {
+        let segment = segment.sealed(&self.cluster, content);
+        match &self.location {
+            Location::Directory(path) => {
+                if !path.exists() {
+                    fs::create_dir_all(path).map_err(file_error("create", path.display()))?;
+                    // Root may run the archiver by hand; the unit must be able to continue.
+                    let logs = parent_dir(path);
+                    give_to_owner_of(logs, parent_dir(logs))?;
+                    sync_parent(path)?;
+                    sync_parent(logs)?;
+                }
+                let file = path.join(segment.to_string());
+                replace_file(&file, content, Ownership::of_the_folder(&file, 0o600)?)?;
+            }
+            Location::Bucket(bucket) => bucket.put(segment, content)?,
+        }
+        Ok(segment)
+    }
+
+    /// The compressed content of a segment, verified.
+    pub(crate) fn read(&self, segment: Segment) -> Result<Vec<u8>, MaintenanceError> {
+        let content = match &self.location {
+            Location::Directory(path) => {
+                let path = path.join(segment.to_string());
+                Some(fs::read(&path).map_err(file_error("read", path.display()))?)
+            }
+            Location::Bucket(bucket) => bucket.read(segment)?,
+        };
+        let is_intact = |content: &[u8]| {
+            segment.legacy_term.is_some() || segment.sealed(&self.cluster, content) == segment
+        };
+        let problem = match content {
+            Some(content) if is_intact(&content) => return Ok(content),
+            Some(_) => {
+                "has a wrong checksum: it is damaged, or from another cluster. Move it away, and `provision backup \
+                 list` shows what can be restored without it"
+            }
+            None => "was removed meanwhile; run the command again",
+        };
+        let text = format!("{}{segment} {problem}", self.shown());
+        Err(MaintenanceError::Refused(text))
+    }
+
+    /// Removes a segment; does nothing if it does not exist.
+    pub(crate) fn remove(&self, segment: Segment) -> Result<(), MaintenanceError> {
+        match &self.location {
+            Location::Directory(path) => {
+                let path = path.join(segment.to_string());
+                match fs::remove_file(&path) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                    removed => Ok(removed.map_err(file_error("remove", path.display()))?),
+                }
+            }
+            Location::Bucket(bucket) => match bucket.find(segment)? {
+                Some((key, _)) => Ok(bucket.store.remove(&key)?),
+                None => Ok(()),
+            },
+        }
+    }
+}
+
+fn parse(names: impl Iterator<Item = impl AsRef<str>>) -> Vec<Segment> {
+    let mut segments: Vec<Segment> = names.filter_map(|it| Segment::parse(it.as_ref())).collect();
+    segments.sort();
+    segments.dedup();
+    segments
+}
+
+impl Bucket<'_> {
+    fn key(&self, segment: Segment, is_encrypted: bool) -> String {
+        let suffix = if is_encrypted { ENCRYPTED } else { "" };
+        format!("{}{segment}{suffix}", self.prefix)
+    }
+
+    fn encrypts(&self) -> bool {
+        !self.remote.encrypt_to.is_empty()
+    }
+
+    fn parse(&self, objects: &[Object]) -> Vec<Segment> {
+        let names = objects
+            .iter()
+            .filter_map(|it| it.key.strip_prefix(&self.prefix));
+        parse(names.map(|name| name.strip_suffix(ENCRYPTED).unwrap_or(name)))
+    }
+
+    /// The key of a segment, and whether it is encrypted: the recipients may have been set or removed since.
+    fn find(&self, segment: Segment) -> Result<Option<(String, bool)>, MaintenanceError> {
+        for is_encrypted in [self.encrypts(), !self.encrypts()] {
+            let key = self.key(segment, is_encrypted);
+            if self.store.size(&key)?.is_some() {
+                return Ok(Some((key, is_encrypted)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn put(&self, segment: Segment, content: &[u8]) -> Result<(), MaintenanceError> {
+        let content = if self.encrypts() {
+            let sealed = encryption::encrypt(&self.remote.encrypt_to, Vec::new());
+            let sealed = sealed.and_then(|mut writer| {
+                writer.write_all(content)?;
+                writer.finish()
+            });
+            sealed.map_err(|error| EncryptionError::NotEncrypted(error.to_string()))?
+        } else {
+            content.to_vec()
+        };
+        let key = self.key(segment, self.encrypts());
+        Ok(self.store.put(&key, Bytes::from(content))?)
+    }
+
+    fn read(&self, segment: Segment) -> Result<Option<Vec<u8>>, MaintenanceError> {
+        let Some((key, is_encrypted)) = self.find(segment)? else {
+            return Ok(None);
+        };
+        let mut content = Vec::new();
+        self.store.read(&key, |part| {
+            content.extend_from_slice(part);
+            Ok(())
+        })?;
+        if !is_encrypted {
+            return Ok(Some(content));
+        }
+        let identity = self.remote.identity.as_ref();
+        let identity = read_secret(identity.ok_or(EncryptionError::IdentityMissing)?)?;
+        let mut plain = Vec::new();
+        let read = encryption::decrypt(&content[..], &identity)?.read_to_end(&mut plain);
+        read.map_err(|error| EncryptionError::NotDecrypted(error.to_string()))?;
+        Ok(Some(plain))
+    }
+}

@@ -1,0 +1,69 @@
+//! Which incarnations a host belongs to.
+
+use std::path::Path;
+
+use super::super::MaintenanceError;
+use super::super::runs::read_history;
+use crate::host::{Ownership, replace_file};
+use crate::member::LogPosition;
+
+/// In the directory of the maintenance state.
+const RECORD: &str = "incarnations.json";
+/// Older ones are still found through the backups of their successors.
+const RECORDED_MAX: usize = 16;
+
+/// What a host knows about its cluster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HostIdentity {
+    /// What the backups of the running member are filed under.
+    pub(crate) running: Option<String>,
+    /// The incarnation of the member, running or not.
+    pub(crate) incarnation: Option<u64>,
+    /// Earlier ones.
+    pub(super) recorded: Vec<String>,
+}
+
+impl HostIdentity {
+    /// `position` is that of the member, if it responds.
+    pub(crate) fn of(position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
+        // The server's file begins with the number.
+        let stored = std::fs::read_to_string(data.join("member/incarnation")).unwrap_or_default();
+        let stored = u64::from_str_radix(stored.split(' ').next().unwrap_or_default(), 16);
+        HostIdentity {
+            running: position.map(LogPosition::filed_under),
+            incarnation: match position {
+                Some(position) => position.incarnation,
+                None => stored.ok().filter(|incarnation| *incarnation != 0),
+            },
+            recorded: recorded_incarnations(state),
+        }
+    }
+}
+
+/// The incarnations with data that this host has been part of. Without the record, fewer backups are chosen unasked.
+pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
+    read_history(&state.join(RECORD))
+        .ok()
+        .flatten()
+        .unwrap_or_default()
+}
+
+/// Adds to [`recorded_incarnations`].
+///
+/// # Errors
+/// When the record cannot be written.
+pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), MaintenanceError> {
+    let mut ids = recorded_incarnations(state);
+    if ids.iter().any(|known| known == id) {
+        return Ok(());
+    }
+    ids.push(id.to_owned());
+    let ids = &ids[ids.len().saturating_sub(RECORDED_MAX)..];
+    let path = state.join(RECORD);
+    let text = serde_json::to_vec(ids).expect("strings serialize");
+    Ok(replace_file(
+        &path,
+        &text,
+        Ownership::of_the_folder(&path, 0o640)?,
+    )?)
+}

@@ -1,0 +1,229 @@
+//! What can be restored. `backup list`, `restore`, retention, `status`, the drill and the archiver all ask here.
+//!
+//! Backups and log are filed by incarnation, as `CLUSTER-INCARNATION`, or as `CLUSTER` if the member had none. A host's
+//! *lineage* is its present incarnation and those that it has replaced. Others in the same bucket are never chosen
+//! unasked, except on a host without data when there is only one.
+
+mod host;
+mod incarnation;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
+pub(crate) use incarnation::{Base, Incarnation, Route};
+
+use super::archive::{self, Chain, Storage};
+use super::{BackupInfo, MaintenanceError, RemoteBackups};
+use crate::progress::Bar;
+use crate::spec::Backup;
+
+/// How long an incarnation may seem to outlive the start of its successor, in seconds: clocks differ.
+const OVERLAP_MAX: u64 = 60;
+
+/// The places of backups and log: a directory, and perhaps a bucket.
+pub(crate) struct Repository<'a> {
+    settings: &'a Backup,
+    pub(crate) directory: &'a Path,
+    pub(crate) remote: Option<RemoteBackups<'a>>,
+    local: Vec<BackupInfo>,
+}
+
+/// Incarnations of which each has replaced the one before it.
+#[derive(Debug, Default)]
+pub(crate) struct Lineage {
+    /// The oldest first.
+    pub(crate) incarnations: Vec<Incarnation>,
+}
+
+impl<'a> Repository<'a> {
+    /// Lists the directory, and reads the credentials of the bucket.
+    pub(crate) fn open(
+        settings: &'a Backup,
+        directory: &'a Path,
+        bar: Bar,
+    ) -> Result<Repository<'a>, MaintenanceError> {
+        let remote = settings.remote.as_ref();
+        Ok(Repository {
+            settings,
+            directory,
+            remote: remote.map(|it| RemoteBackups::open(it, bar)).transpose()?,
+            local: if directory.exists() {
+                super::list(directory)?
+            } else {
+                Vec::new()
+            },
+        })
+    }
+
+    pub(crate) fn storage(&self, id: &str) -> Result<Storage<'a>, MaintenanceError> {
+        archive::open(self.settings, self.directory, id)
+    }
+
+    fn local_ids(&self) -> impl Iterator<Item = String> {
+        let backups = self.local.iter().filter_map(BackupInfo::verified_meta);
+        backups.map(super::Meta::filed_under)
+    }
+
+    /// The incarnations that have backups here.
+    pub(crate) fn ids(&self) -> Result<BTreeSet<String>, MaintenanceError> {
+        let remote = self.remote.as_ref().map(RemoteBackups::clusters);
+        let remote = remote.transpose()?.unwrap_or_default();
+        Ok(self.local_ids().chain(remote).collect())
+    }
+
+    /// The verified backups and the log of one incarnation.
+    pub(crate) fn incarnation(&self, id: &str) -> Result<Incarnation, MaintenanceError> {
+        let remote = self.remote.as_ref().map(|remote| remote.list(Some(id)));
+        let remote = remote.transpose()?.unwrap_or_default().into_iter();
+        let remote = remote
+            .filter(|backup| backup.verified)
+            .filter_map(|backup| {
+                Some(Base {
+                    meta: backup.meta.clone()?,
+                    remote: Some(backup),
+                })
+            });
+        let local = self.local.iter().filter_map(BackupInfo::verified_meta);
+        let local = local
+            .filter(|meta| meta.filed_under() == id)
+            .map(|meta| Base {
+                meta: meta.clone(),
+                remote: None,
+            });
+        let chains = Chain::all(&self.storage(id)?.list()?);
+        Ok(Incarnation::new(id, remote.chain(local).collect(), chains))
+    }
+
+    /// The lineage of this host.
+    pub(crate) fn lineage(&self, host: &HostIdentity) -> Result<Lineage, MaintenanceError> {
+        let current = match (&host.running, host.incarnation) {
+            (Some(id), _) => Some(id.clone()),
+            (None, Some(incarnation)) => {
+                let suffix = format!("-{incarnation:016x}");
+                let known = self.ids()?.into_iter().chain(host.recorded.iter().cloned());
+                known.into_iter().find(|id| id.ends_with(&suffix))
+            }
+            (None, None) => None,
+        };
+        let ids = self.local_ids().chain(host.recorded.iter().cloned());
+        let incarnations = self.with_predecessors(ids.chain(current.clone()).collect())?;
+        let began = host.incarnation.map(incarnation::start_of);
+        Ok(Lineage::of(incarnations, current.as_deref(), began))
+    }
+
+    /// An incarnation that the operator has named, and those that it has replaced.
+    pub(crate) fn lineage_of(&self, id: &str) -> Result<Lineage, MaintenanceError> {
+        let incarnations = self.with_predecessors(vec![id.to_owned()])?;
+        Ok(Lineage::of(incarnations, Some(id), None))
+    }
+
+    fn with_predecessors(
+        &self,
+        mut open: Vec<String>,
+    ) -> Result<Vec<Incarnation>, MaintenanceError> {
+        let mut found: Vec<Incarnation> = Vec::new();
+        while let Some(id) = open.pop() {
+            if found.iter().all(|known| known.id != id) {
+                let incarnation = self.incarnation(&id)?;
+                open.extend(incarnation.predecessors().cloned());
+                found.push(incarnation);
+            }
+        }
+        Ok(found)
+    }
+
+    /// The newest incarnation of each other cluster that has backups here.
+    pub(crate) fn others(&self, own: &Lineage) -> Result<Vec<Incarnation>, MaintenanceError> {
+        let ids = self.ids()?.into_iter().filter(|id| own.get(id).is_none());
+        let all: Vec<Incarnation> = ids
+            .map(|id| self.incarnation(&id))
+            .collect::<Result<_, _>>()?;
+        Ok(not_replaced(all))
+    }
+}
+
+/// A cluster that was copied to another one and still runs was not replaced.
+fn not_replaced(mut all: Vec<Incarnation>) -> Vec<Incarnation> {
+    let is_replaced = |old: &Incarnation| {
+        let replaces = |new: &Incarnation| {
+            new.predecessors().any(|id| *id == old.id) && old.has_ended_by(new.start())
+        };
+        all.iter().any(replaces)
+    };
+    let replaced: Vec<String> = all
+        .iter()
+        .filter(|it| is_replaced(it))
+        .map(|it| it.id.clone())
+        .collect();
+    all.retain(|it| !it.bases.is_empty() && !replaced.contains(&it.id));
+    all
+}
+
+impl Lineage {
+    /// `began` is the start of the host's present incarnation, which may have no files yet.
+    fn of(
+        mut incarnations: Vec<Incarnation>,
+        current: Option<&str>,
+        began: Option<u64>,
+    ) -> Lineage {
+        let is_current = |it: &Incarnation| Some(it.id.as_str()) == current;
+        incarnations.sort_by_key(|it| (is_current(it), it.start()));
+        let mut next = began.filter(|_| current.is_none());
+        for incarnation in incarnations.iter_mut().rev() {
+            incarnation.replaced_at = next;
+            next = Some(incarnation.start())
+                .filter(|start| *start < u64::MAX)
+                .or(next);
+        }
+        Lineage { incarnations }
+    }
+
+    pub(crate) fn get(&self, id: &str) -> Option<&Incarnation> {
+        self.incarnations.iter().find(|it| it.id == id)
+    }
+
+    /// Leaves out backups.
+    pub(crate) fn retain_bases(&mut self, keep: impl Fn(&Base) -> bool) {
+        for incarnation in &mut self.incarnations {
+            incarnation.bases.retain(&keep);
+        }
+    }
+
+    /// Whether a backup has more than an empty store.
+    pub(crate) fn has_data(&self) -> bool {
+        let mut bases = self.incarnations.iter().flat_map(|it| &it.bases);
+        bases.any(|base| base.meta.revision > 1)
+    }
+
+    /// The seconds that can be restored, ascending.
+    pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
+        moment::timeline::merge(self.incarnations.iter().flat_map(Incarnation::spans))
+    }
+
+    /// How to restore a second. There is a route for each second of [`Lineage::spans`].
+    pub(crate) fn route(&self, second: u64) -> Option<Route<'_>> {
+        self.incarnations
+            .iter()
+            .rev()
+            .find_map(|it| it.route(second))
+    }
+
+    /// How to restore the newest data.
+    pub(crate) fn route_to_end(&self) -> Option<Route<'_>> {
+        self.incarnations
+            .iter()
+            .rev()
+            .find_map(Incarnation::route_to_end)
+    }
+
+    pub(crate) fn newest_backup(&self) -> Option<&Base> {
+        self.incarnations
+            .iter()
+            .rev()
+            .find_map(Incarnation::newest_backup)
+    }
+}

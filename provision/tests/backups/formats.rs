@@ -1,0 +1,73 @@
+//! Data that earlier releases have stored.
+//!
+//! `formats/version-2.tar.gz` has the data directory, the backup and the log archive of one member, all written by commit
+//! 202616c on 2026-12-26 (UTC): the key `base`; the backup at 01:33:57; `key` with the values 1, 2 and 3 at 01:34:08,
+//! :10 and :11; then, not archived, authentication for `root:root` and the key `signed` at :13.
+
+use std::process::Command;
+
+use serde_json::json;
+
+use crate::disaster::{NAME, run};
+use crate::ground::{Host, free_port, start, tool};
+
+#[test]
+fn data_backups_and_archives_of_version_2_open_and_restore() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let archive = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/formats/version-2.tar.gz"
+    );
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xzf", archive, "-C"])
+        .arg(directory.path());
+    assert!(tar.status().expect("tar runs").success());
+    let (data, port) = (directory.path().join("data"), free_port());
+
+    // The second start reads what the first has migrated.
+    for _ in 0..2 {
+        let member = start(&data, "n1", port, &[]);
+        let as_root =
+            |arguments: &[&str]| tool(&member, &[arguments, &["--user=root:root"]].concat());
+        let history =
+            crate::ground::wait_for("the member", || as_root(&["history", "signed"]).ok());
+        let change = &history["changes"][0];
+        assert_eq!(
+            (&change["time"], &change["user"]),
+            (&json!("2026-12-26T01:34:13Z"), &json!("root"))
+        );
+        let plan = as_root(&["undo", "key", "--to=2026-12-26T01:34:10Z"]).expect("a plan");
+        assert_eq!(plan["to_revision"], 3);
+    }
+
+    let url = format!("http://127.0.0.1:{port}");
+    let host = Host::at(&url, "n1", "[backup]\narchive = { enabled = true }");
+    std::fs::rename(directory.path().join("backups"), host.backups()).expect("moved");
+    let listed = host.backup("list", &[]).expect(0);
+    assert_eq!(
+        listed.result()["archive"],
+        json!(["2026-12-26T01:34:02Z", "2026-12-26T01:34:11Z"])
+    );
+    run(
+        &host,
+        "restore",
+        &data,
+        &["--at=2026-12-26T01:34:14Z", "--plan"],
+    )
+    .expect(8);
+    for (at, value) in [
+        ("2026-12-26T01:34:05Z", None),
+        ("2026-12-26T01:34:11Z", Some("2")),
+        ("latest", Some("3")),
+    ] {
+        run(&host, "restore", &data, &["--at", at, "--confirm", NAME]).expect(0);
+        let member = start(&data, "n1", port, &[]);
+        member.leader();
+        assert_eq!(member.get("base"), Some(b"0".to_vec()));
+        assert_eq!(
+            member.get("key").as_deref(),
+            value.map(str::as_bytes),
+            "{at}"
+        );
+    }
+}

@@ -1,0 +1,456 @@
+//! `undo` and `restore --at` against a model of what a client was acknowledged, on three members with faults.
+//!
+//! `TEST_SEED` chooses other faults, and `RECOVERY_FAULTS` more of them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use nix::sys::signal::Signal;
+use proto::etcdserverpb::cluster_client::ClusterClient;
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, MemberAddRequest, MemberListRequest, MemberRemoveRequest,
+    MoveLeaderRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+
+use crate::archive::{Archiver, next_second, now};
+use crate::disaster::{NAME, run};
+use crate::ground::{Host, Member, call, cluster, free_port, start, tool, wait_for};
+use crate::store::{SECRET, Store, credentials};
+
+/// Seconds that the archive keeps: short enough that it is pruned during the test.
+const KEEP: u64 = 16;
+/// Counts the writes, so that a write that is sent again has no second effect.
+const COUNTER: &str = "/model/counter";
+
+type Keys = BTreeMap<String, String>;
+
+struct Random(u64);
+
+impl Random {
+    fn below(&mut self, limit: usize) -> usize {
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % limit
+    }
+}
+
+/// One write of the only client.
+struct Write {
+    sent: Duration,
+    acknowledged: Duration,
+    /// After it.
+    keys: Keys,
+}
+
+#[derive(Default)]
+struct Model(Vec<Write>);
+
+fn wall() -> Duration {
+    UNIX_EPOCH.elapsed().expect("a clock after 1970")
+}
+
+impl Model {
+    /// Writes through any member, until one has acknowledged it.
+    fn write(&mut self, urls: &[String], random: &mut Random) {
+        let mut keys = self
+            .0
+            .last()
+            .map(|last| last.keys.clone())
+            .unwrap_or_default();
+        let (key, number) = (format!("/model/{}", random.below(12)), self.0.len() + 1);
+        let put = |key: &str| {
+            Request::RequestPut(PutRequest {
+                key: key.to_owned().into(),
+                value: number.to_string().into(),
+                ..Default::default()
+            })
+        };
+        let change = if random.below(4) == 0 {
+            keys.remove(&key);
+            Request::RequestDeleteRange(DeleteRangeRequest {
+                key: key.into(),
+                ..Default::default()
+            })
+        } else {
+            keys.insert(key.clone(), number.to_string());
+            put(&key)
+        };
+        keys.insert(COUNTER.to_owned(), number.to_string());
+        let request = TxnRequest {
+            compare: vec![Compare {
+                key: COUNTER.into(),
+                result: CompareResult::Equal.into(),
+                target: CompareTarget::Version.into(),
+                target_union: Some(TargetUnion::Version(
+                    i64::try_from(number - 1).expect("few"),
+                )),
+                ..Default::default()
+            }],
+            success: [put(COUNTER), change]
+                .map(|it| RequestOp { request: Some(it) })
+                .into(),
+            failure: Vec::new(),
+        };
+        let sent = wall();
+        wait_for("a write", || {
+            let url = &urls[random.below(urls.len())];
+            call(url, async |channel| {
+                KvClient::new(channel).txn(request.clone()).await
+            })
+            .ok()
+        });
+        let acknowledged = wall();
+        self.0.push(Write {
+            sent,
+            acknowledged,
+            keys,
+        });
+    }
+
+    /// Everything that was acknowledged before the second must be there, and nothing that was sent later.
+    #[track_caller]
+    fn check(&self, second: u64, found: &Keys, what: &str) {
+        let time = Duration::from_secs(second);
+        let least = self.0.iter().filter(|it| it.acknowledged < time).count();
+        let most = self.0.iter().filter(|it| it.sent < time).count();
+        let number: usize = found
+            .get(COUNTER)
+            .map_or(0, |it| it.parse().expect("a number"));
+        assert!(
+            (least..=most).contains(&number),
+            "{what} at {second}: write {number}, not {least} to {most}"
+        );
+        let expected = number.checked_sub(1).map(|last| self.0[last].keys.clone());
+        assert_eq!(*found, expected.unwrap_or_default(), "{what} at {second}");
+    }
+}
+
+fn keys_at(member: &Member, revision: i64) -> Keys {
+    let request = RangeRequest {
+        key: "/model/".into(),
+        range_end: "/model0".into(),
+        revision,
+        ..Default::default()
+    };
+    let read = || {
+        call(&member.url, async |channel| {
+            KvClient::new(channel).range(request.clone()).await
+        })
+        .ok()
+    };
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let pairs = wait_for("a read", read).kvs.into_iter();
+    pairs
+        .map(|pair| (text(&pair.key), text(&pair.value)))
+        .collect()
+}
+
+/// A host with its member and its archiver.
+struct Node {
+    name: String,
+    host: Host,
+    member: Member,
+    archiver: Archiver,
+}
+
+/// Small logs, so that a member that was away receives a snapshot.
+fn flags(peer: &str, initial: &str, state: &str) -> Vec<(&'static str, String)> {
+    let flags = [
+        ("listen-peer-urls", peer),
+        ("initial-advertise-peer-urls", peer),
+        ("initial-cluster", initial),
+        ("initial-cluster-state", state),
+        ("snapshot-count", "20"),
+        ("snapshot-catchup-entries", "5"),
+        ("strict-reconfig-check", "false"),
+    ];
+    flags.map(|(flag, value)| (flag, value.to_owned())).into()
+}
+
+struct Rig {
+    directory: PathBuf,
+    settings: String,
+    nodes: Vec<Node>,
+    replaced: usize,
+}
+
+impl Rig {
+    fn node(&self, name: &str, port: u16, flags: &[(&str, String)]) -> Node {
+        let member = start(&self.directory.join(name), name, port, flags);
+        let host = Host::named(&member, name, &self.settings);
+        Node {
+            name: name.to_owned(),
+            archiver: Archiver::start(&host),
+            host,
+            member,
+        }
+    }
+
+    fn start(&mut self) {
+        let peers = ["a", "b", "c"].map(|name| (name, format!("http://127.0.0.1:{}", free_port())));
+        let initial = peers
+            .each_ref()
+            .map(|(name, peer)| format!("{name}={peer}"))
+            .join(",");
+        for (name, peer) in peers {
+            let node = self.node(name, free_port(), &flags(&peer, &initial, "new"));
+            self.nodes.push(node);
+        }
+    }
+
+    /// A new host takes the place of one: no data, no backups, no state.
+    fn replace(&mut self, place: usize) {
+        let (id, port) = (
+            self.nodes[place].member.id(),
+            self.nodes[place].member.port(),
+        );
+        drop(self.nodes.remove(place));
+        let url = &self.nodes[0].member.url;
+        let peer = format!("http://127.0.0.1:{}", free_port());
+        let members = wait_for("the change of the members", || {
+            let list = MemberListRequest { linearizable: true };
+            let listed = call(url, async |it| {
+                ClusterClient::new(it).member_list(list).await
+            });
+            let members = listed.ok()?.members;
+            if members.iter().any(|member| member.id == id) {
+                let remove = MemberRemoveRequest { id };
+                drop(call(url, async |it| {
+                    ClusterClient::new(it).member_remove(remove).await
+                }));
+            } else if members.len() == 2 {
+                let add = MemberAddRequest {
+                    peer_urls: vec![peer.clone()],
+                    is_learner: false,
+                };
+                drop(call(url, async |it| {
+                    ClusterClient::new(it).member_add(add).await
+                }));
+            } else {
+                return Some(members);
+            }
+            None
+        });
+        self.replaced += 1;
+        let name = format!("new-{}", self.replaced);
+        let entry = |member: &proto::etcdserverpb::Member| {
+            let known = Some(&member.name).filter(|name| !name.is_empty());
+            format!("{}={}", known.unwrap_or(&name), member.peer_urls[0])
+        };
+        let initial = members.iter().map(entry).collect::<Vec<_>>().join(",");
+        let node = self.node(&name, port, &flags(&peer, &initial, "existing"));
+        self.nodes.insert(place, node);
+    }
+
+    /// One fault, after which all three members serve again.
+    fn inject(&mut self, kind: usize, random: &mut Random) {
+        let leader = self.nodes[0].member.leader();
+        let leads = self
+            .nodes
+            .iter()
+            .position(|node| node.member.id() == leader);
+        let place = leads
+            .filter(|_| random.below(2) == 0)
+            .unwrap_or_else(|| random.below(3));
+        let downtime = Duration::from_millis(500 + random.below(2_000) as u64);
+        eprintln!(
+            "{}: fault {kind} on {}, leader {leads:?}",
+            now(),
+            self.nodes[place].name
+        );
+        let node = &mut self.nodes[place];
+        match kind {
+            0 | 1 => {
+                node.member.end([Signal::SIGKILL, Signal::SIGTERM][kind]);
+                std::thread::sleep(downtime);
+                node.member.restart();
+            }
+            2 => {
+                node.member.signal(Signal::SIGSTOP);
+                std::thread::sleep(downtime);
+                node.member.signal(Signal::SIGCONT);
+            }
+            3 => self.replace(place),
+            4 => {
+                let url = &self.nodes[leads.unwrap_or(0)].member.url;
+                let target_id = self.nodes[(leads.unwrap_or(0) + 1) % 3].member.id();
+                let request = MoveLeaderRequest { target_id };
+                drop(call(url, async |it| {
+                    MaintenanceClient::new(it).move_leader(request).await
+                }));
+            }
+            5 => {
+                let node = &mut self.nodes[leads.unwrap_or(place)];
+                node.archiver.end(Signal::SIGKILL);
+                std::thread::sleep(downtime);
+                node.archiver = Archiver::start(&node.host);
+            }
+            // The archiver may hold the lock, or have made a backup of the same name.
+            _ => drop(["create", "prune"].map(|word| node.host.backup(word, &[]))),
+        }
+        for node in &self.nodes {
+            keys_at(&node.member, 0);
+        }
+    }
+}
+
+fn number_from(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |it| it.parse().expect("a number"))
+}
+
+/// Writes during the faults. Returns the first second that the archive offers.
+fn write_with_faults(rig: &mut Rig, model: &mut Model, random: &mut Random) -> u64 {
+    wait_for("the archive", || {
+        rig.nodes[0].host.spans(&["--remote"]).pop()
+    });
+    let first = next_second();
+    let urls: Vec<String> = rig.nodes.iter().map(|it| it.member.url.clone()).collect();
+    let mut own = Random(random.below(1 << 30) as u64);
+    let has_ended = AtomicBool::new(false);
+    // Every kind once in seven, in random order.
+    let mut kinds: Vec<usize> = (0..number_from("RECOVERY_FAULTS", 8) as usize)
+        .map(|it| (it + 3) % 7)
+        .collect();
+    std::thread::scope(|scope| {
+        let faults = scope.spawn(|| {
+            while !kinds.is_empty() {
+                rig.inject(kinds.swap_remove(random.below(kinds.len())), random);
+                next_second();
+            }
+            has_ended.store(true, Ordering::Relaxed);
+        });
+        while !has_ended.load(Ordering::Relaxed) && !faults.is_finished() {
+            model.write(&urls, &mut own);
+            let pause = if own.below(60) == 0 {
+                1_500
+            } else {
+                own.below(40)
+            };
+            std::thread::sleep(Duration::from_millis(pause as u64));
+        }
+    });
+    first
+}
+
+#[test]
+fn undo_and_restore_return_what_was_acknowledged() {
+    let seed = number_from("TEST_SEED", 36);
+    eprintln!("TEST_SEED={seed}");
+    let mut random = Random(seed);
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = Store::plain();
+    let section = store.section(&credentials(directory.path(), SECRET), "");
+    let settings = format!(
+        "[backup]\narchive = {{ enabled = true, interval = \"1s\", keep = \"{KEEP}s\" }}\n{section}"
+    );
+    let mut rig = Rig {
+        directory: directory.path().to_owned(),
+        settings: settings.clone(),
+        nodes: Vec::new(),
+        replaced: 0,
+    };
+    rig.start();
+    wait_for("the archive", || {
+        rig.nodes[0].host.spans(&["--remote"]).pop()
+    });
+    let neighbour = cluster(directory.path(), &["neighbour"]).remove(0);
+    neighbour.fill(3, 10);
+    let neighbour_host = Host::of(&neighbour, &settings);
+    let _neighbour_archiver = Archiver::start(&neighbour_host);
+
+    let mut model = Model::default();
+    let first = write_with_faults(&mut rig, &mut model, &mut random);
+    let last = next_second();
+    for node in &mut rig.nodes {
+        node.archiver.end(Signal::SIGTERM);
+    }
+    let kept_from = first.max(now() - KEEP);
+
+    // No refusal is allowed, except for what was pruned.
+    for second in first..=last {
+        let at = format!("@{second}");
+        for node in &rig.nodes {
+            let plan = tool(&node.member, &["undo", "/model/", "--prefix", "--to", &at]);
+            let revision = plan.expect("no refusal")["to_revision"]
+                .as_i64()
+                .expect("a revision");
+            model.check(
+                second,
+                &keys_at(&node.member, revision),
+                &format!("undo through {}", node.name),
+            );
+        }
+        let node = &rig.nodes[random.below(3)];
+        let plan = run(
+            &node.host,
+            "restore",
+            &node.member.data,
+            &["--at", &at, "--plan"],
+        );
+        if plan.code == 8 && second < kept_from {
+            assert!(plan.text().contains("nearest restorable time"), "{plan:?}");
+            continue;
+        }
+        let revision = plan.expect(4).result()["revision"]
+            .as_i64()
+            .expect("a revision");
+        model.check(
+            second,
+            &keys_at(&node.member, revision),
+            &format!("restore on {}", node.name),
+        );
+    }
+    let mut any_second = || kept_from + random.below((last - kept_from + 1) as usize) as u64;
+    let second = any_second();
+    let undo = [
+        "undo",
+        "/model/",
+        "--prefix",
+        "--yes",
+        "--to",
+        &format!("@{second}"),
+    ];
+    tool(&rig.nodes[1].member, &undo).expect("undone");
+    model.check(second, &keys_at(&rig.nodes[2].member, 0), "undo");
+
+    // Two attempts from the first cluster, then a second of each attempt.
+    let Node {
+        host, mut member, ..
+    } = rig.nodes.swap_remove(0);
+    drop(rig);
+    host.configure(&settings.replace(&format!("{KEEP}s"), "1d"));
+    let mut attempts = Vec::new();
+    let restore = |member: &mut Member, second: u64| {
+        member.end(Signal::SIGKILL);
+        run(
+            &host,
+            "restore",
+            &member.data,
+            &["--at", &format!("@{second}"), "--confirm", NAME],
+        )
+        .expect(0);
+        member.restart();
+        keys_at(member, 0)
+    };
+    let second = any_second();
+    for count in [2, 4] {
+        model.check(second, &restore(&mut member, second), "restore");
+        host.backup("archive", &["--once"]).expect(0);
+        member.fill(count, 1);
+        host.backup("archive", &["--once"]).expect(0);
+        attempts.push((*host.spans(&[]).last().expect("a span").end(), count));
+    }
+    for (end, count) in attempts {
+        model.check(second, &restore(&mut member, end), "restore of a restore");
+        let found = (0..4).filter(|number| member.get(&format!("key-{number}")).is_some());
+        assert_eq!(found.count(), count as usize);
+    }
+}
