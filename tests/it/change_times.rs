@@ -103,9 +103,12 @@ async fn a_forced_cluster_is_a_new_incarnation_and_time_under_etcd_is_unknown() 
     assert_eq!(revision_at(&member, during).await, Err(PastUnknown::Gap));
     assert_eq!(incarnation(member.client()).await, first);
 
+    // Other members may have acknowledged writes in this second.
+    let (unseen, _) = write_and_wait(&member).await;
     let forced = Member::start_on(Product::Holdfast, member.kill(), &["--force-new-cluster"]).await;
     let second = incarnation(forced.client()).await;
     assert!(second != 0 && second != first);
+    assert_eq!(revision_at(&forced, unseen).await, Err(PastUnknown::Gap));
     let member = Member::start_on(Product::Holdfast, forced.kill(), &[]).await;
     assert_eq!(incarnation(member.client()).await, second);
 }

@@ -164,14 +164,14 @@ impl Archiver<'_> {
         loop {
             let (status, position) = (member.status()?, member.position()?);
             let id = position.filed_under();
+            let is_due = checked.is_none_or(|checked| checked.elapsed() >= CHECK_INTERVAL);
+            if is_due {
+                self.record_incarnation(&position);
+            }
             if position.incarnation.is_none() {
                 return Err(MaintenanceError::Refused(
                     "the log has no times: this member or the leader runs etcd or an earlier release of Holdfast".to_owned(),
                 ));
-            }
-            let is_due = checked.is_none_or(|checked| checked.elapsed() >= CHECK_INTERVAL);
-            if is_due {
-                self.record_incarnation(&position);
             }
             if spec.backup.remote.is_none() {
                 return Ok(Some((Role::Alone, position)));
@@ -210,9 +210,7 @@ impl Archiver<'_> {
     /// After the data is lost, the record tells this host's backups from those of other clusters.
     fn record_incarnation(&self, position: &LogPosition) {
         let state = &self.arguments.means.state_dir;
-        if position.revision > 1
-            && let Err(error) = catalog::record_incarnation(state, &position.filed_under())
-        {
+        if let Err(error) = catalog::record_incarnation(state, &position.filed_under()) {
             self.warn(&error.to_string());
         }
     }

@@ -33,6 +33,9 @@ pub(crate) struct UndoArguments {
     /// Execute the plan that was made at this revision: keys that were written later are skipped
     #[arg(long, value_name = "N")]
     plan_revision: Option<u64>,
+    /// Take the keys from this cluster's archive, as `provision backup list --remote` names it
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
     /// Make the changes without asking
     #[arg(long)]
     yes: bool,
@@ -58,7 +61,8 @@ pub(super) fn run(
     })?;
     let lineage = recovery.repository.lineage(&recovery.host)?;
     let choice = Choice {
-        cluster: Some(own).filter(|_| lineage.route(second).is_none()),
+        cluster: (arguments.cluster.as_deref())
+            .or(Some(own).filter(|_| lineage.route(second).is_none())),
         ..Choice::default()
     };
     let deadline = Deadline::within(spec.backup.timeout.as_duration());

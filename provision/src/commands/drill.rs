@@ -116,10 +116,16 @@ fn try_newest(
             // Never that of another cluster, if this one is known.
             let member = maintenance::connect(&Address::local(spec));
             let running = member.and_then(|mut member| member.position()).ok();
-            let own = newest
-                .map(Meta::filed_under)
-                .or(running.map(|it| it.filed_under()));
-            let there = remote.list(own.as_deref())?;
+            let running = running.map(|it| it.filed_under());
+            let mut there = remote.list(
+                running
+                    .as_deref()
+                    .or(newest.map(Meta::filed_under).as_deref()),
+            )?;
+            // Just after a restore, the present incarnation has no backup yet.
+            if let Some(newest) = newest.filter(|_| !there.iter().any(|backup| backup.verified)) {
+                there = remote.list(Some(&newest.filed_under()))?;
+            }
             let Some(backup) = there.iter().rev().find(|backup| backup.verified) else {
                 return Err(MaintenanceError::NoBackup(remote.shown()));
             };

@@ -203,9 +203,10 @@ impl<'a> Recovery<'a> {
             Target::Second(second) => lineage
                 .route(second)
                 .ok_or_else(|| outside(&lineage, second)),
-            Target::Latest => lineage
-                .route_to_end()
-                .ok_or_else(|| "this cluster has no backup".to_owned()),
+            Target::Latest => lineage.route_to_end().map_err(|why| {
+                let nearest = moment::timeline::nearest(&lineage.spans(), u64::MAX);
+                format!("the newest data cannot be restored: {why}; {nearest}")
+            }),
         };
         let route = route.map_err(|why| self.refusal(why, &lineage))?;
         if route.segments.iter().any(|it| it.legacy_term.is_some()) {
@@ -275,15 +276,19 @@ impl<'a> Recovery<'a> {
         std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;
         let storage = self.repository.storage(route.id)?;
         let bar = self.output.bar(PHASE);
-        let last = route.segments.len().saturating_sub(1);
-        for (number, segment) in route.segments.iter().enumerate() {
-            // Of the segments without entries, only the last one adds something.
-            if segment.last >= segment.first || number == last {
-                bar.say(&format!("reading the log archive: {number} of {last}"));
-                let path = log.join(format!("{number:08}.log.gz"));
-                let written = std::fs::write(&path, storage.read(*segment)?);
-                written.map_err(file_error("write", path.display()))?;
-            }
+        // Of the segments without entries, only the last one adds something.
+        let mut segments = route.segments.clone();
+        segments.retain(|it| it.first <= it.last || Some(it) == route.segments.last());
+        segments.extend(&route.duplicates);
+        segments.sort_by_key(|it| (it.first, it.last));
+        for (number, segment) in segments.iter().enumerate() {
+            bar.say(&format!(
+                "reading the log archive: {number} of {}",
+                segments.len()
+            ));
+            let path = log.join(format!("{number:08}.log.gz"));
+            let written = std::fs::write(&path, storage.read(*segment)?);
+            written.map_err(file_error("write", path.display()))?;
         }
         bar.clear();
         let sources = LogSources {
@@ -299,19 +304,23 @@ impl<'a> Recovery<'a> {
 fn outside(lineage: &Lineage, second: u64) -> String {
     let spans = lineage.spans();
     let mut bases = lineage.incarnations.iter().flat_map(|it| &it.bases);
+    let has_later_log = lineage
+        .incarnations
+        .iter()
+        .any(|it| it.has_log_from(second));
     let (cause, advice) = match (spans.first(), spans.last()) {
         _ if !bases.any(|base| base.meta.usable_from() <= second) => {
             ("there is no backup from before it", "")
         }
         (Some(first), _) if second < *first.start() => ("the log archive begins later", ""),
-        (_, Some(last)) if second > *last.end() => (
+        (_, Some(last)) if second > *last.end() && !has_later_log => (
             "the log archive ends before it",
             ". `--at latest` restores all that is archived. If a member still has later changes, start it and run: \
              provision backup archive --once",
         ),
         (Some(_), _) => (
-            "the log archive has a gap there: the archiver did not run, segments are missing, or the leader's \
-             clock was changed",
+            "the log archive has a gap there: the archiver did not run, segments are missing or from a copy of the \
+             data directory, the leader's clock was changed, or the leader ran etcd or an earlier release",
             "",
         ),
         (None, _) => ("no log archive continues a backup; see backup.archive", ""),

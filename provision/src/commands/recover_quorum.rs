@@ -17,6 +17,7 @@ use super::split_check;
 use crate::clock::Deadline;
 use crate::commands::arguments::Global;
 use crate::exit_code::Exit;
+use crate::maintenance::catalog::{HostIdentity, record_incarnation};
 use crate::maintenance::{self, Folders, MaintenanceError};
 use crate::output::{Output, StepStatus};
 use crate::spec::Spec;
@@ -102,7 +103,16 @@ pub(crate) fn run(
     let name = OwnUrls::of(&spec)?.name;
     let log = copy.join("log");
     bar.say("removing the other members from the member's data");
+    let state = &arguments.means.state_dir;
+    let ended = HostIdentity::of(None, here.data_dir(), state).incarnation;
     let status = maintenance::force_alone(folders, &name, before, &log, &tool, deadline)?;
+    // Its archive may have writes that this member has missed.
+    if let Some(ended) = ended
+        && let Err(error) =
+            record_incarnation(state, &format!("{:x}-{ended:016x}", status.cluster_id))
+    {
+        output.log(StepStatus::Warning, PHASE, &error.to_string(), json!({}));
+    }
     bar.clear();
     let text = format!(
         "member {:x} of cluster {:x} is now the only member, at revision {}",

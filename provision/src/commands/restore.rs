@@ -87,6 +87,13 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
+    if let Some(at) = arguments
+        .at
+        .as_ref()
+        .filter(|_| arguments.initial_cluster.is_some())
+    {
+        refuse_relative(at)?;
+    }
     let here = MemberHere::of(&spec, &arguments.service)?;
     let _host = if arguments.plan {
         None
@@ -217,6 +224,18 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
+/// Hosts that restore different seconds form no cluster.
+fn refuse_relative(at: &str) -> Result<(), CommandError> {
+    let now = crate::clock::unix_seconds();
+    match (moment::parse(at, now), moment::parse(at, now + 1)) {
+        (Ok(second), Ok(later)) if second != later => Err(CommandError::Usage(format!(
+            "--at {at} is another second on each host; with --initial-cluster, use on all of them: --at {}",
+            moment::shown(second)
+        ))),
+        _ => Ok(()),
+    }
+}
+
 fn show_plan(
     spec: &Spec,
     arguments: &RestoreArguments,
@@ -305,6 +324,10 @@ fn choose(
                 "there is no backup {name:?} in {}; see: provision backup list",
                 folder.display()
             )),
+            None if spec.backup.remote.is_some() => {
+                let location = format!("{} (--remote restores from the bucket)", folder.display());
+                MaintenanceError::NoBackup(location).into()
+            }
             None => MaintenanceError::NoBackup(folder.display().to_string()).into(),
         });
     };
@@ -315,6 +338,18 @@ fn choose(
         ByteSize::from_bytes(backup.size).rounded()
     ));
     let meta = maintenance::verify(folder, &backup.name, &tool, deadline)?;
+    let host = catalog::HostIdentity::of(None, here.data_dir(), &arguments.means.state_dir);
+    if host
+        .incarnation
+        .is_some_and(|own| meta.incarnation != Some(format!("{own:016x}")))
+    {
+        let text = format!(
+            "{} is of cluster {}, not of the member's present incarnation; see: provision backup list, also with --remote",
+            backup.name,
+            meta.filed_under()
+        );
+        output.log(StepStatus::Warning, PHASE, &text, json!({}));
+    }
     Ok(Chosen {
         snapshot: folder.join(&backup.name).join("snapshot.db"),
         shown: backup.name.clone(),

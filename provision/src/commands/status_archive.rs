@@ -88,7 +88,7 @@ fn archive(spec: &Spec) -> Result<Result<String, String>, MaintenanceError> {
         .filter(|it| it.replaced_at.is_none());
     let Some(span) = current.and_then(|current| current.spans().pop()) else {
         return Ok(Err(format!(
-            "no time of the present cluster can be restored yet; {ADVICE}"
+            "no time of this member's incarnation of the cluster can be restored; {ADVICE}"
         )));
     };
     let (from, until) = (moment::shown(*span.start()), moment::shown(*span.end()));

@@ -12,6 +12,7 @@ mod times;
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use consensus::{Entry, EntryKind};
@@ -33,6 +34,8 @@ pub(crate) struct Chronicle {
     pub(crate) incarnation: Incarnation,
     /// The end of the log at startup. Entries up to there were committed at some earlier time.
     recovered_index: u64,
+    /// The term of the last entry with a stamp.
+    stamped_term: AtomicU64,
     /// The index and the revision of the last snapshot that was received.
     snapshots: watch::Sender<Option<(u64, i64)>>,
 }
@@ -61,6 +64,7 @@ impl Chronicle {
             authors: Authors::open(disk.clone(), directory),
             incarnation: Incarnation::open(disk.clone(), directory, found.last_index),
             recovered_index: found.last_index,
+            stamped_term: AtomicU64::new(0),
             snapshots: watch::Sender::new(None),
         }
     }
@@ -71,8 +75,11 @@ impl Chronicle {
             return;
         }
         let index = entry.index.0;
+        let mut begins_incarnation = false;
         let time = match stamp::read(&entry.data) {
             Some(stamp) => {
+                let term_before = self.stamped_term.swap(entry.term.0, Ordering::Relaxed);
+                begins_incarnation = stamp.is_proposal && term_before != entry.term.0;
                 self.incarnation.note(&stamp, index);
                 stamp::reading(&stamp, entry.term.0)
             }
@@ -82,12 +89,16 @@ impl Chronicle {
             },
             None => return,
         };
-        self.times.note(Batch {
+        let batch = Batch {
             time,
             last_index: index,
             revision_before,
             last_revision,
-        });
+        };
+        if begins_incarnation {
+            self.times.note_incarnation(batch);
+        }
+        self.times.note(batch);
     }
 
     /// A leader's snapshot has replaced the entries up to `index`.

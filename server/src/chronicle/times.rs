@@ -28,6 +28,8 @@ const READ_RECORDS: u64 = 1 << 14;
 const NAME: &str = "times";
 /// The files of format version 2.
 const NAME_V2: &str = "moments";
+/// The clock of a record without entries that marks the start of an incarnation.
+const NEW_INCARNATION: ClockId = ClockId(u64::MAX);
 
 /// Consecutive entries with the same time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,6 +92,20 @@ impl Times {
             Some(joined) => *waiting.last_mut().expect("it was joined") = joined,
             None => waiting.push(batch),
         }
+    }
+
+    /// An incarnation begins with these entries. A cluster that was forced from a member that was behind lacks changes
+    /// from the time before them.
+    pub(super) fn note_incarnation(&self, first: Batch) {
+        self.note(Batch {
+            time: Reading {
+                clock: NEW_INCARNATION,
+                ..first.time
+            },
+            last_index: first.last_index - 1,
+            last_revision: first.revision_before,
+            ..first
+        });
     }
 
     /// Writes what was noted.
@@ -219,8 +235,11 @@ impl Stored {
             let end = self.table.len().min(place + READ_RECORDS);
             for batch in self.table.read(place..end)? {
                 let pair = before.zip(batch);
-                if pair.is_none_or(|(before, batch)| before.last_revision != batch.revision_before)
-                {
+                if pair.is_none_or(|(before, batch)| {
+                    // The first incarnation after an upgrade loses nothing.
+                    let is_forced = batch.time.clock == NEW_INCARNATION && !before.is_local();
+                    is_forced || before.last_revision != batch.revision_before
+                }) {
                     self.timeline.interrupt();
                 }
                 // A damaged record keeps its number, as a period without seconds.

@@ -31,6 +31,8 @@ const REMOVALS_MAX: usize = 5;
 const BACKUP_RETRY: Duration = Duration::from_secs(1800);
 /// An entry is stamped before it is committed; this covers that time, in seconds.
 const COMMIT_TIME: u64 = 2;
+/// After a change of the leader, the previous archiver stops within two checks.
+const CONTESTED_CHECKS: u32 = 3;
 /// Of the messages of a member that stamps no incarnation.
 const NO_INCARNATION: u64 = 0;
 
@@ -44,6 +46,8 @@ struct Session<'a, 'c> {
     /// Segments to remove, the oldest last, each with the incarnation that it is filed under.
     obsolete: Vec<(String, Segment)>,
     upkeep_due: Instant,
+    /// Consecutive checks that have found new segments of another host.
+    contested: u32,
 }
 
 pub(super) fn run(
@@ -63,11 +67,11 @@ pub(super) fn run(
         storage: &storage,
         obsolete: Vec::new(),
         upkeep_due: clock::now(),
+        contested: 0,
     };
-    let head = Chain::all(&storage.list()?).last().map(Chain::head);
-    let mut writer = match head {
-        Some(head) => Writer::after(&storage, head),
-        None => session.begin(0)?,
+    let mut writer = match Chain::all(&storage.list()?).pop() {
+        Some(chain) if chain.diverged_at().is_none() => Writer::after(&storage, chain.head()),
+        diverged => session.begin(diverged.map_or(0, |chain| chain.head().end()))?,
     };
     let local = Address::local(spec);
     let lacking = match session.follow(&local, &mut writer) {
@@ -276,14 +280,13 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
 
     fn record(&mut self, writer: &Writer<'_>) {
         let position = self.member.position().ok();
-        position
-            .iter()
-            .for_each(|it| self.archiver.record_incarnation(it));
         let head = writer.head();
         let lacking = position.filter(|position| position.applied_index > head.last);
         let behind = lacking.map_or(0, |position| position.now.saturating_sub(head.end()));
         let problem = if head.clock.is_none() {
             Some("the newest entries have no time, because the leader runs etcd or an earlier release".to_owned())
+        } else if self.contested >= CONTESTED_CHECKS {
+            Some("another host keeps writing to this archive; if it runs a copy of this cluster's data, start it once with --force-new-cluster, and restart this archiver".to_owned())
         } else {
             self.archiver
                 .backup_failed
@@ -300,17 +303,20 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
         writer: &mut Writer<'_>,
     ) -> Result<bool, MaintenanceError> {
         let own = writer.take_stored();
-        Ok(match self.role {
-            Role::Alone => false,
-            // Without a leader nobody else would. A member that stops ends the stream itself, after its last entries.
-            Role::Leader => (self.member.status().ok())
-                .is_some_and(|it| it.leader_id.is_some_and(|leader| leader != it.member_id)),
-            Role::Substitute => {
-                let is_other =
-                    |it: &Segment| !own.contains(&it.checksum) && it.end() >= self.position.now;
-                self.storage.list_after(since)?.iter().any(is_other)
-            }
-        })
+        if self.role == Role::Alone {
+            return Ok(false);
+        }
+        let recent = clock::unix_seconds().saturating_sub(2 * CHECK_INTERVAL.as_secs());
+        let is_other =
+            |it: &Segment| !own.contains(&it.checksum) && it.end() >= recent.max(self.position.now);
+        let has_other = self.storage.list_after(since)?.iter().any(is_other);
+        self.contested = if has_other { self.contested + 1 } else { 0 };
+        if self.role == Role::Substitute {
+            return Ok(has_other);
+        }
+        // Without a leader nobody else would. A member that stops ends the stream itself, after its last entries.
+        let status = self.member.status().ok();
+        Ok(status.is_some_and(|it| it.leader_id.is_some_and(|leader| leader != it.member_id)))
     }
 
     /// Makes a backup if the chain has none, or none within `keep`, and finds the segments that are no longer needed.

@@ -7,6 +7,9 @@ use moment::timeline::{ClockId, Reading, Timeline};
 
 use super::Segment;
 
+/// Seconds from the stamp of an entry to its commit, at most, while a quorum confirms reads.
+const COMMIT_TIME_MAX: u64 = 5;
+
 /// Segments of which each continues the one before it.
 #[derive(Clone, Debug)]
 pub(crate) struct Chain {
@@ -15,13 +18,17 @@ pub(crate) struct Chain {
     timeline: Timeline,
     /// For each reading of the timeline, its second and the position of its segment.
     readings: Vec<(u64, usize)>,
+    /// The segments of shorter branches.
+    branches: Vec<Segment>,
+    /// The second after which a branch contradicts this chain.
+    diverged_at: Option<u64>,
 }
 
 impl Chain {
     /// The chains among the segments of one incarnation, the newest last.
     ///
-    /// Two hosts that archive at the same time continue the same segment, so the segments form trees. All branches of a
-    /// tree have the same entries; the longest one counts.
+    /// Two hosts that archive at the same time continue the same segment, so the segments form trees. The longest branch
+    /// counts. The others have the same entries, unless a copy of the data directory has run beside the original.
     pub(crate) fn all(segments: &[Segment]) -> Vec<Chain> {
         let (mut legacy, mut linked): (Vec<Segment>, Vec<Segment>) =
             segments.iter().partition(|it| it.legacy_term.is_some());
@@ -30,20 +37,23 @@ impl Chain {
         let continued: HashSet<u64> = linked.iter().map(|it| it.previous).collect();
         linked.retain(|it| !continued.contains(&it.checksum));
         linked.sort_by_key(|leaf| std::cmp::Reverse((leaf.last, leaf.end())));
-        let mut visited = HashSet::new();
-        let mut chains = Vec::new();
-        'leaves: for leaf in linked {
+        // For each visited segment, the number of its chain.
+        let mut visited: HashMap<u64, usize> = HashMap::new();
+        let mut chains: Vec<Chain> = Vec::new();
+        for leaf in linked {
             let mut branch = Vec::new();
             let mut next = Some(leaf);
-            while let Some(segment) = next {
-                if !visited.insert(segment.checksum) {
-                    continue 'leaves;
-                }
+            while let Some(segment) = next.filter(|it| !visited.contains_key(&it.checksum)) {
                 branch.push(segment);
                 next = by_checksum.get(&segment.previous).copied();
             }
             branch.reverse();
-            chains.push(Chain::of(branch));
+            let number = next.map_or(chains.len(), |fork| visited[&fork.checksum]);
+            visited.extend(branch.iter().map(|segment| (segment.checksum, number)));
+            match next {
+                Some(fork) => chains[number].add_branch(fork, branch),
+                None => chains.push(Chain::of(branch)),
+            }
         }
 
         // Version 2 has only the indexes, and its segments may overlap.
@@ -90,7 +100,45 @@ impl Chain {
             segments,
             timeline,
             readings,
+            branches: Vec::new(),
+            diverged_at: None,
         }
+    }
+
+    fn add_branch(&mut self, fork: Segment, branch: Vec<Segment>) {
+        let start = self.segments.partition_point(|it| it.last < fork.last);
+        let own = &self.segments[start..];
+        // One side has a later entry from a time in which the other had none, or both have different last entries.
+        let contradicts = |claims: &[Segment], other: &[Segment]| {
+            claims.iter().any(|claim| {
+                let later = other.partition_point(|it| it.first <= claim.last);
+                let mut requests = other[later..]
+                    .iter()
+                    .filter(|it| it.to > claim.to && it.first <= it.last);
+                let is_early = requests
+                    .next()
+                    .is_some_and(|it| it.to + COMMIT_TIME_MAX < claim.until);
+                let differs = other[..later].last().is_some_and(|it| {
+                    let checksums = [it.entry_checksum, claim.entry_checksum];
+                    it.last == claim.last && checksums[0] != checksums[1] && !checksums.contains(&0)
+                });
+                is_early || differs
+            })
+        };
+        if contradicts(&branch, own) || contradicts(own, &branch) {
+            self.diverged_at = Some(self.diverged_at.unwrap_or(u64::MAX).min(fork.end()));
+        }
+        self.branches.extend(branch);
+    }
+
+    /// The segments of shorter branches. Only their content shows for certain whether they agree with the chain.
+    pub(crate) fn branches(&self) -> &[Segment] {
+        &self.branches
+    }
+
+    /// The second after which two different logs were written to this chain.
+    pub(crate) fn diverged_at(&self) -> Option<u64> {
+        self.diverged_at
     }
 
     pub(crate) fn segments(&self) -> &[Segment] {
@@ -168,6 +216,18 @@ pub(crate) mod tests {
         assert_eq!(spans(&[one, three]), [[101..=110], [126..=130]]);
         let foreign = after(after(Segment::default(), 10, (1, 2)), 20, (111, 120));
         assert_eq!(spans(&[one, foreign, three]).len(), 3);
+    }
+
+    #[test]
+    fn a_branch_that_was_idle_while_the_chain_grew_is_another_log() {
+        let one = after(Segment::default(), 10, (100, 110));
+        let idle = Segment {
+            until: 130,
+            ..after(one, 10, (110, 110))
+        };
+        let diverged_at = |two| Chain::all(&[one, idle, two])[0].diverged_at();
+        assert_eq!(diverged_at(after(one, 20, (111, 120))), Some(110));
+        assert_eq!(diverged_at(after(one, 20, (129, 140))), None);
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl HostIdentity {
     }
 }
 
-/// The incarnations with data that this host has been part of. Without the record, fewer backups are chosen unasked.
+/// The incarnations that this host has been part of. Without the record, fewer backups are chosen unasked.
 pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
     read_history(&state.join(RECORD))
         .ok()

@@ -9,6 +9,8 @@ use super::OVERLAP_MAX;
 
 /// By how many seconds a member may have been behind when an earlier release saved its snapshot.
 const LEGACY_LAG: u64 = 5;
+/// Times that are more than this many seconds ahead of this host's clock are from a wrong clock.
+const AHEAD_MAX: u64 = 5;
 
 /// A verified backup.
 #[derive(Clone, Debug)]
@@ -23,12 +25,14 @@ pub(crate) struct Base {
 pub(crate) struct Incarnation {
     /// What it is filed under.
     pub(crate) id: String,
-    /// The oldest first; of two copies, the local one last.
+    /// The oldest first, after those from the future; of two copies, the local one last.
     pub(crate) bases: Vec<Base>,
     /// The newest last.
     pub(crate) chains: Vec<Chain>,
     /// When the next one of its lineage began. Later times belong to that one.
     pub(crate) replaced_at: Option<u64>,
+    /// The last second that is not in the future.
+    horizon: u64,
 }
 
 /// A backup, and the segments to apply to it.
@@ -38,6 +42,8 @@ pub(crate) struct Route<'a> {
     pub(crate) base: &'a Base,
     /// Ordered by their entries.
     pub(crate) segments: Vec<Segment>,
+    /// Other segments with some of the same entries. The replay refuses if they differ.
+    pub(crate) duplicates: Vec<Segment>,
 }
 
 /// The second in which an incarnation began.
@@ -46,13 +52,18 @@ pub(super) fn start_of(incarnation: u64) -> u64 {
 }
 
 impl Incarnation {
-    pub(super) fn new(id: &str, mut bases: Vec<Base>, chains: Vec<Chain>) -> Incarnation {
-        bases.sort_by_key(|base| (base.meta.usable_from(), base.remote.is_none()));
+    pub(super) fn new(id: &str, mut bases: Vec<Base>, chains: Vec<Chain>, now: u64) -> Incarnation {
+        let horizon = now + AHEAD_MAX;
+        bases.sort_by_key(|base| {
+            let time = base.meta.usable_from();
+            (time <= horizon, time, base.remote.is_none())
+        });
         Incarnation {
             id: id.to_owned(),
             bases,
             chains,
             replaced_at: None,
+            horizon,
         }
     }
 
@@ -72,7 +83,7 @@ impl Incarnation {
     pub(crate) fn has_ended_by(&self, second: u64) -> bool {
         let backups = self.bases.iter().map(|base| base.meta.unix_seconds());
         let mut times = backups.chain(self.chains.iter().map(|chain| chain.head().end()));
-        times.all(|time| time <= second.saturating_add(OVERLAP_MAX))
+        times.all(|time| time <= second.saturating_add(OVERLAP_MAX) || time > self.horizon)
     }
 
     pub(super) fn newest_backup(&self) -> Option<&Base> {
@@ -91,14 +102,14 @@ impl Incarnation {
     }
 
     fn spans_of(&self, chain: &Chain) -> Vec<RangeInclusive<u64>> {
-        let Some(first) = self
-            .bases_of(chain)
-            .first()
-            .map(|it| it.0.meta.usable_from())
-        else {
+        let bases = self.bases_of(chain).into_iter();
+        let Some(first) = bases.map(|(base, _)| base.meta.usable_from()).min() else {
             return Vec::new();
         };
-        let mut last = self.replaced_at.unwrap_or(u64::MAX);
+        let ends = [self.replaced_at, chain.diverged_at()]
+            .into_iter()
+            .flatten();
+        let mut last = ends.fold(self.horizon, u64::min);
         if let Some(other) = self.bases.iter().find(|base| contradicts(base, chain)) {
             let ends = chain.segments().iter().map(Segment::end);
             let before = ends.filter(|end| *end < other.meta.unix_seconds()).max();
@@ -116,32 +127,51 @@ impl Incarnation {
 
     pub(crate) fn route(&self, second: u64) -> Option<Route<'_>> {
         let covers = |chain: &&Chain| self.spans_of(chain).iter().any(|it| it.contains(&second));
-        let mut chains = self.chains.iter().rev().filter(covers);
-        let chain = chains.next()?;
+        let chain = self.chains.iter().rfind(covers)?;
         let last = chain.locate(second)?;
         let mut bases = self.bases_of(chain).into_iter();
         let (base, first) =
             bases.rfind(|(base, at)| base.meta.usable_from() <= second && *at <= last)?;
-        let mut route = self.route_through(base, &chain.segments()[first..=last]);
-        // Two running copies of one data directory write two chains. Given both, the replay notices that they differ.
-        let indexes = base.meta.log_index.unwrap_or(0)..=chain.segments()[last].last;
-        let overlaps = |it: &&Segment| it.last > *indexes.start() && it.first <= *indexes.end();
-        route
-            .segments
-            .extend(chains.flat_map(Chain::segments).filter(overlaps));
-        route.segments.sort();
-        Some(route)
+        Some(self.route_through(base, chain, first..=last))
     }
 
-    pub(super) fn route_to_end(&self) -> Option<Route<'_>> {
-        let newest = self.newest_backup()?;
-        let to_end = self.chains.iter().rev().find_map(|chain| {
-            let (base, first) = self.bases_of(chain).pop()?;
-            let is_newest = chain.head().end() >= newest.meta.unix_seconds();
-            is_newest.then(|| self.route_through(base, &chain.segments()[first..]))
-        });
-        let has_ended = self.replaced_at.is_none_or(|at| self.has_ended_by(at));
-        has_ended.then(|| to_end.unwrap_or_else(|| self.route_through(newest, &[])))
+    /// `None` without a backup; an error if the newest archived changes cannot be reached.
+    pub(super) fn route_to_end(&self) -> Option<Result<Route<'_>, &'static str>> {
+        let backup = self.newest_backup()?;
+        if self.replaced_at.is_some_and(|at| !self.has_ended_by(at)) {
+            return Some(Err(
+                "the cluster that this one was copied from has run on since",
+            ));
+        }
+        let backup_alone = Route {
+            id: &self.id,
+            base: backup,
+            segments: Vec::new(),
+            duplicates: Vec::new(),
+        };
+        let Some(chain) = self.chains.last() else {
+            return Some(Ok(backup_alone));
+        };
+        let (head, base) = (chain.head(), self.bases_of(chain).pop());
+        let has_backup = base.is_some_and(|(base, _)| base.meta.name == backup.meta.name);
+        let is_older =
+            head.end() < backup.meta.unix_seconds() && backup.meta.usable_from() <= self.horizon;
+        Some(match base {
+            _ if is_older && !has_backup => Ok(backup_alone),
+            _ if chain.diverged_at().is_some() => {
+                Err("two copies of a data directory have written to the archive")
+            }
+            Some((base, first)) => {
+                Ok(self.route_through(base, chain, first..=chain.segments().len() - 1))
+            }
+            None => Err("segments are missing between the last backup and the end of the archive"),
+        })
+    }
+
+    /// Whether the log archive has anything from this second or a later one.
+    pub(crate) fn has_log_from(&self, second: u64) -> bool {
+        let is_later = |chain: &Chain| (second..=self.horizon).contains(&chain.head().end());
+        self.chains.iter().any(is_later)
     }
 
     /// The route through as many changes between two times as one chain has; the newest such chain.
@@ -149,22 +179,47 @@ impl Incarnation {
         self.chains.iter().rev().find_map(|chain| {
             let bases = self.bases_of(chain);
             let oldest = bases
-                .first()
-                .filter(|(base, _)| base.meta.usable_from() <= until)?;
+                .iter()
+                .find(|(base, _)| base.meta.usable_from() <= until.min(self.horizon))?;
             let before = bases
                 .iter()
                 .rfind(|(base, _)| base.meta.usable_from() <= since);
             let (base, first) = *before.unwrap_or(oldest);
             let last = chain.locate(until).unwrap_or(chain.segments().len() - 1);
-            Some(self.route_through(base, chain.segments().get(first..=last)?))
+            (first <= last).then(|| self.route_through(base, chain, first..=last))
         })
     }
 
-    fn route_through<'a>(&'a self, base: &'a Base, segments: &[Segment]) -> Route<'a> {
+    fn route_through<'a>(
+        &'a self,
+        base: &'a Base,
+        chain: &Chain,
+        positions: RangeInclusive<usize>,
+    ) -> Route<'a> {
+        let segments = &chain.segments()[positions];
+        let last = segments[segments.len() - 1];
+        // After a rollback, chains have the same indexes at different times. Only copies have them at the same time.
+        let is_concurrent = |other: &&Chain| {
+            !std::ptr::eq(*other, chain)
+                && other.segments()[0].end() < last.end()
+                && other.head().end() > base.meta.usable_from().max(chain.segments()[0].end())
+        };
+        let others = self
+            .chains
+            .iter()
+            .filter(is_concurrent)
+            .flat_map(Chain::segments);
+        let index = base.meta.log_index.unwrap_or(0);
+        let overlaps = |it: &&Segment| it.last > index && it.first <= it.last.min(last.last);
         Route {
             id: &self.id,
             base,
             segments: segments.to_vec(),
+            duplicates: others
+                .chain(chain.branches())
+                .filter(overlaps)
+                .copied()
+                .collect(),
         }
     }
 
@@ -174,7 +229,9 @@ impl Incarnation {
         let before = bases
             .iter()
             .rfind(|(base, _)| base.meta.usable_from() <= since);
-        let needed = before.or(bases.first()).copied();
+        let needed = before
+            .or(bases.iter().min_by_key(|(base, _)| base.meta.usable_from()))
+            .copied();
         needed.filter(|_| chain.head().end() >= since)
     }
 

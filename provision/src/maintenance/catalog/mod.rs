@@ -95,7 +95,12 @@ impl<'a> Repository<'a> {
                 remote: None,
             });
         let chains = Chain::all(&self.storage(id)?.list()?);
-        Ok(Incarnation::new(id, remote.chain(local).collect(), chains))
+        Ok(Incarnation::new(
+            id,
+            remote.chain(local).collect(),
+            chains,
+            crate::clock::unix_seconds(),
+        ))
     }
 
     /// The lineage of this host.
@@ -213,11 +218,12 @@ impl Lineage {
     }
 
     /// How to restore the newest data.
-    pub(crate) fn route_to_end(&self) -> Option<Route<'_>> {
+    pub(crate) fn route_to_end(&self) -> Result<Route<'_>, &'static str> {
         self.incarnations
             .iter()
             .rev()
             .find_map(Incarnation::route_to_end)
+            .unwrap_or(Err("this cluster has no backup"))
     }
 
     pub(crate) fn newest_backup(&self) -> Option<&Base> {

@@ -43,7 +43,7 @@ fn id(start: u64) -> String {
 }
 
 fn incarnation(start: u64, bases: Vec<Base>, segments: &[Segment]) -> Incarnation {
-    Incarnation::new(&id(start), bases, Chain::all(segments))
+    Incarnation::new(&id(start), bases, Chain::all(segments), 3000)
 }
 
 #[test]
@@ -133,4 +133,24 @@ fn an_archive_of_version_2_ends_where_a_second_restore_continued_it() {
     log[4].to = 2050;
     let bases = vec![first, base(1005, 2000, &[])];
     assert_eq!(incarnation(0, bases, &log).spans(), [1006..=1040]);
+}
+
+#[test]
+fn the_end_of_the_archive_is_refused_behind_a_gap() {
+    let mut log = segments(1010..=1100);
+    log.remove(3);
+    let own = incarnation(800, vec![base(1005, 1005, &[])], &log);
+    assert!(own.route_to_end().expect("a backup").is_err());
+}
+
+#[test]
+fn a_backup_from_the_future_is_not_the_newest() {
+    let bases = vec![base(1005, 1005, &[]), base(1020, 9000, &[])];
+    let own = incarnation(800, bases, &segments(1010..=1100));
+    let route = own.route_to_end().expect("a backup").expect("no gap");
+    assert_eq!(route.segments.last().map(|it| it.last), Some(1100));
+    assert_eq!(
+        own.newest_backup().map(|it| it.meta.log_index),
+        Some(Some(1005))
+    );
 }

@@ -61,8 +61,7 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, Failure> {
         cause(&response)
     };
     Err(Failure::of_surroundings(format!(
-        "the revision at {} is unknown: {why}; give a revision instead, as `holdfast history` shows them, or \
-         use the log archive with `provision backup undo`",
+        "the revision at {} is unknown: {why}; give a revision instead, as `holdfast history` shows them",
         moment::shown(second)
     )))
 }
@@ -80,7 +79,7 @@ fn cause(response: &PastRevisionResponse) -> String {
         }
         PastUnknown::TooFewMembers => {
             "the leader of that time ran etcd or an earlier release, so all members must \
-                                       respond, and most of them must have run Holdfast then"
+                                       respond, and most of them must have recorded times from before then"
                 .to_owned()
         }
         _ => "no member that responds has recorded the times of the changes around it".to_owned(),
