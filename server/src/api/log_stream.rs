@@ -16,8 +16,8 @@ use crate::requests::NoAnswer;
 use crate::status::of_lost_task;
 use crate::this_member::Member;
 
-/// Bytes of entries in a message. One entry may have more.
-const MESSAGE_BYTES: usize = 1 << 20;
+/// Bytes of entries in a message. One entry may have more. Writes wait while a message is encoded, so it is small.
+const MESSAGE_BYTES: usize = 128 << 10;
 /// Entries that were applied must appear in the log within this time.
 const UNREADABLE_AFTER: Duration = Duration::from_secs(30);
 /// How long a message waits for the confirmation of a quorum. With the second before it, this must fit into the time that
