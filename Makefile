@@ -5,7 +5,7 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 
 CARGO_TARGET_DIR ?= target
-# Programs that could not be installed beside the host's packages (tests/tools/unpack-programs).
+# Programs that could not be installed beside the host's packages (packaging/tools/unpack-programs).
 export PATH := $(CURDIR)/target/programs/bin:$(PATH)
 # What is baked and tried: the programs that ship, with BUILD=debug those that the tests were built with, or with
 # BUILD=trial those that take the least time to compile.
@@ -156,7 +156,7 @@ test-deb: programs ## Install, upgrade, remove and purge the packages in a conta
 
 .PHONY: release
 release: ## Build the server, the provisioner and the image builder; QUICK=yes takes a third of the time, for a slower server
-	$(if $(QUICK),cargo build --release -p holdfast,tests/tools/build-server)
+	$(if $(QUICK),cargo build --release -p holdfast,packaging/tools/build-server)
 	cargo build --release -p provision -p provision-image
 
 .PHONY: programs
@@ -269,11 +269,11 @@ ready: deps
 
 .PHONY: deps
 deps: ## Install the Debian packages that building, baking and testing need
-	@tests/tools/install-packages test
+	@packaging/tools/install-packages test
 
 .PHONY: deps-bake
 deps-bake:
-	@tests/tools/install-packages bake
+	@packaging/tools/install-packages bake
 
 .PHONY: etcd
 etcd: ## Fetch or build real etcd and etcdctl, 3.4 to 3.8, for tests and comparisons: target/etcd

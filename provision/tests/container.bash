@@ -90,7 +90,7 @@ make_tar() {
         options=("--components=main,universe" "--keyring=$(ubuntu_keyring "$folder")")
         ;;
     *)
-        mirror=$("$(dirname "$0")/../../tests/tools/debian-mirror")
+        mirror=$("$(dirname "$0")/../../packaging/tools/debian-mirror")
         # On Ubuntu, apt knows no keys of Debian.
         options=("--keyring=/usr/share/keyrings/debian-archive-keyring.gpg")
         ;;

@@ -26,7 +26,7 @@ impl Clocks {
         let library = PathBuf::from(library);
         if !library.exists() {
             let missing = library.display();
-            return Err(format!("no {missing}: run tests/tools/install-packages"));
+            return Err(format!("no {missing}: run packaging/tools/install-packages"));
         }
         let clocks = Clocks {
             library,

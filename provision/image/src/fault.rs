@@ -38,7 +38,7 @@ pub(crate) enum ImageError {
     /// A program is not installed.
     #[error(
         "{program} is not installed: install the package that contains it; in a checkout of the sources, \
-         tests/tools/install-packages installs all of them"
+         packaging/tools/install-packages installs all of them"
     )]
     NoTool {
         /// Name of the program.

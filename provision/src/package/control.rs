@@ -9,7 +9,7 @@ use crate::clock;
 const MAINTAINER: &str = "Holdfast <holdfast@localhost>";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// What images are baked with; `tests/tools/install-packages` explains each. Signing and comparing images need less.
+/// What images are baked with; `packaging/tools/install-packages` explains each. Signing and comparing images need less.
 const BAKED_WITH: [&str; 13] = [
     "binutils",
     "debian-archive-keyring",
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn the_builder_recommends_what_a_checkout_installs_to_bake() {
-        let script = include_str!("../../../tests/tools/install-packages");
+        let script = include_str!("../../../packaging/tools/install-packages");
         let (_, list) = script.split_once("\nbake=(\n").expect("a list");
         let (list, _) = list.split_once("\n)").expect("its end");
         let names = list.lines().filter_map(|line| line.split('#').next());

@@ -122,7 +122,7 @@ struct Options {
     /// Keys that the noisy neighbour lists and deletes
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     noisy_keys: u64,
-    /// Run the loads on holdfast alone and print nothing: `tests/tools/build-server` lets a server count what it does
+    /// Run the loads on holdfast alone and print nothing: `packaging/tools/build-server` lets a server count what it does
     #[arg(long)]
     rehearse: bool,
     /// Measure compaction, space reclamation and backups of a database with this many MiB of history
