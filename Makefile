@@ -17,7 +17,7 @@ IMAGES := target/images$(if $(filter debug,$(BUILD)),-of-tests)$(if $(filter tri
 IMAGE := $(IMAGES)/holdfast-single.qcow2
 CLUSTER_IMAGE := $(IMAGES)/holdfast-cluster.qcow2
 # A host or guest that stands still ends the test that waits for it. Of containers each step has a limit, too.
-WITHIN := tests/tools/within
+WITH_TIMEOUT := tests/tools/with-timeout
 # Records durations; `tests/tools/timed --report` prints them.
 TIMED := tests/tools/timed
 # SIGN=KEY signs what is baked, with a key of OpenSSH's.
@@ -92,7 +92,7 @@ image-inputs: programs ## Lay ready what `packer build packer/image` carries int
 
 .PHONY: test-image
 test-image: ## Boot the baked image and prove it; reports in target/image-test
-	@$(WITHIN) 45m $(PROVISION) image test $(IMAGE)
+	@$(WITH_TIMEOUT) 45m $(PROVISION) image test $(IMAGE)
 
 .PHONY: test-image-raw
 test-image-raw: image-raw ## Compare both forms of the single-node image
@@ -100,7 +100,7 @@ test-image-raw: image-raw ## Compare both forms of the single-node image
 
 .PHONY: test-image-cluster
 test-image-cluster: image-cluster ## Make a cluster of guests of its image: 20 minutes without KVM, before each release
-	@$(WITHIN) 60m $(PROVISION) image test $(CLUSTER_IMAGE) --image images/cluster --work target/image-test-cluster
+	@$(WITH_TIMEOUT) 60m $(PROVISION) image test $(CLUSTER_IMAGE) --image images/cluster --work target/image-test-cluster
 
 .PHONY: test-reproducible
 test-reproducible: image ## Bake the single-node image a second time, from its base on: it must have the same files
@@ -122,7 +122,7 @@ test-baked:
 
 .PHONY: test-host
 test-host: programs ## Set up a host in a container with systemd: SUITE=bookworm, trixie, jammy or noble
-	$(WITHIN) 60m provision/tests/bootstrap-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+	$(WITH_TIMEOUT) 60m provision/tests/bootstrap-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: test-bootstrap
 test-bootstrap: test-other-host test-clusters test-adoption test-cuts ## All container tests but that of the package
@@ -133,15 +133,15 @@ test-other-host: programs ## A host of another release than that of `make test-h
 
 .PHONY: test-clusters
 test-clusters: programs etcd ## Set up clusters of hosts in containers, and take over those of etcd
-	@$(TIMED) "clusters of hosts" $(WITHIN) 60m provision/tests/cluster-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
+	@$(TIMED) "clusters of hosts" $(WITH_TIMEOUT) 60m provision/tests/cluster-in-containers $(PROVISION) $(PROGRAMS)/holdfast target/etcd/3.5/etcd target/container
 
 .PHONY: test-adoption
 test-adoption: programs etcd ## Adopt etcd as people have set it up, and hand it back
-	@$(TIMED) "adoption" $(WITHIN) 60m provision/tests/adopt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/etcd target/container
+	@$(TIMED) "adoption" $(WITH_TIMEOUT) 60m provision/tests/adopt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/etcd target/container
 
 .PHONY: test-cuts
 test-cuts: programs ## Interrupt commands at any call
-	@$(TIMED) "interrupted commands" $(WITHIN) 60m provision/tests/cut-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+	@$(TIMED) "interrupted commands" $(WITH_TIMEOUT) 60m provision/tests/interrupt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 .PHONY: deb
 deb: programs ## Make the Debian packages, one for hosts and one with the image builder: target/deb
@@ -150,7 +150,7 @@ deb: programs ## Make the Debian packages, one for hosts and one with the image 
 
 .PHONY: test-deb
 test-deb: programs ## Install, upgrade, remove and purge the packages in a container with systemd
-	@$(TIMED) "the Debian package" $(WITHIN) 60m provision/tests/package-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
+	@$(TIMED) "the Debian package" $(WITH_TIMEOUT) 60m provision/tests/package-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 ##@ The code
 
@@ -208,7 +208,7 @@ test-robustness: etcd binaries robustness ## etcd's robustness suite, one scenar
 
 .PHONY: test-selected-robustness
 test-selected-robustness: etcd binaries robustness
-	$(WITHIN) 10m $(ROBUSTNESS) -faults '^(Grow|GrowAndShrink|KillLeader|KillAll)$$' -light
+	$(WITH_TIMEOUT) 10m $(ROBUSTNESS) -faults '^(Grow|GrowAndShrink|KillLeader|KillAll)$$' -light
 
 .PHONY: robustness
 robustness:

@@ -35,9 +35,9 @@ fail() {
     exit 1
 }
 
-# within SECONDS NAME COMMAND: runs the command with a time limit. It runs in the background, because bash handles
+# with_timeout SECONDS NAME COMMAND: runs the command with a time limit. It runs in the background, because bash handles
 # signals only during `wait`.
-within() {
+with_timeout() {
     local seconds=$1 name=$2 began=$SECONDS status=0
     shift 2
     timeout --kill-after=10 "$seconds" "$@" &
@@ -99,7 +99,7 @@ make_tar() {
         options+=("--aptopt=$line")
     done < <(apt-config dump | grep -E '^Acquire::(https?::Proxy|Check-)' | grep -v '""' || true)
     echo "making a container's tree from $mirror (a minute or two)"
-    within "$TREE_SECONDS" mmdebstrap \
+    with_timeout "$TREE_SECONDS" mmdebstrap \
         mmdebstrap --variant=minbase --mode=root --format=tar --include="systemd,systemd-sysv,dbus,util-linux${2:+,$2}" \
         "${options[@]}" "$SUITE" "$TAR.part" "$mirror" >"$TAR.log" 2>&1 ||
         { tail -n 20 "$TAR.log" >&2; fail "mmdebstrap failed"; }
@@ -108,7 +108,7 @@ make_tar() {
 }
 
 # A folder that is removed after the test.
-make_work() {
+make_work_dir() {
     WORK=$(mktemp -d /var/tmp/provision-container.XXXXXX)
     trap clean_up EXIT
 }
@@ -128,7 +128,7 @@ make_tree() {
 # make_host [FOLDER] [PACKAGES]: prepares a test with a single host.
 make_host() {
     require
-    make_work
+    make_work_dir
     make_tar "$@"
     make_tree container
     TREE=$WORK/container
@@ -136,7 +136,7 @@ make_host() {
 
 boot_host() {
     boot container
-    until_running container
+    wait_until_running container
 }
 
 # boot NODE [OPTION...]: runs nspawn without systemd on this host: with its own cgroups and a new folder for its mounts.
@@ -158,7 +158,7 @@ boot() {
     NSPAWN[$node]=$!
 }
 
-until_running() {
+wait_until_running() {
     local node=$1 deadline=$((SECONDS + BOOT_SECONDS)) COMMAND_SECONDS=$BOOT_SECONDS pid
     # Connect the network during the boot, because a booting member waits for the others.
     until pid=$(leader "${NSPAWN[$node]}") && LEADER[$node]=$pid && connect "$node" 2>/dev/null &&
@@ -202,7 +202,7 @@ descendants() {
 on() {
     local node=${1/#--/container}
     shift
-    within "$COMMAND_SECONDS" "$node: $*" nsenter --target "${LEADER[$node]}" --all --no-fork \
+    with_timeout "$COMMAND_SECONDS" "$node: $*" nsenter --target "${LEADER[$node]}" --all --no-fork \
         sh -c '"$@"; exit $?' sh env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C "$@"
 }
 
@@ -210,7 +210,7 @@ on() {
 in_network() {
     local node=${1/#--/container}
     shift
-    within "$COMMAND_SECONDS" "$node's network: $*" nsenter --target "${LEADER[$node]}" --net "$@"
+    with_timeout "$COMMAND_SECONDS" "$node's network: $*" nsenter --target "${LEADER[$node]}" --net "$@"
 }
 
 inside() {
@@ -221,15 +221,15 @@ inside() {
 stop() {
     local node=$1
     power_off "$node"
-    until_ended "$node" || echo "$node did not power off within $STOP_SECONDS s and is killed" >&2
-    end_at_once "$node"
+    wait_until_stopped "$node" || echo "$node did not power off within $STOP_SECONDS s and is killed" >&2
+    kill_container "$node"
 }
 
 power_off() {
     kill -s SIGRTMIN+4 "${LEADER[$1]}" 2>/dev/null || true
 }
 
-until_ended() {
+wait_until_stopped() {
     local deadline=$((SECONDS + STOP_SECONDS))
     while kill -0 "${NSPAWN[$1]}" 2>/dev/null; do
         [ "$SECONDS" -lt "$deadline" ] || return 1
@@ -238,7 +238,7 @@ until_ended() {
 }
 
 # Kill the container's first process, too: it would survive nspawn.
-end_at_once() {
+kill_container() {
     local node=$1 pid
     if pid=$(leader "${NSPAWN[$node]}"); then
         kill -9 "$pid" 2>/dev/null || true
@@ -260,7 +260,7 @@ clean_up() {
     done
     # Containers that never finished booting.
     for node in "${!NSPAWN[@]}"; do
-        end_at_once "$node"
+        kill_container "$node"
     done
     rm -rf "$WORK"
 }
@@ -275,8 +275,8 @@ expect() {
     ok "$node: $* ended with $code${words:+ and said '$words'}"
 }
 
-# until_state STATE NODE UNIT
-until_state() {
+# wait_for_state STATE NODE UNIT
+wait_for_state() {
     # Including the key, because `inactive` contains `active`.
     wait_for "ActiveState=$1" "$2" systemctl show --property=ActiveState "$3"
 }
