@@ -20,6 +20,8 @@ STOP_SECONDS=30
 COMMAND_SECONDS=900
 TREE_SECONDS=1200
 PASSED=0
+# The names of the selected scenarios, each between spaces. Empty selects all.
+SELECTED=
 # The network option for nspawn.
 NETWORK_OPTION=--private-network
 # The pids of nspawn and of the first process in the container, by the container's name.
@@ -49,6 +51,46 @@ with_timeout() {
 ok() {
     echo "ok: $*"
     PASSED=$((PASSED + 1))
+}
+
+# select_scenarios: parses SCENARIO, a list of names separated by commas or spaces; `list` prints the names and exits.
+# Each entry of the script's array SCENARIOS is a name, followed by the scenarios whose state it needs.
+select_scenarios() {
+    local name names=${SCENARIO:-}
+    if [ "$names" = list ]; then
+        printf '%s\n' "${SCENARIOS[@]%% *}"
+        exit 0
+    fi
+    for name in ${names//,/ }; do
+        select_scenario "$name"
+    done
+    [ -z "$names" ] || [ -n "$SELECTED" ] || fail "SCENARIO names no scenario"
+}
+
+# select_scenario NAME: selects the scenario and, recursively, its prerequisites.
+select_scenario() {
+    local entry prerequisite
+    for entry in "${SCENARIOS[@]}"; do
+        [ "${entry%% *}" = "$1" ] || continue
+        SELECTED+=" $1 "
+        for prerequisite in ${entry#"$1"}; do
+            select_scenario "$prerequisite"
+        done
+        return 0
+    done
+    fail "there is no scenario $1; SCENARIO=list prints the names"
+}
+
+is_selected() {
+    [[ -z "$SELECTED" || "$SELECTED" == *" $1 "* ]]
+}
+
+# scenario NAME [ARGUMENT...]: calls the function NAME if it is selected. Do not use it as a condition, because that
+# disables `set -e` within the function.
+scenario() {
+    if is_selected "$1"; then
+        "$@"
+    fi
 }
 
 # require [PROGRAM PACKAGE]...: checks for the programs that all tests need, and for additional ones.
