@@ -1,4 +1,4 @@
-# Like packer/image: copies the two programs and the configuration into the guest, and runs the provisioner.
+# Like packer/image: copies the two binaries and the configuration into the guest, and runs the provisioner.
 build {
   sources = [
     "source.amazon-ebs.debian",

@@ -8,7 +8,7 @@
 
 variable "architecture" {
   type        = string
-  description = "Debian's name for the architecture of the image. Both programs must be built for it."
+  description = "Debian's name for the architecture of the image. Both binaries must be built for it."
   default     = "amd64"
   validation {
     condition     = var.architecture == "amd64" || var.architecture == "arm64"

@@ -1,4 +1,4 @@
-# Copies the two programs and the configuration into the guest, and runs the provisioner, which does everything else.
+# Copies the two binaries and the configuration into the guest, and runs the provisioner, which does everything else.
 build {
   sources = ["source.qemu.debian"]
 

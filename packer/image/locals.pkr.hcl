@@ -7,6 +7,6 @@ locals {
   # systemd writes this credential to /root/.ssh/authorized_keys at boot; sysprep removes the file.
   authorized_key = base64encode(file(abspath("${var.ssh_key}.pub")))
 
-  # The staging folder in the guest; it is not part of the image.
+  # The staging directory in the guest; it is not part of the image.
   staging = "/tmp/bake"
 }

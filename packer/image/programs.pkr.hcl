@@ -1,5 +1,5 @@
 # Inputs of every image. packer/image and packer/cloud have identical copies of this file, because Packer cannot include
-# files; a test compares them. The defaults are the outputs of `make image-inputs`. Paths are relative to the folder in
+# files; a test compares them. The defaults are the outputs of `make image-inputs`. Paths are relative to the directory in
 # which packer is called. Packer's functions resolve relative paths differently, so they get absolute ones.
 
 variable "holdfast_binary" {

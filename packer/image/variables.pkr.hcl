@@ -33,7 +33,7 @@ variable "ssh_key" {
 
 variable "output_dir" {
   type        = string
-  description = "Folder for the finished disk. It must not exist, unless -force is set."
+  description = "Directory for the finished disk. It must not exist, unless -force is set."
   default     = "target/images/bake/packer"
 }
 
@@ -55,7 +55,7 @@ variable "memory_mib" {
 
 variable "cpus" {
   type        = number
-  description = "Processors of the guest during the build."
+  description = "CPUs of the guest during the build."
   default     = 2
 }
 

@@ -1,5 +1,5 @@
-# Only `packer init packer/plugins` reads this folder, with Packer 1.7 or later. Debian 12's Packer 1.6.6 has the
-# builders built in and rejects this block, so it must not be in the folders of the templates.
+# Only `packer init packer/plugins` reads this directory, with Packer 1.7 or later. Debian 12's Packer 1.6.6 has the
+# builders built in and rejects this block, so it must not be in the directories of the templates.
 packer {
   required_plugins {
     qemu = {

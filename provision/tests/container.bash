@@ -2,7 +2,7 @@
 # systemd, and check the output of commands. A test with a single host calls it `--`.
 
 # The release in the containers: bookworm and trixie are Debian 12 and 13, jammy and noble Ubuntu 22.04 and 24.04. By
-# default that of this host, because programs that were built here need its C library or a newer one.
+# default that of this host, because binaries built here need its C library or a newer one.
 SUITE=${SUITE:-$(. /etc/os-release && echo "${VERSION_CODENAME:-}")}
 case $SUITE in
 bookworm | trixie | jammy | noble) ;;
@@ -12,7 +12,7 @@ UBUNTU=http://archive.ubuntu.com/ubuntu
 # The package with the keys that sign Ubuntu's releases, and its checksum: Debian 12 has no such package.
 UBUNTU_KEYS=pool/main/u/ubuntu-keyring/ubuntu-keyring_2023.11.28.1_all.deb
 UBUNTU_KEYS_SHA256=36de43b15853ccae0028e9a767613770c704833f82586f28eb262f0311adb8a8
-# Many times what an idle host needs.
+# Timeouts, many times longer than an idle host needs.
 BOOT_SECONDS=180
 STATE_SECONDS=90
 STOP_SECONDS=30
@@ -103,23 +103,23 @@ require() {
     done
 }
 
-# ubuntu_keyring FOLDER: a file with the keys of Ubuntu.
+# ubuntu_keyring DIR: a file with the keys of Ubuntu.
 ubuntu_keyring() {
     local package=$1/ubuntu-keyring.deb
     [ -s "$package" ] || curl --fail --silent --show-error --location --max-time 60 --output "$package" \
         "$UBUNTU/$UBUNTU_KEYS" || fail "the keys of Ubuntu cannot be fetched"
-    sha256sum --quiet --check <<<"$UBUNTU_KEYS_SHA256  $package" >&2 || fail "$package is not what was expected"
+    sha256sum --quiet --check <<<"$UBUNTU_KEYS_SHA256  $package" >&2 || fail "$package has the wrong checksum"
     dpkg-deb --fsys-tarfile "$package" | tar -xO ./usr/share/keyrings/ubuntu-archive-keyring.gpg >"$1/ubuntu.gpg"
     echo "$1/ubuntu.gpg"
 }
 
-# make_tar [FOLDER] [PACKAGES]: a minimal system with systemd and optional packages. Cached in the folder for later
+# make_tar [DIR] [PACKAGES]: a minimal system with systemd and optional packages. Cached in the directory for later
 # tests.
 make_tar() {
     local folder=${1:-${XDG_CACHE_HOME:-/var/cache}/holdfast-tests} mirror options=() line
     TAR=$folder/container-$SUITE${2:+-$2}.tar
     mkdir -p "$folder"
-    # Tests that run side by side make it once.
+    # The lock makes parallel tests build it only once.
     exec 9>"$TAR.lock"
     flock 9
     if [ -s "$TAR" ]; then
@@ -149,7 +149,7 @@ make_tar() {
     exec 9>&-
 }
 
-# A folder that is removed after the test.
+# A temporary directory that is removed after the test.
 make_work_dir() {
     WORK=$(mktemp -d /var/tmp/provision-container.XXXXXX)
     trap clean_up EXIT
@@ -167,7 +167,7 @@ make_tree() {
     ln -s /dev/null "$tree/etc/systemd/system/systemd-networkd-wait-online.service"
 }
 
-# make_host [FOLDER] [PACKAGES]: prepares a test with a single host.
+# make_host [DIR] [PACKAGES]: prepares a test with a single host.
 make_host() {
     require
     make_work_dir
@@ -181,7 +181,7 @@ boot_host() {
     wait_until_running container
 }
 
-# boot NODE [OPTION...]: runs nspawn without systemd on this host: with its own cgroups and a new folder for its mounts.
+# boot NODE [OPTION...]: runs nspawn without systemd on this host: with its own cgroups and a new directory for its mounts.
 boot() {
     local node=$1 group hierarchy
     shift

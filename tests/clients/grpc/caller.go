@@ -18,7 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// raw leaves messages as the bytes that they are.
+// raw is a codec that passes bytes through unchanged.
 type raw struct{}
 
 func (raw) Name() string                        { return "proto" }
@@ -44,7 +44,7 @@ func endAfter(ending string, patience time.Duration) (context.Context, context.C
 	return ctx, cancel
 }
 
-// call returns the number of bytes in the answers.
+// call returns the number of bytes in the responses.
 func call(ctx context.Context, connection *grpc.ClientConn, path, kind string, message []byte) (int, error) {
 	var answer []byte
 	if kind == "unary" {
@@ -55,7 +55,7 @@ func call(ctx context.Context, connection *grpc.ClientConn, path, kind string, m
 	if err != nil {
 		return 0, err
 	}
-	// If this fails, receiving tells why.
+	// If this fails, the next receive returns the error.
 	_ = stream.SendMsg(message)
 	for received := 0; ; received += len(answer) {
 		if err := stream.RecvMsg(&answer); err == io.EOF {
