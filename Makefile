@@ -30,7 +30,25 @@ endif
 # If clippy-driver builds the tests, as in .ci/run, no separate clippy run is needed.
 BUILT_BY_CLIPPY := $(filter clippy-driver,$(RUSTC_WORKSPACE_WRAPPER))
 
-##@ Main commands
+##@ Main targets
+
+.PHONY: run
+run: ## Start a development member with etcd's defaults
+	cargo run --release -p holdfast
+
+.PHONY: release
+release: ## Build the release binaries; QUICK=yes skips PGO: a third of the time, but a slower server
+	$(if $(QUICK),cargo build --release -p holdfast,packaging/tools/build-server)
+	cargo build --release -p provision -p provision-image
+
+.PHONY: deb
+deb: programs ## Build the Debian packages for hosts and for the image builder: target/deb
+	SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
+	    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast --out target/deb
+
+.PHONY: image
+image: programs ## Bake the single-node image: target/images/holdfast-single.qcow2
+	@$(PROVISION) image build --image images/single $(BAKE)
 
 .PHONY: appliance
 appliance: ## Bake the single-node image, boot it, put and get a key through it
@@ -40,6 +58,12 @@ appliance: ## Bake the single-node image, boot it, put and get a key through it
 .PHONY: booted-image
 booted-image: image
 	@$(PROVISION) image start $(IMAGE)
+
+.PHONY: appliance-stop
+appliance-stop: ## Stop the appliance and keep its disk
+	@for program in $(CARGO_TARGET_DIR)/{trial,release,debug}/provision; do \
+	    if [ -x "$$program" ]; then exec "$$program" image stop; fi; \
+	done; echo "nothing is built, so no appliance is running"
 
 # Compile everything first: the tests are sensitive to timing.
 .PHONY: test
@@ -58,21 +82,16 @@ test-all: ready grpc-clients ## Run the remaining tests: long tests, hosts, imag
 lint: deps fmt ## Formatting and clippy; a warning is an error
 	@$(TIMED) "clippy" $(MAKE) clippy
 
-##@ Images, hosts and packages
+.PHONY: bench
+bench: etcd release ## Benchmark against etcd on this machine; prints the table in docs/performance.md
+	@cargo build --release -p holdfast-tests --bin bench
+	@$(CARGO_TARGET_DIR)/release/bench --seconds 3
 
-.PHONY: appliance-stop
-appliance-stop: ## Stop the appliance and keep its disk
-	@for program in $(CARGO_TARGET_DIR)/{trial,release,debug}/provision; do \
-	    if [ -x "$$program" ]; then exec "$$program" image stop; fi; \
-	done; echo "nothing is built, so no appliance is running"
+##@ Images, hosts and packages
 
 .PHONY: appliance-remove
 appliance-remove: appliance-stop ## Stop the appliance and remove its disk with all keys
 	rm -rf target/appliance
-
-.PHONY: image
-image: programs ## Bake the single-node image: target/images/holdfast-single.qcow2
-	@$(PROVISION) image build --image images/single $(BAKE)
 
 .PHONY: image-cluster
 image-cluster: programs ## Bake the image for cluster hosts: target/images/holdfast-cluster.qcow2
@@ -143,21 +162,11 @@ test-adoption: programs etcd ## Adopt common etcd installations, and hand them b
 test-cuts: programs ## Kill provision commands at random system calls, and check that they resume
 	@$(TIMED) "interrupted commands" $(WITH_TIMEOUT) 60m provision/tests/interrupt-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
-.PHONY: deb
-deb: programs ## Build the Debian packages for hosts and for the image builder: target/deb
-	SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct)} \
-	    $(PROVISION) package --holdfast $(PROGRAMS)/holdfast --out target/deb
-
 .PHONY: test-deb
 test-deb: programs ## Install, upgrade, remove and purge the packages in a container with systemd
 	@$(TIMED) "the Debian package" $(WITH_TIMEOUT) 60m provision/tests/package-in-container $(PROVISION) $(PROGRAMS)/holdfast target/container
 
 ##@ Code
-
-.PHONY: release
-release: ## Build the release binaries; QUICK=yes skips PGO: a third of the time, but a slower server
-	$(if $(QUICK),cargo build --release -p holdfast,packaging/tools/build-server)
-	cargo build --release -p provision -p provision-image
 
 .PHONY: programs
 programs: $(if $(filter debug,$(BUILD)),binaries,$(BUILD))
@@ -246,19 +255,10 @@ soak: etcd ## Run the power loss, fault injection and random request tests for S
 	TEST_WORLDS=$$(($${SOAK_SECONDS:-3600} / 10 + 1)) TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
 	    cargo test -p holdfast-tests --test it -- --nocapture random_requests_are_answered
 
-.PHONY: bench
-bench: etcd release ## Benchmark against etcd on this machine; prints the table in docs/performance.md
-	@cargo build --release -p holdfast-tests --bin bench
-	@$(CARGO_TARGET_DIR)/release/bench --seconds 3
-
 .PHONY: bench-all
 bench-all: bench ## Also benchmark failovers, large histories and startup with many keys; takes hours
 	@$(CARGO_TARGET_DIR)/release/bench --housekeeping 1024 --keys 1000000 --revisions 5000000 --updates 3600000 \
 	    --cluster 1024 --only nothing
-
-.PHONY: run
-run: ## Start a development member with etcd's defaults
-	cargo run --release -p holdfast
 
 ##@ Dependencies
 
@@ -292,8 +292,18 @@ clients: ## Install the clients that tests run, from PyPI and npm: target/client
 grpc-clients: ## Build h2spec and the Go and Java gRPC clients for the long tests: target/grpc-clients
 	@tests/tools/install-grpc-clients
 
+##@ Help
+
+# $(call list-targets,N) prints the targets of the first N sections.
+list-targets = awk -v sections=$(1) 'BEGIN { FS = ":.*\#\# " } \
+    /^\#\#@ / { if (++section > sections) exit; printf "\n%s\n", substr($$0, 5) } \
+    /^[a-z-]+:.*\#\# / { printf "  make %-20s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
 .PHONY: help
-help: ## This list
-	@awk 'BEGIN { FS = ":.*## " } \
-	    /^##@ / { printf "\n%s\n", substr($$0, 5) } \
-	    /^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+help: ## List the main targets
+	@$(call list-targets,1)
+	@printf '\n`make help-all` lists all targets.\n'
+
+.PHONY: help-all
+help-all: ## List all targets
+	@$(call list-targets,99)
