@@ -79,8 +79,9 @@ test-all: ready grpc-clients ## Run the remaining tests: long tests, hosts, imag
 	@$(TIMED) "robustness suite of etcd" $(MAKE) test-selected-robustness
 
 .PHONY: lint
-lint: deps fmt ## Formatting and clippy; a warning is an error
+lint: deps fmt ## Check formatting, clippy and rustdoc; a warning is an error
 	@$(TIMED) "clippy" $(MAKE) clippy
+	@$(TIMED) "rustdoc" $(MAKE) doc
 
 .PHONY: bench
 bench: etcd release ## Benchmark against etcd on this machine; prints the table in docs/performance.md
@@ -187,6 +188,10 @@ fmt: ## Check the formatting of the code
 .PHONY: clippy
 clippy: $(if $(BUILT_BY_CLIPPY),ready) ## Check the code with clippy; a warning is an error
 	$(if $(BUILT_BY_CLIPPY),,cargo clippy --workspace --all-targets -- -D warnings)
+
+.PHONY: doc
+doc: ## Build the API documentation, private items included; a warning is an error
+	RUSTDOCFLAGS=-Dwarnings cargo doc --workspace --no-deps --document-private-items
 
 # Many tests wait for servers, so run-tests uses one more thread than there are CPUs.
 .PHONY: test-code
