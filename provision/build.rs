@@ -1,4 +1,5 @@
-//! The image descriptions are compiled in (`src/image/built_in.rs`); the compiler does not see that they change.
+//! The image descriptions are embedded in the binary (`src/image/built_in.rs`), and cargo does not notice changes to
+//! them otherwise.
 
 fn main() {
     for folder in ["../images", "../packer"] {

@@ -1,4 +1,4 @@
-//! Carries out the steps of a plan in order, and rolls them back if one fails before the server is touched.
+//! Executes the steps of a plan in order, and rolls them back if one fails before the server is touched.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const STATE_ACCESS: Access = Access {
     mode: 0o640,
 };
 
-/// A step that was carried out.
+/// The outcome of one step.
 #[derive(Debug)]
 pub(crate) struct Carried<'a> {
     pub(crate) step: &'a Step,
@@ -83,7 +83,7 @@ enum Undo {
     ReloadManager,
 }
 
-/// Carries out the steps of `plan`, which must have no conflicts, and records the written files.
+/// Executes the steps of `plan`, which must have no conflicts, and records the written files.
 ///
 /// Calls `report` after every step.
 ///
@@ -172,10 +172,7 @@ fn make_state_folder(host: &mut dyn Host, undos: &mut Vec<Undo>) -> Result<(), H
     Ok(())
 }
 
-/// Records this host's place in a cluster in the state file.
-///
-/// # Errors
-/// When the state file cannot be read or written.
+/// Records this host's cluster membership in the state file.
 pub(crate) fn remember_cluster(
     host: &mut dyn Host,
     cluster: Option<ClusterRecord>,
@@ -186,7 +183,7 @@ pub(crate) fn remember_cluster(
     Ok(())
 }
 
-/// Restores the state file from before [`begin`].
+/// Restores the state file from before [`record_intent`].
 fn forget(host: &mut dyn Host, before: &State) -> Result<(), HostError> {
     if *before != State::default() {
         return write_state(host, before);

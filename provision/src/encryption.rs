@@ -25,9 +25,6 @@ pub(crate) enum EncryptionError {
 }
 
 /// Parses a public key, `age1...`.
-///
-/// # Errors
-/// The reason why it is invalid.
 pub(crate) fn parse_recipient(text: &str) -> Result<Recipient, String> {
     text.parse().map_err(|error: &str| error.to_owned())
 }
@@ -54,7 +51,7 @@ pub(crate) fn encrypt<W: Write>(
 /// Decrypts `input`; `identities` is the text of an age identity file.
 ///
 /// # Errors
-/// When the text has no identity, or none that fits.
+/// When `identities` contains no valid identity, or none that matches.
 pub(crate) fn decrypt<R: Read>(
     input: R,
     identities: &str,

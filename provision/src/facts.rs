@@ -15,7 +15,7 @@ pub(crate) struct Facts {
     pub(crate) entries: BTreeMap<String, Entry>,
     pub(crate) service_ids: Option<ServiceIds>,
     pub(crate) units: BTreeMap<String, UnitFacts>,
-    /// What earlier runs recorded.
+    /// The state recorded by earlier runs.
     pub(crate) state: State,
     /// The folder that still has the member's data, if the server is about to start in another one that is empty.
     pub(crate) data_left_in: Option<String>,
@@ -71,7 +71,7 @@ impl Facts {
         self.target == Target::Live
     }
 
-    /// Whether the file has other content than it should have.
+    /// Whether the file's content differs from the desired content.
     pub(crate) fn is_pending(&self, desired: &Desired, path: &str) -> bool {
         let wanted = desired.files.iter().find(|file| file.path == path);
         let Some(Entry::File { content, .. }) = self.entries.get(path) else {
@@ -80,7 +80,7 @@ impl Facts {
         wanted.is_none_or(|file| file.content.as_bytes() != content)
     }
 
-    /// What systemd reports about a unit; the default for one that was not gathered.
+    /// The systemd state of a unit; the default for one that was not gathered.
     pub(crate) fn unit(&self, name: &str) -> UnitFacts {
         self.units.get(name).copied().unwrap_or_default()
     }

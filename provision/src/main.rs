@@ -1,4 +1,4 @@
-//! Sets up machines that run holdfast; the crate `image` bakes those that do so by themselves.
+//! Sets up machines that run holdfast; the crate `image` bakes images that set themselves up.
 //!
 //! One engine serves a live host, a directory tree (an image being baked) and a dry run: it derives a [`plan`] from a
 //! checked [`spec`] and the gathered [`facts`], and the [`host`] executes it.

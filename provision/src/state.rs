@@ -1,4 +1,4 @@
-//! What the provisioner remembers between runs: `state.json` on the target.
+//! The provisioner's persistent state: `state.json` on the target.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,22 @@ use sha2::{Digest, Sha256};
 /// The format of the file; increases when a key changes its meaning.
 const STATE_SCHEMA: u32 = 1;
 
-/// What earlier runs wrote, and what an unfinished run was about to write.
+/// The files that earlier runs wrote, and those that an unfinished run was about to write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct State {
     pub(crate) schema: u32,
-    /// Path to the hash of the content that we wrote there.
+    /// Maps each path to the hash of the content written there.
     pub(crate) files: BTreeMap<String, Sha256Hex>,
     /// The hash of everything that the running server was started with.
     pub(crate) server_started_with: Option<Sha256Hex>,
     /// A run that started and did not finish: any part of it may be on the host.
     pub(crate) unfinished: Option<UnfinishedRun>,
-    /// This host's place in a cluster; absent for a single member.
+    /// This host's cluster membership; absent for a single member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster: Option<ClusterRecord>,
 }
 
-/// A host's place in a cluster.
+/// A host's cluster membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClusterRecord {
     pub(crate) stage: Stage,
@@ -42,7 +42,7 @@ pub(crate) struct RecordedMember {
     pub(crate) peer: String,
 }
 
-/// How far a host has come on its way into a cluster.
+/// A host's progress in becoming a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Stage {
@@ -57,7 +57,7 @@ pub(crate) enum Stage {
 /// A run in progress, or one interrupted by a crash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UnfinishedRun {
-    /// Path to the hash of the content about to be written.
+    /// Maps each path to the hash of the content about to be written.
     pub(crate) files: BTreeMap<String, Sha256Hex>,
 }
 
@@ -80,7 +80,7 @@ impl Sha256Hex {
     }
 }
 
-/// Why the remembered state cannot be used.
+/// Why the recorded state cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StateError {
     /// Not written by provision, or damaged.

@@ -1,4 +1,4 @@
-//! `provision image` runs the builder, which hosts do not have.
+//! `provision image` delegates to the image builder, which is not installed on hosts.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -6,7 +6,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-/// Tells how it was called, and ends like a program that a signal killed if its input asks for that.
+/// A stub builder: prints how it was invoked, and kills itself with a signal if its input says so.
 const BUILDER: &str = r#"#!/bin/sh
 read -r word
 echo "$0 as $$ for $PROVISION_PROGRAM: $* ($word)"
@@ -15,14 +15,14 @@ echo progress >&2
 exit 9
 "#;
 
-/// The program in a folder of its own, where nothing else is installed.
+/// The binary, installed alone in a temporary directory.
 struct Installed {
     folder: tempfile::TempDir,
 }
 
 impl Installed {
     fn new() -> Installed {
-        // On the file system of the program, so that a link does.
+        // On the same file system as the binary, so that a hard link works.
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
         let program = folder.path().join("provision");
         std::fs::hard_link(env!("CARGO_BIN_EXE_provision"), program).expect("a link");
@@ -33,7 +33,7 @@ impl Installed {
         self.folder.path().join(name)
     }
 
-    /// Installs a builder that only speaks.
+    /// Installs the stub builder.
     fn builder_in(&self, folder: &Path) -> PathBuf {
         std::fs::create_dir_all(folder).expect("a folder");
         let path = folder.join("provision-image");
@@ -42,7 +42,7 @@ impl Installed {
         path
     }
 
-    /// Runs `provision ARGUMENTS` with this input. Returns the id of its process, too.
+    /// Runs `provision ARGUMENTS` with this input. Also returns its process ID.
     fn run(&self, arguments: &[&str], input: &str) -> (u32, Output) {
         let search = format!("{}:/usr/bin:/bin", self.path("in-path").display());
         let mut child = Command::new(self.path("provision"))
@@ -54,7 +54,7 @@ impl Installed {
             .spawn()
             .expect("it runs");
         let mut pipe = child.stdin.take().expect("a pipe");
-        // A program that reads nothing may have ended.
+        // The process may already have exited without reading its input.
         let _ = pipe.write_all(input.as_bytes());
         drop(pipe);
         let id = child.id();
@@ -81,7 +81,7 @@ fn the_builder_takes_over_arguments_streams_signals_and_exit_code() {
         assert_eq!(ended.status.code(), Some(9));
     };
     check(&in_path);
-    // The one beside it comes first.
+    // A builder next to the binary takes precedence over `PATH`.
     check(&installed.builder_in(installed.folder.path()));
     let (_, ended) = installed.run(&["image", "stop"], "die\n");
     assert_eq!(ended.status.signal(), Some(15));
@@ -99,7 +99,7 @@ fn a_host_without_the_builder_says_what_to_install() {
     let (_, ended) = installed.run(&["image", "build", "--json"], "");
     let event: serde_json::Value = serde_json::from_slice(&ended.stdout).expect("one event");
     assert!(event["error"].is_string(), "{event}");
-    // It needs none to know its arguments, nor for what runs in a guest.
+    // Argument parsing and the commands that run in a guest do not need the builder.
     let (_, ended) = installed.run(&["image", "build", "--nonsense"], "");
     assert_eq!(ended.status.code(), Some(3));
     let checks = "[[booted]]\nfolder = '/proc'\n[[booted]]\nabsent = '/proc'\n";

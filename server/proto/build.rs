@@ -46,7 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The rules of all methods, as the text of a constant in Rust.
+/// Generates the Rust constant with the rules of all methods.
 fn rules(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let mut text = "/// The rules of all methods.\npub const RULES: &[Rules] = &[\n".to_owned();
     for method in pool
@@ -67,7 +67,7 @@ fn rules(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     Ok(text)
 }
 
-/// Who may call a method, whether learners answer, and its paths.
+/// The access level of a method, whether learners serve it, and its gateway paths.
 fn rules_of(
     pool: &DescriptorPool,
     method: &MethodDescriptor,

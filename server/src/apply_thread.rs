@@ -4,8 +4,8 @@
 //! response finds the effect in every later read. `commit_thread` gets the changes from time to time, and
 //! compaction runs in small steps in between.
 //!
-//! What is applied and committed is decided by [`member::ApplyLoop`], which the simulation runs too. This file has the
-//! channels and the clock, and tells those who follow the state.
+//! [`member::ApplyLoop`], which the simulation also runs, decides when to apply and commit. This file adds the channels
+//! and the clock, and notifies the components that track the state.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -54,10 +54,9 @@ const IDLE: Duration = Duration::from_secs(3600);
 /// A caller that waits for a commit.
 type Waiting = oneshot::Sender<Committed>;
 
-/// The thread's state.
 pub struct ApplyThread {
     applying: ApplyLoop<Waiting>,
-    /// Folder of the database, and of those received in a leader's snapshot.
+    /// Directory of the database and of databases received in a leader's snapshot.
     snapshot_folder: PathBuf,
     /// Entries that take longer to apply are logged.
     slow_apply: Duration,
@@ -77,8 +76,7 @@ pub struct ApplyThread {
     transport: Transport,
     members: MemberChanges,
     alarms: AlarmReport,
-    /// Consensus stopped before it reported the members after an entry. Whatever is uncommitted then is never
-    /// committed.
+    /// Consensus stopped before it reported the configuration after an entry. Uncommitted changes are then discarded.
     is_cut_off: bool,
     job: Option<RunningJob>,
     compaction_steps: SyncSender<CompactionStep>,
@@ -87,11 +85,11 @@ pub struct ApplyThread {
     space_return: SpaceReturn,
 }
 
-/// What the thread starts with.
+/// The initial state and settings of the thread.
 pub struct Beginning {
     /// This member.
     pub id: MemberId,
-    /// The state found at startup, and when to commit it.
+    /// The state recovered at startup, and the commit schedule.
     pub applying: ApplyLoop<oneshot::Sender<Committed>>,
     /// Folder of the database.
     pub snapshot_folder: PathBuf,
@@ -137,7 +135,7 @@ pub struct Channels {
     pub(crate) chronicle: Arc<Chronicle>,
 }
 
-/// The job that `commit_thread` is working on, and what waits for it.
+/// The job running on `commit_thread`, with its follow-up actions.
 enum RunningJob {
     Commit(AfterCommit<Waiting>),
     Replace,
@@ -145,7 +143,6 @@ enum RunningJob {
 }
 
 impl ApplyThread {
-    /// Starts with the state found at startup.
     pub fn new(beginning: Beginning, channels: Channels) -> ApplyThread {
         let Beginning {
             id,
@@ -278,12 +275,12 @@ impl ApplyThread {
             self.publish();
             self.count_puts(&keys);
             self.watches.publish(self.views.load().view.clone(), keys);
-            // Before the results: consensus accepts one membership change at a time, and a client may request the next
-            // one as soon as it has its result. `raft_thread` looks at this number whenever it has something to do; it
-            // must be told only if it waits to elect a leader.
+            // Update this before responding: consensus accepts one membership change at a time, and a client may
+            // request the next one as soon as it has its result. `raft_thread` polls this index whenever it wakes; it
+            // needs a notification only while it is waiting to start an election.
             self.consensus.has_applied(last);
             if self.consensus.leader() == 0 {
-                // It ends before this thread only when the member stops.
+                // `raft_thread` exits before this thread only during shutdown.
                 self.raft.send(RaftInput::Applied(last));
             }
             let now = clock::monotonic();
@@ -385,7 +382,7 @@ impl ApplyThread {
         Some(applied)
     }
 
-    /// Continues from a leader's state.
+    /// Installs a snapshot received from the leader.
     fn install(&mut self, received: &SnapshotReceived) -> Result<(), Fault> {
         let mark = &received.mark;
         let applied_before = self.applying.applied().index;
@@ -406,7 +403,7 @@ impl ApplyThread {
             }
         }
         if self.applying.is_compaction_reading() {
-            // It belongs to the state that is being replaced.
+            // Discard the result: it belongs to the state that is being replaced.
             let _ = self.compaction_found.recv();
         }
         let name = member::received_name(wal::Index(mark.index.0));
@@ -423,11 +420,11 @@ impl ApplyThread {
         self.compaction_report.start_over();
         self.space_return.start_over();
 
-        // 3. Update everything that follows the state.
+        // 3. Update the components that track the state.
         self.members
             .replaced(&members, &self.applying.machine().members());
         self.lessor.start_over(self.applying.machine().leases());
-        // Whether they are still valid depends on entries that this member never receives.
+        // The validity of tokens depends on entries that this member will never receive.
         self.tokens.follow(vec![AuthChange::AllTokensDropped]);
         self.alarms.follow(self.applying.machine().alarms());
         self.publish();
@@ -490,7 +487,7 @@ impl ApplyThread {
                 let vacuum = vacuum.expect("the job was a vacuum");
                 self.space_return.moved(vacuum.moved_pages() - moved_before);
                 let now = clock::monotonic();
-                // Callers that wait for the end then read the new size.
+                // Publish first, so that callers waiting for the vacuum see the new size.
                 self.publish();
                 self.space_return.give(now, vacuum, took, &committed);
             }
@@ -499,7 +496,7 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Answers the callers of compactions that have durably deleted everything.
+    /// Notifies the callers of compactions whose deletions are durable.
     fn answer_compactions(&mut self) {
         for waiting in self.applying.take_compacted() {
             let committed = self.applying.machine_mut().store().committed().clone();
@@ -574,7 +571,7 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Processes what `compaction_thread` has found.
+    /// Processes a scan result from `compaction_thread`.
     fn end_compact_step(&mut self, found: Scanned) {
         let started = clock::monotonic();
         let now = self.now();
@@ -602,7 +599,7 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Commits what is applied, unless consensus was cut off: then the next start replays it from the log.
+    /// Commits the applied changes, unless consensus stopped early: then the next start replays them from the log.
     fn stop(mut self) -> Result<(), Fault> {
         while !self.is_cut_off && (self.job.is_some() || self.applying.machine().has_batch()) {
             if self.job.is_none() {

@@ -164,7 +164,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers one request with `answer`; returns the URL, and a thread that returns the first line of the request.
+    /// Serves one request with `response`; returns the URL, and a thread that returns the request line.
     fn answering(answer: &'static str) -> (String, std::thread::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());

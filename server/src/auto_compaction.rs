@@ -128,7 +128,7 @@ impl History {
         Some(old)
     }
 
-    /// Records a successful compaction. Without it, the next check asks again.
+    /// Records a successful compaction. Otherwise the next check retries it.
     fn compacted(&mut self, now: Instant, at: Revision) {
         self.last = Some((now, at));
     }

@@ -1,4 +1,4 @@
-//! The caller of a request, and what it may do.
+//! The caller of a request, and its permissions.
 
 use bytes::Bytes;
 use mvcc::LeaseId;
@@ -16,12 +16,12 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// This member itself, for requests that it makes of its own accord and that need no permission.
+    /// This member itself, for internal requests that need no permission.
     pub(crate) fn member() -> Caller {
         Caller::default()
     }
 
-    /// Somebody with this identity, or without one.
+    /// A client with this identity; `None` is anonymous.
     pub(crate) fn identified(identity: Option<Identity>) -> Caller {
         Caller { identity }
     }

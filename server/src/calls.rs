@@ -1,7 +1,7 @@
-//! The calls that clients can make, from the descriptors of the services.
+//! The table of RPC methods, built from the service descriptors.
 //!
-//! All code that distinguishes calls (routing, metrics, which calls may take long) starts from this table, so that
-//! a new method in `rpc.proto` is known everywhere.
+//! All code that distinguishes methods (routing, metrics, which calls may take long) uses this table, so that a new
+//! method in `rpc.proto` is known everywhere.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -38,9 +38,9 @@ pub struct Call {
     pub method: String,
     /// Which side streams messages.
     pub streams: Streams,
-    /// Counts from 0, without gaps.
+    /// A dense index, starting at 0.
     pub(crate) number: usize,
-    /// Who may call it, and where it is in the gateway.
+    /// The permission it requires, and its gateway paths.
     pub(crate) rules: &'static Rules,
     description: MethodDescriptor,
 }
@@ -84,18 +84,17 @@ impl Call {
         self.streams != Streams::None
     }
 
-    /// The descriptor of the method.
     pub(crate) fn description(&self) -> &MethodDescriptor {
         &self.description
     }
 }
 
-/// The call at this path, such as `/etcdserverpb.KV/Put`.
+/// The method at this path, such as `/etcdserverpb.KV/Put`.
 pub fn find(path: &str) -> Option<&'static Call> {
     CALLS.get(path)
 }
 
-/// The call at this path of the JSON gateway, such as `/v3/kv/put`.
+/// The method at this path of the JSON gateway, such as `/v3/kv/put`.
 pub(crate) fn at_gateway(path: &str) -> Option<&'static Call> {
     static PATHS: LazyLock<HashMap<&str, &Call, RandomState>> = LazyLock::new(|| {
         let paths = |call: &'static Call| call.rules.paths.iter().map(move |path| (*path, call));
@@ -114,7 +113,7 @@ pub(crate) fn message(name: &str) -> Option<MessageDescriptor> {
     DESCRIPTIONS.get_message_by_name(name)
 }
 
-/// All calls, in no particular order.
+/// All methods, in no particular order.
 pub fn all() -> impl Iterator<Item = &'static Call> {
     CALLS.values()
 }

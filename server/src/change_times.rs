@@ -1,4 +1,4 @@
-//! The revision at a time, from this member's records or from those of the others.
+//! Maps a time to a revision, using this member's records or those of its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use crate::this_member::Member;
 
 /// The peer route for one member's revision at a time. The body is the second, in decimal.
 pub(crate) const REVISION_ROUTE: &str = "/holdfast/revision";
-/// The peer route for the times up to an entry. The body is its index, in decimal.
+/// The peer route that exports change times up to an entry. The body is the entry's index, in decimal.
 pub(crate) const TIMES_ROUTE: &str = "/holdfast/times";
-/// Records of a response, which then stays below the limit of the peer client. They cover a day of constant writes.
+/// Maximum records per response, to stay below the peer client's size limit. Covers a day of continuous writes.
 const EXPORTED_RECORDS_MAX: u64 = 86_400;
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Rounds in which a member requests the times of a snapshot, and the pause between them.
@@ -60,8 +60,8 @@ impl Member {
                 PastRevisionResponse { revision, .. } => return Ok(own.with(Ok(revision))),
             }
         }
-        // Without stamps, the member that was furthest is right. Any member may be that one, and those with records must
-        // include one of each quorum.
+        // Without stamps, the highest lower bound is correct. Any member may hold it, so all must respond, and the
+        // members with records must intersect every quorum.
         let all_responded = !responses
             .iter()
             .any(|it| matches!(it, PeerResponse::Failed));
@@ -73,7 +73,7 @@ impl Member {
         })
     }
 
-    /// The same from this member's records alone.
+    /// Like [`Self::revision_at`], but uses only this member's records.
     pub(crate) async fn own_revision_at(
         &self,
         second: u64,
@@ -107,7 +107,7 @@ impl Member {
         })
     }
 
-    /// About the revision of a minute ago; `None` if this member does not know it.
+    /// The approximate revision of a minute ago; `None` if this member does not know it.
     pub(crate) fn minute_ago(&self) -> Option<Revision> {
         let now = self.transport.cluster_time().as_secs();
         let newest = self.state().view.revision().0;

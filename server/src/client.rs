@@ -26,7 +26,6 @@ const HTTP_2: &[u8] = b"h2";
 /// Minimum keepalive interval, as in Go's clients: etcd closes connections that ping more often than every 5 s.
 const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 
-/// The timeouts of a client.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timeouts {
     /// For connecting.
@@ -72,10 +71,6 @@ impl Target {
         self.tls.is_some()
     }
 
-    /// Connects to the server.
-    ///
-    /// # Errors
-    /// Why the connection failed.
     pub(crate) async fn connect(self, patience: Timeouts) -> Result<Channel, String> {
         let host = match self.address.place() {
             Place::Port(host, port) if host.contains(':') => format!("[{host}]:{port}"),

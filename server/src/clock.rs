@@ -32,9 +32,9 @@ pub fn since_unix_epoch() -> Duration {
     wall().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// A reading of another clock, and the monotonic time of the same moment.
+/// Reads another clock, and pairs the reading with the monotonic time of the same moment.
 pub fn with_monotonic<T>(read: impl Fn() -> T) -> (T, Instant) {
-    /// A thread that takes longer was paused in between.
+    /// A reading that takes longer was interrupted by a pause of the thread, and is repeated.
     const READING_MAX: Duration = Duration::from_millis(50);
     loop {
         let (before, reading) = (monotonic(), read());

@@ -1,10 +1,10 @@
 //! The cluster version, on which all members agree. The leader maintains it.
 //!
-//! It limits what the members may write, and so determines which etcd can open their data. A new cluster starts at
-//! the version of its oldest member. A cluster taken over from an older etcd keeps its version, so that it can
-//! return to that etcd, until [`settle`] changes it; only a cluster at 3.4 rises to 3.5 by itself, once its last
-//! member of 3.4 is gone. A downgrade lowers the version, and cancelling it restores the version. An etcd leader
-//! raises it by its own rules, which Holdfast accepts.
+//! It limits what the members may write, and so determines which etcd can open their data. A new cluster starts at the
+//! version of its oldest member. A cluster taken over from an older etcd keeps its version, so that it can return to
+//! that etcd, until [`set_level`] changes it; only a cluster at 3.4 moves to 3.5 automatically, once its last 3.4
+//! member is gone. A downgrade lowers the version, and cancelling it restores the version. An etcd leader raises it by
+//! its own rules, which Holdfast accepts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::views::State;
 
 /// How often the leader checks; etcd's value.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout for the version of a member, which reports it at once if it is running.
+/// Timeout for a version query; a running member responds immediately.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The version that an etcd leader sets in a new cluster until it has reached all members.
 const UNDECIDED: Version = (3, 0);
@@ -33,10 +33,9 @@ const UNDECIDED: Version = (3, 0);
 /// Major and minor number.
 type Version = (u64, u64);
 
-/// The version of a member's program.
+/// The version of a member's binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerVersion {
-    /// The member.
     pub member: state_machine::Member,
     /// The release of etcd that it reports; `None` if it does not respond.
     pub etcd: Option<String>,
@@ -60,7 +59,7 @@ pub async fn run(member: Arc<Member>) {
     }
 }
 
-/// Sets the version that the cluster should have now, if it has another one.
+/// Updates the cluster version if it differs from the desired one.
 pub async fn see_to(member: &Member) {
     let state = member.state();
     match under_way(&state) {
@@ -156,9 +155,6 @@ fn refusal(members: &Members, versions: &[ServerVersion], target: Version) -> Op
 }
 
 /// Moves the cluster to another version, up or down, at the operator's request.
-///
-/// # Errors
-/// Why it cannot move there.
 pub async fn settle(member: &Member, target: Version) -> Result<(), Status> {
     let state = member.linearizable_state().await?;
     if state.downgrade.enabled {
@@ -221,7 +217,7 @@ async fn set(member: &Member, version: Version, oldest: Option<Version>) -> Resu
     told
 }
 
-/// The program versions of all members.
+/// The binary versions of all members.
 pub async fn server_versions(member: &Member) -> Vec<ServerVersion> {
     let state = member.state();
     let own = member.identity().member;

@@ -10,17 +10,14 @@ use crate::clock;
 use crate::inputs::{ApplyInput, Done, Job};
 use crate::metrics::Metrics;
 
-/// The thread's state.
 pub struct CommitThread {
     /// The database file.
     pub store: Store,
-    /// The jobs to do.
     pub jobs: Receiver<Job>,
     /// Receives the result of each job.
     pub outcomes: Sender<Result<Done, Fault>>,
     /// Is woken when there is a result.
     pub apply: Sender<ApplyInput>,
-    /// The member's metrics.
     pub metrics: Arc<Metrics>,
     /// The times of the changes.
     pub(crate) chronicle: Arc<Chronicle>,
@@ -30,7 +27,7 @@ impl CommitThread {
     /// Runs until the channel of jobs is closed.
     pub fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
-            // First: after a crash, only the entries that the database lacks are applied again.
+            // Write these first: after a crash, only the entries missing from the database are applied again.
             self.chronicle.write();
             let started = clock::monotonic();
             let (outcome, vacuum) = match job {

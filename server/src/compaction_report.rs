@@ -30,14 +30,14 @@ impl CompactionReport {
         }
     }
 
-    /// The index has dropped a part of the compaction at `at`, and nothing else was applied meanwhile.
+    /// Records one step of compacting the index at `at`, during which applying was paused.
     pub(crate) fn forgot(&mut self, at: Revision, since: Instant) {
         self.running(at, since);
         let pause = &self.metrics.compaction.index_pause;
         pause.observe(milliseconds(clock::monotonic() - since));
     }
 
-    /// Records have been deleted, and nothing else was applied meanwhile.
+    /// Records one step of deletions, during which applying was paused.
     pub(crate) fn deleted(&mut self, at: Revision, since: Instant, records: usize) {
         let records = records as u64;
         self.running(at, since).deleted += records;
@@ -48,7 +48,7 @@ impl CompactionReport {
             .observe(milliseconds(clock::monotonic() - since));
     }
 
-    /// The compaction has deleted everything it had to; `state` is the one after it.
+    /// Records the end of the compaction; `state` is the state after it.
     pub(crate) fn finished(&mut self, state: &State) {
         let Some(running) = self.running.take() else {
             return;
@@ -73,7 +73,7 @@ impl CompactionReport {
         );
     }
 
-    /// Another state has replaced the one that was compacted.
+    /// Forgets the running compaction, after a snapshot has replaced the state.
     pub(crate) fn start_over(&mut self) {
         self.running = None;
     }

@@ -6,7 +6,6 @@ use mvcc::{CompactionStep, Fault, Scanned};
 
 use crate::inputs::ApplyInput;
 
-/// The thread's state.
 pub struct CompactionThread {
     /// Keys or records that one step examines.
     pub limit: usize,

@@ -98,12 +98,12 @@ async fn compare_whole(member: &Member) {
         return;
     };
     let answers = ask_others(member, before.current).await;
-    // Once everything is applied here, another member can only be ahead if it is corrupted.
+    // After a linearizable read, a peer can only have been ahead if it is corrupted.
     if member.linearizable_state().await.is_err() {
         return;
     }
     let Ok(after) = member.hash_kv(before.current).await else {
-        // Compacted meanwhile; the next comparison finds out.
+        // Compacted in the meantime; leave it to the next check.
         return;
     };
     let view = member.state().view.clone();
@@ -124,9 +124,9 @@ struct Newest {
     compacted: i64,
 }
 
-/// The members that must be corrupted, by etcd's rules: those whose past has changed, that are ahead of the
-/// leader, or that have another history after the same compaction. `hashes` are this member's, before and after
-/// the responses.
+/// The members that are corrupted by etcd's rules: their hash of a past revision has changed, they are ahead of the
+/// leader, or their hash differs at the same compact revision. `hashes` are this member's, before and after the
+/// responses.
 fn suspects(
     own: MemberId,
     hashes: (HashKv, HashKv),

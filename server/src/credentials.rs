@@ -11,7 +11,7 @@ use crate::http::ClientCertificate;
 use crate::this_member::Member;
 use crate::views::State;
 
-/// The metadata that the server acts on. Of repeated fields, the first one counts.
+/// The metadata that the server acts on. If a field is repeated, the first value is used.
 #[derive(Default)]
 pub(crate) struct Metadata<'a> {
     token: Option<&'a [u8]>,
@@ -70,12 +70,12 @@ impl<'a> Metadata<'a> {
     }
 }
 
-/// What identifies the client of a call. As an extension of a request, it takes the place of the metadata.
+/// The credentials of a call. If present as a request extension, they override the metadata.
 #[derive(Clone)]
 pub(crate) struct Credentials {
     token: Option<String>,
     certificate: Option<ClientCertificate>,
-    /// The user of the token at the start of a long-lived call, and that user's password then.
+    /// The token's user and that user's password, as of the start of a long-lived call.
     login: Option<(String, PasswordCheck)>,
 }
 
@@ -126,8 +126,8 @@ impl Member {
         Ok(Caller::identified(identity))
     }
 
-    /// The credentials for a long-lived call, whose client cannot replace its token. If the token is valid now, the call
-    /// keeps its user, with that user's rights at each moment, until the user is deleted or gets another password.
+    /// The credentials for a long-lived call, whose client cannot replace its token. If the token is valid now, the
+    /// call stays logged in, with the user's current permissions, until the user is deleted or the password changes.
     pub(crate) fn keep_login(&self, credentials: Credentials) -> Credentials {
         let auth = &self.views.load().auth;
         let token = credentials.token.as_ref().filter(|_| auth.is_enabled());
@@ -152,8 +152,8 @@ impl Member {
         })
     }
 
-    /// Waits until this member has applied the login behind any token that exists now. It asks the leader rather than
-    /// trust the index in the token, which anybody can invent.
+    /// Waits until this member has applied the login entry of every existing token. Uses ReadIndex rather than the
+    /// index in the token, which a client could forge.
     pub(crate) async fn await_logins(&self) -> Result<(), Status> {
         match self.linearizable_state().await {
             Err(status) if self.views.load().auth.is_enabled() => Err(status),

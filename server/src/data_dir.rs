@@ -1,6 +1,6 @@
-//! Starts a member on its data directory: settles who it is, and logs what the operator should know.
+//! Opens a member's data directory: determines its identity, and logs notices for the operator.
 //!
-//! What is in the directory, and how it is created and opened, is in [`member`], which the simulation runs too.
+//! The directory's layout, creation and recovery are in [`member`], which the simulation also runs.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,11 +25,11 @@ pub struct Opened {
     pub identity: Identity,
     /// The database file.
     pub store: Store,
-    /// The state in it.
+    /// The state machine, loaded from the database.
     pub machine: StateMachine,
     /// The log.
     pub log: wal::Log,
-    /// What consensus starts with.
+    /// The initial state of consensus.
     pub initial: consensus::Initial,
     /// The other members of a cluster that this one joins. Its log does not contain them yet.
     pub remotes: Vec<Member>,
@@ -112,8 +112,8 @@ fn refuse_database_without_log(paths: &Paths, disk: &Arc<dyn Disk>) -> Result<()
     Err(StartError::refused(&paths.data, what))
 }
 
-/// An empty database file is the remains of a first start only if nothing else shows that a member has run here: a raft
-/// snapshot, a log in the default place, the times of changes.
+/// An empty database file is treated as left over from a first start only if there is no other evidence that a member
+/// has run here: a raft snapshot, a log in the default location, or recorded change times.
 fn refuse_truncated_database(paths: &Paths, disk: &dyn Disk) -> Result<(), StartError> {
     const OF_FIRST_START: [&str; 6] = ["snap", "db", "tmp-db", "wal", "wal.tmp", "lost+found"];
     let default_log = Paths::in_dir(&paths.data, None).wal;
@@ -168,7 +168,7 @@ fn reopen(config: &Config, paths: &Paths, disk: &Arc<dyn Disk>) -> Result<Opened
     }
     let initial = match alone {
         Some(alone) => {
-            // First: the new cluster must never run under the identity of the old one.
+            // End the incarnation first: the new cluster must never run under the identity of the old one.
             let directory = paths.data.join("member");
             let ended = Incarnation::end(&**disk, &directory, alone.kept.0);
             ended.map_err(Fault::io("write to", &directory))?;
@@ -193,7 +193,7 @@ fn reopen(config: &Config, paths: &Paths, disk: &Arc<dyn Disk>) -> Result<Opened
     })
 }
 
-/// Logs what the operator should know about a start.
+/// Logs a startup notice for the operator.
 fn note(notice: &Notice<'_>) {
     match notice {
         Notice::UnreadableSnapshot { path, why } => {
@@ -280,7 +280,7 @@ fn ttl_min(heartbeat_interval: Duration, election_timeout: Duration) -> i64 {
     i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
 }
 
-/// The settings for opening a state.
+/// The settings of the state machine.
 pub fn settings(config: &Config) -> Settings {
     Settings {
         lease_ttl_min: ttl_min(config.heartbeat_interval, config.election_timeout),

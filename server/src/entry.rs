@@ -1,4 +1,4 @@
-//! A request in the form of the log.
+//! Encodes requests as log entries.
 
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, message};
@@ -6,21 +6,21 @@ use proto::etcdserverpb::{
     AlarmRequest, DeleteRangeRequest, InternalRaftRequest, PutRequest, RequestHeader, TxnRequest,
 };
 
-/// The header's field of `InternalRaftRequest`.
+/// The field number of the header in `InternalRaftRequest`.
 const HEADER: u32 = 100;
-/// Room for the header of most requests, so that appending it moves nothing.
+/// Spare capacity for a typical header, so that appending it does not reallocate.
 const HEADER_BYTES: usize = 48;
 
-/// An encoded `InternalRaftRequest`, to which the header is still to be added. The message itself has 2 kB, whatever is in
-/// it, and would be moved each time that a call is passed on.
+/// An encoded `InternalRaftRequest` that still lacks its header. The decoded struct takes 2 kB regardless of its
+/// content, and would be copied on every move.
 ///
 /// An entry is always encoded from the validated request, never copied from the client's bytes: decoders disagree about
 /// non-canonical protobuf, and a committed entry that one of them rejects stops every member that uses it.
 pub struct Entry(Vec<u8>);
 
-/// A request that the log has as clients send it.
+/// A client request that is stored unchanged in a field of `InternalRaftRequest`.
 pub trait Logged: Message {
-    /// Its field of `InternalRaftRequest`.
+    /// Its field number in `InternalRaftRequest`.
     const FIELD: u32;
 }
 
@@ -46,7 +46,7 @@ impl Entry {
         Entry::from(request).with(&RequestHeader::default())
     }
 
-    /// The data of the log entry.
+    /// Appends the header, and returns the data of the log entry.
     pub(crate) fn with(self, header: &RequestHeader) -> Vec<u8> {
         let Entry(mut data) = self;
         message::encode(HEADER, header, &mut data);

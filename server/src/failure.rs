@@ -1,12 +1,12 @@
-//! Why a running member ends.
+//! Fatal errors of a running member.
 
 /// Why a thread, and so the member, stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The disk, or the data on it.
+    /// The disk failed, or its data is invalid.
     #[error(transparent)]
     Storage(#[from] storage::Fault),
-    /// The state machine.
+    /// The state machine failed.
     #[error(transparent)]
     State(#[from] state_machine::Fault),
     /// The cluster has removed this member.

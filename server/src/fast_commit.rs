@@ -9,8 +9,8 @@ use nix::sys::stat::{major, minor};
 
 use crate::data_dir::Paths;
 
-/// Warns once if the member writes to such a file system. Must run after the syncs of the startup, which make fast
-/// commits show.
+/// Warns once if the member writes to such a file system. Must run after the syncs at startup, which increment the fast
+/// commit counter.
 pub fn warn(paths: &Paths) {
     let places = [&paths.data, &paths.wal];
     if let Some(advice) = places
@@ -21,8 +21,8 @@ pub fn warn(paths: &Paths) {
     }
 }
 
-/// What to do about the file system of `place`, if anything. `root` is where `proc` and `sys` are found; reading
-/// them needs no privileges.
+/// The warning for the file system of `path`, if it is affected. `root` contains `proc` and `sys`; reading them needs
+/// no privileges.
 fn advice(place: &Path, root: &Path) -> Option<String> {
     let release = fs::read_to_string(root.join("proc/sys/kernel/osrelease")).ok()?;
     let release = release.trim();
@@ -40,7 +40,7 @@ fn advice(place: &Path, root: &Path) -> Option<String> {
     })
 }
 
-/// The kernel's name of the block device that holds `place`.
+/// The kernel's name of the block device that holds `path`.
 fn device_of(place: &Path, root: &Path) -> Option<PathBuf> {
     let device = fs::metadata(place).ok()?.st_dev();
     let link = format!("sys/dev/block/{}:{}", major(device), minor(device));
@@ -128,7 +128,7 @@ mod tests {
         }
     }
 
-    /// A machine whose only block device is the one that holds `place`.
+    /// A fake `proc` and `sys` whose only block device holds `path`.
     fn machine(place: &Path, release: &str, commits: &str) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         let folder = |name: &str| {

@@ -1,28 +1,29 @@
-//! The answers to ranges as bytes. Their pairs are sent as they are stored.
+//! Encodes range responses. Key-value pairs are sent in their stored form, without re-encoding.
 
 use bytes::Bytes;
 use mvcc::{RangeAnswer, RecordList};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use proto::etcdserverpb::ResponseHeader;
 
-/// The field of every response that has its header.
+/// The field number of the header in every response.
 const HEADER: u32 = 1;
 /// The other fields of a `RangeResponse`.
 const KVS: u32 = 2;
 const MORE: u32 = 3;
 const COUNT: u32 = 4;
 
-/// The output copies smaller pairs, and would keep larger ones until the client has read them.
+/// Smaller pairs are copied straight into the connection's output buffer. Larger ones would be retained until the
+/// client has read them.
 const COPIED_ONCE_BYTES_MAX: usize = 4 << 10;
 
-/// What a range has found.
+/// A range result that can be encoded as a `RangeResponse`.
 pub(crate) trait Found {
     fn header(&self) -> Option<ResponseHeader>;
 
     /// The encoded pairs.
     fn records(&self) -> impl ExactSizeIterator<Item = &[u8]>;
 
-    /// Whether there are more pairs, and the number of all.
+    /// The `more` and `count` fields of the response.
     fn rest(&self) -> (bool, u64);
 
     /// The size of the message.
@@ -43,7 +44,7 @@ pub(crate) trait Found {
         header + records.sum::<usize>() + more + count
     }
 
-    /// Appends what follows the header.
+    /// Appends all fields except the header.
     fn encode_content(&self, message: &mut Vec<u8>) {
         for record in self.records() {
             encode_key(KVS, WireType::LengthDelimited, message);
@@ -64,7 +65,7 @@ pub(crate) trait Found {
     }
 }
 
-/// A list whose pairs are still where they are stored.
+/// A range result that borrows its pairs from the store.
 pub(crate) struct FoundList<'s> {
     pub(crate) list: RecordList<'s>,
     pub(crate) header: Option<ResponseHeader>,
@@ -84,7 +85,7 @@ impl Found for FoundList<'_> {
     }
 }
 
-/// Any other range.
+/// A range result that owns its pairs.
 pub(crate) struct FoundRange {
     pub(crate) answer: RangeAnswer,
     pub(crate) header: Option<ResponseHeader>,
@@ -105,8 +106,8 @@ impl Found for FoundRange {
 }
 
 impl FoundRange {
-    /// The message, and its last part if that may be copied later. `begin` makes the buffer: it gets the size of the
-    /// message, which is `length`, and of what comes into the buffer.
+    /// Returns the message, and its tail separately if copying that can be deferred. `allocate` creates the buffer,
+    /// given the size of the whole message (`length`) and of the part written to the buffer.
     pub(crate) fn encode(
         &self,
         length: usize,
@@ -117,7 +118,7 @@ impl FoundRange {
         if let [pair] = &self.answer.pairs[..]
             && pair.record().len() < COPIED_ONCE_BYTES_MAX
         {
-            // The pair comes last, so that it goes from where it is stored to the output of the connection.
+            // Put the pair last, so that it is copied directly from the store to the connection's output buffer.
             let record = pair.record();
             let mut message = begin(length, length - record.len());
             message.extend_from_slice(header);
@@ -133,7 +134,7 @@ impl FoundRange {
     }
 }
 
-/// The encoded header of the last response. The next one mostly has the same.
+/// Caches the encoded header of the last response; the next one usually has the same header.
 #[derive(Default)]
 pub(crate) struct LastHeader {
     header: Option<ResponseHeader>,

@@ -1,7 +1,7 @@
-//! Keeps back what the calls of one read from a socket ask of `raft_thread`, so that it gets all of that at once.
+//! Batches the raft inputs from one socket read, so that `raft_thread` receives them together.
 //!
-//! Otherwise the first call would wake the thread, and the others would wait for the next sync of the log, or for the next
-//! answer of a quorum.
+//! Otherwise the first call would wake the thread, and the others would wait for the next log sync or the next
+//! ReadIndex round.
 
 use std::cell::{Cell, RefCell};
 
@@ -22,11 +22,11 @@ struct Gathered {
 
 thread_local! {
     static GATHERED: RefCell<Option<Gathered>> = const { RefCell::new(None) };
-    /// How many proposals there were last time: there will probably be as many.
+    /// The size of the previous batch, as a capacity hint.
     static EXPECTED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Gathers on this thread until it ends, even by a panic.
+/// Enables batching on this thread until it is finished or dropped, including by a panic.
 pub(crate) struct Gathering;
 
 impl Gathering {
@@ -38,7 +38,8 @@ impl Gathering {
         Gathering
     }
 
-    /// The proposals, and one reader for all reads. No read can join it any more, so its index is not too old for any.
+    /// Returns the proposals, and one ReadIndex request for all reads. No later read can join, so the index is fresh
+    /// enough for each of them.
     pub(crate) fn end(self) -> (Vec<Proposal>, Option<Reader>) {
         let Gathered { proposals, reads } = GATHERED.take().unwrap_or_default();
         EXPECTED.set(proposals.len());
@@ -52,7 +53,7 @@ impl Drop for Gathering {
     }
 }
 
-/// Keeps a proposal for later, or returns it if nothing is being gathered.
+/// Adds a proposal to the current batch, or returns it if there is none.
 pub(crate) fn keep(proposal: Proposal) -> Option<Proposal> {
     GATHERED.with_borrow_mut(|gathered| match gathered {
         None => Some(proposal),
@@ -63,7 +64,7 @@ pub(crate) fn keep(proposal: Proposal) -> Option<Proposal> {
     })
 }
 
-/// Adds a read to those that are being gathered, if any are.
+/// Adds a read to the current batch, if there is one.
 pub(crate) fn join_reads() -> Option<SharedIndex> {
     GATHERED.with_borrow_mut(|gathered| {
         let (_, index) = gathered.as_mut()?.reads.get_or_insert_with(|| {

@@ -11,9 +11,7 @@ pub struct ClusterId(pub u64);
 /// The ids of a member and its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// The member.
     pub member: MemberId,
 }
 

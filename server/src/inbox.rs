@@ -1,11 +1,11 @@
-//! A list that many threads add to, and one task empties.
+//! A multi-producer, single-consumer queue that is drained in batches.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use futures_util::task::AtomicWaker;
 
-/// The list, in order.
+/// The queue; items keep their order.
 #[derive(Debug)]
 pub(crate) struct Inbox<T> {
     items: Mutex<Vec<T>>,
@@ -23,23 +23,23 @@ impl<T> Default for Inbox<T> {
 
 impl<T> Inbox<T> {
     fn items(&self) -> MutexGuard<'_, Vec<T>> {
-        // No panic leaves the list half changed.
+        // A panic cannot leave the queue inconsistent.
         self.items.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the owner has something to take.
     pub(crate) fn has_some(&self) -> bool {
         !self.items().is_empty()
     }
 
-    /// Adds an item, and wakes the owner if it does not know of others.
+    /// Adds an item, and wakes the consumer if the queue was empty.
     pub(crate) fn send(&self, item: T) {
         if self.add(item) {
             self.wake();
         }
     }
 
-    /// Adds an item. Whoever adds the first one, and gets true, must wake the owner when all are there.
+    /// Adds an item without waking. Returns true if the queue was empty; the caller must then wake the consumer after
+    /// adding its batch.
     #[must_use]
     pub(crate) fn add(&self, item: T) -> bool {
         let mut items = self.items();
@@ -48,12 +48,12 @@ impl<T> Inbox<T> {
         is_first
     }
 
-    /// Wakes the owner.
+    /// Wakes the consumer.
     pub(crate) fn wake(&self) {
         self.owner.wake();
     }
 
-    /// Moves all items into the empty list `into`, and wakes the owner when there are more.
+    /// Moves all items into the empty vector `into`, and registers the waker for further items.
     pub(crate) fn take(&self, into: &mut Vec<T>, owner: &Waker) {
         self.owner.register(owner);
         std::mem::swap(&mut *self.items(), into);

@@ -1,4 +1,4 @@
-//! What the threads of a member ask of each other.
+//! Messages between the threads of a member.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub enum RaftInput {
     Propose(Proposal),
     /// Append all of these.
     ProposeAll(Vec<Proposal>),
-    /// Find out which index a linearizable read must see.
+    /// Request a read index for a linearizable read.
     Read(Reader),
     /// A message of another member.
     Step(Envelope),
@@ -37,7 +37,7 @@ pub enum RaftInput {
     Progress(oneshot::Sender<Vec<Progress>>),
     /// `apply_thread` has applied everything up to this index, and there is no leader.
     Applied(Index),
-    /// `apply_thread` continues from a leader's state, which is the one at this index.
+    /// `apply_thread` has installed the leader's snapshot at this index.
     Installed(Index),
     /// `apply_thread` has checked a configuration change: `None` if it was rejected and has no effect.
     Configuration {
@@ -48,7 +48,7 @@ pub enum RaftInput {
     },
     /// The database holds everything up to a snapshot's index: the log before it may be removed.
     SaveSnapshot(RaftSnapshot),
-    /// Answer through `apply_thread`, as a proof that both threads work.
+    /// Reply through `apply_thread`, to prove that both threads are alive.
     Ping(oneshot::Sender<()>),
     /// Stop, after everything is written.
     Stop,
@@ -57,7 +57,7 @@ pub enum RaftInput {
 /// A proposed entry of the log.
 pub type Proposal = member::Proposal<Arc<Trace>>;
 
-/// Tells a linearizable read which index a state must have applied.
+/// Delivers the index that must be applied before a linearizable read.
 pub type Reader = oneshot::Sender<Index>;
 
 /// Requests to `apply_thread`.
@@ -72,14 +72,14 @@ pub enum ApplyInput {
     Wake,
     /// Commit everything applied so far, and return the committed state.
     Flush(oneshot::Sender<Committed>),
-    /// Cut the log if another version of etcd would exit on it. Consensus has the snapshot when this is answered;
-    /// it is dropped if there is nothing to cut.
+    /// Truncate the log if another version of etcd would exit on it. The reply is sent once consensus has the snapshot;
+    /// the sender is dropped if there is nothing to truncate.
     CutLog(oneshot::Sender<Committed>),
-    /// Answer when the database file is as small as it can be.
+    /// Reply when the database file is as small as it can be.
     Shrink(oneshot::Sender<()>),
-    /// Answer when the compaction at this revision has deleted everything.
+    /// Reply when the compaction at this revision has finished.
     AwaitCompaction(Revision, oneshot::Sender<Committed>),
-    /// Answer once everything before this is applied and published.
+    /// Reply once all earlier inputs are applied and published.
     Ping(oneshot::Sender<()>),
     /// Commit what is applied, and stop.
     Stop,
@@ -93,7 +93,7 @@ pub enum Job {
     CommitForCopy(Batch),
     /// Continue a vacuum pass with a commit that writes about this many pages.
     Vacuum(Vacuum, u64),
-    /// Continue with another database, received from a leader: this file, which takes the name of the old one.
+    /// Replace the database with this file, received from a leader, by renaming it.
     Replace(PathBuf),
 }
 

@@ -1,4 +1,4 @@
-//! The clocks of leases: `state_machine::LeaseClocks` with this member's time.
+//! Lease timers: `state_machine::LeaseClocks`, driven by this member's clock.
 //!
 //! Connection threads take the lock for renewals, so no method holds it for longer than a bounded step.
 
@@ -63,7 +63,7 @@ impl ForwardedRenewals {
 /// The intervals of a lessor.
 #[derive(Debug, Clone, Copy)]
 pub struct LessorPace {
-    /// What a new leader adds to every lease, since no lease could be renewed during the election.
+    /// Added to every lease by a new leader, since no lease could be renewed during the election.
     pub election_timeout: Duration,
     /// When a failed revocation is retried.
     pub retry: Duration,
@@ -73,8 +73,8 @@ pub struct LessorPace {
 
 struct Guarded {
     clocks: LeaseClocks,
-    /// Callers that wait for the end of an expired lease. When this member stops leading, they are dropped without
-    /// an answer: they check again and find out.
+    /// Callers that wait for an expired lease to be revoked. If this member loses leadership, the senders are dropped
+    /// and the callers check again.
     waiting: HashMap<LeaseId, Vec<oneshot::Sender<()>>>,
 }
 
@@ -107,7 +107,7 @@ impl Lessor {
         clock::monotonic() - self.start
     }
 
-    /// Starts over with the leases in a leader's snapshot; this member does not lead then.
+    /// Resets to the leases in a leader's snapshot. This member is a follower at that point.
     pub(crate) fn start_over(&self, leases: &Leases) {
         let new = Guarded {
             clocks: LeaseClocks::new(leases),
@@ -170,7 +170,7 @@ impl Lessor {
         self.leads_in.load(Ordering::Acquire) != 0
     }
 
-    /// Whether they do, and have done so since `term` began.
+    /// Whether leases run on this member's clocks, as the leader of `term`.
     pub(crate) fn leads_in(&self, term: Term) -> bool {
         self.leads_in.load(Ordering::Acquire) == term.0
     }
@@ -223,7 +223,7 @@ impl Lessor {
                 break;
             };
             after = Some(last);
-            // Sorting here leaves the lock to others between the steps; the final sort only merges.
+            // Sorting here, outside the lock, lets other threads take it between steps; the final sort only merges.
             step.sort_unstable();
             leases.append(&mut step);
         }

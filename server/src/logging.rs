@@ -30,7 +30,7 @@ const OWN_CRATES: [&str; 5] = ["holdfast", "consensus", "state_machine", "mvcc",
 /// Why the log could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// There is one already.
+    /// Logging is already initialized.
     #[error("the log of this process is already running")]
     AlreadyStarted,
     /// An output cannot be opened.
@@ -349,7 +349,7 @@ fn escape_controls(text: &str) -> String {
     escaped
 }
 
-/// A list of texts as JSON, for a field of a line.
+/// A list of strings as JSON, for a log field.
 pub(crate) fn list(texts: &[String]) -> String {
     serde_json::Value::from(texts).to_string()
 }
@@ -431,7 +431,7 @@ mod tests {
         }
     }
 
-    /// What `events` write to a log with this level, format and kind of target.
+    /// The log output of `events` with this level, format and kind of target.
     fn logged(level: LogLevel, format: LogFormat, to_journal: bool, events: fn()) -> String {
         let memory = Memory::default();
         let lines = Lines {

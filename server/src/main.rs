@@ -19,8 +19,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Half of the time for which mimalloc keeps free memory.
 const PURGE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Makes mimalloc return free memory to the kernel. It looks for such memory only while it is busy, or when a thread ends,
-/// so a member that is quiet after a burst would keep hundreds of megabytes. Calling `mi_collect` would need unsafe code.
+/// Makes mimalloc return free memory to the kernel. It purges only during allocations or when a thread exits, so a
+/// member that is idle after a burst would keep hundreds of megabytes. Calling `mi_collect` would need unsafe code.
 fn purge_free_memory() {
     loop {
         thread::sleep(PURGE_INTERVAL);

@@ -1,4 +1,4 @@
-//! What members publish through the log about themselves and the cluster.
+//! Publishes member attributes and the cluster version through the log.
 //!
 //! etcd 3.4 exits when it finds these requests in their current form. While the cluster version is below 3.5,
 //! there may be such members, and the requests use the form of the v2 API, which versions up to 3.6 read.
@@ -13,7 +13,7 @@ use crate::caller::Caller;
 use crate::config::FORM_OF_TODAY_SINCE;
 use crate::this_member::Member;
 
-/// Something that all members must know.
+/// An update that is replicated to all members.
 #[derive(Debug, Clone)]
 pub enum News {
     /// The name and the client URLs of a member.
@@ -29,10 +29,7 @@ pub enum News {
     Version(String),
 }
 
-/// Publishes news through the log of a cluster whose oldest member is at version `oldest`, as far as is known.
-///
-/// # Errors
-/// Why the log may not have them.
+/// Publishes an update through the log. `oldest` is the version of the oldest member, if known.
 pub async fn tell(member: &Member, news: News, oldest: Option<(u64, u64)>) -> Result<(), Status> {
     match oldest.is_some_and(|oldest| oldest < FORM_OF_TODAY_SINCE) {
         true => member.submit_old(news.in_old_form()).await,

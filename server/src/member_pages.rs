@@ -1,4 +1,4 @@
-//! Provides the data for the HTTP pages about this member.
+//! Provides the data for this member's HTTP endpoints: metrics, health checks and version.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -15,13 +15,12 @@ use crate::this_member::{MESSAGE_OVERHEAD, Member};
 
 /// The pages of one member.
 pub struct MemberPages {
-    /// The member.
     pub member: Arc<Member>,
     prefix_sizes: Arc<PrefixSizes>,
     prefix_metrics: PrefixMetrics,
 }
 
-/// When `/metrics`, which asks for no credentials, may name key prefixes.
+/// When `/metrics`, which is unauthenticated, may expose key prefixes.
 #[derive(Debug, Clone, Copy)]
 enum PrefixMetrics {
     Always,

@@ -57,7 +57,7 @@ use crate::{clock, fast_commit, random};
 /// How long a request may take, in addition to two election timeouts; etcd's value.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The receiver of a snapshot responds only when its disk has all of a large database.
+/// The receiver of a snapshot responds only after it has written the whole database to disk.
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(600);
 
 /// A member whose threads are running.
@@ -95,7 +95,7 @@ impl Node {
             new,
         } = opened;
 
-        // 1. The cores.
+        // 1. The I/O-free cores.
         let snapshot_index = initial.snapshot.index.0;
         let recovered = Recovered {
             applied_index: machine.applied().index,
@@ -451,7 +451,7 @@ fn spawn(
 ) -> Result<JoinHandle<()>, StartError> {
     let failures = failures.clone();
     let run = move || {
-        // After a panic nothing of the thread is used again.
+        // The thread's state is not used again after a panic.
         let ended = std::panic::catch_unwind(AssertUnwindSafe(work));
         let failure = match ended {
             Ok(Ok(())) => return,
@@ -463,7 +463,7 @@ fn spawn(
     };
     std::thread::Builder::new()
         .name(name.to_owned())
-        // Only the part that is used takes memory.
+        // Only touched stack pages use memory.
         .stack_size(state_machine::STACK_BYTES)
         .spawn(run)
         .map_err(|source: io::Error| {

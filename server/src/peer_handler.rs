@@ -27,7 +27,6 @@ use crate::raft_queue::RaftSender;
 use crate::this_member::Member;
 use crate::views::Views;
 
-/// The handler of one member.
 pub struct PeerHandler {
     /// To `raft_thread`.
     pub raft: RaftSender,
@@ -35,7 +34,7 @@ pub struct PeerHandler {
     pub failure: UnboundedSender<Failure>,
     /// The published state, which has the members.
     pub views: Arc<Views>,
-    /// The member, once it is complete. It holds the transport, which holds this handler.
+    /// Set once the member is constructed. Weak, because the member holds the transport, which holds this handler.
     pub member: OnceLock<Weak<Member>>,
 }
 
@@ -265,8 +264,8 @@ async fn promote(
         }
     };
     let mut response = refused.into_response();
-    // etcd's format has no place for most errors. A follower of Holdfast returns this one instead of retrying, which
-    // is right unless the leader has changed.
+    // etcd's format cannot represent most errors, so add the gRPC status. A Holdfast follower returns it instead of
+    // retrying, which is correct unless the leader has changed.
     if member.leads() {
         // Only details can fail to be encoded, and there are none.
         let _ = status.add_header(response.headers_mut());
@@ -295,7 +294,7 @@ async fn time_to_live(member: &Member, body: Bytes) -> Result<Response<Bytes>, R
     let Some((ttl, granted_ttl)) = member.time_to_live_here(id).await? else {
         return Err(Refused::text(StatusCode::NOT_FOUND, "lease not found"));
     };
-    // Only members of etcd ask for the keys.
+    // Only etcd members request the keys.
     let (keys, permit) = if asked.keys {
         member.keys_of_lease(id, |_| Ok(())).await?
     } else {

@@ -1,9 +1,9 @@
-//! Prefixes as requests name them: a first key, and the first one after them.
+//! Converts a prefix to the `key` and `range_end` of a request.
 
 /// The key and the range end of all keys with a prefix.
 pub(crate) fn keys_with(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let key = match prefix {
-        // The first key of all: an empty one is refused.
+        // The smallest valid key; an empty key is rejected.
         [] => vec![0],
         prefix => prefix.to_vec(),
     };

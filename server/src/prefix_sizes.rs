@@ -1,7 +1,7 @@
-//! Counts what the keys below each prefix need, for those who watch the metrics.
+//! Measures space usage by key prefix, for the metrics.
 //!
-//! That takes a look at the whole database, so it happens only while somebody reads the metrics, and with pauses that
-//! keep its share of a processor small. The numbers are those of an earlier reading.
+//! This scans the whole database, so it runs only when the metrics are scraped, with pauses that keep its CPU share
+//! small. A scrape returns the result of the previous scan.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,16 +11,16 @@ use crate::metrics::prefix_metrics;
 use crate::this_member::Member;
 use crate::usage::Folders;
 
-/// The names of a prefix: `/registry/pods/` has two.
+/// Path segments per prefix: `/registry/pods/` has two.
 const NAMES: usize = 2;
-/// Prefixes that are shown: the largest.
+/// Only this many of the largest prefixes are reported.
 const SHOWN_MAX: usize = 20;
-/// The shortest time between two counts.
+/// The minimum time between two scans.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
-/// How much longer than a count the pause after it is.
+/// The pause after a scan, as a multiple of the scan's duration.
 const PAUSE_FACTOR: u32 = 1_000;
 
-/// The result of the last count, and when to count next.
+/// The result of the last scan, and when the next is due.
 #[derive(Debug, Default)]
 pub(crate) struct PrefixSizes(Mutex<Counts>);
 
@@ -39,7 +39,7 @@ enum Next {
 }
 
 impl PrefixSizes {
-    /// The metrics of the last count. Starts the next one if it is due.
+    /// The metrics of the last scan. Starts the next one if it is due.
     pub(crate) fn metrics(self: &Arc<PrefixSizes>, member: &Arc<Member>) -> String {
         let mut counts = self.lock();
         let is_due = match counts.next {

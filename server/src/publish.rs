@@ -1,5 +1,5 @@
-//! What a member publishes in its cluster after it has started: its name, its client URLs and, if there is none
-//! yet, the cluster version.
+//! After startup, publishes the member's name and client URLs to the cluster, and the cluster version if there is none
+//! yet.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::this_member::Member;
 /// Pause between attempts while there is no leader.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// Returns once everything is published, which takes a leader.
+/// Returns once everything is published, which requires a leader.
 pub async fn publish(config: &Config, member: &Member) -> Result<(), Status> {
     let urls: Vec<String> = config
         .advertise_client_urls

@@ -1,7 +1,7 @@
-//! The queue before `raft_thread`.
+//! The input queue of `raft_thread`.
 //!
-//! The thread can wait until enough proposals for one sync of the log are there. Those that come earlier do not wake it,
-//! which would cost more than to propose them.
+//! For group commit, the thread can sleep until enough proposals for one log sync are queued. Earlier proposals do not
+//! wake it, since a wakeup costs more than proposing them.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::RecvTimeoutError;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::clock;
 use crate::inputs::RaftInput;
 
-/// Gives inputs to the thread.
+/// The sending end of the queue.
 pub struct RaftSender(Arc<Queue>);
 
 /// The thread's end of the queue.
@@ -21,7 +21,7 @@ pub struct RaftReceiver {
     taken: VecDeque<RaftInput>,
 }
 
-/// Why an input was not taken.
+/// Why an input was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotTaken {
     /// The queue is full.
@@ -41,15 +41,15 @@ struct State {
     inputs: VecDeque<RaftInput>,
     /// How many proposals are in `inputs`.
     proposals: usize,
-    /// Whether something else is.
+    /// Whether `inputs` holds anything other than proposals.
     has_others: bool,
-    /// The thread sleeps until so many proposals are there.
+    /// The thread sleeps until this many proposals are queued.
     awaited: Option<usize>,
     senders: usize,
     has_ended: bool,
 }
 
-/// A queue for so many inputs.
+/// Creates a queue that holds up to `length_max` inputs.
 pub fn raft_queue(length_max: usize) -> (RaftSender, RaftReceiver) {
     let state = State {
         senders: 1,
@@ -69,7 +69,7 @@ pub fn raft_queue(length_max: usize) -> (RaftSender, RaftReceiver) {
 
 impl Queue {
     fn lock(&self) -> MutexGuard<'_, State> {
-        // No panic leaves the queue half changed.
+        // A panic cannot leave the queue inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -97,10 +97,7 @@ impl State {
 }
 
 impl RaftSender {
-    /// Gives an input to the thread, unless the queue is full.
-    ///
-    /// # Errors
-    /// When the input is not taken.
+    /// Queues an input, unless the queue is full or closed.
     pub fn try_send(&self, input: RaftInput) -> Result<(), NotTaken> {
         let state = self.0.lock();
         if state.has_ended {
@@ -113,8 +110,8 @@ impl RaftSender {
         Ok(())
     }
 
-    /// The same for the few inputs that must not get lost: they have room in a full queue. If the thread has ended, the
-    /// input is dropped.
+    /// Queues an input even if the queue is full; for the few inputs that must not be lost. If the thread has exited,
+    /// the input is dropped.
     pub fn send(&self, input: RaftInput) {
         let state = self.0.lock();
         if !state.has_ended {
@@ -122,7 +119,7 @@ impl RaftSender {
         }
     }
 
-    /// Gives the thread as many inputs as have room, all at once, and drops the others.
+    /// Queues as many inputs as fit, in one batch, and drops the rest.
     pub fn offer(&self, inputs: impl Iterator<Item = RaftInput>) {
         let state = self.0.lock();
         if !state.has_ended {
@@ -155,11 +152,11 @@ impl RaftReceiver {
         self.recv(0, Duration::ZERO).ok()
     }
 
-    /// Waits for the next input. If there is none yet, it waits until so many proposals are there, or anything else; after
-    /// that time it returns what has come.
+    /// Returns the next input. If none is buffered, waits until `proposals` proposals or any other input are queued;
+    /// after `wait`, returns whatever has arrived.
     ///
     /// # Errors
-    /// When nothing has come, or when nobody is left who could send.
+    /// If nothing has arrived, or all senders are dropped.
     pub fn recv(
         &mut self,
         proposals: usize,
@@ -195,7 +192,7 @@ impl Drop for RaftReceiver {
     fn drop(&mut self) {
         let mut state = self.queue.lock();
         state.has_ended = true;
-        // Whoever waits for the answer to one of them learns that there is none.
+        // Dropping the inputs closes their reply channels, which notifies the callers.
         let left = std::mem::take(&mut state.inputs);
         drop(state);
         drop(left);
@@ -259,7 +256,7 @@ mod tests {
         assert!(receiver.try_recv().is_none());
     }
 
-    /// Each of these waits would take long if it missed what it waits for.
+    /// A missed wakeup would make these waits run into the long timeout.
     #[test]
     fn enough_proposals_or_anything_else_end_a_wait() {
         let (sender, mut receiver) = raft_queue(100);
@@ -277,7 +274,7 @@ mod tests {
         };
         ends(proposals(2), &mut receiver);
         ends(numbered(1), &mut receiver);
-        // What has come counts, even if it is not enough.
+        // On timeout, an incomplete batch is returned.
         sender.send(proposals(1));
         assert!(receiver.recv(5, Duration::from_millis(1)).is_ok());
         let other = sender.clone();

@@ -1,11 +1,11 @@
 //! Owns consensus and the log: takes queued inputs, decides, persists, and passes on committed entries.
 //!
-//! All queued proposals are proposed together, appended together and synced once. A leader's messages are already
-//! on their way to the other members during the sync; a follower's leave after it. An entry reaches
-//! `apply_thread`, and its request gets a response, only once it is durable here and on a quorum.
+//! Group commit: all queued proposals are appended together and synced once. A leader sends its messages during the
+//! sync; a follower sends after it. An entry reaches `apply_thread`, and its request gets a response, only once it is
+//! durable here and on a quorum.
 //!
-//! What happens is decided by [`member::RaftLoop`] and written by [`member::Journal`], which the simulation runs too. This
-//! file has the channels, the clock and the metrics.
+//! [`member::RaftLoop`] makes the decisions and [`member::Journal`] writes them; the simulation also runs both. This
+//! file adds the channels, the clock and the metrics.
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender};
@@ -35,8 +35,8 @@ use crate::views::ConsensusState;
 const GATHERED_MAX: usize = 4096;
 /// Bytes of proposals taken at once: about what a disk writes in a few milliseconds.
 const GATHERED_BYTES_MAX: usize = 8 << 20;
-/// How long the other members may not know that an entry is committed, if no request waits for it there. The next
-/// entry usually comes earlier and brings the commit index.
+/// Maximum delay before followers are sent a new commit index, if no request is waiting for it there. The next entry
+/// usually carries it sooner.
 const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);
 /// How long raft snapshots stay beyond the number to keep, so that a copy of the folder finds every file that it
 /// has listed; etcd's value.
@@ -46,9 +46,8 @@ const SLOW_SYNC: Duration = Duration::from_secs(1);
 
 type Effect = member::Effect<Reader, Arc<Trace>>;
 
-/// The thread's state.
 pub struct RaftThread {
-    /// Consensus, and what waits for it.
+    /// Consensus, with its pending proposals and reads.
     pub raft: RaftLoop<Reader, Arc<Trace>>,
     /// The log.
     pub journal: Journal,
@@ -65,21 +64,20 @@ pub struct RaftThread {
     pub state: Arc<ConsensusState>,
     /// Duration of one tick.
     pub heartbeat_interval: Duration,
-    /// The member's metrics.
     pub metrics: Arc<Metrics>,
     /// When to remove raft snapshots beyond the number to keep, if there may be any.
     pub purge_due: Option<Instant>,
     /// When the uncommitted entries were appended to the log.
     pub uncommitted: Uncommitted,
-    /// What `raft` asks for, and is not done yet.
+    /// Effects from `raft` that have not been executed yet.
     pub effects: Vec<Effect>,
-    /// How many proposals usually come together.
+    /// Decides how long to wait for more proposals before a sync.
     pub(crate) rounds: Rounds,
-    /// Makes the stamps of the entries, for when this member leads.
+    /// Stamps entries while this member is the leader.
     pub(crate) stamper: Stamper,
-    /// Knows the incarnation.
+    /// Provides the cluster's incarnation.
     pub(crate) chronicle: Arc<Chronicle>,
-    /// The applied index that `raft` knows.
+    /// The last applied index reported to `raft`.
     pub applied: u64,
     /// When the thread started.
     pub started: Instant,
@@ -188,7 +186,8 @@ impl RaftThread {
         Ok(true)
     }
 
-    /// Waits for clients that usually ask again at this point. Other members would have to wait, too.
+    /// Group commit: waits for clients that are expected to send their next request. Only in a single-member cluster,
+    /// since it would delay other members too.
     fn await_more(&mut self, proposed: usize) -> Option<RaftInput> {
         if !self.state.leads_alone() {
             return None;
@@ -202,7 +201,7 @@ impl RaftThread {
         None
     }
 
-    /// Tells consensus what `apply_thread` has applied.
+    /// Passes the applied index of `apply_thread` to consensus.
     fn note_applied(&mut self) {
         let applied = self.state.applied();
         if applied > self.applied {
@@ -219,7 +218,7 @@ impl RaftThread {
         let Some(stamp) = self.stamper.update(clocks, incarnation) else {
             return;
         };
-        // Entries on both sides of a step show which seconds it affects, also in an idle cluster.
+        // Entries before and after a clock step record which seconds it affects, even in an idle cluster.
         if stamp.is_after_step {
             tracing::warn!(
                 "the clock was stepped; undo and restore refuse the times that it skipped or repeats"
@@ -232,7 +231,7 @@ impl RaftThread {
         }
     }
 
-    /// Logs a request without an effect, if this member leads.
+    /// Proposes a no-op request, if this member is the leader.
     fn propose_nothing(&mut self) {
         self.propose(Proposal {
             id: RequestId(0),
@@ -242,13 +241,13 @@ impl RaftThread {
         });
     }
 
-    /// Proposes this, and returns its size.
+    /// Submits a proposal, and returns its size.
     fn propose(&mut self, proposal: Proposal) -> usize {
         let size = match &proposal.content {
             Content::Request(data) => data.len(),
             Content::Configuration(_) => {
-                // Consensus refuses a change while another one is not applied. Whoever asks may just have been told that
-                // it is.
+                // Consensus rejects a change while the previous one is unapplied, and the client may already have
+                // received the response to that one.
                 self.note_applied();
                 0
             }
@@ -266,7 +265,7 @@ impl RaftThread {
         }
     }
 
-    /// Carries out what consensus requests, until nothing is left.
+    /// Executes effects and persists pending work until consensus has none left.
     fn work(&mut self) -> Result<(), Fault> {
         loop {
             let is_waiting = |id| self.requests.is_waiting(id);

@@ -2,8 +2,8 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-/// A seed that differs between processes and between calls. Good enough to spread elections and ids; secrets need
-/// [`secret`].
+/// A seed that differs between processes and between calls. Good enough to randomize elections and ids; secrets need
+/// [`fill_secure`].
 pub fn seed() -> u64 {
     RandomState::new().hash_one(0u8)
 }

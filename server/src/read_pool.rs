@@ -35,7 +35,7 @@ impl Default for ReadPools {
 pub(crate) struct ReadPool(Arc<Mutex<Queue>>);
 
 struct Queue {
-    /// The clients that have jobs, in the order of their turns.
+    /// The clients that have jobs, in round-robin order.
     turns: VecDeque<Client>,
     jobs: HashMap<Client, VecDeque<Job>>,
     /// How many more workers may start.

@@ -32,7 +32,7 @@ impl EtcdRegistry<'_> {
         EtcdRegistry { discovery, runtime }
     }
 
-    /// Tries the endpoints in order until one answers.
+    /// Tries the endpoints in order until one responds.
     fn ask<T>(&self, ask: impl AsyncFn(Connected) -> Result<T, Status>) -> Result<T, String> {
         let mut failures = Vec::new();
         for endpoint in &self.discovery.endpoints {

@@ -27,7 +27,7 @@ use crate::trace::{self, Asked, Passed, Trace};
 /// means that the disk is thousands of requests behind; more would only wait longer.
 pub const QUEUE_LENGTH_MAX: usize = 8192;
 
-/// Why a request has no response.
+/// Why a request has no result from the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoAnswer {
     /// Its encoded form exceeds the limit.
@@ -40,7 +40,7 @@ pub enum NoAnswer {
     NoLeader,
     /// It was not applied in time; it may still be.
     TimedOut,
-    /// The leader that had it is gone, and the new one started without it; it may still be applied.
+    /// Its leader failed, and the new leader's log lacks it; it may still be applied.
     LeaderFailed,
     /// Another member did not take over leadership in time.
     TransferTooLong,
@@ -53,20 +53,20 @@ pub enum NoAnswer {
 /// The outcome of a request, and the times of the stages that it passed.
 pub(crate) type Outcome = Result<(Applied, Option<Passed>), NoAnswer>;
 
-/// The outcomes for somebody who waits for many requests.
+/// Collects the outcomes for a task that waits for many requests.
 pub(crate) type Outcomes = Inbox<(RequestId, Outcome)>;
 
-/// Where the outcome of a request goes.
+/// The recipient of a request's outcome.
 enum Caller {
     Task(oneshot::Sender<Outcome>),
     Outcomes(Arc<Outcomes>),
 }
 
-/// Those who wait for the outcome of their requests.
+/// The waiters of all pending requests.
 #[derive(Default)]
 struct Callers {
     waiting: HashMap<RequestId, Caller, RandomState>,
-    /// Nobody gives outcomes any more.
+    /// No more outcomes will be delivered.
     has_stopped: bool,
 }
 
@@ -117,8 +117,8 @@ impl Requests {
         self.propose(caller, request, None)
     }
 
-    /// Like [`Requests::begin`], for requests that only the leader of `term` may make. Unless this member is that
-    /// leader when the request reaches the log, it is refused, and never forwarded to another leader.
+    /// Like [`RequestTracker::enqueue`], for requests that only the leader of `term` may make. Unless this member is
+    /// that leader when the request reaches the log, it is rejected, and never forwarded to another leader.
     pub(crate) fn begin_as_leader(
         &self,
         term: Term,
@@ -174,8 +174,8 @@ impl Requests {
         })
     }
 
-    /// Submits requests together, so that `raft_thread` writes them with one sync. Whoever no longer waits for an outcome
-    /// calls [`Requests::forget`].
+    /// Submits requests as one batch, so that `raft_thread` writes them with one sync. A caller that stops waiting for
+    /// an outcome must call [`RequestTracker::forget`].
     pub(crate) fn submit_all(&self, proposals: Vec<Proposal>, outcomes: &Arc<Outcomes>) {
         let is_taken = {
             let mut callers = self.lock();
@@ -194,12 +194,12 @@ impl Requests {
         }
     }
 
-    /// Nobody waits for the outcome of this request any more.
+    /// Removes the waiter of an abandoned request.
     pub(crate) fn forget(&self, id: RequestId) {
         self.lock().waiting.remove(&id);
     }
 
-    /// Gives proposals to `raft_thread`, or refuses them.
+    /// Sends proposals to `raft_thread`, or rejects them if that fails.
     fn give_all(&self, mut proposals: Vec<Proposal>) {
         let ids: Vec<RequestId> = proposals.iter().map(|proposal| proposal.id).collect();
         let input = match ids.len() {
@@ -262,14 +262,14 @@ impl Requests {
         Ok(Pending { place, receiver })
     }
 
-    /// Calls `work`. The requests that it submits on this thread go to `raft_thread` together, which then writes them
-    /// with one sync. Its reads share one answer of a quorum.
+    /// Calls `work`. The proposals that it submits on this thread form one batch, which `raft_thread` writes with one
+    /// sync. Its reads share one ReadIndex request.
     pub(crate) fn together(&self, work: &mut dyn FnMut()) {
         let gathering = Gathering::begin();
         work();
         let (proposals, reader) = gathering.end();
         if let Some(reader) = reader {
-            // If it is refused, each read asks for itself, and learns why.
+            // If this is rejected, each read retries individually and gets the error.
             let _ = self.give(RaftInput::Read(reader));
         }
         self.give_all(proposals);
@@ -328,7 +328,7 @@ impl Requests {
         })
     }
 
-    /// Gives callers the results of their requests.
+    /// Delivers results to their waiters.
     pub(crate) fn answer(&self, results: Vec<(Applied, Option<Passed>)>) {
         let mut found = Vec::with_capacity(results.len());
         {
@@ -339,7 +339,7 @@ impl Requests {
                 }
             }
         }
-        // Whoever waits for many of them is woken when all are there.
+        // Wake each inbox once, after all its results are added.
         let mut woken = Vec::new();
         for (caller, result) in found {
             let id = result.0.id;
@@ -398,7 +398,7 @@ impl Requests {
 }
 
 impl Caller {
-    /// Gives the outcome to whoever waits for it. The returned ones must be woken when they have all that are known now.
+    /// Delivers the outcome. If an inbox is returned, the caller must wake it after delivering the rest of the batch.
     fn tell(self, id: RequestId, outcome: Outcome) -> Option<Arc<Outcomes>> {
         match self {
             Caller::Task(sender) => {
@@ -411,7 +411,7 @@ impl Caller {
     }
 }
 
-/// A request on its way through the log.
+/// A submitted request that has not been applied yet.
 pub struct Pending<'r> {
     place: Place<'r>,
     receiver: oneshot::Receiver<Outcome>,
@@ -585,7 +585,7 @@ mod tests {
         assert_eq!(answer.err(), Some(NoAnswer::Stopped));
     }
 
-    /// `raft_thread` may still take what nobody will apply.
+    /// `raft_thread` may still accept proposals that will never be applied.
     #[tokio::test]
     async fn whoever_comes_after_the_stop_is_told() {
         let (requests, mut raft) = requests(8, Duration::from_secs(60));

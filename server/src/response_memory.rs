@@ -20,9 +20,9 @@ use crate::clock;
 const COUNTED_FROM_BYTES: u64 = 16 << 10;
 /// The largest response that never waits.
 pub(crate) const UNCOUNTED_BYTES_MAX: u64 = COUNTED_FROM_BYTES - 1;
-/// Responses get one part in this many of the memory available to this process.
+/// By default, responses may use the process's available memory divided by this.
 const PARTS: u64 = 4;
-/// A response whose size the server chooses takes at most one part in this many of the free memory.
+/// A response whose size the server chooses uses at most the free memory divided by this.
 const SPARE_PARTS: u64 = 4;
 const UNIT_BYTES: u64 = 1 << 10;
 /// The largest message that clients in Go accept, and that etcd sends.
@@ -81,8 +81,7 @@ struct Taken {
     sendings: Arc<Sendings>,
 }
 
-/// Responses being sent that hold memory, by the address of their [`Taken`]: since when, and how to end their
-/// connection.
+/// The responses that hold memory while being sent, keyed by the address of their [`Reservation`].
 #[derive(Debug, Default)]
 struct Sendings(Mutex<BTreeMap<usize, Sending>>);
 
@@ -99,7 +98,7 @@ impl Sendings {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the connections of clients that should have read their response by now.
+    /// Notifies the connections of clients that should have read their response by now.
     fn end_late(&self, now: Instant) {
         for sending in self.all().values() {
             let more = Duration::from_secs(sending.bytes / BYTES_PER_SECOND_MIN);
@@ -117,7 +116,7 @@ impl Drop for Taken {
 }
 
 impl MemoryPermit {
-    /// Whether it is for any memory.
+    /// Whether any memory is reserved.
     pub(crate) fn is_some(&self) -> bool {
         self.0.is_some()
     }
@@ -170,7 +169,7 @@ impl ResponseMemory {
     /// Waits for memory for a response of this size. One that exceeds the whole limit is sent alone.
     ///
     /// # Errors
-    /// If the response is too large for any client; after [`WAIT_MAX`]; or at once, if those that wait have made no
+    /// If the response is too large for any client; after [`WAIT_MAX`]; or immediately, if the queue has made no
     /// progress for [`STALL_MAX`].
     pub(crate) async fn take(&self, bytes: u64) -> Result<MemoryPermit, TooLarge> {
         if let Some(permit) = self.try_take(bytes)? {
@@ -190,8 +189,8 @@ impl ResponseMemory {
         Ok(self.room(permit.expect("the semaphore is never closed")))
     }
 
-    /// Like [`ResponseMemory::take`], but waits without a limit. It queues again after each refusal, so that a large
-    /// response does not hold up smaller ones for ever.
+    /// Like [`ResponseMemory::acquire`], but without a timeout. It requeues after each rejection, so that a large
+    /// response does not block smaller ones forever.
     ///
     /// # Errors
     /// If the response is too large for any client.
@@ -228,7 +227,7 @@ impl ResponseMemory {
         MemoryPermit(Some(Arc::new(Taken { permit, sendings })))
     }
 
-    /// Runs while a response waits for memory.
+    /// Periodically notifies overdue connections; runs while a response waits for memory.
     async fn press(&self) -> Infallible {
         loop {
             time::sleep(LOOK_INTERVAL).await;

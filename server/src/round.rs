@@ -1,31 +1,30 @@
-//! Decides whether `raft_thread` waits for more proposals before it syncs the log.
+//! Adaptive group commit: decides whether `raft_thread` waits for more proposals before it syncs the log.
 //!
-//! A sync costs the same for one entry as for a hundred. Clients that have just had their results usually send the next
-//! request at once, but without a wait those would find the next sync already begun, and their number would be spread
-//! over several syncs for ever.
+//! A sync costs the same for one entry as for a hundred. Clients usually send their next request as soon as they have a
+//! response. Without a short wait they would just miss the next sync, and stay spread over several syncs indefinitely.
 
 use std::time::{Duration, Instant};
 
-/// The longest wait, in times of the last sync and in all.
+/// Wait at most twice the last sync's duration, and at most 1 ms.
 const SYNCS: u32 = 2;
 const WAIT_MAX: Duration = Duration::from_millis(1);
-/// Every so many rounds, more clients are expected than before.
+/// Once in this many rounds, probe for a larger batch.
 const TRY_EVERY: u32 = 32;
 
-/// The number of clients that ask again and again, as the last rounds have shown.
+/// Estimates the number of closed-loop clients from recent rounds.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     clients: usize,
     /// The proposals of the last round, whose clients have their results now.
     last: usize,
     count: u32,
-    /// When this round stops to wait.
+    /// When the current round stops waiting.
     until: Option<Instant>,
     sync: Duration,
 }
 
 impl Rounds {
-    /// How much longer to wait for others, when there are so many proposals.
+    /// How much longer to wait, given the number of proposals received so far.
     pub(crate) fn wait(&mut self, proposals: usize, now: Instant) -> Option<Duration> {
         if proposals == 0 {
             return None;
@@ -47,12 +46,12 @@ impl Rounds {
         Some(until - now)
     }
 
-    /// How many more it waits for.
+    /// How many more proposals are expected.
     pub(crate) fn missing(&self, proposals: usize) -> usize {
         self.clients.saturating_sub(proposals)
     }
 
-    /// These proposals are being written.
+    /// Records the size of the batch that is being written.
     pub(crate) fn begin(&mut self, proposals: usize) {
         if proposals > 0 {
             self.last = proposals;
@@ -60,7 +59,7 @@ impl Rounds {
         }
     }
 
-    /// Syncing them took this long.
+    /// Records the duration of the last sync.
     pub(crate) fn synced(&mut self, took: Duration) {
         self.sync = took;
     }
@@ -94,16 +93,16 @@ mod tests {
     fn those_who_come_again_are_waited_for_and_nobody_else() {
         let mut rounds = Rounds::default();
         rounds.synced(Duration::from_micros(400));
-        // One client alone waits only when more are tried for.
+        // A single client waits only in probing rounds.
         let waits: Vec<_> = (0..TRY_EVERY * 2).map(|_| round(&mut rounds, 1)).collect();
         assert_eq!(waits.iter().filter(|wait| !wait.is_zero()).count(), 2);
-        // With more clients, rounds grow until all are in each.
+        // With more clients, batches grow until each includes all of them.
         for _ in 0..TRY_EVERY * 8 {
             round(&mut rounds, 40);
         }
         assert_eq!(rounds.last, 40);
         assert_eq!(rounds.clients, 40);
-        // When some have gone, it waits for them once.
+        // After some clients leave, only one round waits for them.
         assert!(!round(&mut rounds, 10).is_zero());
         assert!(round(&mut rounds, 10).is_zero());
     }

@@ -46,7 +46,7 @@ const CATCH_UP_ELECTIONS: u32 = 5;
 const ADDRESS_PAUSE: Duration = Duration::from_secs(1);
 const ADDRESS_PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// A member that reads nothing for this long is dead or cut off; etcd's value.
+/// A peer that reads nothing for this long is dead or partitioned; etcd's value.
 const PEER_WRITE_STALL_MAX: Duration = Duration::from_secs(5);
 /// How long a member continues after its removal; etcd's value.
 const REMOVED_GOES_ON: Duration = Duration::from_secs(1);
@@ -60,7 +60,7 @@ enum ServeError {
     /// One of its threads failed.
     #[error(transparent)]
     Failure(#[from] Failure),
-    /// A call to the system failed.
+    /// A system call failed.
     #[error("cannot {action}: {source}")]
     System { action: String, source: io::Error },
     /// The cluster has removed this member, so it is done.
@@ -190,7 +190,8 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
         "opened the data directory"
     );
 
-    // 2. Serve, report that, and continue until something ends it. Before this, a signal ends the process at once.
+    // 2. Serve and report readiness, until a signal or a failure. Before this point, a signal terminates the process
+    // immediately.
     let mut signals = Signals::taken()?;
     let (mut of_clients, mut of_peers) = (Listeners::none(), Listeners::none());
     let member = node.member().clone();
@@ -218,7 +219,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
     // threads.
     notify.stopping("stopping");
     if ended.is_err() {
-        // The running calls can get no response any more, so they fail at once.
+        // In-flight calls can no longer complete, so fail them immediately.
         member.fail_calls();
     }
     member.begin_shutdown();
@@ -445,7 +446,7 @@ async fn listen_and_publish(
     Ok(())
 }
 
-/// Publishes this member, however long its cluster has no quorum.
+/// Publishes this member, waiting indefinitely for a quorum.
 async fn publish_with_quorum(
     config: &Config,
     member: &Member,
@@ -461,7 +462,7 @@ async fn publish_with_quorum(
     }
 }
 
-/// Warns if the cluster has other peer URLs for this member than its flags, which count only at the first start.
+/// Warns if this member's peer URLs in the cluster differ from its flags, which apply only at the first start.
 fn warn_of_other_peer_urls(config: &Config, member: &Member) {
     let (id, state) = (member.identity().member, member.state());
     let Some(own) = state.members.get(id).filter(|_| config.peer_urls_are_set) else {
@@ -502,7 +503,7 @@ async fn go_on(
     }
 }
 
-/// What the failure of a thread means for the member.
+/// Converts the failure of a thread to the error that stops the server.
 async fn failed(failure: Failure) -> ServeError {
     match failure {
         Failure::Removed => {
@@ -615,8 +616,8 @@ fn tls_of(
     Ok(Some(tls))
 }
 
-/// Opens the sockets for these URLs. Under a service manager, an address that this host does not have yet, or a port
-/// that is still in use, is waited for: a restart could do no better.
+/// Opens the sockets for these URLs. Under a service manager, retries while an address is not yet assigned or a port is
+/// still in use, since a restart would not help.
 async fn open<U: Deref<Target = Address>>(
     urls: &[U],
     terms: &Terms,

@@ -11,8 +11,7 @@ use std::time::Duration;
 /// systemd shows the status as one line.
 const STATUS_CHARS_MAX: usize = 200;
 
-/// The connection to systemd. Without a socket, messages are silently dropped: no service manager has asked for
-/// them.
+/// The connection to systemd. Without a socket there is no service manager, and messages are silently dropped.
 #[derive(Debug)]
 pub struct ServiceNotify {
     socket: Option<(UnixDatagram, SocketAddr)>,

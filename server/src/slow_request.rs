@@ -99,7 +99,6 @@ fn read(took: Duration, expected: Duration, prefix: &str, request: &str, respons
     );
 }
 
-/// A completed call.
 pub(crate) struct Ended<'a> {
     /// The method, such as `/etcdserverpb.KV/Put`.
     pub(crate) path: &'a str,
@@ -160,7 +159,7 @@ impl Ended<'_> {
     }
 }
 
-/// What etcd logs about a request; -1 for unknown numbers.
+/// The request statistics that etcd logs; -1 means unknown.
 #[derive(Debug, PartialEq, Eq)]
 struct Request {
     count: i64,

@@ -1,4 +1,5 @@
-//! The sockets for a list of URLs. `http` and `https` may share one: the client's first bytes show which it speaks.
+//! Opens the sockets for a list of URLs. `http` and `https` may share one: the client's first bytes identify the
+//! protocol.
 
 use std::io;
 use std::sync::Arc;

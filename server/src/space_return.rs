@@ -1,10 +1,10 @@
 //! Decides when free space of the database file is reclaimed, and how much at a time.
 //!
-//! A vacuum pass (see `storage::Vacuum`) starts automatically once enough of the file is free, and continues one
-//! small commit at a time whenever `commit_thread` is idle. After each commit it pauses, so that it takes no more
-//! than its share of the disk's time; that is next to nothing while clients write, whose log is synced on the same
-//! disk. Half-empty leaves free no pages, so a vacuum pass packs them first. Once a quota is reached, even little
-//! space is reclaimed. A Defragment call runs vacuum passes until there is nothing more to gain.
+//! A vacuum pass (see `storage::Vacuum`) starts automatically once enough of the file is free, and advances by one
+//! small commit whenever `commit_thread` is idle. It pauses after each commit to limit its share of disk time; that
+//! share is tiny while clients write, since their log is synced on the same disk. Half-empty leaves free no pages, so a
+//! pass packs them first. Once a quota is reached, even small amounts are reclaimed. A Defragment call runs passes
+//! until there is nothing more to gain.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,28 +17,27 @@ use crate::metrics::Metrics;
 
 /// No vacuum pass starts automatically for fewer free bytes.
 const FREE_BYTES_MIN: u64 = 4 << 20;
-/// No vacuum pass starts automatically before one part in this many of the file is free.
+/// No vacuum pass starts automatically until the file size divided by this is free.
 const FREE_PART: u64 = 8;
-/// Leaves are packed once one part in this many of the space in use is empty, beyond what the last packing could
-/// not reclaim.
+/// Leaves are packed once their slack, beyond what the last packing could not reclaim, exceeds the space in use divided
+/// by this.
 const SLACK_PART: u64 = 4;
-/// A vacuum pass that gains less than one part in this many of the file is the last one.
+/// A vacuum pass that gains less than the file size divided by this is the last one.
 const GAIN_PART: u64 = 64;
 /// Maximum number of vacuum passes per Defragment call.
 const ASKED_VACUUMS_MAX: u32 = 6;
-/// How long the next vacuum pass waits after one that has gained next to nothing, for example because a client
-/// reads an old state for long.
+/// Backoff after a pass that gained almost nothing, for example because a long read pins an old state.
 const RETRY: Duration = Duration::from_secs(60);
-/// Half-empty leaves are packed again after this time at the earliest: packing rewrites them all.
+/// Minimum interval between two packings, since packing rewrites all half-empty leaves.
 const PACKED_REST: Duration = Duration::from_secs(10);
-/// The percentage of the time that a vacuum pass takes while clients write. A write that coincides with its commit
-/// waits for the disk, so this percentage of writes is slower: too few for the 99th percentile.
+/// The percentage of disk time for a vacuum pass while clients write. A write that coincides with a vacuum commit waits
+/// for the disk, so this percentage of writes is slower: too few to affect the 99th percentile.
 const PERCENT_BESIDE_WRITES: u32 = 1;
 /// The longest pause of a vacuum pass, so that it finishes on a slow disk, too.
 const REST_MAX: Duration = Duration::from_secs(5);
 /// Clients count as writing if they have done so within this time; ordinary commits are about 100 ms apart.
 const WRITES_REMEMBERED: Duration = Duration::from_secs(1);
-/// The minimum for a Defragment call: its caller is waiting.
+/// The minimum pace for a Defragment call, whose caller is waiting.
 const ASKED: SpaceReturnPace = SpaceReturnPace {
     enabled: true,
     pages: 256,
@@ -51,15 +50,15 @@ pub struct SpaceReturn {
     metrics: Arc<Metrics>,
     /// The current vacuum pass while `commit_thread` does not have it, and when it continues.
     vacuum: Option<(Vacuum, Instant)>,
-    /// Whether `commit_thread` has it.
+    /// Whether `commit_thread` is running the pass.
     out: bool,
     /// The file's size when the vacuum pass started.
     size_before: u64,
     /// The newest size.
     size: u64,
-    /// No vacuum pass starts automatically before this time, unless clearly more is free than this.
+    /// No pass starts automatically before this time, unless significantly more than this many bytes are free.
     rest: Option<(Instant, u64)>,
-    /// At most the empty space that the last packing could not reclaim.
+    /// An upper bound on the slack that the last packing could not reclaim.
     slack_kept: u64,
     /// Leaves are not packed again before this time.
     pack_from: Option<Instant>,
@@ -67,9 +66,9 @@ pub struct SpaceReturn {
     written: Option<Instant>,
     /// Whether a member has reached its quota.
     is_scarce: bool,
-    /// Callers that wait for the next run.
+    /// Defragment calls that wait for the next run.
     asking: Vec<oneshot::Sender<()>>,
-    /// The callers that the current vacuum pass serves, since when, and how many passes they have had.
+    /// The Defragment run in progress.
     serving: Option<Serving>,
 }
 
@@ -99,15 +98,15 @@ impl SpaceReturn {
         }
     }
 
-    /// Makes the file as small as it can be, and answers `waiting` after that.
+    /// Shrinks the file as far as possible, then notifies `waiting`.
     pub fn ask(&mut self, waiting: oneshot::Sender<()>) {
         self.asking.push(waiting);
         self.metrics.disk.defrag_inflight.set(1);
-        // An automatic vacuum pass would only be in the way.
+        // Cancel any automatic pass, which would only delay the request.
         self.vacuum = self.vacuum.take().filter(|_| self.serving.is_some());
     }
 
-    /// Records that clients' changes are committed now.
+    /// Records that client writes are being committed.
     pub fn make_way(&mut self, now: Instant) {
         self.written = Some(now);
     }
@@ -186,7 +185,7 @@ impl SpaceReturn {
         Some(Vacuum::new(committed, false))
     }
 
-    /// Takes a vacuum pass back from a commit that took this long.
+    /// Takes a vacuum pass back after a commit that lasted `took`, and schedules its next step.
     pub fn give(&mut self, now: Instant, vacuum: Vacuum, took: Duration, committed: &Committed) {
         self.out = false;
         self.note_size(committed);
@@ -248,7 +247,7 @@ impl SpaceReturn {
         }
     }
 
-    /// Starts over with another database: the current vacuum pass is dropped, and its callers keep waiting.
+    /// Resets after the database was replaced: the current pass is dropped, and its callers keep waiting.
     pub fn start_over(&mut self) {
         self.vacuum = None;
         self.rest = None;
@@ -258,7 +257,6 @@ impl SpaceReturn {
         }
     }
 
-    /// Counts moved pages.
     pub fn moved(&self, pages: u64) {
         self.metrics.space.moved_pages.inc_by(pages);
     }

@@ -1,4 +1,4 @@
-//! Why a member cannot start.
+//! Startup errors.
 
 use std::path::Path;
 
@@ -10,19 +10,19 @@ use crate::config::Refusal;
 /// Why a member cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its data directory.
+    /// The data directory is unusable.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// A setting that applies to new clusters only.
+    /// A setting is invalid.
     #[error("{0}")]
     Setting(String),
-    /// What other members or the name service report; the next attempt may succeed.
+    /// An error from other members or DNS; the next attempt may succeed.
     #[error("{0}")]
     Cluster(String),
 }
 
 impl StartError {
-    /// The directory or file at `path` cannot be used; `what` has the reason, and what to do about it.
+    /// The directory or file at `path` cannot be used; `reason` says why, and how to fix it.
     pub(crate) fn refused(path: &Path, what: String) -> StartError {
         let path = path.to_owned();
         DirectoryError::Refused { path, what }.into()

@@ -1,4 +1,4 @@
-//! Maps refusals to gRPC codes and etcd's own texts, which clients match on.
+//! Maps request errors to gRPC codes and etcd's error texts, which clients match on.
 
 use state_machine::Refusal;
 use tokio::task::JoinError;
@@ -128,7 +128,7 @@ pub(crate) fn of_too_large(error: TooLarge) -> Status {
     Status::new(Code::ResourceExhausted, error.to_string())
 }
 
-/// Maps a refusal of the state machine to the status that the client receives.
+/// Maps a request error of the state machine to the status that the client receives.
 pub fn of_refusal(refusal: Refusal) -> Status {
     let (code, text) = match refusal {
         Refusal::Compacted => (

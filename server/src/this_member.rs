@@ -1,4 +1,4 @@
-//! This member, as all services and background tasks share it.
+//! The handle to this member, shared by all services and background tasks.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
@@ -79,7 +79,7 @@ pub(crate) struct HashKv {
     pub(crate) compact_revision: i64,
 }
 
-/// Where the log is, for those who read it beside the thread that writes it.
+/// The location of the WAL, for readers other than the thread that writes it.
 #[derive(Clone)]
 pub(crate) struct LogPlace {
     pub(crate) disk: Arc<dyn Disk>,
@@ -131,12 +131,11 @@ impl Member {
         self.limits
     }
 
-    /// The member's metrics.
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
-    /// Fails all calls that wait for an entry, and those to come: the member can apply none any more.
+    /// Fails all current and future calls that wait for an entry, because the member can no longer apply any.
     pub(crate) fn fail_calls(&self) {
         self.requests.stop();
         self.views.end();
@@ -170,10 +169,10 @@ impl Member {
         self.views.load_full()
     }
 
-    /// A state that includes every write answered before this call.
+    /// A state that includes every write acknowledged before this call.
     ///
-    /// The only member of a cluster publishes a state before it responds, so its newest state is current, without a
-    /// wait, if [`ConsensusState::is_complete`] says so. Otherwise the member asks a quorum for the commit index
+    /// Fast path: the only member of a cluster publishes a state before it responds, so its newest state is current if
+    /// [`ConsensusState::can_read_locally`] holds. Otherwise the member gets the commit index confirmed by a quorum
     /// (ReadIndex), and waits until that entry is applied here.
     pub(crate) async fn linearizable_state(&self) -> Result<Arc<State>, Status> {
         if let Some(state) = self.linearizable_state_now() {
@@ -199,14 +198,15 @@ impl Member {
         }
     }
 
-    /// Such a state, if it needs no wait.
+    /// A linearizable state, if one is available without waiting.
     pub(crate) fn linearizable_state_now(&self) -> Option<Guard<Arc<State>>> {
         let state = self.consensus.leads_alone().then(|| self.views.load())?;
         self.consensus.is_complete(state.applied).then_some(state)
     }
 
-    /// The response to a read, which takes so many `bytes`, if `room` covers it or memory is available. Otherwise the
-    /// response is dropped, and must be read again under the returned permit: a waiting request holds no memory.
+    /// Returns the response to a read, of size `bytes`, if `permit` covers it or memory is available. Otherwise the
+    /// response is dropped, and must be read again under the returned permit, so that a waiting request holds no
+    /// memory.
     pub(crate) async fn answer_in<M>(
         &self,
         room: MemoryPermit,
@@ -220,7 +220,7 @@ impl Member {
         Ok(Continue(self.wait_for_room(bytes).await?))
     }
 
-    /// `room` if it covers a response of so many `bytes`, or else other memory, if that is available.
+    /// Returns `permit` if it covers `bytes`; otherwise a new permit, if memory is available.
     pub(crate) fn room_for(
         &self,
         room: MemoryPermit,
@@ -235,7 +235,7 @@ impl Member {
         taken.map_err(status::of_too_large)
     }
 
-    /// Waits for memory for a response of so many `bytes`.
+    /// Waits for memory for a response of size `bytes`.
     pub(crate) async fn wait_for_room(&self, bytes: usize) -> Result<MemoryPermit, Status> {
         let taken = self.response_memory.take(bytes as u64).await;
         taken.map_err(status::of_too_large)
@@ -255,7 +255,7 @@ impl Member {
         }
     }
 
-    /// The member has begun to shut down.
+    /// Marks the member as shutting down.
     pub(crate) fn begin_shutdown(&self) {
         self.stopping.store(true, Ordering::Release);
     }
@@ -264,10 +264,9 @@ impl Member {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Whether this member is a learner.
     pub(crate) fn is_learner(&self) -> bool {
         let own = self.identity.member;
-        // Nobody votes for a learner.
+        // Fast path: the leader is never a learner.
         self.consensus.leader() != own.0
             && self
                 .views
@@ -360,7 +359,7 @@ impl Member {
         }
     }
 
-    /// Whether leases run on this member's clock; also updates the lessor.
+    /// Promotes or demotes the lessor to match leadership; returns whether this member is the primary lessor.
     pub(crate) fn keeps_leases(&self) -> bool {
         match self.leads() {
             true => self.lessor.lead(Term(self.consensus.term())),
@@ -509,7 +508,7 @@ impl Member {
     pub(crate) async fn cut_log(&self) {
         let (waiting, told) = oneshot::channel();
         if self.ask_apply(ApplyInput::CutLog(waiting)).is_ok() {
-            // The sender is dropped if there is nothing to cut.
+            // The sender is dropped if there is nothing to truncate.
             let _ = told.await;
         }
         // When consensus responds, it has saved the snapshot.

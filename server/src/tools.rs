@@ -27,7 +27,7 @@ pub enum Tool {
     Settings,
 }
 
-/// Where to find a command that people try with `holdfast`, but that belongs to another program.
+/// A hint for a command that users may try with `holdfast`, but that belongs to another program.
 #[must_use]
 pub fn advice_for(word: &str) -> Option<String> {
     const ETCDCTL: &str = "etcdctl works with Holdfast unchanged; it is in the package etcd-client and in etcd's releases";

@@ -1,8 +1,8 @@
 //! Records where a call spends its time.
 //!
-//! A write waits in turn for `raft_thread`, for the disk, for the other members and for `apply_thread`. These
-//! threads read the clock once per batch, and the times come back with the response. The times of a call are
-//! logged if it was slow, and counted in any case.
+//! A write waits in turn for `raft_thread`, the disk, the other members and `apply_thread`. These threads read the
+//! clock once per batch, and the timestamps come back with the response. A call's timings are always recorded in the
+//! metrics, and logged if it was slow.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use consensus::{Entry, Index};
 use proto::etcdserverpb::{RangeRequest, TxnRequest};
 
-/// What a call waits for, in order.
+/// The stages of a call, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// The request itself, and the checks before it is proposed.
@@ -85,7 +85,7 @@ impl Uncommitted {
         let whole = self.0.partition_point(|batch| batch.last <= last);
         let mut batches: Vec<Logged> = self.0.drain(..whole).collect();
         if batches.last().is_none_or(|batch| batch.last < last) {
-            // The rest of this batch follows.
+            // This batch is only partly committed, so it stays in the queue.
             batches.extend(self.0.front());
         }
         batches
@@ -102,7 +102,7 @@ pub struct CommittedEntries {
     pub logged: Vec<Logged>,
 }
 
-/// The times of an entry before it was applied.
+/// The timestamps of an entry, from the log write until it is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Passed {
     /// The batch in which it was logged.
@@ -152,7 +152,7 @@ pub(crate) fn current() -> Option<Arc<Trace>> {
 
 /// Records something about the call that this task handles, if it is traced.
 pub(crate) fn note(note: impl FnOnce(&Trace)) {
-    // What the member does of its own accord is not a call.
+    // Internal requests have no trace.
     let _ = CURRENT.try_with(|trace| note(trace));
 }
 
@@ -198,7 +198,7 @@ impl Trace {
         self.outcome.store(outcome, Ordering::Relaxed);
     }
 
-    /// The outcome recorded by [`Trace::brought`], or 0.
+    /// The outcome recorded by [`Trace::record_result`], or 0.
     pub(crate) fn outcome(&self) -> i64 {
         self.outcome.load(Ordering::Relaxed)
     }

@@ -1,11 +1,11 @@
-//! What keys need, summed up by prefixes that say something.
+//! Space usage by key prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use mvcc::{Fault, Revision, View};
 
-/// What some keys need together.
+/// The combined usage of a set of keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Sum {
     pub(crate) keys: u64,
@@ -32,13 +32,14 @@ impl Sum {
     }
 }
 
-/// The sums of the keys directly in each folder: a folder is a key up to its last slash, and with it.
+/// The usage of the keys directly in each directory. A key's directory is its prefix up to and including the last
+/// slash.
 #[derive(Debug, Default)]
 pub(crate) struct Folders(BTreeMap<Vec<u8>, Sum>);
 
 impl Folders {
-    /// Counts all keys with a prefix. This reads the whole store, so run it on a separate thread. `minute_ago` is the
-    /// revision of a minute ago, if it is known, and `see_fresh` sees the revision of each change since then.
+    /// Scans all keys with a prefix. This reads the whole store, so run it on a separate thread. `minute_ago` is the
+    /// revision of a minute ago, if known; `on_recent_change` is called with the revision of each change since then.
     pub(crate) fn of(
         view: &View,
         prefix: &[u8],
@@ -77,7 +78,7 @@ impl Folders {
         }
     }
 
-    /// The sums of some prefixes that have all keys together, the largest first. One that holds nearly everything is
+    /// The usage of prefixes that together cover all keys, largest first. A prefix that holds nearly everything is
     /// split.
     pub(crate) fn rows(&self) -> Vec<(Vec<u8>, Sum)> {
         let mut all = Sum::default();
@@ -103,8 +104,8 @@ impl Folders {
         rows
     }
 
-    /// The sums of the prefixes with this number of names, the largest first. Unlike [`Folders::rows`], which prefixes
-    /// these are depends only on the keys' names.
+    /// The usage of the prefixes with `depth` path segments, largest first. Unlike in [`UsageByDir::rows`], the set of
+    /// prefixes depends only on key names.
     pub(crate) fn with_names(&self, count: usize) -> Vec<(Vec<u8>, Sum)> {
         let mut rows: BTreeMap<&[u8], Sum> = BTreeMap::new();
         for (folder, sum) in &self.0 {
@@ -131,10 +132,10 @@ impl Folders {
     }
 }
 
-/// Where the name that begins at `start` ends, with its slash.
+/// The end of the path segment that begins at `start`, including its slash.
 fn end_of_name(folder: &[u8], start: usize) -> usize {
     let rest = &folder[start..];
-    // A leading slash begins a name.
+    // Leading slashes belong to the segment.
     let name = rest.iter().take_while(|byte| **byte == b'/').count();
     let length = rest[name..].iter().take_while(|byte| **byte != b'/');
     (start + name + length.count() + 1).min(folder.len())

@@ -41,7 +41,6 @@ impl State {
         self.size - FREE_BYTES_LEFT.min(self.size - self.size_in_use)
     }
 
-    /// The current state.
     pub(crate) fn of(machine: &mut StateMachine) -> State {
         let view = machine.view();
         State {
@@ -111,7 +110,7 @@ impl Views {
         (state.applied.index >= index.0).then_some(state)
     }
 
-    /// Tells those who wait that there will be no later state.
+    /// Notifies waiters that there will be no later state.
     pub(crate) fn end(&self) {
         self.progress
             .send_modify(|progress| progress.has_ended = true);
@@ -128,8 +127,8 @@ impl Views {
     }
 }
 
-/// The status of consensus, as `raft_thread` last saw it. Each number is current by itself; readers must not
-/// combine several of them.
+/// The status of consensus, as `raft_thread` last saw it. The fields are updated independently, so they do not form a
+/// consistent snapshot.
 #[derive(Default)]
 pub struct ConsensusState {
     term: AtomicU64,
@@ -180,8 +179,8 @@ impl ConsensusState {
         self.local_reads_from.load(Ordering::Acquire) != 0
     }
 
-    /// Whether a state that has applied this includes every write acknowledged before, by any member: this member
-    /// leads alone, and the state has everything that was committed while others could acknowledge writes, too.
+    /// Whether a state at `applied` includes every write acknowledged so far by any member: this member is the sole
+    /// leader, and the state has everything committed while other members could still acknowledge writes.
     pub(crate) fn is_complete(&self, applied: Position) -> bool {
         (1..=applied.index).contains(&self.local_reads_from.load(Ordering::Acquire))
     }
@@ -191,7 +190,7 @@ impl ConsensusState {
         self.local_reads_from.store(from, Ordering::Release);
     }
 
-    /// Follows the id of the leader; 0 for none.
+    /// Subscribes to the id of the leader; 0 for none.
     pub(crate) fn leaders(&self) -> watch::Receiver<u64> {
         self.leaders.subscribe()
     }

@@ -4,8 +4,8 @@
 //! apply_thread ──changes──> watch thread ──deliveries──> a queue per stream ──> its task ──> client
 //! ```
 //!
-//! `apply_thread` passes on the changes of each revision and continues. Who is told what is decided by [`watchers`],
-//! which the simulation runs too.
+//! `apply_thread` hands over the changes of each revision and continues. [`watchers`], which the simulation also runs,
+//! decides which watcher gets which events.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, OnceLock};
@@ -64,12 +64,12 @@ impl Watches {
     /// The body of the `watch` thread: runs until [`Watches::stop`].
     pub fn run(&self) {
         self.thread.get_or_init(thread::current);
-        // With the fence in `stop`: either that sees this thread, or this thread sees that it must stop.
+        // Pairs with the fence in `stop`: either `stop` sees this thread, or this thread sees the stop flag.
         fence(Ordering::SeqCst);
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         while !self.is_stopped.load(Ordering::Acquire) {
             let Some(taken) = self.watchers.take(&waker) else {
-                // Returns at once if anything has come since.
+                // Returns immediately if the waker has fired in the meantime.
                 thread::park();
                 continue;
             };
@@ -86,7 +86,7 @@ impl Watches {
     pub(crate) fn stop(&self) {
         self.is_stopped.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
-        // Before the thread runs, it need not be woken: it looks first.
+        // A thread that has not started needs no wakeup: it checks the flag first.
         if let Some(thread) = self.thread.get() {
             thread.unpark();
         }
@@ -97,7 +97,7 @@ impl Watches {
         Stream::open(self.watchers.clone())
     }
 
-    /// Waits for a turn to read history.
+    /// Waits for a permit to read history.
     pub(crate) async fn history_permit(&self) -> OwnedSemaphorePermit {
         let permit = self.history_reads.clone().acquire_owned().await;
         permit.expect("the semaphore is never closed")

@@ -1,4 +1,4 @@
-//! Converts results to messages of the wire.
+//! Converts results to protobuf messages.
 
 use mvcc::{Event, EventKind, KeyValue, RangeAnswer, Revision};
 use prost::Message;

@@ -1,4 +1,5 @@
-//! The revision of a time is exact or unknown, whatever happened to the member that is asked, and to its clock.
+//! The revision at a given time is either exact or reported as unknown, whatever happened to the queried member and its
+//! clock.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -14,7 +14,7 @@ fn say(version: EtcdVersion, endpoint: &str, line: &str, input: &str) -> String 
     let mut child = Command::new(etcd_program(version, "etcdctl"))
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", endpoint])
-        // A loaded machine is no difference.
+        // Long timeouts, so that a loaded machine causes no difference.
         .args(["--dial-timeout=60s", "--command-timeout=60s"])
         .args(line.split(' '))
         .stdin(Stdio::piped())

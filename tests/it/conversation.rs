@@ -145,12 +145,12 @@ impl Pair {
         }
     }
 
-    /// Sends a request to both servers. `Err` contains the difference and the preceding conversation.
+    /// Sends a request to both servers. `Err` contains the difference and the preceding requests.
     pub(crate) async fn ask(&mut self, request: &Request) -> Result<Answer, String> {
         self.ask_as("", request).await
     }
 
-    /// Like [`Pair::ask`], as a user who has authenticated on both servers.
+    /// Like [`ServerPair::send_to_both`], as a user who has authenticated on both servers.
     pub(crate) async fn ask_as(&mut self, user: &str, request: &Request) -> Result<Answer, String> {
         let tokens = self.tokens.get(user).cloned().unwrap_or_default();
         let (ours, theirs) = tokio::join!(
@@ -363,7 +363,7 @@ fn has_invalid_sort(request: &Request) -> bool {
     }
 }
 
-/// The answer without what may differ between two members.
+/// The response without the fields that may differ between two members.
 pub(crate) fn comparable(request: &Request, mut answer: Answer) -> Answer {
     match (request, &mut answer) {
         (Request::Range(request), Answer::Range(found)) => comparable_range(request, found),
@@ -378,7 +378,7 @@ pub(crate) fn comparable(request: &Request, mut answer: Answer) -> Answer {
     answer
 }
 
-/// Removes what may differ between two servers: identity, time, and the order of unordered lists.
+/// Removes the parts that may differ between two servers: identity, time, and the order of unordered lists.
 fn comparable_call(path: &str, told: &mut Value) {
     if let Some(Value::Object(header)) = told.get_mut("header") {
         for name in ["cluster_id", "member_id", "raft_term"] {

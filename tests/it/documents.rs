@@ -67,7 +67,7 @@ fn pages() -> Vec<Page> {
     paths.iter().map(|path| Page::read(&top, path)).collect()
 }
 
-/// Every command of the pages, from code blocks and inline code, with its place.
+/// Every command of the pages, from code blocks and inline code, with its location.
 fn all_commands(pages: &[Page]) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for page in pages {
@@ -134,7 +134,7 @@ async fn documented_commands_work() {
     }
 }
 
-/// Runs a command in the folder `lab`, whose programs come first in the path.
+/// Runs a command in `work_dir`, whose programs come first in `PATH`.
 fn shell(lab: &Path, url: &str, command: &str) -> Output {
     let path = format!(
         "{}:{}",

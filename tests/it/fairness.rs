@@ -63,7 +63,7 @@ fn list() -> RangeRequest {
     }
 }
 
-/// Deletes the keys; returns the revision of that.
+/// Deletes the keys; returns the revision of the deletion.
 async fn delete_all(client: &Client) -> i64 {
     let request = DeleteRangeRequest {
         key: list().key,

@@ -14,7 +14,8 @@ fn both() -> [Product; 2] {
     [Product::subject(), etcd()]
 }
 
-/// The newest release: older ones have another gateway, except for Debian's 3.5, which is there without Go.
+/// The newest etcd release, because older ones have a different gateway. Falls back to Debian's 3.5, which is available
+/// without Go.
 fn etcd() -> Product {
     let newest = EtcdVersion::chosen(&[EtcdVersion::V3_7]);
     Product::Etcd(newest.first().copied().unwrap_or(EtcdVersion::V3_5))

@@ -1,14 +1,15 @@
-//! Our HTTP/2 with the gRPC libraries of Go, Java and Python, whose calls end early at any point.
+//! Tests our HTTP/2 server with the Go, Java and Python gRPC libraries, aborting calls at arbitrary points.
 //!
-//! Each has a caller in `tests/clients/grpc`, which reads lines such as this:
+//! Each library has a driver in `tests/clients/grpc`, which reads lines such as:
 //!
 //! ```text
 //! /etcdserverpb.KV/Put unary deadline 100 2500
 //! ```
 //!
-//! For each number it makes a call, all at once, with the content of the file `message`. A `stream` stays open after its
-//! message. After so many microseconds the call reaches its `deadline`, or the caller does `cancel` it. When all have ended,
-//! the caller prints a line with the code of each and the bytes in its answers, such as `4:0 0:28`.
+//! The driver makes one concurrent call per number, sending the content of the file `message`. A `stream` stays open
+//! after its message. The number is the time in microseconds until the call hits its `deadline` or is aborted with
+//! `cancel`. When all calls have ended, the driver prints each call's status code and response size, such as `4:0
+//! 0:28`.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -38,7 +39,7 @@ const LOCK: &str = "/v3lockpb.Lock/Lock unary";
 const WATCH: &str = "/etcdserverpb.Watch/Watch stream";
 const RENEW: &str = "/etcdserverpb.Lease/LeaseKeepAlive stream";
 
-/// Calls at once. So many large values are more than the window of a connection.
+/// Number of concurrent calls. This many large values exceed the connection's flow-control window.
 const CALLS: u32 = 48;
 const LARGE_BYTES: usize = 512 << 10;
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -71,7 +72,7 @@ async fn check(program: Command) {
     let mut caller = Caller::start(program, one_connection_to(&member).await);
     caller.expect_answers(&answered);
 
-    // From before a call has left until after its answer has arrived: up to a second, and most of them early.
+    // Abort times range from before the request is sent until after the response arrives: up to a second, mostly early.
     let early: Vec<_> = (1..=CALLS)
         .map(|number| Duration::from_micros(9) * number.pow(3))
         .collect();
@@ -98,7 +99,7 @@ async fn check(program: Command) {
     }
 }
 
-/// Methods and messages, with the least size of their answers.
+/// Methods and request messages, with the minimum response size.
 fn answered_calls() -> [(&'static str, Vec<u8>, usize); 5] {
     let put = |key: &'static str, bytes| PutRequest {
         key: key.into(),
@@ -150,7 +151,7 @@ fn range(key: &'static str, end: &'static str) -> RangeRequest {
     }
 }
 
-/// Fails as long as the member holds anything for a call.
+/// Fails while the member still holds resources for any call.
 async fn nothing_is_left(member: &Member, client: &Client) -> Result<(), Status> {
     let candidates = client.range(range("lock/", "lock0")).await?.count;
     let page = http::request("GET", &member.endpoint(), "/metrics").body;
@@ -173,7 +174,8 @@ async fn nothing_is_left(member: &Member, client: &Client) -> Result<(), Status>
     }
 }
 
-/// An address that leads to the member once. Libraries would hide a broken connection by opening another.
+/// A proxy to the member that accepts a single connection. Otherwise libraries would hide a broken connection by
+/// reconnecting.
 async fn one_connection_to(member: &Member) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -189,7 +191,7 @@ async fn one_connection_to(member: &Member) -> SocketAddr {
     address
 }
 
-/// A running program of `tests/clients/grpc`.
+/// A running driver from `tests/clients/grpc`.
 struct Caller {
     child: Child,
     output: BufReader<ChildStdout>,
@@ -210,7 +212,7 @@ impl Caller {
         }
     }
 
-    /// Makes a call for each of `times`. Returns their codes, and the bytes in their answers.
+    /// Makes one call for each of `times`. Returns the status codes and response sizes.
     fn call(
         &mut self,
         method: &str,
@@ -233,7 +235,7 @@ impl Caller {
         results
     }
 
-    /// Whoever waits gets a whole answer.
+    /// Asserts that calls with a long deadline get complete responses.
     fn expect_answers(&mut self, calls: &[(&str, Vec<u8>, usize)]) {
         for (method, message, bytes_min) in calls {
             let times = [PATIENCE; CALLS as usize];

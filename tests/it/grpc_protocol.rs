@@ -1,4 +1,4 @@
-//! What gRPC libraries expect of a server, beyond the API.
+//! Protocol behaviour that gRPC libraries expect from a server, beyond the etcd API.
 
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::door::{Door, framed};
@@ -30,7 +30,7 @@ fn get() -> RangeRequest {
     }
 }
 
-/// The response to a call with one more field of metadata.
+/// Makes a call with one extra metadata field and returns the response.
 async fn call_with(
     door: &Door,
     path: &str,

@@ -1,4 +1,4 @@
-//! Our HTTP/2 under h2spec, the published suite for the protocol and its header compression.
+//! Runs h2spec, the conformance suite for HTTP/2 and HPACK, against our implementation.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -6,10 +6,10 @@ use std::process::Command;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::grpc_client;
 
-/// The same port serves HTTP/1, which answers what does not begin like HTTP/2.
+/// The same port serves HTTP/1, which handles any connection without the HTTP/2 preface.
 const EXPECTED_FAILURE: &str = "2: Sends invalid connection preface";
-/// A server may answer before a request is complete. h2spec counts that as a failure when the answer is faster than the
-/// faulty frame of a case, so a case has failed only if it does in so many runs.
+/// A server may respond before a request is complete. h2spec counts that as a failure when the response beats the
+/// invalid frame of a case, so a case only counts as failed if it fails in this many runs.
 const RUNS_MAX: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,11 +1,11 @@
-//! Checks which modules of a program import each other.
+//! Checks that the modules of each binary have no import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use crate::tidy::{files, read};
 
-/// Whoever changes a module must look only at those that stand on it.
+/// Without cycles, a change to a module affects only the modules above it.
 #[test]
 fn no_imports_of_the_server_run_in_a_circle() {
     let imports = without_circles("server/src");
@@ -18,13 +18,12 @@ fn no_imports_of_the_provisioner_run_in_a_circle() {
     assert!(imports["plan"].contains("host"), "{imports:?}");
 }
 
-/// Whether this file has code that ships.
 fn ships(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
     !name.is_some_and(|name| name.ends_with("tests.rs") || name == "fake.rs")
 }
 
-/// Which modules each module of a folder imports.
+/// Returns the import graph of the modules in a directory, and asserts that it is acyclic.
 #[track_caller]
 fn without_circles(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -43,7 +42,7 @@ fn without_circles(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
     }
     assert!(imports.len() > 20, "the modules were not found");
     let found = imports.clone();
-    // Modules that import nothing, or only what was removed before, are in no circle.
+    // Topological sort: a module that imports only modules already removed is not part of a cycle.
     loop {
         let free = imports.iter().find(|(_, others)| {
             let mut others = others.iter();

@@ -47,7 +47,7 @@ async fn probes_overtake_queued_client_requests() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    // A shared runtime lets a single probe pass by chance, but not many.
+    // With a shared runtime, a single probe might get through, but not many in a row.
     let probes = [
         (&peer, "/version"),
         (&metrics, "/readyz"),

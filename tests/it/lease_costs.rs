@@ -1,4 +1,4 @@
-//! Leases in large numbers, and beside long entries.
+//! Leases in large numbers, and while a slow entry is being applied.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -188,7 +188,7 @@ async fn renewals_overtake_a_long_entry_but_not_their_revocation() {
         success: vec![put("done".into())],
         failure: Vec::new(),
     };
-    // The entry may be applied before the renewals arrive; then the attempt shows nothing.
+    // The entry may be applied before the keepalives arrive; such an attempt proves nothing and is retried.
     let mut id = 0;
     retry(async || {
         let client = cluster.leader().await.client();

@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 
 use crate::tls::{Certificates, Secure};
 
-/// The memory that the server may use in addition.
+/// Allowed growth of the server's memory use.
 const MEMORY_BYTES_MAX: u64 = 64 << 20;
 /// Longer than any timeout of the server.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -113,7 +113,7 @@ async fn handshakes_that_never_end_keep_nobody_out() {
     assert_eq!(read_to_end(last), b"");
 }
 
-/// What a refused message takes of the window of the connection is given back.
+/// Rejected messages must release their share of the connection's flow-control window.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_messages_do_not_use_up_the_connection() {
     let (_member, door) = start(&[]).await;
@@ -202,7 +202,7 @@ async fn bodies_over_the_limit_are_refused_early() {
     assert!(more < MEMORY_BYTES_MAX, "{more} bytes");
 }
 
-/// Some clients end a request with a frame of its own, and large messages take several.
+/// Some clients end a request with a separate frame, and large messages span several frames.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_message_comes_in_any_pieces() {
     let (member, door) = start(&[]).await;

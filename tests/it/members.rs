@@ -36,8 +36,9 @@ async fn list(client: &Client, linearizable: bool) -> Vec<MemberMessage> {
     answer.members
 }
 
-/// The answer to a change of members, once the next one may follow. An etcd answers shortly before that moment, and drops
-/// a change that comes too early, whose caller then waits in vain. A linearizable read is answered after it.
+/// Runs a membership change and waits until the next one can be accepted. etcd responds slightly before that point and
+/// silently drops a change that arrives too early, so its caller hangs. A linearizable read completes only after that
+/// point.
 async fn settled<T>(client: &Client, change: impl Future<Output = T>) -> T {
     let answer = change.await;
     list(client, true).await;
@@ -95,8 +96,8 @@ async fn promote(client: &Client, id: u64) -> Result<(), Status> {
     Ok(())
 }
 
-/// Whoever has the answer to one change may ask for the next, also while the processors are busy and threads stand still
-/// at any place.
+/// A client may request the next change as soon as the previous one is acknowledged, even under CPU contention, when
+/// threads are preempted at arbitrary points.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_change_one_after_the_other() {
     let member = Member::start(Product::subject()).await;

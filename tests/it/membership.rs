@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 
 const OURS: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
-/// A raft snapshot soon becomes necessary.
+/// Flags that keep the log short, so that a lagging member soon needs a raft snapshot.
 const SMALL_LOG: [&str; 4] = [
     "--snapshot-count",
     "50",

@@ -1,5 +1,5 @@
-//! Clusters in which Holdfast stands beside real etcd, of each release: any member is asked, leads, dies, and makes room
-//! for the other product.
+//! Mixed clusters of Holdfast and each etcd release: every member serves requests, leads, is killed, and is replaced by
+//! the other product.
 
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, Surroundings, retry, retry_end};
@@ -11,7 +11,7 @@ use proto::etcdserverpb::{
 use tokio::sync::watch;
 
 const OURS: Product = Product::Holdfast;
-/// A raft snapshot soon becomes necessary.
+/// Flags that keep the log short, so that a lagging member soon needs a raft snapshot.
 const SMALL_LOG: [&str; 4] = [
     "--snapshot-count",
     "50",
@@ -19,14 +19,14 @@ const SMALL_LOG: [&str; 4] = [
     "10",
 ];
 
-/// Each release of etcd that may stand beside Holdfast.
+/// The etcd releases that can share a cluster with Holdfast.
 fn etcds() -> impl Iterator<Item = Product> {
     EtcdVersion::chosen(&EtcdVersion::NEIGHBOURS)
         .into_iter()
         .map(Product::Etcd)
 }
 
-/// These, and the first version of the next one.
+/// The supported releases, plus the first version of the upcoming one.
 fn etcds_and_next() -> impl Iterator<Item = Product> {
     let next = EtcdVersion::chosen(&[EtcdVersion::V3_8]);
     etcds().chain(next.into_iter().map(Product::Etcd))
@@ -195,7 +195,7 @@ async fn who_was_away_for_long_is_sent_the_state() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_etcds_become_three_of_ours_and_back_one_by_one() {
-    // Each new member must first prove to be healthy for some seconds. `trouble` does the same with 3.5.
+    // Each new member must first be healthy for a few seconds. The chaos tests do the same with 3.5.
     for release in EtcdVersion::chosen(&[EtcdVersion::V3_7]) {
         three_become_ours_and_back(Product::Etcd(release)).await;
     }
@@ -269,7 +269,7 @@ async fn write_until(
 ) -> usize {
     let enough = next + 10;
     for client in clients.iter().cycle() {
-        // A member may keep a put for seconds whose leader has just gone.
+        // A put can block for seconds if the leader has just stopped.
         if *stopped.borrow() && next >= enough {
             break;
         }

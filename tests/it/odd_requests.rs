@@ -108,7 +108,7 @@ async fn odd_requests_through_etcd_end_no_member_and_leave_all_alike() {
             ..Default::default()
         };
     }
-    // The response is nested as deep, and this client cannot decode it.
+    // The response is nested just as deeply, so this client cannot decode it.
     let _ = client.kv.txn(deep).await;
     let put = cluster.members[0].client().value_of("deep").await;
     assert_eq!(put, Some(Bytes::new()), "etcd 3.5 accepts it");

@@ -28,7 +28,7 @@ use proto::mvccpb::KeyValue;
 use crate::tls::Certificates;
 
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
-/// The revision increase of a restore that operators of Kubernetes commonly use.
+/// The `--bump-revision` value that Kubernetes operators commonly use for a restore.
 const BUMP: i64 = 1_000_000_000;
 
 fn text(path: &Path) -> &str {

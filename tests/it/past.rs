@@ -18,7 +18,7 @@ pub(super) fn tool(member: &Member, arguments: &[&str]) -> Ran {
     run([arguments, &["--endpoints", &endpoint]].concat())
 }
 
-/// The output with TIME for each time.
+/// Replaces each timestamp in the output with `TIME`.
 pub(super) fn without_times(told: &str) -> String {
     let is_time = |word: &str| word.starts_with("20") && word.len() == "2026-12-20T14:03:10Z".len();
     let word = |word: &str| match word.strip_suffix(')') {
@@ -90,7 +90,7 @@ async fn the_history_of_a_key_has_each_change_and_says_where_it_begins() {
         assert_eq!(told["oldest_revision"], 5, "{told}");
         assert_eq!(told["changes"][0]["value"], "dGhyZWU=", "{told}");
         assert_eq!(told["changes"][0]["deleted"], false, "{told}");
-        // What was current at the compaction is there, however old it is.
+        // The version that was current at the compaction is retained, however old it is.
         let told = tool(&member, &["history", "ab"]).success();
         assert!(told.starts_with("revision 3  "), "{told}");
         assert!(told.contains("  version 1  other\n"), "{told}");
@@ -110,7 +110,7 @@ async fn sizes_are_exact_however_many_pages_they_take() {
     for product in PRODUCTS {
         let member = Member::start(product).await;
         let client = member.client();
-        // The first page says little about the others: many small keys, then large ones.
+        // The first page is not representative: many small keys, then large ones.
         for number in 0..400 {
             client
                 .put(format!("/a/{number:03}"), "1")
@@ -161,7 +161,7 @@ async fn sizes_are_exact_however_many_pages_they_take() {
     );
 }
 
-/// What fills the database is in the metrics, too, after somebody has begun to read them.
+/// Space usage by prefix also appears in the metrics, after the first scrape.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_metrics_have_the_sizes_of_prefixes() {
     let member = Member::start(Product::subject()).await;
@@ -197,7 +197,7 @@ async fn the_metrics_have_the_sizes_of_prefixes() {
     }
 }
 
-/// While authentication is on, each change has the user who made it, on every member and after a restart.
+/// With authentication enabled, each change records its author, on every member and after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_diff_and_undo_name_who_made_a_change() {
     let mut cluster = Cluster::start(&[Product::Holdfast; 2], &["--bcrypt-cost", "4"]).await;

@@ -1,4 +1,4 @@
-//! Certificates between members, of holdfast and of etcd.
+//! Peer TLS between Holdfast and etcd members.
 
 use holdfast_tests::cluster::{Cluster, Surroundings};
 use holdfast_tests::curl::try_curl;

@@ -25,17 +25,17 @@ use proto::v3lockpb::UnlockRequest;
 
 use crate::conversation::{Answer, Pair, Request};
 
-/// Requests in one world, which has a new pair of servers.
+/// Requests per run. Each run starts a new pair of servers.
 const REQUESTS: usize = 4_000;
-/// The number of worlds without `TEST_WORLDS`: three for each release of etcd. `make soak` visits hundreds of others.
+/// The number of runs if `TEST_WORLDS` is unset: three per etcd release. `make soak` covers hundreds more.
 const WORLDS: u64 = 9;
-/// Worlds in parallel: each is idle most of the time, because its requests are sequential.
+/// Runs in parallel: each is mostly idle, because its requests are sequential.
 const WORLDS_AT_ONCE: usize = 5;
 /// The maximum nesting depth of transactions.
 const DEPTH_MAX: u32 = 3;
 /// Requests between two comparisons of watch events.
 const SETTLED_EVERY: usize = 250;
-/// Attempts to shorten a failing conversation.
+/// Attempts to shrink a failing request sequence.
 const SHRINKING_TRIES: usize = 60;
 const USERS: [&str; 3] = ["root", "u", "v"];
 
@@ -45,8 +45,8 @@ struct Parting {
     what: String,
 }
 
-/// `TEST_SEED` replays one world, and `TEST_KEEP`, a list of numbers, only those of its requests. The worlds take turns
-/// with the releases of etcd; `TEST_ETCD` names others.
+/// `TEST_SEED` replays one run; `TEST_KEEP`, a list of numbers, restricts it to those requests. Runs rotate through the
+/// etcd releases; `TEST_ETCD` selects others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_requests_are_answered_as_etcd_answers_them() {
     const FIRST: u64 = 20_261_126;
@@ -123,7 +123,7 @@ impl Counts {
     }
 }
 
-/// Removes smaller and smaller parts of a conversation, as long as the responses still differ.
+/// Shrinks a failing request sequence by removing ever smaller parts, as long as the responses still differ.
 async fn shrink(seed: u64, mut kept: Vec<usize>, mut parting: Parting) -> (Vec<usize>, Parting) {
     let mut part = kept.len().div_ceil(2);
     let mut tries = 0;
@@ -149,7 +149,7 @@ async fn shrink(seed: u64, mut kept: Vec<usize>, mut parting: Parting) -> (Vec<u
     (kept, parting)
 }
 
-/// The state of a world that influences the choice of requests.
+/// The state of a run that influences the choice of requests.
 struct World {
     revision: i64,
     auth: bool,
@@ -159,8 +159,7 @@ struct World {
     spoiled: HashSet<i64>,
 }
 
-/// Sends the requests `kept` of a world. Each request has its own random numbers, so that leaving one out does not
-/// change the others.
+/// Sends the requests `kept` of a run. Each request has its own RNG, so that omitting one does not change the others.
 async fn world(seed: u64, kept: &[usize]) -> Result<Counts, Parting> {
     let releases = EtcdVersion::chosen(&EtcdVersion::NEIGHBOURS);
     let release = releases[(seed % releases.len() as u64) as usize];

@@ -1,4 +1,4 @@
-//! The times of changes, and the log for archives: a backup and the log bring any second back.
+//! Change timestamps and the log archive: point-in-time recovery from a backup and the log.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +25,7 @@ fn seconds() -> i64 {
     i64::try_from(since.as_secs()).expect("a few")
 }
 
-/// The log after an entry, as far as it is committed: one message for each, so that a test can cut it anywhere.
+/// The committed log after an index, as separate messages, so that a test can split it anywhere.
 async fn log_after(client: &Client, index: u64) -> Vec<PastLogResponse> {
     let mut past = PastClient::new(client.channel.clone()).max_decoding_message_size(usize::MAX);
     let applied = client.status().await.raft_applied_index;
@@ -95,8 +95,8 @@ async fn write_something(client: &Client, dice: &mut Dice) {
     }
 }
 
-/// A backup and the log give what was there when any second began: the revision that the members had, with the same
-/// history. etcd starts on the result.
+/// Replaying the log onto a backup yields the state at the start of any second: the revision that the members had, with
+/// the same history. etcd starts on the result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_and_the_log_bring_back_any_second() {
     let mut dice = Dice::new(dice::seed(20_261_222));
@@ -116,7 +116,7 @@ async fn a_backup_and_the_log_bring_back_any_second() {
         write_something(&client, &mut dice).await;
         tokio::time::sleep(Duration::from_millis(dice.below(20))).await;
     }
-    // Of the member that did not make the backup, and from the first entry on.
+    // Read the whole log from the member that did not take the backup.
     let pieces = log_after(&clients[1], 0).await;
     store(Path::new(&log), &pieces, &mut dice);
     let mut past = PastClient::new(clients[1].channel.clone());
@@ -164,7 +164,7 @@ async fn a_backup_and_the_log_bring_back_any_second() {
     );
 }
 
-/// What cannot be brought back is told, and no file is left behind.
+/// An impossible recovery is reported and leaves no file behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_with_a_gap_and_a_backup_that_is_too_new_are_refused() {
     let member = Member::start(Product::Holdfast).await;
@@ -240,7 +240,7 @@ async fn a_log_with_a_gap_and_a_backup_that_is_too_new_are_refused() {
     assert!(refusal.contains("expected a time such as"), "{refusal}");
 }
 
-/// A caller that has another history, or needs entries that are gone, is told so.
+/// A client whose history has diverged, or that needs compacted entries, gets an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_follows_the_log_notices_that_it_is_another_one() {
     let member = Member::start(Product::Holdfast).await;
@@ -301,7 +301,7 @@ async fn keys_go_back_to_a_time() {
     assert_eq!(client.value_of("/a/changed").await, Some("old".into()));
     assert_eq!(client.value_of("/a/deleted").await, Some("x".into()));
     assert_eq!(client.value_of("/a/new").await, None);
-    // Before the cluster there was nothing.
+    // No keys existed before the cluster was created.
     let told = tool(&["undo", "/b", "--to", "3 days ago"]).success();
     assert!(told.contains("\ndelete   /b  (written 20"), "{told}");
     tool(&["undo", "/a/"]).refusal(2);

@@ -525,7 +525,7 @@ const PREFIX: Keys = ("k", "l");
 const FROM: Keys = ("k", "\0");
 const ALL: Keys = ("\0", "\0");
 
-/// Whether `held` covers all of `asked`, after a conversion to intervals.
+/// Whether `held` covers all of `requested`, after converting both to intervals.
 fn covers(held: Keys, asked: Keys) -> bool {
     let interval = |(from, end): Keys| match end {
         "" => (from.to_owned(), Some(format!("{from}\0"))),

@@ -45,7 +45,8 @@ async fn the_service_manager_hears_what_happens_and_when_it_is_ready() {
     }
 }
 
-/// After a power failure, an address may come minutes after the server. Without a service manager, the server ends.
+/// After a power failure, an address may become available minutes after the server starts. Without a service manager,
+/// the server exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_address_that_is_not_free_yet_is_waited_for_under_a_service_manager() {
     let folder = Folder::new();

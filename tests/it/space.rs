@@ -1,4 +1,4 @@
-//! The database file shrinks by itself while clients continue to work.
+//! The database file shrinks automatically while clients continue to work.
 
 use std::time::Duration;
 
@@ -196,7 +196,7 @@ async fn half_empty_pages_are_packed_by_themselves() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_that_are_a_little_empty_are_packed_when_a_quota_is_reached() {
     const SMALL_KEYS: u32 = 119_000;
-    // Including the unusable rest of each page, 22 % of the space is then free; packing starts by itself at 25 %.
+    // Including the unusable rest of each page, 22 % of the space is then free; automatic packing starts at 25 %.
     const ONE_IN: u32 = 7;
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();

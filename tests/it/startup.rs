@@ -237,8 +237,8 @@ async fn a_database_without_its_log_is_refused() {
     assert_refused_unchanged(folder, &named);
 }
 
-/// The log folder may be a mount point, or a folder in a parent where the service's user cannot write: nothing can be
-/// renamed into its place.
+/// The WAL directory may be a mount point, or its parent may not be writable by the service user, so it cannot be
+/// replaced by a rename.
 #[tokio::test]
 async fn the_log_is_made_within_a_folder_that_is_there() {
     let folder = Folder::new();
@@ -252,7 +252,7 @@ async fn the_log_is_made_within_a_folder_that_is_there() {
     assert_eq!(again.client().value_of("a").await, Some("1".into()));
     assert_eq!(number(), before);
 
-    // A folder that was named by mistake.
+    // A directory that was specified by mistake.
     let other = again.folder().beside("other");
     fs::create_dir(&other).expect("a folder");
     fs::write(other.join("passwd"), "root").expect("a file");

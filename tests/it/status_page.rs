@@ -1,4 +1,4 @@
-//! The page for browsers.
+//! The status page, tested in a browser.
 
 use std::process::Command;
 

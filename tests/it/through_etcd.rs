@@ -1,4 +1,4 @@
-//! Random requests through an etcd, which members of ours follow.
+//! Random requests sent to an etcd member of a cluster with Holdfast members.
 
 use std::collections::HashSet;
 
@@ -18,7 +18,7 @@ use crate::random_requests::{any_change, removes, revision_of};
 const REQUESTS: usize = 1_000;
 const COMPARED_EVERY: usize = 100;
 
-/// What all members must answer alike.
+/// RPCs whose responses must be the same on all members.
 const SHARED: [&str; 4] = [
     "etcdserverpb.Auth/UserList",
     "etcdserverpb.Auth/RoleList",
@@ -26,7 +26,7 @@ const SHARED: [&str; 4] = [
     "etcdserverpb.Maintenance/Alarm",
 ];
 
-/// Whatever an etcd writes into the log, no member ends, and all have the same data. `TEST_SEED` replays the requests.
+/// No log entry that etcd writes crashes a member or makes the members diverge. `TEST_SEED` replays the requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_an_etcd_accepts_leaves_its_followers_alike() {
     for release in EtcdVersion::chosen(&EtcdVersion::NEIGHBOURS) {
@@ -77,7 +77,7 @@ async fn compare(clients: &[Client], last: &Request) {
     }
 }
 
-/// Of reads at compacted or future revisions, etcd's own members make different things.
+/// etcd's own members diverge on reads at compacted or future revisions, so only the current revision is read.
 fn read_now(txn: &mut TxnRequest) {
     for operation in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut operation.request {

@@ -171,7 +171,7 @@ fn no_test_is_switched_off() {
     }
 }
 
-/// `make test` leaves them out by name; a renamed test would be a long one that runs twice.
+/// `make test` excludes long tests by name, so a renamed one would run twice.
 #[test]
 fn long_tests_exist() {
     let lines = rust_lines();

@@ -275,7 +275,7 @@ async fn a_clients_certificate_names_its_user() {
         let mut nameless = certificates.trusting("ca", Some("nameless"));
         nameless.extend(["--data".to_owned(), r#"{"key":"YQ=="}"#.to_owned()]);
         nameless.extend(["--header".to_owned(), "Accept:".to_owned()]);
-        // etcd 3.5 takes the client for root.
+        // etcd 3.5 treats this client as root.
         if product != Product::Holdfast {
             continue;
         }

@@ -121,7 +121,7 @@ async fn a_new_token_works_at_a_member_that_has_not_applied_the_login() {
             );
             assert_eq!(watching.next().await.cancel_reason, "");
         }
-        // An invented index is refused after one round trip, not after a timeout.
+        // A token with a forged index is rejected after one round trip, not after a timeout.
         let invented = with_token(get(true), "abcdefghijklmnop.99999999");
         let status = second
             .kv
@@ -159,7 +159,7 @@ async fn outlive_token(flag: &str) {
         sent.expect("the stream is open");
         renewals.message().await
     };
-    // Asking whether a simple token has expired would refresh it.
+    // Polling a simple token for expiry would refresh it.
     tokio::time::sleep(Duration::from_millis(4_100)).await;
     let expired = client.kv.range(with_token(get(true), &token)).await;
     assert_eq!(expired.expect_err("expired").message(), INVALID_TOKEN);

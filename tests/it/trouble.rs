@@ -3,7 +3,7 @@
 //! report.
 //!
 //! `TROUBLE_SECONDS` sets the duration of each test, `TEST_SEED` its random choices. Members run in network namespaces.
-//! In tests with `far_apart`, a proxy between the members adds delay, jitter, stalls, limited bandwidth and resets: the
+//! In tests with `wan_links`, a proxy between the members adds delay, jitter, stalls, limited bandwidth and resets: the
 //! effects that a bad network has on TCP. The kernel's netem is not used, because some kernels lack it.
 
 mod faults;
@@ -41,14 +41,14 @@ const OURS: Product = Product::Holdfast;
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 const ETCD_3_6: Product = Product::Etcd(EtcdVersion::V3_6);
 const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
-/// Enough for a dozen faults. `make soak` goes on for longer.
+/// Enough for a dozen faults. `make soak` runs longer.
 const SECONDS_DEFAULT: u64 = 45;
 const USERS: u64 = 6;
 /// The number of calls for each key that are also checked by a search for a linearizable order.
 const SEARCHED: usize = 80;
 /// On a loaded machine, an election, catching up or the expiry of leases may take this long.
 const SETTLE: Duration = Duration::from_secs(60);
-/// Raft snapshots soon become necessary.
+/// Flags that keep the log short, so that lagging members soon need raft snapshots.
 const SMALL_LOG: [&str; 4] = [
     "--snapshot-count",
     "200",
@@ -62,7 +62,7 @@ const TOKEN_LIFE: &str = "1000h";
 /// A cluster and its faults.
 struct Plan<'p> {
     products: &'p [Product],
-    /// The release of etcd that runs on members' directories for a while, or in their places.
+    /// The etcd release that temporarily runs on the members' directories, or replaces the members.
     other: Option<EtcdVersion>,
     seed: u64,
     /// The possible faults; a repeated entry is more likely.

@@ -76,7 +76,7 @@ fn read_until(terminal: &mut File, end: &str) -> String {
     text
 }
 
-/// After any writes, the keys are what they were at any revision.
+/// After arbitrary writes, undo restores the keys of any earlier revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_brings_back_what_was_there() {
     let mut dice = Dice::new(dice::seed(20_261_221));
@@ -265,7 +265,7 @@ async fn undo_adapts_to_request_limits_and_passes_a_busy_key() {
         for number in 0..40 {
             put(&client, &format!("/k{number:02}"), &"v".repeat(number * 40)).await;
         }
-        // The largest value that a put takes, less a byte for a longer request ID.
+        // The largest value that a put accepts, minus one byte for a longer request ID.
         let mut size = 4_000;
         while client.put("/large", vec![b'v'; size]).await.is_err() {
             size -= 1;

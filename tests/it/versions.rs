@@ -207,7 +207,8 @@ async fn a_downgrade_lowers_the_version_and_ends_when_all_members_run_it() {
     until_version(&ours, "3.7.0").await;
 }
 
-/// One member goes from etcd 3.7 to 3.6 and back beside two of ours, whichever product leads meanwhile.
+/// An etcd member in a cluster with two Holdfast members goes from 3.7 to 3.6 and back, under a leader of either
+/// product.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_etcd_beside_ours_is_downgraded_and_upgraded_again() {
     if !EtcdVersion::V3_6.is_there() || !EtcdVersion::V3_7.is_there() {

@@ -671,8 +671,8 @@ async fn all_events(stream: &mut Watching, count: i64) -> Vec<i64> {
     told
 }
 
-/// [W1] At any time of request or reading, a progress notification arrives after all events up to its revision, and
-/// none of them follows later.
+/// [W1] Regardless of when it is requested or read, a progress notification arrives after all events up to its
+/// revision, and none of those events follows it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn progress_never_overtakes_an_event_of_its_stream() {
     const WATCHERS: usize = 20;

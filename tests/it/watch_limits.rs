@@ -12,7 +12,7 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchRequest, WatchResponse};
 use tonic::codec::CompressionEncoding::Gzip;
 
-/// What gRPC clients accept by default.
+/// The default message size limit of gRPC clients.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// A member whose key `k` has this many revisions.
@@ -46,7 +46,7 @@ async fn raw_replay(member: &Member, encoding: &str) -> (Door, h2::RecvStream) {
     (door, body)
 }
 
-/// The same, but stops reading within the first events.
+/// Like `raw_replay`, but stops reading within the first events.
 async fn stalled_replay(member: &Member, encoding: &str) -> (Door, h2::RecvStream) {
     let (door, mut body) = raw_replay(member, encoding).await;
     let mut received = BytesMut::new();

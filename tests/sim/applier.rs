@@ -53,14 +53,14 @@ pub(crate) fn pace_of(scenario: &Scenario) -> Pace {
     }
 }
 
-/// The state of the apply thread, and of those that follow it.
+/// The state of the apply thread and of the threads downstream of it.
 pub(crate) struct Applier {
     pub(crate) applying: ApplyLoop<()>,
     store: Store,
     dice: Dice,
-    /// What consensus has for the apply thread.
+    /// Effects from consensus for the apply thread.
     pub(crate) inbox: VecDeque<Effect>,
-    /// The current job of the disk, and what follows it.
+    /// The disk job in progress, and its continuation.
     job: Option<(Job, Then)>,
     installing: Option<SnapshotReceived>,
     /// A step of a compaction, and when its records are read.
@@ -110,7 +110,7 @@ impl Applier {
         }
     }
 
-    /// When there is something to do without another input.
+    /// The next time at which work is due without further input.
     pub(crate) fn next_due(&self) -> Option<Micros> {
         let due = self.applying.next_due(self.job.is_some());
         let due = due.map(|due| due.as_micros() as Micros);
@@ -134,7 +134,7 @@ impl Applier {
         Ok(format!("{keys:?} {members} {leases:?} {configuration:?}"))
     }
 
-    /// The database file, for a check of all of it.
+    /// The database file, for a full integrity check.
     pub(crate) fn committed(&self) -> &Committed {
         self.store.committed()
     }
@@ -146,7 +146,7 @@ impl Applier {
 }
 
 impl Member {
-    /// Whether the apply thread can go on: a membership change waits until the raft thread takes it.
+    /// Whether the apply thread can proceed: a membership change waits until the raft thread is idle.
     pub(crate) fn wants_to_apply(&self) -> bool {
         let is_blocked = match self.applier.inbox.front() {
             None => true,
@@ -242,7 +242,7 @@ impl Member {
         Ok(applied)
     }
 
-    /// The records of a step are read after entries that came later were applied.
+    /// Advances the compaction. A step's records are read only after a delay, during which later entries are applied.
     fn compact(&mut self, world: &World) -> Result<(), Failure> {
         let applier = &mut self.applier;
         if let Some((_, step)) = applier.reading.take_if(|(at, _)| *at <= world.now) {
@@ -293,7 +293,7 @@ impl Member {
         Ok(())
     }
 
-    /// Writes a wrong position, if such a bug is planted.
+    /// Writes a wrong applied index, if such a bug is planted.
     fn spoil(&self, mut batch: Batch) -> Batch {
         let applied = self.applier.applying.applied().index;
         let wrong_index = match self.scenario.bug {

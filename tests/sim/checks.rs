@@ -14,17 +14,14 @@ pub(crate) struct Checks {
     pub(crate) leaders: BTreeMap<u64, u64>,
     /// The first digest seen at each index, with the member that had it.
     digests: BTreeMap<u64, (u64, String)>,
-    /// The term, commit index and revision of each life of a member, which never decrease.
+    /// The term, commit index and revision of each member instance, which never decrease.
     seen: BTreeMap<(u64, u64), [u64; 3]>,
-    /// A hash of everything that was looked at.
+    /// A hash of all checked states.
     pub(crate) fingerprint: u64,
 }
 
 impl Checks {
     /// Checks a member after each of its steps. Returns the term whose leader it has just become.
-    ///
-    /// # Errors
-    /// If an invariant is violated.
     pub(crate) fn look_at(
         &mut self,
         member: &Member,
@@ -74,9 +71,6 @@ impl Checks {
     }
 
     /// [P2] Members that have applied the same entries have the same state.
-    ///
-    /// # Errors
-    /// If their states differ.
     pub(crate) fn compare(&mut self, id: u64, index: u64, digest: String) -> Result<(), String> {
         match self.digests.get(&index) {
             Some((first, expected)) if *expected != digest => Err(format!(

@@ -106,7 +106,7 @@ impl Clients {
         Some(client).filter(|client| client.waits_for == Some(request))
     }
 
-    /// Ends the wait of a client; `None` if it has given up before.
+    /// Ends the wait of a client; `None` if it has already timed out.
     fn release(&mut self, request: u64) -> Option<&mut Client> {
         let client = self.waiting(request)?;
         client.waits_for = None;
@@ -148,9 +148,6 @@ impl Clients {
     }
 
     /// Handles the response to a write.
-    ///
-    /// # Errors
-    /// If the response is wrong.
     pub(crate) fn answer(&mut self, applied: &Applied, model: &Model) -> Result<(), String> {
         let id = applied.id.0;
         let effect = model
@@ -182,9 +179,6 @@ impl Clients {
     }
 
     /// Handles the response to a keepalive: the TTL, or 0 if the lease does not exist.
-    ///
-    /// # Errors
-    /// If the response is wrong.
     pub(crate) fn answer_renewal(&mut self, id: u64, lease: i64, ttl: i64) -> Result<(), String> {
         let Some(client) = self.release(id) else {
             return Ok(());
@@ -201,9 +195,6 @@ impl Clients {
     }
 
     /// Handles the response to a read of all keys.
-    ///
-    /// # Errors
-    /// If the response is wrong.
     pub(crate) fn answer_read(
         &mut self,
         id: u64,
@@ -236,7 +227,7 @@ impl Clients {
     }
 }
 
-/// The place of the client that made a request.
+/// The index of the client that made a request.
 fn place_of(request: u64) -> usize {
     (request >> 40) as usize - 1
 }
@@ -339,7 +330,7 @@ pub(crate) fn check_content(view: &View, model: &Model) -> Result<(), Failure> {
 }
 
 impl Member {
-    /// Carries out a client's call.
+    /// Executes a client's call.
     fn call(&mut self, request: u64, call: Call, world: &mut World) -> Result<(), Failure> {
         match call {
             Call::SerializableRead => self.answer_read(request, false, world)?,
@@ -419,7 +410,7 @@ impl World {
         self.clients.all[place].host = self.dice.pick(&hosts);
     }
 
-    /// A client that waits for this gives up, and tries another member.
+    /// The client waiting for this request, if any, abandons it and switches to another member.
     pub(crate) fn client_is_free(&mut self, request: u64) {
         if self.clients.release(request).is_some() {
             self.call_elsewhere(place_of(request));

@@ -210,7 +210,7 @@ impl World {
         members.filter(|member| member.is_leader())
     }
 
-    /// The one with the highest term.
+    /// The leader with the highest term.
     pub(crate) fn leader(&self) -> Option<&Member> {
         self.leaders()
             .max_by_key(|member| member.raft.status().term)
@@ -270,7 +270,6 @@ impl World {
         self.after(wait, move |world| world.start(id));
     }
 
-    /// Ends all faults.
     pub(crate) fn calm_down(&mut self) {
         self.note(|| "no more faults".to_owned());
         self.is_calm = true;
@@ -282,7 +281,7 @@ impl World {
             host.is_fault_arranged = false;
             host.disk.resume();
         }
-        // Those that run stay as they are.
+        // Starting a running host is a no-op.
         for id in self.hosts.keys().copied().collect::<Vec<_>>() {
             self.after(0, move |world| world.start(id));
         }

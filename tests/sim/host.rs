@@ -12,7 +12,7 @@ use crate::scenario::{Micros, Moment, Scenario, TICK};
 use crate::world::{Failure, Who};
 
 pub(crate) struct Host {
-    /// The host, and the number of members that have run here.
+    /// The host's id, and how many times a member has started on it.
     pub(crate) who: Who,
     /// Whether its first member joins a running cluster.
     joins: bool,
@@ -24,7 +24,7 @@ pub(crate) struct Host {
     pub(crate) sync_time: Micros,
     /// Whether its disk will lose power in a call, or fail a sync.
     pub(crate) is_fault_arranged: bool,
-    /// The host loses power soon after its member reaches this moment.
+    /// The host loses power soon after its member reaches this point.
     pub(crate) awaited: Option<Moment>,
     /// The member knows that it was removed, and never starts again.
     pub(crate) is_removed: bool,
@@ -75,7 +75,7 @@ impl Host {
     }
 }
 
-/// A random part of the unsynced data.
+/// Chooses at random which unsynced data survives.
 pub(crate) fn any_loss(dice: &mut Dice) -> PowerLoss {
     match dice.below(4) {
         0 => PowerLoss::NothingKept,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::scenario::{Micros, SECOND};
 
-/// The promised lifetime of each lease, and when it ended.
+/// The guaranteed lifetime of each lease, and when it ended.
 #[derive(Default)]
 pub(crate) struct LeasePromises {
     /// The earliest time at which each lease may expire, unless a client revokes it.

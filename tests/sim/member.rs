@@ -33,10 +33,10 @@ pub(crate) const NOBODY: u64 = 0;
 /// A client's linearizable read, and the lease that is renewed instead of it, if any.
 pub(crate) type Reader = (u64, Option<i64>);
 
-/// What consensus wants done.
+/// An action that consensus requests.
 pub(crate) type Effect = member::Effect<Reader, ()>;
 
-/// An input of the raft thread: what that does with it.
+/// An input of the raft thread, as the closure that handles it.
 type Input = Box<dyn FnOnce(&mut Member) -> Result<(), Failure>>;
 
 pub(crate) struct Member {
@@ -46,7 +46,7 @@ pub(crate) struct Member {
     raft_effects: Vec<Effect>,
     journal: Journal,
     inbox: VecDeque<Input>,
-    /// The context of the next request for the commit index.
+    /// The context of the next ReadIndex request.
     next_context: Arc<AtomicU64>,
     /// For a planted bug: reads that wait for a leader.
     unconfirmed: Vec<Reader>,
@@ -57,7 +57,7 @@ pub(crate) struct Member {
     /// Work that is written but not synced yet.
     persisting: Option<Work>,
     is_tick_due: bool,
-    /// Whether the other members will be told the commit index.
+    /// Whether a broadcast of the commit index is scheduled.
     is_commit_due: bool,
     /// When to look for expired leases next.
     leases_due: Micros,
@@ -67,9 +67,9 @@ pub(crate) struct Member {
     pub(crate) is_apply_paused: bool,
     /// It has learned that it was removed.
     pub(crate) is_removed: bool,
-    /// Whether the world is going to call [`Member::turn`].
+    /// Whether a call of [`Member::turn`] is scheduled.
     pub(crate) is_turn_due: bool,
-    /// Whether it is going to call [`Member::apply`] for the inputs, and when because something is due.
+    /// Whether a call of [`Member::apply`] is scheduled for pending inputs. `timer` is the time of the next timed call.
     pub(crate) is_apply_due: bool,
     pub(crate) timer: Option<Micros>,
 }
@@ -120,7 +120,7 @@ impl Member {
         self.raft.status().role == Role::Leader
     }
 
-    /// Gives the raft thread an input.
+    /// Queues an input for the raft thread.
     pub(crate) fn ask(&mut self, input: impl FnOnce(&mut Member) + 'static) {
         self.inbox.push_back(Box::new(|member| {
             input(member);
@@ -147,7 +147,7 @@ impl Member {
         self.turn(world)
     }
 
-    /// Handles all inputs and carries out the work of consensus, up to the next sync.
+    /// Handles all inputs and executes the work of consensus, up to the next sync.
     pub(crate) fn turn(&mut self, world: &mut World) -> Result<(), Failure> {
         self.is_turn_due = false;
         if self.persisting.is_some() {
@@ -173,7 +173,7 @@ impl Member {
         self.work(world)
     }
 
-    /// Carries out the work of consensus until there is none left or a sync is needed.
+    /// Executes the work of consensus until there is none left or a sync is needed.
     fn work(&mut self, world: &mut World) -> Result<(), Failure> {
         loop {
             self.read_without_quorum();
@@ -223,7 +223,7 @@ impl Member {
                 let reads = reads.into_iter().map(|read| (read, index));
                 self.confirmed.extend(reads);
             }
-            // It may still be applied, so its client goes on waiting.
+            // The proposal may still be applied, so its client keeps waiting.
             Effect::Refuse(_, Refusal::LeaderFailed) => {}
             Effect::Refuse(RequestId(id), _) => {
                 if self.waiting.remove(&id) {
@@ -236,7 +236,7 @@ impl Member {
         Ok(())
     }
 
-    /// Proposes an entry, if this member leads in that term, or in any case.
+    /// Proposes an entry. With `as_leader_in`, only if this member is the leader in that term.
     pub(crate) fn propose(&mut self, id: u64, content: Content, as_leader_in: Option<Term>) {
         let proposal = member::Proposal {
             id: RequestId(id),
@@ -256,7 +256,7 @@ impl Member {
         }
     }
 
-    /// Whether the published state serves linearizable reads, like `Member::linearizable_state_now` of the server.
+    /// Whether the published state can serve linearizable reads without ReadIndex, as in the server.
     pub(crate) fn reads_locally(&self) -> bool {
         if self.has(Bug::LocalReadDuringPromotion) {
             let status = self.raft.status();
@@ -287,7 +287,7 @@ impl Member {
         }
     }
 
-    /// Tells the raft thread that everything up to an index was applied.
+    /// Notifies the raft thread that everything up to an index was applied.
     pub(crate) fn has_applied(&mut self, index: Index) {
         self.ask(move |member| member.raft.applied(index, &mut member.raft_effects));
     }
@@ -301,7 +301,7 @@ impl Member {
         }));
     }
 
-    /// Answers the reads whose index is applied.
+    /// Serves the reads whose index is applied.
     pub(crate) fn answer_reads(&mut self, world: &mut World) -> Result<(), Failure> {
         let applied = match self.has(Bug::ReadBeforeApplied) {
             true => u64::MAX,
@@ -318,7 +318,7 @@ impl Member {
         Ok(())
     }
 
-    /// Whether this member's clock decides about leases, like `Member::keeps_leases` of the server.
+    /// Whether this member's clock decides lease expiry, as in the server.
     fn keeps_leases(&mut self, now: Micros) -> bool {
         let status = self.raft.status();
         let (term, applied) = (status.term.0, self.applier.applying.applied());
@@ -350,7 +350,7 @@ impl Member {
         }
     }
 
-    /// Answers a keepalive.
+    /// Serves a keepalive.
     pub(crate) fn renew(&mut self, id: u64, lease: i64, world: &mut World) -> Result<(), Failure> {
         let renewed = match self.keeps_leases(world.now) {
             true => {

@@ -30,7 +30,7 @@ pub(crate) struct Model {
     revisions: Vec<i64>,
     /// All changes in order. A deleted key has no create revision.
     changes: Vec<KeyValue>,
-    /// For each key, the places of its changes.
+    /// For each key, the positions of its changes in `changes`.
     keys: BTreeMap<Bytes, Vec<usize>>,
     pub(crate) compacted: i64,
     pub(crate) leases: BTreeSet<i64>,

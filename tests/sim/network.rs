@@ -1,4 +1,4 @@
-//! The fate of messages: lost, delayed, duplicated or reordered.
+//! The simulated network: messages may be lost, delayed, duplicated or reordered.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::scenario::{MILLISECOND, Micros, Scenario};
 const LATE_MAX: Micros = 1_500 * MILLISECOND;
 /// The factor by which a snapshot is slower than another message.
 const SNAPSHOT_FACTOR: Micros = 20;
-/// The sender gives up a snapshot that takes longer.
+/// The sender times out on a snapshot that takes longer.
 const SNAPSHOT_MAX: Micros = 4_000 * MILLISECOND;
 
 pub(crate) struct Network {
@@ -20,7 +20,6 @@ pub(crate) struct Network {
     cuts: BTreeSet<(u64, u64)>,
     /// Hosts whose messages are all delayed.
     slow: BTreeSet<u64>,
-    /// Whether there are no faults any more.
     is_calm: bool,
 }
 
@@ -47,7 +46,6 @@ impl Network {
         self.slow.clear();
     }
 
-    /// Ends all faults.
     pub(crate) fn calm_down(&mut self) {
         self.heal();
         self.is_calm = true;

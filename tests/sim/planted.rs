@@ -13,7 +13,7 @@ pub(crate) enum Bug {
     VoteForgotten,
     /// A leader serves reads without confirming its leadership.
     ReadWithoutQuorum,
-    /// [L2] A repeated request for the commit index reuses the context of the first one.
+    /// [L2] A repeated ReadIndex request reuses the context of the first one.
     ReadContextUsedTwice,
     /// [L5] A read does not wait until its index is applied.
     ReadBeforeApplied,
@@ -40,7 +40,7 @@ pub(crate) enum Bug {
 }
 
 impl Bug {
-    /// Adjusts a scenario so that the bug shows, where it seldom would by chance.
+    /// Adjusts a scenario to expose a bug that random scenarios would rarely trigger.
     pub(crate) fn bring_out(self, scenario: &mut Scenario) {
         match self {
             Bug::AnswersBeforeSync => {

@@ -36,8 +36,8 @@ pub(crate) struct Report {
     pub(crate) fingerprint: u64,
 }
 
-/// Runs a scenario. Returns its statistics, or the broken promise; a panic of the code under test is one, too. If there
-/// is a trace, it gets a line for everything that happens.
+/// Runs a scenario. Returns its statistics, or the violated invariant; a panic in the code under test counts as one. If
+/// `trace` is given, it gets a line for every event.
 pub(crate) fn run(scenario: &Scenario, trace: Option<&mut Vec<String>>) -> Result<Report, String> {
     let ran = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(&Arc::new(scenario.clone()), trace.is_some());
@@ -114,7 +114,7 @@ impl World {
         ids.map(|NodeId(id)| id).collect()
     }
 
-    /// The first problem that is left.
+    /// The first remaining problem, if any.
     fn unwell(&self) -> Option<String> {
         let Some(leader) = self.leader() else {
             return Some("there is no leader".to_owned());

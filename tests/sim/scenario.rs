@@ -33,7 +33,7 @@ pub(crate) enum Fault {
     Pause,
     /// A host's disk is slow for a while.
     SlowDisk,
-    /// A member applies no entries for a while, and goes on with consensus.
+    /// A member applies no entries for a while, but keeps taking part in consensus.
     SlowApply,
     /// The hosts are partitioned into two groups for a while.
     Partition,
@@ -116,7 +116,7 @@ pub(crate) struct Scenario {
     pub(crate) clients: usize,
     /// How many of them send nothing but linearizable reads, and so never wait for a member to apply their writes.
     pub(crate) readers: usize,
-    /// A client goes to another member before one request in this many.
+    /// Before each request, a client switches to another member with a probability of 1 in this many.
     pub(crate) switch_odds: u64,
     /// The number of watchers.
     pub(crate) watchers: usize,
@@ -130,7 +130,7 @@ pub(crate) struct Scenario {
     pub(crate) compaction_odds: u64,
     /// Whether free space is reclaimed during the run.
     pub(crate) vacuum: bool,
-    /// Whether all hosts lose power once more after recovery, with all unsynced data.
+    /// Whether all hosts lose power once more after recovery, and lose all unsynced data.
     pub(crate) ends_dark: bool,
 }
 
@@ -174,7 +174,7 @@ impl Scenario {
         };
         if scenario.members == 1 {
             (scenario.readers, scenario.switch_odds) = (1, 5);
-            // The cluster grows, as those do that are set up host by host.
+            // The cluster grows, like one that is set up host by host.
             scenario.faults.extend([Fault::Growth, Fault::SlowApply]);
         }
         if let Some(bug) = bug {

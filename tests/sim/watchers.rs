@@ -37,9 +37,6 @@ impl Watcher {
     }
 
     /// Handles one response.
-    ///
-    /// # Errors
-    /// If the response violates a guarantee.
     fn take(&mut self, told: Told, model: &Model) -> Result<(), String> {
         match told {
             Told::Events(events) => self.take_events(&events, model),

@@ -1,7 +1,7 @@
 //! The watches of one member: the server's [`Watchers`] and [`Stream`]s, with a stream for each watcher.
 //!
-//! What the `watch` thread takes is delivered in a later step, and so is what a stream reads from history. Other things
-//! happen in between.
+//! A batch that the `watch` thread takes is delivered in a later step, and so are events that a stream reads from
+//! history. Other steps interleave with them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,14 +33,14 @@ pub(crate) enum Told {
 pub(crate) struct Watches {
     all: Arc<Watchers>,
     taken: Option<Taken>,
-    /// By the number of the watcher, which outlives members.
+    /// Keyed by the watcher's number, which is stable across member restarts.
     clients: BTreeMap<usize, Watch>,
     bug: Option<Bug>,
 }
 
 struct Watch {
     stream: Stream,
-    /// What is being read from history, and the state to read it from.
+    /// The history read in progress, and the state to read from.
     reading: Option<(CatchUp, View)>,
 }
 

@@ -1,4 +1,4 @@
-//! The simulated world of one run: its clock, what is going to happen, and the messages on their way.
+//! The simulated world of one run: its clock, its event queue, and the messages in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,24 +23,24 @@ use crate::watchers::Watcher;
 /// twice, so the transport must never resend it; see `peer/posts.rs` of the server.
 const PROPOSAL: [u8; 2] = [0x08, 2];
 
-/// The error that stopped a member, as its operator would see it, or a broken promise.
+/// The error that stopped a member, as its operator would see it, or a violated invariant.
 pub(crate) type Failure = Box<dyn std::error::Error>;
 
-/// One life of a member on a host.
+/// One run of a member on a host, from a start to the next stop.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Who {
     pub(crate) id: u64,
     pub(crate) life: u64,
 }
 
-/// Something that is going to happen.
+/// A scheduled event.
 type Event = Box<dyn FnOnce(&mut World) -> Result<(), Failure>>;
 
 pub(crate) struct World {
     pub(crate) scenario: Arc<Scenario>,
     pub(crate) now: Micros,
     pub(crate) dice: Dice,
-    /// The events by their time and number, some with the host that must not be paused.
+    /// Events keyed by time and sequence number. One that is bound to a host is delayed while that host is paused.
     events: BTreeMap<(Micros, u64), (Option<u64>, Event)>,
     next_event: u64,
     pub(crate) hosts: BTreeMap<u64, Host>,
@@ -54,7 +54,7 @@ pub(crate) struct World {
     pub(crate) is_calm: bool,
     /// The initial members whose removal was requested.
     pub(crate) removals: Vec<u64>,
-    /// What happened, in readable lines, if wanted.
+    /// A readable event log, if tracing is enabled.
     pub(crate) trace: Option<Vec<String>>,
 }
 
@@ -103,7 +103,7 @@ impl World {
         self.events.insert(at, (host, event));
     }
 
-    /// Lets something happen after a while.
+    /// Schedules `action` after `wait`.
     pub(crate) fn after(
         &mut self,
         wait: Micros,
@@ -112,7 +112,7 @@ impl World {
         self.plan(wait, None, Box::new(act));
     }
 
-    /// Lets something happen at a host after a while, or when the host is no longer paused.
+    /// Schedules `action` on a host after `wait`, or once the host is no longer paused.
     pub(crate) fn at_host(
         &mut self,
         wait: Micros,
@@ -122,7 +122,7 @@ impl World {
         self.plan(wait, Some(id), Box::new(act));
     }
 
-    /// Lets a member take a step after a while.
+    /// Schedules a step of a member after `wait`.
     fn step_after(
         &mut self,
         wait: Micros,
@@ -180,7 +180,7 @@ impl World {
         ids.filter(|id| self.who(*id).is_some()).collect()
     }
 
-    /// Lets a member take a step, if it still runs, and checks its state.
+    /// Runs a step of a member, if it is still running, and checks its state.
     pub(crate) fn step(
         &mut self,
         who: Who,
@@ -211,7 +211,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets the threads of a member run that have something to do.
+    /// Schedules the threads of a member that have pending work.
     fn wake(&mut self, member: &mut Member) {
         let who = member.who;
         if member.wants_turn() && !std::mem::replace(&mut member.is_turn_due, true) {
@@ -248,7 +248,7 @@ impl World {
         self.at_host(wait, who.id, move |world| world.ask(who, input));
     }
 
-    /// A member's disk is busy for a while; then comes the next step.
+    /// Runs `then` after a simulated disk delay.
     pub(crate) fn disk_is_busy(
         &mut self,
         who: Who,
@@ -378,7 +378,7 @@ impl World {
         self.step(who, Member::apply)
     }
 
-    /// Handles a member that stopped by itself: correct after a disk fault, otherwise a bug.
+    /// Handles a member that exited on its own: expected after an injected disk fault, otherwise a bug.
     fn member_failed(&mut self, id: u64, failure: &str) -> Result<(), Failure> {
         let is_arranged = self.host(id).is_fault_arranged;
         if is_arranged && failure.contains("power lost") {

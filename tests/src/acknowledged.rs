@@ -245,9 +245,6 @@ async fn put(client: &Client, write: &Write) -> Option<i64> {
 }
 
 /// Compacts while others write, until the server stops.
-///
-/// # Panics
-/// Never: a failed call ends it.
 pub async fn compact_until_refused(client: Client) {
     loop {
         let request = RangeRequest {

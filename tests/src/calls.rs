@@ -17,9 +17,6 @@ static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
 
 /// Calls `service/method` with an encoded message and returns the response as JSON.
 ///
-/// # Errors
-/// The server's error.
-///
 /// # Panics
 /// If there is no such method.
 pub async fn call(

@@ -26,23 +26,14 @@ const MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The services of one member over one connection, which is opened on first use and reopened when it breaks.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// The connection.
     pub channel: Channel,
-    /// Keys.
     pub kv: KvClient<Channel>,
-    /// Leases.
     pub lease: LeaseClient<Channel>,
-    /// Events.
     pub watch: WatchClient<Channel>,
-    /// Locks.
     pub lock: LockClient<Channel>,
-    /// Elections.
     pub election: ElectionClient<Channel>,
-    /// Users and roles.
     pub auth: AuthClient<Channel>,
-    /// Status, hashes, backups.
     pub maintenance: MaintenanceClient<Channel>,
-    /// Members.
     pub cluster: ClusterClient<Channel>,
 }
 
@@ -90,18 +81,10 @@ impl Client {
         }
     }
 
-    /// Sends a range request.
-    ///
-    /// # Errors
-    /// The server's error.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
         Ok(self.kv.clone().range(request).await?.into_inner())
     }
 
-    /// Puts a key.
-    ///
-    /// # Errors
-    /// The server's error.
     pub async fn put(
         &self,
         key: impl Into<Bytes>,
@@ -117,9 +100,6 @@ impl Client {
     }
 
     /// Reads every key at the newest revision.
-    ///
-    /// # Panics
-    /// If the call fails.
     pub async fn everything(&self) -> RangeResponse {
         let zero = Bytes::from_static(b"\0");
         let request = RangeRequest {
@@ -131,9 +111,6 @@ impl Client {
     }
 
     /// The hash for comparing members, at `revision` (0 is the newest).
-    ///
-    /// # Panics
-    /// If the call fails.
     pub async fn hash_kv(&self, revision: i64) -> HashKvResponse {
         let answer = self
             .maintenance
@@ -144,9 +121,6 @@ impl Client {
     }
 
     /// Reads the value of a key, linearizably.
-    ///
-    /// # Panics
-    /// If the call fails.
     pub async fn value_of(&self, key: &str) -> Option<Bytes> {
         let request = RangeRequest {
             key: Bytes::from(key.to_owned()),
@@ -157,18 +131,12 @@ impl Client {
     }
 
     /// The member's status.
-    ///
-    /// # Panics
-    /// If the call fails.
     pub async fn status(&self) -> StatusResponse {
         let status = self.try_status().await;
         status.expect("a running member returns its status")
     }
 
     /// The member's status, if it responds.
-    ///
-    /// # Errors
-    /// The server's error.
     pub async fn try_status(&self) -> Result<StatusResponse, Status> {
         let answer = self.maintenance.clone().status(StatusRequest {}).await;
         Ok(answer?.into_inner())

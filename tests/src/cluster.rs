@@ -49,7 +49,7 @@ impl Cluster {
         Cluster::start_in(products, flags, Surroundings::default()).await
     }
 
-    /// Starts a new cluster in the given environment and waits until every member is ready.
+    /// Starts a new cluster with the given options and waits until every member is ready.
     ///
     /// # Panics
     /// If a member is not ready in time.
@@ -112,9 +112,6 @@ impl Cluster {
     }
 
     /// Adds a learner, promotes it once it has caught up, and waits until it is ready.
-    ///
-    /// # Panics
-    /// If a step fails.
     pub async fn join(&mut self, product: Product) {
         let (mut member, id) = self.join_as_learner(product).await;
         promote(&self.leader().await.client(), id).await;
@@ -123,9 +120,6 @@ impl Cluster {
     }
 
     /// Starts one more member as a learner, without waiting for it. Returns the member and its id.
-    ///
-    /// # Panics
-    /// If a step fails.
     pub async fn join_as_learner(&mut self, product: Product) -> (Member, u64) {
         let folder = Folder::new();
         let urls = Surroundings::default().peer_urls(&folder, self.members.len());
@@ -137,9 +131,6 @@ impl Cluster {
 
     /// Replaces a member: removes it from the cluster, stops it, and starts a learner with a new name and an empty
     /// directory in its place, which is then promoted.
-    ///
-    /// # Panics
-    /// If a step fails.
     pub async fn replace(&mut self, place: usize, surroundings: Surroundings<'_>) {
         let old = self.members[place].client().status().await;
         let id = old.header.expect("a header").member_id;
@@ -255,9 +246,6 @@ impl Cluster {
     }
 
     /// Checks that the [`CORRUPTION_CHECKS`] have raised no alarm.
-    ///
-    /// # Panics
-    /// If they have.
     pub async fn no_alarm(&self) {
         let request = AlarmRequest {
             action: AlarmAction::Get.into(),
@@ -399,8 +387,8 @@ pub async fn retry<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> T {
     }
 }
 
-/// Like [`retry`], for calls that end something: if an earlier response was lost, it may already have ended, and there
-/// is nothing left to end.
+/// Like [`retry`], for calls that delete something. `NotFound` counts as success, because an earlier attempt may have
+/// succeeded although its response was lost.
 ///
 /// # Panics
 /// If the call does not succeed in time.

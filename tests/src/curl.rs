@@ -9,7 +9,6 @@ pub struct Curled {
     pub status: u16,
     /// The headers in lower case, including trailers.
     pub headers: String,
-    /// The body.
     pub body: Vec<u8>,
 }
 

@@ -286,7 +286,7 @@ impl Door {
         self.post(path, headers, body, true).await
     }
 
-    /// Like [`Door::try_send`], but leaves the request stream open.
+    /// Like [`DynamicClient::try_send`], but leaves the request stream open.
     ///
     /// # Errors
     /// If the server closes the connection or resets the stream instead.
@@ -305,7 +305,7 @@ impl Door {
         self.post(path, headers, body, false).await
     }
 
-    /// Like [`Door::try_send`], but the body comes in these pieces, with pauses between them and before its end.
+    /// Like [`DynamicClient::try_send`], but sends the body in chunks, with pauses between them and before its end.
     ///
     /// # Errors
     /// If the server closes the connection or resets the stream instead.

@@ -184,8 +184,8 @@ impl Drop for FileSystem {
     }
 }
 
-/// Unmounts the file system at `place`. A process that another test has just forked holds this process's files for a
-/// moment, so a failed attempt is repeated.
+/// Unmounts the file system at `mount_point`. A process that another test has just forked briefly holds this process's
+/// files, so a failed attempt is retried.
 ///
 /// # Panics
 /// If the system refuses for seconds.

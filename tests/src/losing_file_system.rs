@@ -63,7 +63,7 @@ impl LosingFileSystem {
     }
 
     /// Cuts the power just before the next sync of a file: from then on every change and sync fails, until
-    /// [`lose`](Self::lose).
+    /// [`Self::crash_and_remount`].
     pub fn lose_power_at_next_sync(&self) {
         lock(&self.disk).power = Power::EndsAtSync;
     }

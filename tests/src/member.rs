@@ -26,7 +26,6 @@ const STOP_SECONDS_MAX: u64 = 10;
 const STOP_IN_TROUBLE_SECONDS_MAX: u64 = 30;
 /// Writing a line of the log takes less than this, whatever else the machine does.
 const LOG_SECONDS_MAX: u64 = 10;
-/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// Lines of a server's log that are printed when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
@@ -282,8 +281,8 @@ impl Member {
         self.set_level(EtcdVersion::V3_5, &[]).await;
     }
 
-    /// Sets the cluster version of a holdfast cluster to that of a release of etcd, which can open the data then; `who`
-    /// are flags that authenticate the client.
+    /// Sets the cluster version of a holdfast cluster to that of an etcd release, which can then open the data;
+    /// `auth_flags` authenticate the client.
     ///
     /// # Panics
     /// If the member does not respond.
@@ -311,9 +310,6 @@ impl Member {
     }
 
     /// Its data directory.
-    ///
-    /// # Panics
-    /// Never while the member exists.
     pub fn folder(&self) -> &Folder {
         self.folder
             .as_ref()

@@ -10,9 +10,7 @@ use crate::tools;
 pub struct Ran {
     /// Its exit code.
     pub code: i32,
-    /// The standard output.
     pub printed: String,
-    /// The standard error.
     pub errors: String,
 }
 

@@ -15,12 +15,12 @@ pub enum EtcdVersion {
     V3_6,
     /// The newest release.
     V3_7,
-    /// The first version of the next release. Its clusters are ours up to the level of 3.7.
+    /// The first version of the next release. It can share a cluster with Holdfast up to cluster version 3.7.
     V3_8,
 }
 
 impl EtcdVersion {
-    /// The releases whose members may be in one cluster with Holdfast for good.
+    /// The releases that can permanently share a cluster with Holdfast.
     pub const NEIGHBOURS: [EtcdVersion; 3] =
         [EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7];
 
@@ -33,8 +33,8 @@ impl EtcdVersion {
         EtcdVersion::V3_8,
     ];
 
-    /// The releases that a test compares with: those named in `TEST_ETCD`, such as `3.6,3.7`, or else `usual`, without
-    /// the ones that are missing.
+    /// The releases that a test compares with: those named in `TEST_ETCD`, such as `3.6,3.7`, or else `defaults`,
+    /// without the ones that are missing.
     ///
     /// # Panics
     /// If the variable has an unknown value, or one is missing in CI.

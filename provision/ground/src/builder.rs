@@ -1,166 +1,166 @@
-//! The command line of the image builder, `provision-image`, which is a program of its own.
+//! The command line of the image builder, `provision-image`, which is a separate binary.
 //!
-//! `provision image` passes its arguments on to it. Both read them by this definition, so that `provision` has the help,
-//! the manual pages and the completions of all commands.
+//! `provision image` forwards its arguments to it. Both parse them with this definition, so that `provision` has the
+//! help, manual pages and completions of all commands.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-/// The name of the program.
+/// The name of the builder's binary.
 pub const PROGRAM: &str = "provision-image";
 /// The Debian package that contains it.
 pub const PACKAGE: &str = "holdfast-image";
-/// The environment variable with the path of the `provision` that runs the builder, which bakes that program.
+/// The environment variable with the path of the calling `provision`, which is the binary that is installed in the
+/// image.
 pub const CALLER: &str = "PROVISION_PROGRAM";
 
-/// What the builder can do.
+/// The builder's subcommands.
 #[derive(Debug, Subcommand)]
 pub enum BuilderCommand {
-    /// Bake an image: base system, Packer, compression, manifest
+    /// Build an image: base system, Packer, compression, manifest
     Build(BuildArguments),
-    /// Boot a finished image and prove it; the file stays as it is
+    /// Boot an image and test it, without modifying the file
     Test(TestArguments),
-    /// Start a finished image as an appliance that stays, and put and get a key through it
+    /// Start an image as a persistent appliance, and put and get a key to check it
     Start(StartArguments),
-    /// Stop the appliance; its disk stays
+    /// Stop the appliance and keep its disk
     Stop(StopArguments),
-    /// Write the image descriptions and Packer files of this release into a folder, to change them
+    /// Write this release's image descriptions and Packer files to a directory, for customisation
     Export(ExportArguments),
-    /// Sign a finished image with a key of OpenSSH's
+    /// Sign an image with an OpenSSH key
     Sign(SignArguments),
-    /// Compare an image and what lies beside it with its digests, and the signature over them
+    /// Verify the checksums of an image and its metadata files, and their signature
     Verify(VerifyArguments),
-    /// Say in what two images differ: files, packages, size; times are not compared
+    /// Compare the files, packages and size of two images, ignoring timestamps
     Diff(DiffArguments),
-    /// Make only the base system: Debian on a bootable disk, with nothing of ours
+    /// Build only the base system: plain Debian on a bootable disk
     Base(BaseArguments),
-    /// Lay ready what Packer carries into the guest: both programs, a key
+    /// Prepare the files that Packer uploads to the guest: both binaries and an SSH key
     Inputs(BuildArguments),
 }
 
-/// What is compared.
+/// Arguments of `image diff`.
 #[derive(Debug, Args)]
 pub struct DiffArguments {
-    /// An image, or a folder with the files of a system
+    /// An image, or a directory with a root file system
     #[arg(value_name = "FIRST")]
     pub first: PathBuf,
-    /// Another
+    /// The image or directory to compare it with
     #[arg(value_name = "SECOND")]
     pub second: PathBuf,
-    /// Folder for an unpacked copy of each, one after the other
+    /// Scratch directory; holds one unpacked image at a time
     #[arg(long, value_name = "DIR", default_value = "target/image-diff")]
     pub work: PathBuf,
 }
 
-/// Which base system is made.
+/// Arguments of `image base`.
 #[derive(Debug, Args)]
 pub struct BaseArguments {
-    /// Folder that describes the system
+    /// Directory with the system description
     #[arg(long, value_name = "DIR", default_value = "images/debian-12")]
     pub system: PathBuf,
-    /// Where the results go.
+    /// Output and cache directories.
     #[command(flatten)]
     pub places: Places,
 }
 
-/// Where results go.
+/// Output and cache directories.
 #[derive(Debug, Args)]
 pub struct Places {
-    /// Folder for the image and what it is made of
+    /// Directory for the image and intermediate files
     #[arg(long, value_name = "DIR", default_value = "target/images")]
     pub out: PathBuf,
-    /// Folder for what later bakes use again
+    /// Cache directory, reused by later builds
     #[arg(long, value_name = "DIR", default_value = "target/images/cache")]
     pub cache: PathBuf,
 }
 
-/// What is baked.
+/// Arguments of `image build` and `image inputs`.
 #[derive(Debug, Args)]
 pub struct BuildArguments {
-    /// Folder that describes the image
+    /// Directory with the image description
     #[arg(long, value_name = "DIR", default_value = "images/single")]
     pub image: PathBuf,
-    /// Where the results go.
+    /// Output and cache directories.
     #[command(flatten)]
     pub places: Places,
-    /// The server [default: target/release/holdfast, else the one beside this program or in PATH]
+    /// The server binary [default: target/release/holdfast, else the one next to this binary or in PATH]
     #[arg(long, value_name = "FILE")]
     pub holdfast: Option<PathBuf>,
-    /// The provisioner for the guest [default: this program]
+    /// The provisioner binary for the guest [default: this binary]
     #[arg(long, value_name = "FILE")]
     pub provision: Option<PathBuf>,
-    /// Folder of the Packer template
+    /// Directory with the Packer template
     #[arg(long, value_name = "DIR", default_value = "packer/image")]
     pub template: PathBuf,
-    /// What the guest runs on
+    /// QEMU accelerator for the guest
     #[arg(long, value_enum, default_value = "auto")]
     pub accelerator: AcceleratorChoice,
-    /// Folder of the sources that both programs were built of, for the list of their crates [default: this folder, if it
-    /// has a Cargo.lock]
+    /// Source directory of both binaries, used to list their crates [default: the current directory, if it has a
+    /// Cargo.lock]
     #[arg(long, value_name = "DIR")]
     pub workspace: Option<PathBuf>,
-    /// Bake even if the image was made of the same parts
+    /// Rebuild even if the inputs are unchanged
     #[arg(long)]
     pub force: bool,
-    /// Make the raw form too, for what does not read qcow2
+    /// Also write a raw image, for platforms without qcow2 support
     #[arg(long)]
     pub raw: bool,
-    /// Sign the digests with this key of OpenSSH's
+    /// Sign the checksums with this OpenSSH key
     #[arg(long, value_name = "FILE")]
     pub sign: Option<PathBuf>,
 }
 
-/// Where the files go.
+/// Arguments of `image export`.
 #[derive(Debug, Args)]
 pub struct ExportArguments {
-    /// Folder that gets `images/` and `packer/`
+    /// Directory in which `images/` and `packer/` are created
     #[arg(value_name = "DIR", default_value = ".")]
     pub into: PathBuf,
 }
 
-/// What is signed.
+/// Arguments of `image sign`.
 #[derive(Debug, Args)]
 pub struct SignArguments {
-    /// The finished image
+    /// The image file
     #[arg(value_name = "IMAGE")]
     pub image_file: PathBuf,
-    /// Private key, or the public one of a key in an agent
+    /// Private key, or the public key of a key held by ssh-agent
     #[arg(long, value_name = "FILE")]
     pub key: PathBuf,
 }
 
-/// What is verified.
+/// Arguments of `image verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArguments {
-    /// The image
+    /// The image file
     #[arg(value_name = "IMAGE")]
     pub image_file: PathBuf,
-    /// Whose signature is good: a file of lines `NAME ssh-ed25519 AAAA…`, see "allowed signers" in
-    /// ssh-keygen(1)
+    /// Trusted signers: a file of lines `NAME ssh-ed25519 AAAA…`, see "allowed signers" in ssh-keygen(1)
     #[arg(long, value_name = "FILE", required_unless_present = "digests_only")]
     pub signers: Option<PathBuf>,
-    /// Look for damage alone: whoever changes an image can write new digests beside it
+    /// Verify checksums only; does not detect tampering
     #[arg(long, conflicts_with = "signers")]
     pub digests_only: bool,
 }
 
-/// What is proved.
+/// Arguments of `image test`.
 #[derive(Debug, Args)]
 pub struct TestArguments {
-    /// The finished image
+    /// The image file
     #[arg(value_name = "IMAGE")]
     pub image_file: PathBuf,
-    /// Folder that describes it: what must be true of it, and its budget
+    /// Directory with the image description, including its checks and budget
     #[arg(long, value_name = "DIR", default_value = "images/single")]
     pub image: PathBuf,
-    /// Folder for logs, for transcript.txt with every command in the guests, and for report.json, report.junit.xml
+    /// Directory for logs, transcript.txt (every command run in the guests), report.json and report.junit.xml
     #[arg(long, value_name = "DIR", default_value = "target/image-test")]
     pub work: PathBuf,
-    /// A real etcdctl [default: target/etcd/3.5/etcdctl, else from PATH]
+    /// The etcdctl binary [default: target/etcd/3.5/etcdctl, else from PATH]
     #[arg(long, value_name = "FILE")]
     pub etcdctl: Option<PathBuf>,
-    /// What the guest runs on
+    /// QEMU accelerator for the guest
     #[arg(long, value_enum, default_value = "auto")]
     pub accelerator: AcceleratorChoice,
     /// UEFI firmware for the second boot [default: one with Secure Boot, if ovmf is installed]
@@ -171,19 +171,19 @@ pub struct TestArguments {
     pub memory: u32,
 }
 
-/// What is started.
+/// Arguments of `image start`.
 #[derive(Debug, Args)]
 pub struct StartArguments {
-    /// The finished image
+    /// The image file
     #[arg(value_name = "IMAGE")]
     pub image_file: PathBuf,
-    /// Where it lives.
+    /// The appliance's directory.
     #[command(flatten)]
     pub place: StopArguments,
-    /// A real etcdctl [default: target/etcd/3.5/etcdctl, else from PATH]
+    /// The etcdctl binary [default: target/etcd/3.5/etcdctl, else from PATH]
     #[arg(long, value_name = "FILE")]
     pub etcdctl: Option<PathBuf>,
-    /// What the guest runs on
+    /// QEMU accelerator for the guest
     #[arg(long, value_enum, default_value = "auto")]
     pub accelerator: AcceleratorChoice,
     /// Memory of the guest, in MiB
@@ -191,26 +191,26 @@ pub struct StartArguments {
     pub memory: u32,
 }
 
-/// Where the appliance lives.
+/// Arguments of `image stop`.
 #[derive(Debug, Args)]
 pub struct StopArguments {
-    /// Folder of its disk, key and logs
+    /// Directory for the appliance's disk, SSH key and logs
     #[arg(long, value_name = "DIR", default_value = "target/appliance")]
     pub folder: PathBuf,
 }
 
-/// What guests run on.
+/// The QEMU accelerator for guests.
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
 pub enum AcceleratorChoice {
-    /// KVM where it really works, else emulation
+    /// KVM if a test boot succeeds, else emulation
     Auto,
-    /// KVM, untried
+    /// KVM, without a test boot
     Kvm,
     /// Emulation
     Tcg,
 }
 
-/// A guest with less does not boot.
+/// A guest with less memory does not boot.
 const MEMORY_MIB_MIN: i64 = 256;
 
 fn memory() -> clap::builder::RangedI64ValueParser<u32> {

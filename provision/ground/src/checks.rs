@@ -1,54 +1,54 @@
-//! `checks.toml`: what must be true of an image.
+//! `checks.toml`: assertions about an image.
 //!
-//! The builder looks whether the `[[sealed]]` checks hold in the finished file before anything boots it. The
-//! `[[booted]]` checks run inside the guest, by the image's own `provision image check`.
+//! The builder evaluates the `[[sealed]]` checks on the image file before it is ever booted. The `[[booted]]` checks
+//! run inside the guest, through the image's own `provision image check`.
 
 use serde::{Deserialize, Serialize};
 
-/// All that must be true of one image.
+/// All checks of one image.
 #[derive(Debug, PartialEq)]
 pub struct Checks {
-    /// Of the finished file.
+    /// Checks of the offline image file.
     pub sealed: Vec<EntryCheck>,
-    /// Of the running guest.
+    /// Checks of the running guest.
     pub booted: Vec<Check>,
 }
 
-/// One thing that must be true of a running system.
+/// One assertion about a running system.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Check {
-    /// Something at a path, or nothing.
+    /// The presence or absence of a path.
     Entry(EntryCheck),
-    /// The state of a unit, in the words of systemctl.
+    /// The state of a unit, as systemctl reports it.
     Unit {
         /// Its name.
         name: String,
-        /// What `is-active` says.
+        /// The expected output of `is-active`.
         active: Option<String>,
-        /// What `is-enabled` says.
+        /// The expected output of `is-enabled`.
         enabled: Option<String>,
     },
-    /// Somebody listens on the TCP port.
+    /// A process listens on this TCP port.
     Port(u16),
-    /// How a command ends.
+    /// The result of a command.
     Command {
         /// The program and its arguments.
         argv: Vec<String>,
-        /// Its exit code.
+        /// The expected exit code.
         exit: i32,
-        /// A part of what it prints.
+        /// A substring of the expected output.
         output: Option<String>,
     },
-    /// A setting of the kernel.
+    /// A kernel parameter.
     Sysctl {
         /// Its name, with dots.
         key: String,
-        /// Its words, with one space between them.
+        /// The expected value, with fields separated by single spaces.
         value: String,
     },
 }
 
-/// What must lie at a path. An image can be asked without being booted.
+/// An assertion about a path. It can be evaluated without booting the image.
 #[derive(Debug, Clone, PartialEq)]
 pub enum EntryCheck {
     /// A file.
@@ -68,17 +68,17 @@ pub enum EntryCheck {
         attributes: Attributes,
         /// Whether nothing is in it.
         empty: Option<bool>,
-        /// No name in it begins so.
+        /// No entry's name may start with this prefix.
         without_prefix: Option<String>,
     },
-    /// Nothing.
+    /// The path must not exist.
     Absent {
         /// The absolute path.
         path: String,
     },
 }
 
-/// Owner and mode of a file or folder; what is not said may be anything.
+/// The expected owner and mode of a file or directory; `None` matches anything.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Attributes {
     mode: Option<u32>,
@@ -86,35 +86,29 @@ pub struct Attributes {
     owner: Option<String>,
 }
 
-/// How a check went.
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// What the check is called.
+    /// The name of the check.
     pub name: String,
-    /// Whether it is true.
+    /// Whether the assertion holds.
     pub passed: bool,
-    /// What was found.
+    /// The observed state.
     pub found: String,
 }
 
-/// A file system that can be looked into: that of this host, or the one in an image's file.
+/// Read access to a file system: that of this host, or the one in an image file.
 pub trait Place {
-    /// What lies at a path; nothing when nothing does. Links are not followed.
-    ///
-    /// # Errors
-    /// When it cannot be looked at.
+    /// The metadata of a path, or `None` if it does not exist. Symlinks are not followed.
     fn entry(&self, path: &str) -> Result<Option<Entry>, String>;
-    /// Names in a folder.
-    ///
-    /// # Errors
-    /// When it cannot be read.
+    /// The names of a directory's entries.
     fn names(&self, folder: &str) -> Result<Vec<String>, String>;
 }
 
-/// What lies at a path.
+/// The metadata of a path.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
-    /// Kind and permissions as `st_mode` has them.
+    /// File type and permissions, as in `st_mode`.
     pub mode: u32,
     /// User and group, as in `root:holdfast`.
     pub owner: String,
@@ -123,10 +117,7 @@ pub struct Entry {
 }
 
 impl Checks {
-    /// Reads a file of checks.
-    ///
-    /// # Errors
-    /// What is wrong, and in which line.
+    /// Parses a checks file. The error names the problem and its line.
     pub fn parse(text: &str) -> Result<Checks, String> {
         let typed: TypedChecks = toml::from_str(text).map_err(|error| error.to_string())?;
         Ok(Checks {
@@ -142,7 +133,7 @@ impl Checks {
     }
 }
 
-/// Checks of one kind; an error names the line.
+/// Validates the checks of one section; an error names the line.
 fn checked<C>(
     text: &str,
     typed: Vec<toml::Spanned<TypedCheck>>,
@@ -157,7 +148,7 @@ fn checked<C>(
 }
 
 impl Check {
-    /// What the check is called in reports.
+    /// The name of the check in reports.
     pub fn name(&self) -> String {
         match self {
             Check::Entry(check) => check.name(),
@@ -168,7 +159,7 @@ impl Check {
         }
     }
 
-    /// The verdict, from what was found: `Err` if it is not what must be.
+    /// Builds the result from the observed state, which is `Err` if the check failed.
     pub fn verdict(&self, found: Result<String, String>) -> Verdict {
         Verdict::new(self.name(), found)
     }
@@ -195,15 +186,12 @@ impl EntryCheck {
         }
     }
 
-    /// Looks whether it is true.
+    /// Evaluates the check.
     pub fn verdict(&self, place: &dyn Place) -> Verdict {
         Verdict::new(self.name(), self.look(place))
     }
 
-    /// What was found; `Err` if it is not what must be.
-    ///
-    /// # Errors
-    /// What is there instead.
+    /// Returns a description of the observed state: `Ok` if it matches, `Err` otherwise.
     pub fn look(&self, place: &dyn Place) -> Result<String, String> {
         match self {
             EntryCheck::File {
@@ -391,7 +379,7 @@ impl TypedCheck {
         Ok(check)
     }
 
-    /// Exactly one subject, and only words that belong to it.
+    /// Requires exactly one subject, and only the keys that apply to it.
     fn one_subject(&self) -> Result<(), String> {
         let subjects = [
             ("file", self.file.is_some(), &["mode", "owner", "empty"][..]),

@@ -42,7 +42,7 @@ pub fn unix_time() -> Duration {
 pub struct Deadline(Instant);
 
 impl Deadline {
-    /// The deadline after this time.
+    /// The deadline that is `limit` from now.
     #[must_use]
     pub fn within(limit: Duration) -> Deadline {
         Deadline(now() + limit)
@@ -54,7 +54,7 @@ impl Deadline {
     }
 }
 
-/// Polls `look` until it returns a value or the limit has passed.
+/// Calls `poll` until it returns a value or `limit` has passed.
 pub fn wait_for<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = now() + limit;
     loop {

@@ -42,7 +42,7 @@ impl Exit {
         Exit::VerificationFailed,
     ];
 
-    /// Its number.
+    /// The numeric exit code.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {

@@ -1,5 +1,5 @@
-//! What the provisioner and the image builder stand on: the clock, exit codes, output, the names of our files, and what
-//! both must read alike, the builder's command line and the checks of images.
+//! Code shared by the provisioner and the image builder: the clock, exit codes, output, file paths, the builder's
+//! command line and image checks.
 
 pub mod builder;
 pub mod checks;

@@ -269,12 +269,12 @@ impl Output {
     }
 }
 
-/// Prints help to stdout and usage errors to stderr, as clap does. Returns how the program ends.
+/// Prints help to stdout and usage errors to stderr, as clap does. Returns the exit code.
 pub fn refuse(error: &clap::Error) -> Exit {
     let printed = error.print();
     match error.kind() {
         Usage::DisplayHelp | Usage::DisplayVersion => match printed {
-            // A closed pipe is no failure: the reader has all it wants.
+            // A closed pipe is not a failure: the reader needs no more output.
             Err(error) if error.kind() != ErrorKind::BrokenPipe => Exit::Failed,
             _ => Exit::Done,
         },
@@ -293,7 +293,7 @@ pub struct StepLine<'a> {
     pub detail: &'a str,
     /// How long it took.
     pub elapsed: Option<Duration>,
-    /// More members of the JSON event; an object, or null.
+    /// Additional fields of the JSON event; an object, or null.
     pub facts: Value,
 }
 

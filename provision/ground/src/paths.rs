@@ -6,7 +6,7 @@ pub const CONFIG_FILE: &str = "/etc/holdfast/provision.toml";
 pub const CONFIG_LAYERS: &str = "/etc/holdfast/provision.d";
 /// Where cloud-init puts the configuration of a single host.
 pub const USER_DATA_LAYER: &str = "/etc/holdfast/provision.d/50-user-data.toml";
-/// Configuration files that an image brings; [`CONFIG_FILE`] overrides them.
+/// Configuration files shipped in an image; [`CONFIG_FILE`] overrides them.
 pub const IMAGE_LAYERS: &str = "/usr/lib/holdfast/provision.d";
 /// Exists once a first boot has made this host a member.
 pub const FIRST_BOOT_DONE: &str = "/var/lib/provision/first-boot.done";
@@ -43,7 +43,7 @@ pub const TEXTFILE_NAME: &str = "holdfast.prom";
 /// Default folder of the backups.
 pub const BACKUP_DIR: &str = "/var/backups/holdfast";
 
-/// Folder of what the provisioner remembers.
+/// Directory of the provisioner's persistent state.
 pub const PROVISION_DIR: &str = "/var/lib/provision";
 /// Hashes of the written files, and a run that has not finished.
 pub const STATE_FILE: &str = "/var/lib/provision/state.json";
@@ -94,9 +94,9 @@ pub const PROGRAMS_DIR: &str = "/var/lib/provision/programs";
 pub const PROGRAM_DROP_IN: &str = "/etc/systemd/system/holdfast.service.d/50-program.conf";
 /// The same until the next boot; overrides [`PROGRAM_DROP_IN`].
 pub const TRIAL_DROP_IN: &str = "/run/systemd/system/holdfast.service.d/60-trial.conf";
-/// What is needed to return to the etcd whose data is being taken over.
+/// The state needed to roll back to the etcd whose data is being adopted.
 pub const ADOPTION_FILE: &str = "/var/lib/provision/adoption.json";
-/// The same, once holdfast has taken it over.
+/// The same state, after the adoption has completed.
 pub const ADOPTED_FILE: &str = "/var/lib/provision/adopted.json";
 
 /// The service user and its group.

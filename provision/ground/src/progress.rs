@@ -45,7 +45,7 @@ impl Bar {
         !self.screen.is_hidden()
     }
 
-    /// Shows what is going on, without a measure.
+    /// Shows the current activity, for work of unknown size.
     pub fn say(&self, what: &str) {
         if self.is_new(what) {
             let line = self.begin(UNKNOWN, what, 0);
@@ -54,12 +54,12 @@ impl Bar {
         }
     }
 
-    /// Shows how many of `whole` bytes are done. Cheap enough to call for every chunk.
+    /// Shows that `done` of `total` bytes are complete. Cheap enough to call for every chunk.
     pub fn bytes(&self, what: &str, done: u64, whole: u64) {
         self.part(BYTES, what, done, whole);
     }
 
-    /// Like [`Bar::bytes`], for other units.
+    /// Like [`ProgressLine::bytes`], for other units.
     pub fn count(&self, what: &str, done: u64, whole: u64) {
         self.part(COUNTED, what, done, whole);
     }

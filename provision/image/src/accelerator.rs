@@ -1,7 +1,7 @@
-//! Whether guests run on the processor (KVM) or are emulated (TCG).
+//! Chooses between hardware virtualisation (KVM) and emulation (TCG).
 //!
-//! `/dev/kvm` can be there, open, and even make a machine that then hangs with no output. So KVM
-//! counts only when a small guest really printed something.
+//! `/dev/kvm` may exist, open, and even create a VM that then hangs without output. So KVM is used only if a small
+//! probe guest has actually printed something.
 
 use std::fs::{self, OpenOptions};
 use std::path::Path;
@@ -15,10 +15,10 @@ use ground::clock;
 
 /// A kernel under working KVM prints its first line in well under a second.
 const PROBE_LIMIT: Duration = Duration::from_secs(5);
-/// First words of a Linux kernel that runs.
+/// The start of the Linux boot banner.
 const KERNEL_SIGN: &str = "Linux version";
 
-/// What guests run on.
+/// The QEMU accelerator for guests.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Accelerator {
     Kvm,
@@ -26,7 +26,7 @@ pub(super) enum Accelerator {
 }
 
 impl Accelerator {
-    /// Decides, by a trial boot of `kernel` where the host looks able.
+    /// Resolves `choice`. For `Auto`, boots `kernel` as a probe if the host appears to support KVM.
     pub(super) fn choose(choice: AcceleratorChoice, kernel: Option<&Path>) -> Self {
         let (chosen, reason) = match choice {
             AcceleratorChoice::Kvm => (Self::Kvm, "as asked".to_owned()),
@@ -40,7 +40,7 @@ impl Accelerator {
         chosen
     }
 
-    /// Name as QEMU and Packer have it.
+    /// The name that QEMU and Packer use.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Kvm => "kvm",
@@ -61,8 +61,7 @@ impl Accelerator {
         }
     }
 
-    /// Longest time for a guest to boot and answer: ten times what a quiet host needs, because
-    /// tests share it.
+    /// Timeout for a guest to boot and respond: ten times what an idle host needs, because tests share the host.
     pub(super) fn boot_limit(self) -> Duration {
         match self {
             Self::Kvm => Duration::from_secs(120),
@@ -73,7 +72,7 @@ impl Accelerator {
 
 fn probe(kernel: Option<&Path>) -> Result<(), String> {
     let processor = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    // Processors with arm64 tell nothing of it; there the trial alone decides.
+    // arm64 CPUs have no virtualisation flag in cpuinfo, so only the probe boot decides there.
     if Architecture::HOST == Architecture::Amd64 && !can_virtualise(&processor) {
         return Err("the processor shows neither vmx nor svm".to_owned());
     }
@@ -122,7 +121,7 @@ fn trial_boot(kernel: &Path) -> Result<(), String> {
         .spawn()
         .map_err(|error| format!("{} cannot be run: {error}", host.qemu()))?;
     let seen = clock::wait_for(PROBE_LIMIT, || said_hello(&log, &mut child)).unwrap_or(false);
-    // It may have ended by itself.
+    // It may have exited already.
     let _ = child.kill();
     let _ = child.wait();
     let _ = fs::remove_file(&log);

@@ -1,4 +1,4 @@
-//! A guest that stays: started from a finished image, used, stopped. Its disk is kept between runs.
+//! A persistent local VM that is started from a built image. Its disk is kept between runs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,12 +29,12 @@ const SSH_PORT: u16 = 22;
 /// Tried first, because it is easy to remember.
 const SSH_PORT_WANTED: u16 = 2222;
 const KEY: &str = "hello";
-/// A server may take a minute to stop, an emulated guest as long again.
+/// The server may take a minute to stop, and an emulated guest another minute.
 const POWER_OFF_LIMIT: Duration = Duration::from_secs(180);
-/// Time for QEMU itself to end when it is asked to.
+/// Time for QEMU to exit after SIGTERM.
 const END_LIMIT: Duration = Duration::from_secs(20);
 
-/// How an appliance is started.
+/// Settings for starting an appliance.
 #[derive(Debug)]
 pub(super) struct AppliancePlan {
     pub(super) image: PathBuf,
@@ -45,7 +45,7 @@ pub(super) struct AppliancePlan {
     pub(super) memory_mib: u32,
 }
 
-/// What is known about a running appliance; kept in its folder.
+/// The state of a running appliance, stored in its directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Appliance {
     pub(super) endpoint: String,
@@ -57,7 +57,7 @@ pub(super) struct Appliance {
     client_port: u16,
 }
 
-/// Starts the appliance, or finds it running, and puts and gets a key through it.
+/// Starts the appliance unless it is already running, then puts and gets a key as a smoke test.
 pub(super) fn start(plan: &AppliancePlan) -> Result<Appliance, ImageError> {
     if !plan.image.is_file() {
         return Err(ImageError::Missing {
@@ -86,7 +86,7 @@ pub(super) fn start(plan: &AppliancePlan) -> Result<Appliance, ImageError> {
     Ok(appliance)
 }
 
-/// Stops the appliance: asks the guest to power off, and ends QEMU if it does not.
+/// Powers the guest off, and terminates QEMU if that times out.
 pub(super) fn stop(folder: &Path) -> Result<(), ImageError> {
     if !folder.exists() {
         skip("stop", "no appliance was ever started here");
@@ -105,14 +105,14 @@ pub(super) fn stop(folder: &Path) -> Result<(), ImageError> {
         key,
         transcript: None,
     };
-    // Whether it heard is seen by its end.
+    // The result is ignored: QEMU's exit shows whether the command worked.
     drop(guest.try_text(&["systemctl", "poweroff"]));
     let ended = clock::wait_for(POWER_OFF_LIMIT, || {
         step.tick(String::new);
         (!is_ours(appliance.process, &folder)).then_some(())
     });
     if ended.is_none() && is_ours(appliance.process, &folder) {
-        // It may end between the look and the signal.
+        // The process may exit between the check and the signal.
         let _ = kill(Pid::from_raw(appliance.process), Signal::SIGTERM);
         clock::wait_for(END_LIMIT, || {
             (!is_ours(appliance.process, &folder)).then_some(())
@@ -122,7 +122,7 @@ pub(super) fn stop(folder: &Path) -> Result<(), ImageError> {
         step.done("");
     }
     for left_over in [pid_file(&folder), state_file(&folder)] {
-        // QEMU removes its own.
+        // QEMU may already have removed its PID file.
         let _ = fs::remove_file(left_over);
     }
     say(&format!(
@@ -222,8 +222,8 @@ fn prove(plan: &AppliancePlan, appliance: &Appliance) -> Result<(), ImageError> 
     Ok(())
 }
 
-/// The disk that belongs to this image. Each image's disk lies over its own link to the file, so
-/// that baking a new image never pulls the ground from under an older disk.
+/// Returns the overlay disk for this image, creating it if needed. Each overlay is backed by its own hard link to the
+/// image, so that rebuilding the image never invalidates an older disk.
 fn disk_for(image: &Path, folder: &Path) -> Result<PathBuf, ImageError> {
     let disk = disk_of(image, folder)?;
     if disk.exists() {
@@ -240,10 +240,10 @@ fn disk_for(image: &Path, folder: &Path) -> Result<PathBuf, ImageError> {
         ));
     }
     let ground = folder.join(format!("image-{}.qcow2", mark(image)?));
-    // Left by a run that was cut short.
+    // It may be left over from an interrupted run.
     let _ = fs::remove_file(&ground);
     if fs::hard_link(image, &ground).is_err() {
-        // Another file system: a copy does as well.
+        // Hard links fail across file systems, so copy instead.
         fs::copy(image, &ground).map_err(file("copy", image))?;
     }
     make_overlay(&ground, &disk)?;
@@ -254,7 +254,7 @@ fn disk_of(image: &Path, folder: &Path) -> Result<PathBuf, ImageError> {
     Ok(folder.join(format!("disk-{}.qcow2", mark(image)?)))
 }
 
-/// Tells images apart in names of files.
+/// A short digest that identifies the image in file names.
 fn mark(image: &Path) -> Result<String, ImageError> {
     Ok(digest::of_file(image)?[..12].to_owned())
 }
@@ -273,7 +273,7 @@ fn earlier_disks(folder: &Path) -> Result<Vec<PathBuf>, ImageError> {
 }
 
 fn choose_accelerator(plan: &AppliancePlan, folder: &Path) -> Result<Accelerator, ImageError> {
-    // Looking into the image for a kernel is needed only where KVM may work at all.
+    // Extract the kernel from the image only if KVM might work.
     if plan.accelerator != AcceleratorChoice::Auto || !Path::new("/dev/kvm").exists() {
         return Ok(Accelerator::choose(plan.accelerator, None));
     }
@@ -281,14 +281,14 @@ fn choose_accelerator(plan: &AppliancePlan, folder: &Path) -> Result<Accelerator
     Ok(Accelerator::choose(plan.accelerator, kernel.as_deref()))
 }
 
-/// The appliance of this folder, if its process lives.
+/// The appliance of this directory, if its process is alive.
 fn running(folder: &Path) -> Option<Appliance> {
     let text = fs::read_to_string(state_file(folder)).ok()?;
     let appliance: Appliance = serde_json::from_str(&text).ok()?;
     is_ours(appliance.process, folder).then_some(appliance)
 }
 
-/// Whether a process is the QEMU of this folder: numbers of processes come again.
+/// Whether a process is this directory's QEMU. The PID alone is not enough, because PIDs are reused.
 fn is_ours(process: i32, folder: &Path) -> bool {
     let command = fs::read(format!("/proc/{process}/cmdline")).unwrap_or_default();
     let mark = pid_file(folder).display().to_string();

@@ -1,6 +1,5 @@
-//! Which processors an image is for: those of the host that bakes it.
+//! The CPU architecture of an image, which is always that of the build host.
 
-/// A processor's architecture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Architecture {
     Amd64,
@@ -8,14 +7,14 @@ pub(super) enum Architecture {
 }
 
 impl Architecture {
-    /// The host's.
+    /// The architecture of the build host.
     pub(super) const HOST: Self = if cfg!(target_arch = "aarch64") {
         Self::Arm64
     } else {
         Self::Amd64
     };
 
-    /// As Debian calls it.
+    /// The Debian architecture name.
     pub(super) fn debian(self) -> &'static str {
         match self {
             Self::Amd64 => "amd64",
@@ -23,7 +22,7 @@ impl Architecture {
         }
     }
 
-    /// What programs for it are built for.
+    /// The Rust target triple.
     pub(super) fn rust_target(self) -> &'static str {
         match self {
             Self::Amd64 => "x86_64-unknown-linux-gnu",
@@ -31,7 +30,7 @@ impl Architecture {
         }
     }
 
-    /// QEMU for guests of it.
+    /// The QEMU system emulator binary.
     pub(super) fn qemu(self) -> &'static str {
         match self {
             Self::Amd64 => "qemu-system-x86_64",
@@ -39,7 +38,7 @@ impl Architecture {
         }
     }
 
-    /// QEMU's machine.
+    /// The QEMU machine type.
     pub(super) fn machine(self) -> &'static str {
         match self {
             Self::Amd64 => "q35",
@@ -47,7 +46,7 @@ impl Architecture {
         }
     }
 
-    /// The emulated processor. cx16=off: kernels of Debian 13 crash under emulation without it.
+    /// The emulated CPU model. Debian 13 kernels crash under emulation without cx16=off.
     pub(super) fn emulated_cpu(self) -> &'static str {
         match self {
             Self::Amd64 => "max,cx16=off",
@@ -55,7 +54,7 @@ impl Architecture {
         }
     }
 
-    /// Firmware without which a guest does not start; a BIOS comes with QEMU.
+    /// The firmware that a guest needs to boot; on amd64, QEMU's bundled BIOS suffices.
     pub(super) fn needed_firmware(self) -> Option<&'static str> {
         match self {
             Self::Amd64 => None,
@@ -63,7 +62,7 @@ impl Architecture {
         }
     }
 
-    /// GRUB's word for UEFI on it.
+    /// GRUB's UEFI target name.
     pub(super) fn grub_uefi(self) -> &'static str {
         match self {
             Self::Amd64 => "x86_64-efi",
@@ -71,7 +70,7 @@ impl Architecture {
         }
     }
 
-    /// UEFI's word for it, in the names of programs.
+    /// The architecture suffix in the names of UEFI executables.
     pub(super) fn uefi(self) -> &'static str {
         match self {
             Self::Amd64 => "x64",
@@ -79,7 +78,7 @@ impl Architecture {
         }
     }
 
-    /// Firmware with Secure Boot, and its variables with the keys of usual machines.
+    /// The Secure Boot firmware, and its variable store with the standard keys enrolled.
     pub(super) fn secure_firmware(self) -> Option<(&'static str, &'static str)> {
         match self {
             Self::Amd64 => Some((
@@ -90,7 +89,7 @@ impl Architecture {
         }
     }
 
-    /// Whether there is a BIOS that can start it.
+    /// Whether it can boot from a BIOS.
     pub(super) fn has_bios(self) -> bool {
         self == Self::Amd64
     }

@@ -1,4 +1,4 @@
-//! From a folder that describes an image to the finished file: base, Packer, compression, manifest.
+//! Builds an image from its description: base system, Packer, compression, manifest.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,34 +23,34 @@ use super::tool::Tool;
 use ground::builder::AcceleratorChoice;
 use ground::clock;
 
-/// Ten times what a bake takes without KVM on a quiet host.
+/// Ten times the duration of a build without KVM on an idle host.
 const PACKER_LIMIT: Duration = Duration::from_secs(1500);
 const COMPRESS_LIMIT: Duration = Duration::from_secs(300);
-/// Part of the stamp: raised when the way of baking changes.
+/// Part of the build stamp: increase it when the build procedure changes.
 const RECIPE_VERSION: &str = "1";
 
-/// What a bake is made of.
+/// The inputs and options of an image build.
 #[derive(Debug)]
 pub(super) struct BakePlan {
     pub(super) description: Description,
     pub(super) server: PathBuf,
     pub(super) provisioner: PathBuf,
-    /// Folder of the sources that both were built of, if it is known.
+    /// The source directory of both binaries, if known.
     pub(super) workspace: Option<PathBuf>,
     /// Folder of the Packer template.
     pub(super) template: PathBuf,
     pub(super) out: PathBuf,
     pub(super) cache: PathBuf,
     pub(super) accelerator: AcceleratorChoice,
-    /// Bake even if the image was made of the same parts.
+    /// Rebuild even if the inputs are unchanged.
     pub(super) force: bool,
-    /// Make the raw form too.
+    /// Also write a raw image.
     pub(super) raw: bool,
     /// Key that signs the digests.
     pub(super) signing_key: Option<PathBuf>,
 }
 
-/// Programs and key, ready to be carried in.
+/// The binaries and SSH key that Packer uploads.
 struct Inputs {
     folder: PathBuf,
     server: PathBuf,
@@ -58,7 +58,7 @@ struct Inputs {
     key: SshKey,
 }
 
-/// Makes the image and what lies beside it, or finds it made of the same parts.
+/// Builds the image and its metadata files, unless they are up to date.
 pub(super) fn build(plan: &BakePlan) -> Result<Evidence, ImageError> {
     let _lock = FolderLock::take(&plan.out)?;
     let out = fs::canonicalize(&plan.out).map_err(file("find", &plan.out))?;
@@ -102,7 +102,7 @@ pub(super) fn build(plan: &BakePlan) -> Result<Evidence, ImageError> {
     Ok(baked)
 }
 
-/// Lays ready what Packer carries in: both programs without their symbols, and a key for this bake.
+/// Prepares the files that Packer uploads: both binaries, stripped, and an SSH key for this build.
 pub(super) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
     let _lock = FolderLock::take(&plan.out)?;
     let out = fs::canonicalize(&plan.out).map_err(file("find", &plan.out))?;
@@ -198,7 +198,7 @@ fn run_packer(
     }
     packer
         .arg(&plan.template)
-        // Reports to its makers otherwise.
+        // Disables Packer's telemetry and update check.
         .env("CHECKPOINT_DISABLE", "1")
         .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
         .log(&inputs.folder.join("packer.log"))
@@ -210,7 +210,7 @@ fn run_packer(
     Ok(output.join(format!("{name}.qcow2")))
 }
 
-/// An image that is over its budget stays beside as a `.part`, to be looked into.
+/// An image that exceeds its size budget is left as a `.part` file for inspection.
 fn compress(plan: &BakePlan, disk: &Path, image: &Path) -> Result<(), ImageError> {
     let part = image.with_extension("part");
     Tool::new("qemu-img")
@@ -230,7 +230,7 @@ fn compress(plan: &BakePlan, disk: &Path, image: &Path) -> Result<(), ImageError
     description
         .budget
         .allows_file(&description.name, length(&part)?)?;
-    // Renamed, not written over: a guest may still run from the earlier file.
+    // Rename instead of overwriting: a guest may still be running from the old file.
     fs::rename(&part, image).map_err(file("rename", &part))
 }
 
@@ -255,7 +255,7 @@ fn write_evidence(plan: &BakePlan, inputs: &Inputs, baked: &Evidence) -> Result<
     let programs = ["holdfast", "provision"];
     let linked = match &plan.workspace {
         Some(workspace) => crates::linked(workspace, target, &programs)?,
-        // Installed programs have no sources beside them.
+        // Installed binaries come without sources.
         None => programs.iter().map(|_| Linked::unknown()).collect(),
     };
     let [server, provisioner] = &linked[..] else {

@@ -1,4 +1,4 @@
-//! What an image may cost: room, and time until it serves.
+//! Limits on an image's file size and boot time.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::accelerator::Accelerator;
 use super::description::parse_size;
 use super::fault::ImageError;
 
-/// `[budget]` of an `image.toml`; what is left out has no limit.
+/// `[budget]` in `image.toml`; an omitted value means no limit.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct TypedBudget {
@@ -24,10 +24,10 @@ struct TypedBoot {
     tcg: Option<String>,
 }
 
-/// The budget, checked.
+/// The validated budget.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Budget {
-    /// Bytes of the finished qcow2 file.
+    /// The maximum size of the qcow2 file.
     pub(super) file_bytes: Option<u64>,
     boot_by_kvm: Option<Duration>,
     boot_by_tcg: Option<Duration>,
@@ -36,9 +36,9 @@ pub(super) struct Budget {
 /// How long a boot took.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct BootTime {
-    /// By the clock.
+    /// Wall-clock time.
     pub(super) elapsed: Duration,
-    /// Of the processors, by all threads of the guest.
+    /// CPU time of all threads of the guest.
     pub(super) worked: Duration,
 }
 
@@ -60,7 +60,7 @@ impl Budget {
         })
     }
 
-    /// Whether a file of `bytes` is within the budget.
+    /// Checks a file size against the budget.
     pub(super) fn allows_file(&self, image: &str, bytes: u64) -> Result<String, ImageError> {
         let Some(most) = self.file_bytes else {
             return Ok("no budget".to_owned());
@@ -72,8 +72,8 @@ impl Budget {
         Err(over(image, "its file", &said))
     }
 
-    /// Whether a boot is within the budget: by the clock on a processor, by the work where that is
-    /// emulated, because the clock then tells of the host's other work.
+    /// Checks a boot time against the budget: wall-clock time under KVM, but CPU time under emulation, where wall-clock
+    /// time depends on the host's other load.
     pub(super) fn allows_boot(
         &self,
         image: &str,

@@ -1,5 +1,5 @@
-//! The image descriptions and Packer files of the release, which are part of this program: it bakes outside a checkout
-//! of the sources too.
+//! The release's image descriptions and Packer files, embedded in the binary so that it works without a source
+//! checkout.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,26 +11,24 @@ use super::fault::{ImageError, file};
 static IMAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../images");
 static PACKER: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../packer");
 
-/// The folder `named`, or the built-in one of that name if there is none; that one is written below `store`.
-///
-/// # Errors
-/// If it cannot be written.
+/// Returns `named` if it exists. Otherwise extracts the built-in directory of that name below `store` and returns its
+/// path.
 pub(super) fn folder(named: &Path, store: &Path) -> Result<PathBuf, ImageError> {
     let is_built_in = files().any(|(path, _)| path.starts_with(named));
     if named.exists() || !is_built_in {
         return Ok(named.to_owned());
     }
-    // A description refers to others beside it.
+    // Extract everything, because descriptions refer to their siblings.
     for (path, content) in files() {
         write(&store.join(path), content)?;
     }
     Ok(store.join(named))
 }
 
-/// Writes all of them into a folder, to be changed there. Returns how many files are new.
+/// Exports all built-in files for customisation. Returns the number of new files.
 ///
 /// # Errors
-/// If one of them exists with other content: nothing is written then.
+/// If a file already exists with different content. Nothing is written in that case.
 pub(super) fn export(into: &Path) -> Result<usize, ImageError> {
     let mut missing = Vec::new();
     for (path, content) in files() {
@@ -53,7 +51,7 @@ pub(super) fn export(into: &Path) -> Result<usize, ImageError> {
     Ok(missing.len())
 }
 
-/// Each by its path in the sources.
+/// All built-in files, with their paths relative to the repository root.
 fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
     let of = |name: &'static str, folder: &'static Dir<'static>| {
         let files = below(folder).into_iter();

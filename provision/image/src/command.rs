@@ -1,4 +1,4 @@
-//! The commands, from their arguments to their results.
+//! Subcommand dispatch and output.
 
 use std::fs;
 use std::io::Read;
@@ -29,11 +29,10 @@ use super::manifest::Format;
 use super::progress::Step;
 use super::trial::{self, TrialPlan};
 
-/// Linkers put the names of a program's symbols at its start.
+/// Linkers put the symbol names near the start of a binary, within this many bytes.
 const SYMBOLS_WITHIN: u64 = 16 << 20;
 
-/// Carries a command out and says how it ended. Results go to standard output, progress to standard
-/// error.
+/// Executes a command and returns its exit code. Results go to stdout, progress to stderr.
 pub(super) fn run(command: &BuilderCommand, output: &Output) -> Exit {
     let ended = match command {
         BuilderCommand::Build(arguments) => build(arguments, output),
@@ -83,7 +82,7 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
     })
 }
 
-/// The C library that a program needs; a missing program is reported later.
+/// The glibc version that a binary requires. A missing binary is reported later.
 fn needed_libc(program: &Path) -> Option<(u32, u32)> {
     let mut start = Vec::new();
     let file = std::fs::File::open(program).ok()?;
@@ -91,19 +90,19 @@ fn needed_libc(program: &Path) -> Option<(u32, u32)> {
     libc_version(&start)
 }
 
-/// Where the built-in descriptions are written when they are used.
+/// The directory into which built-in descriptions are extracted.
 fn built_in_store(places: &Places) -> PathBuf {
     places.cache.join("built-in")
 }
 
-/// This folder, if the programs are built here.
+/// The current directory, if it is the Holdfast workspace.
 fn workspace_here() -> Option<PathBuf> {
     let lock = fs::read_to_string("Cargo.lock").ok()?;
     lock.contains("name = \"holdfast\"")
         .then(|| PathBuf::from("."))
 }
 
-/// The `provision` that runs this program, or else the one beside it or in PATH.
+/// The calling `provision`, or else the one next to this binary or in PATH.
 fn find_provisioner() -> Result<PathBuf, ImageError> {
     if let Some(caller) = std::env::var_os(CALLER) {
         return Ok(PathBuf::from(caller));
@@ -113,7 +112,7 @@ fn find_provisioner() -> Result<PathBuf, ImageError> {
     Ok(first_file(&[&beside], "provision").unwrap_or(beside))
 }
 
-/// The server that was built here, or is installed.
+/// The server binary that was built here, or else the installed one.
 fn find_server(provisioner: &Path) -> PathBuf {
     let own = Path::new("target/release/holdfast");
     let installed = provisioner.with_file_name("holdfast");

@@ -1,13 +1,13 @@
-//! All that a system's files say: of an image that is not booted, or of a tree in a folder.
+//! The file listing and packages of a system, read from an offline image or a directory tree.
 //!
-//! Two bakes of the same parts have the same content. Their disks are not the same byte for byte, because
-//! the last steps run in a guest; what differs is left out here:
+//! Two builds from the same inputs have the same content. Their disks are not byte-identical, because the last steps
+//! run in a guest. These differences are ignored:
 //!
-//! - times of files that the guest wrote;
-//! - what ext4 notes for itself: last mount and write, bytes written, the journal's sequence;
-//! - where on the disk the files lie, since the guest's kernel chooses that while it writes.
+//! - timestamps of files that the guest wrote;
+//! - ext4's own bookkeeping: last mount and write, bytes written, journal sequence;
+//! - the block placement of files, which the guest's kernel chooses.
 //!
-//! Debian's packages are those of the day, so a bake on another day may have newer ones.
+//! Debian packages are not pinned, so a build on another day may have newer ones.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,7 +22,7 @@ use super::fault::{ImageError, file};
 use super::manifest::{self, Package};
 use super::sealed::SealedImage;
 
-/// Where dpkg remembers what is installed.
+/// dpkg's database of installed packages.
 const DPKG_STATUS: &str = "/var/lib/dpkg/status";
 
 /// A system's files by their absolute paths, and its packages.
@@ -36,13 +36,12 @@ pub(super) struct Content {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Entry {
     pub(super) kind: Kind,
-    /// Permissions; links have none that count.
+    /// Permission bits; 0 for symlinks, whose permissions are ignored.
     pub(super) mode: u32,
-    /// User and group by their numbers.
+    /// Numeric user and group IDs.
     pub(super) owner: (u32, u32),
 }
 
-/// What it is.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Kind {
     Folder,
@@ -58,8 +57,7 @@ pub(super) enum Kind {
 }
 
 impl Content {
-    /// Reads an image, or a folder as if it were a system's root. `work` takes a copy of the image
-    /// meanwhile.
+    /// Reads an image, or a directory as a root file system. A temporary copy of the image is placed in `work`.
     pub(super) fn of(system: &Path, work: &Path) -> Result<Self, ImageError> {
         if system.is_dir() {
             return Self::of_folder(system);
@@ -104,7 +102,7 @@ impl Content {
         })
     }
 
-    /// Bytes of all files.
+    /// The total size of all files.
     pub(super) fn bytes(&self) -> u64 {
         let bytes = self.entries.values().map(|entry| match entry.kind {
             Kind::File { bytes, .. } => bytes,
@@ -167,7 +165,7 @@ fn read_image(root: &Ext4, entries: &mut BTreeMap<PathBuf, Entry>) -> io::Result
             entries.insert(path.into(), entry);
         }
     }
-    // mke2fs makes it for what fsck finds.
+    // Created by mke2fs, not part of the system.
     entries.remove(Path::new("/lost+found"));
     Ok(())
 }
@@ -179,7 +177,7 @@ fn mode_of(kind: &Kind, mode: u32) -> u32 {
     }
 }
 
-/// A file system that begins somewhere in a file.
+/// A file system at an offset within a disk file.
 pub(super) struct Part {
     pub(super) disk: File,
     pub(super) offset_bytes: u64,

@@ -1,7 +1,7 @@
-//! Which crates are linked into a program: what Cargo.lock pins, as `cargo metadata` resolves it for
-//! the program's target.
+//! Determines the crates linked into a binary: the versions pinned in Cargo.lock, as `cargo metadata` resolves them for
+//! the binary's target.
 //!
-//! Left out are crates that only work while the program is built: build scripts, macros, tests.
+//! Build-time dependencies are excluded: build scripts, proc macros and dev-dependencies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,35 +12,35 @@ use serde::Deserialize;
 use super::fault::{ImageError, file};
 use super::tool::Tool;
 
-/// What a crate is called and which of its releases it is; both together name it in a registry.
+/// The name and version of a crate, which identify it in a registry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CrateId {
     pub(super) name: String,
     pub(super) version: String,
 }
 
-/// One crate of a registry.
+/// A crate from a registry.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Crate {
     /// As an SPDX expression.
     pub(super) licence: Option<String>,
-    /// Of the archive in the registry.
+    /// The checksum of the registry's archive.
     pub(super) sha256: Option<String>,
     pub(super) needs: BTreeSet<CrateId>,
 }
 
-/// A program and the registry's crates in it.
+/// The registry crates that are linked into a binary.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Linked {
-    /// Release of the program itself.
+    /// The version of the binary itself.
     pub(super) version: String,
-    /// What the program and the workspace's own crates name.
+    /// The direct registry dependencies of the binary and of the workspace crates that it uses.
     pub(super) needs: BTreeSet<CrateId>,
     pub(super) crates: BTreeMap<CrateId, Crate>,
 }
 
 impl Linked {
-    /// A program of this release whose crates are not known.
+    /// For a binary of this release whose crates are unknown.
     pub(super) fn unknown() -> Linked {
         Linked {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -50,8 +50,7 @@ impl Linked {
     }
 }
 
-/// Crates of `programs` of the workspace in `workspace`, for a target such as
-/// x86_64-unknown-linux-gnu.
+/// Resolves the crates of each of `programs` in `workspace`, for a target such as x86_64-unknown-linux-gnu.
 pub(super) fn linked(
     workspace: &Path,
     target: &str,
@@ -129,7 +128,7 @@ struct Dependency {
 
 #[derive(Deserialize)]
 struct DependencyKind {
-    /// "dev", "build", or none for what is linked.
+    /// "dev", "build", or `None` for a normal dependency.
     kind: Option<String>,
 }
 
@@ -161,7 +160,7 @@ impl Package {
 
 struct Graph<'a> {
     packages: BTreeMap<&'a str, &'a Package>,
-    /// Linked dependencies alone.
+    /// Only the dependencies that are linked.
     needs: BTreeMap<&'a str, Vec<&'a Package>>,
     checksums: BTreeMap<(&'a str, &'a str), &'a str>,
 }
@@ -225,7 +224,7 @@ impl<'a> Graph<'a> {
     fn described(&self, package: &Package) -> Crate {
         let key = (package.name.as_str(), package.version.as_str());
         Crate {
-            // An older way to write it.
+            // "A/B" is the legacy spelling of "A OR B".
             licence: package
                 .license
                 .as_ref()
@@ -255,7 +254,7 @@ mod tests {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
     }
 
-    /// This program, of which some things are known for sure.
+    /// Uses this workspace, some of whose dependencies are known.
     #[test]
     fn what_is_linked_counts_and_what_only_builds_or_tests_does_not() {
         let found = linked(
@@ -272,7 +271,7 @@ mod tests {
         for name in ["serde", "toml", "sha2", "prost"] {
             assert!(has(provision, name), "{name}");
         }
-        // Tests, macros, and what only the server has.
+        // Dev-dependencies, proc macros, and server-only crates.
         for name in ["proptest", "serde_derive", "raft", "windows-sys"] {
             assert!(!has(provision, name), "{name}");
         }
@@ -285,7 +284,7 @@ mod tests {
                 assert!(provision.crates.contains_key(needed), "{id:?} {needed:?}");
             }
         }
-        // Named by a crate of the workspace, not by the program.
+        // A dependency of a workspace crate, not of the binary itself.
         assert!(server.needs.iter().any(|id| id.name == "raft"));
         assert!(!server.needs.iter().any(|id| id.name == "storage"));
     }

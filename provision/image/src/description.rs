@@ -1,5 +1,5 @@
-//! What the folders below `images/` say: `system.toml` of the system below an image, and
-//! `image.toml` of an image that is made of it.
+//! Parses the descriptions below `images/`: `system.toml` for a base system, and `image.toml` for an image that is
+//! built on it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,35 +12,35 @@ use super::architecture::Architecture;
 use super::budget::{Budget, TypedBudget};
 use super::fault::{ImageError, file};
 
-/// Smallest disk that holds a system and leaves room for data.
+/// The smallest disk that holds a system and leaves space for data.
 const DISK_BYTES_MIN: u64 = 1 << 30;
-/// Largest disk that the partition table's plan was made for.
+/// The largest disk that the partition layout was designed for.
 const DISK_BYTES_MAX: u64 = 16 << 40;
 
-/// A checked `image.toml` with its folder and its system.
+/// A validated `image.toml`, with its directory and base system.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Description {
     pub(super) folder: PathBuf,
     pub(super) name: String,
     pub(super) system: System,
-    /// The system for programs that need a newer C library.
+    /// The base system for binaries that need a newer glibc.
     newer: Option<System>,
     pub(super) budget: Budget,
-    /// Guests that its trial makes a cluster of.
+    /// The number of guests in its cluster test.
     pub(super) members: usize,
-    /// Of another image, whose checks hold too.
+    /// The directory of the parent image, whose checks also apply.
     like: Option<PathBuf>,
 }
 
-/// A checked `system.toml` with its folder.
+/// A validated `system.toml`, with its directory.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct System {
     pub(super) folder: PathBuf,
-    /// The folder of the system that it is like, whose files and checks it has, too.
+    /// The directory of the parent system, whose files and checks it inherits.
     like: Option<PathBuf>,
     pub(super) name: String,
     pub(super) suite: String,
-    /// The version of its C library, if it is told.
+    /// Its glibc version, if specified.
     libc: Option<LibcVersion>,
     pub(super) disk_bytes: u64,
     pub(super) packages: Vec<String>,
@@ -51,10 +51,10 @@ pub(super) struct System {
     pub(super) units: Units,
 }
 
-/// Major and minor number of glibc.
+/// The major and minor version of glibc.
 type LibcVersion = (u32, u32);
 
-/// What is said about units of the base system.
+/// The systemd units to enable, disable or mask in the base system.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Units {
@@ -67,11 +67,11 @@ pub(super) struct Units {
 #[serde(deny_unknown_fields)]
 struct TypedDescription {
     name: String,
-    /// Folder of the system, as seen from this one.
+    /// The directory of the base system, relative to this one.
     system: Option<PathBuf>,
-    /// Folder of the system for programs that were built on a newer one.
+    /// The directory of the base system for binaries that were built on a newer distribution.
     newer_system: Option<PathBuf>,
-    /// Folder of an image that this one is like: same system, same budget, same checks and more.
+    /// The directory of a parent image, from which this one inherits system, budget and checks.
     like: Option<PathBuf>,
     budget: Option<TypedBudget>,
     members: Option<usize>,
@@ -83,7 +83,7 @@ struct TypedSystem {
     name: String,
     suite: String,
     libc: Option<String>,
-    /// Folder of the system that this one is like, except for what it says itself. Its packages and files are added.
+    /// The directory of a parent system. This one overrides its settings, and adds to its packages and files.
     like: Option<PathBuf>,
     size: Option<String>,
     packages: Vec<String>,
@@ -101,7 +101,7 @@ struct TypedDpkg {
 }
 
 impl Description {
-    /// Reads an image's folder and that of its system.
+    /// Reads the description of an image and of its base system.
     pub(super) fn read(folder: &Path) -> Result<Self, ImageError> {
         let (path, text) = read(folder, "image.toml")?;
         let wrong = |message| ImageError::description(path.display().to_string(), message);
@@ -137,7 +137,7 @@ impl Description {
         })
     }
 
-    /// An image that is like no other: what comes from where stays easy to see.
+    /// Reads a parent image, which must not have a parent itself: a single level of inheritance stays easy to follow.
     fn read_whole(folder: &Path) -> Result<Self, ImageError> {
         let (path, text) = read(folder, "image.toml")?;
         let names_another =
@@ -149,7 +149,7 @@ impl Description {
         Self::read(folder)
     }
 
-    /// Chooses the system on which programs run that need this C library.
+    /// Selects a base system that provides the required glibc version.
     pub(super) fn fit(mut self, needed: Option<LibcVersion>) -> Result<Self, ImageError> {
         let Some((major, minor)) = needed else {
             return Ok(self);
@@ -173,12 +173,12 @@ impl Description {
         }
     }
 
-    /// What the provisioner applies in the guest.
+    /// The configuration that the provisioner applies in the guest.
     pub(super) fn provision_file(&self) -> PathBuf {
         self.folder.join("provision.toml")
     }
 
-    /// What must be true of the image: of every image of its system, and of this one.
+    /// The concatenated checks of the base system, the parent image and this image.
     pub(super) fn checks(&self) -> Result<String, ImageError> {
         let mut checks = String::new();
         let of_system = self.system.like.as_ref().unwrap_or(&self.system.folder);
@@ -195,7 +195,7 @@ impl Description {
 }
 
 impl System {
-    /// Reads a system's folder.
+    /// Reads the description of a base system.
     pub(super) fn read(folder: &Path) -> Result<Self, ImageError> {
         let (path, text) = read(folder, "system.toml")?;
         let wrong = |message| ImageError::description(path.display().to_string(), message);
@@ -264,13 +264,13 @@ impl System {
         Ok(system)
     }
 
-    /// The folders that are copied over the base system, one after the other.
+    /// The overlay directories, in the order in which they are copied over the base system.
     fn roots(&self) -> Vec<PathBuf> {
         let folders = self.like.iter().chain([&self.folder]);
         folders.map(|folder| folder.join("files")).collect()
     }
 
-    /// Where the file for this path of the target lies.
+    /// The source of the overlay file for a path on the target.
     pub(super) fn file(&self, target: &str) -> PathBuf {
         let paths = self.roots().into_iter().map(|root| root.join(target));
         let mut paths: Vec<PathBuf> = paths.collect();
@@ -281,9 +281,8 @@ impl System {
         }
     }
 
-    /// Every file below `files/`, by its path on the target, with its mode: 0755 where the owner
-    /// may execute it, else 0644, so that the umask of whoever cloned the repository does not
-    /// count.
+    /// Every file below `files/`, by its path on the target. The mode is 0755 if the owner may execute it, else 0644,
+    /// so that the umask of the checkout has no effect.
     pub(super) fn overlay(&self) -> Result<BTreeMap<PathBuf, OverlayFile>, ImageError> {
         let mut found = BTreeMap::new();
         for root in self.roots() {
@@ -322,7 +321,7 @@ impl System {
     }
 }
 
-/// One file that is laid over the base system.
+/// A file that is copied over the base system.
 #[derive(Debug, PartialEq)]
 pub(super) struct OverlayFile {
     pub(super) content: Vec<u8>,
@@ -335,7 +334,7 @@ fn read(folder: &Path, name: &str) -> Result<(PathBuf, String), ImageError> {
     Ok((path, text))
 }
 
-/// Bytes of a size such as "8GiB"; a unit is required.
+/// Parses a size such as "8GiB" into bytes; a unit is required.
 pub(super) fn parse_size(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let shift = match &text[digits.len()..] {
@@ -356,7 +355,7 @@ pub(super) fn parse_size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("size {text:?} is too large"))
 }
 
-/// A version such as "2.36".
+/// Parses a version such as "2.36".
 fn parse_libc(text: &str) -> Result<LibcVersion, String> {
     let numbers = text.split_once('.');
     let numbers =
@@ -364,8 +363,7 @@ fn parse_libc(text: &str) -> Result<LibcVersion, String> {
     numbers.ok_or_else(|| format!("libc {text:?} is not a version such as 2.36"))
 }
 
-/// Names end in command lines and paths: letters, digits and `+-.` only, as Debian's packages have
-/// them.
+/// Names end up in command lines and paths, so only letters, digits and `+-.` are allowed, as in Debian package names.
 fn check_name(key: &str, name: &str) -> Result<(), String> {
     let allowed = |letter: char| letter.is_ascii_alphanumeric() || "+-.".contains(letter);
     if name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(allowed) {
@@ -468,7 +466,7 @@ mod tests {
         assert!(refused.to_string().contains("need glibc 2.99"), "{refused}");
     }
 
-    /// Folders with an `image.toml` are images, the others are systems of images.
+    /// Directories with an `image.toml` are images; the others are base systems.
     #[test]
     fn every_image_of_the_repository_can_be_read() {
         let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../images");

@@ -1,4 +1,4 @@
-//! In what two systems differ: files, permissions, owners, content, packages, size.
+//! Compares two systems: files, permissions, owners, content, packages and size.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,19 +8,19 @@ use serde::Serialize;
 use super::content::{Content, Entry, Kind};
 use super::manifest::Package;
 
-/// From the first system to the second.
+/// The changes from the first system to the second.
 #[derive(Debug, PartialEq, Serialize)]
 pub(super) struct Difference {
     pub(super) files: Vec<FileChange>,
     pub(super) packages: Vec<PackageChange>,
-    /// Of all files.
+    /// The total size of all files in each system.
     pub(super) bytes: [u64; 2],
 }
 
 #[derive(Debug, PartialEq, Serialize)]
 pub(super) struct FileChange {
     pub(super) path: PathBuf,
-    /// `added`, `removed` or what of it is different.
+    /// `added`, `removed`, or a description of the changes.
     pub(super) what: String,
 }
 
@@ -64,7 +64,7 @@ impl Difference {
         self.files.is_empty() && self.packages.is_empty()
     }
 
-    /// For people: a line each.
+    /// Human-readable output, one line per change.
     pub(super) fn lines(&self) -> Vec<String> {
         let version = |version: &Option<String>| {
             let version = version.as_deref();
@@ -127,7 +127,7 @@ fn word(kind: &Kind) -> String {
 }
 
 fn packages(one: &[Package], other: &[Package]) -> Vec<PackageChange> {
-    // The same package may be there for two architectures.
+    // The same package may be installed for two architectures.
     let mut versions: BTreeMap<(&str, &str), [Option<String>; 2]> = BTreeMap::new();
     for (index, packages) in [one, other].into_iter().enumerate() {
         for package in packages {
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use crate::sealed::make_test_image;
 
-    /// A tree with one of each kind.
+    /// Creates a tree with an entry of each kind.
     fn tree(root: &Path, version: &str) {
         for (path, text) in [
             ("etc/passwd", "root:x:0:0::/root:/bin/sh\n".to_owned()),
@@ -215,7 +215,7 @@ mod tests {
         );
     }
 
-    /// Read from the blocks of a file system, it is what was put in.
+    /// Reading the ext4 file system returns what was written into it.
     #[test]
     fn an_image_has_the_content_of_its_tree() {
         let folder = tempfile::tempdir().expect("a folder can be made");

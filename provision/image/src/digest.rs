@@ -15,7 +15,7 @@ pub(super) fn of_file(path: &Path) -> Result<String, ImageError> {
     of(source).map_err(file("read", path))
 }
 
-/// SHA-256 of all that can be read, in hexadecimal.
+/// SHA-256 of a reader's content, in hexadecimal.
 pub(super) fn of(mut source: impl Read) -> io::Result<String> {
     let mut hasher = Sha256::new();
     let mut chunk = vec![0; CHUNK_BYTES];
@@ -28,7 +28,7 @@ pub(super) fn of(mut source: impl Read) -> io::Result<String> {
     }
 }
 
-/// SHA-256 of parts whose borders count, in hexadecimal: ("ab", "c") differs from ("a", "bc").
+/// SHA-256 of length-prefixed parts, in hexadecimal: ("ab", "c") differs from ("a", "bc").
 pub(super) fn of_parts<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = P>) -> String {
     let mut hasher = Sha256::new();
     for part in parts {

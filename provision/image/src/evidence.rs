@@ -1,5 +1,5 @@
-//! What lies beside an image, so that others need not believe us: what it consists of, digests of
-//! every file, and a signature over the digests.
+//! The files that accompany an image and make it verifiable: its manifest and SBOM, checksums of every file, and a
+//! signature over the checksums.
 //!
 //! ```text
 //! NAME.qcow2 NAME.raw    the image; raw where it was asked for
@@ -18,19 +18,19 @@ use super::manifest::Format;
 use super::remove::remove;
 use super::signature;
 
-/// Files of one image in a folder.
+/// The files of one image in a directory.
 #[derive(Debug, Clone)]
 pub(super) struct Evidence {
     folder: PathBuf,
     name: String,
 }
 
-/// What was found to be true of an image.
+/// The result of a successful verification.
 #[derive(Debug, PartialEq)]
 pub(super) struct Verified {
-    /// Files whose digests were compared.
+    /// The files whose checksums were verified.
     pub(super) files: Vec<String>,
-    /// Whose signature it is, if one was asked for.
+    /// The signer, if a signature was required.
     pub(super) signer: Option<String>,
 }
 
@@ -42,7 +42,7 @@ impl Evidence {
         }
     }
 
-    /// The files beside a given one of them.
+    /// Derives the artifacts from the path of any one of them.
     pub(super) fn beside(given: &Path) -> Result<Self, ImageError> {
         let file_name = given.file_name().unwrap_or_default().to_string_lossy();
         let endings = [
@@ -84,15 +84,14 @@ impl Evidence {
         self.named("SHA256SUMS.sig")
     }
 
-    /// Whether all is there that a bake writes.
+    /// Whether all metadata files of a build exist.
     pub(super) fn is_complete(&self) -> bool {
         [self.manifest(), self.sbom(), self.sums()]
             .iter()
             .all(|path| path.is_file())
     }
 
-    /// Writes the digests of the image and of what is known about it. A signature over earlier ones
-    /// goes.
+    /// Writes the checksums of the images and metadata files, and removes any stale signature.
     pub(super) fn write_sums(&self, images: &[(PathBuf, String)]) -> Result<(), ImageError> {
         let mut lines = String::new();
         for (path, sha256) in images {
@@ -108,14 +107,14 @@ impl Evidence {
         fs::rename(&aside, &sums).map_err(file("rename", &aside))
     }
 
-    /// Signs the digests.
+    /// Signs the checksum file.
     pub(super) fn sign(&self, key: &Path) -> Result<PathBuf, ImageError> {
         self.find_sums()?;
         signature::sign(&self.sums(), key)
     }
 
-    /// Compares every file with its digest, after the signature over the digests if `signers` names
-    /// whose is good.
+    /// Verifies every file against its checksum. If `signers` is given, first verifies the signature of the checksum
+    /// file.
     pub(super) fn verify(&self, signers: Option<&Path>) -> Result<Verified, ImageError> {
         let path = self.find_sums()?;
         let signer = match signers {
@@ -141,7 +140,7 @@ impl Evidence {
         {
             return Err(self.untrusted(format!("{} names no image", path.display())));
         }
-        // An image that lies here and is in no list would look as if it had been verified.
+        // An image file that is present but unlisted would appear to have been verified.
         for format in [Format::Qcow2, Format::Raw] {
             if self.image(format).exists() && !files.contains(&own(format)) {
                 let message = format!("{} does not name {}", path.display(), own(format));
@@ -176,13 +175,13 @@ impl Evidence {
     }
 }
 
-/// As sha256sum writes it.
+/// A line in the format of sha256sum.
 fn sum_line(path: &Path, sha256: &str) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     format!("{sha256}  {name}\n")
 }
 
-/// Digest and file of a line; none unless the file lies in the same folder.
+/// Parses a line into checksum and file name; `None` unless the file is in the same directory.
 fn sum_of(line: &str) -> Option<(&str, &str)> {
     let (sha256, name) = line.split_once("  ")?;
     let is_digest = sha256.len() == 64 && sha256.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -203,7 +202,7 @@ mod tests {
         signers: PathBuf,
     }
 
-    /// An image of nobody's, signed.
+    /// A signed dummy image.
     fn released() -> Released {
         let folder = tempfile::tempdir().expect("a folder can be made");
         let evidence = Evidence::of(folder.path(), "holdfast-x");
@@ -272,7 +271,7 @@ mod tests {
         fs::write(&sums, text.replace("  ", " *")).expect("it can be written");
         let text = reason(released.evidence.verify(Some(&released.signers)));
         assert!(text.contains("signature"), "{text}");
-        // Even where nobody asks for a signature: a line that is not understood is not skipped.
+        // Even if no signature is required, a malformed line is an error.
         let text = reason(released.evidence.verify(None));
         assert!(text.contains("has the line"), "{text}");
     }
@@ -288,7 +287,7 @@ mod tests {
         let text = reason(released.evidence.verify(Some(&signers)));
         assert!(text.contains("signature"), "{text}");
 
-        // The right key, for something else.
+        // The right key, but the wrong namespace.
         let sums = released.evidence.sums();
         fs::remove_file(released.evidence.signature()).expect("it is there");
         Tool::new("ssh-keygen")

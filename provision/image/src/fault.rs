@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ground::exit_code::Exit;
 
-/// What can go wrong while an image is baked, booted or examined.
+/// An error while building, booting or inspecting an image.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImageError {
     /// A file could not be read or written.
@@ -14,25 +14,25 @@ pub(crate) enum ImageError {
         attempt: &'static str,
         /// The file or folder.
         path: PathBuf,
-        /// The system's answer.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A description of an image, its checks or an argument is wrong.
+    /// An image description, a checks file or an argument is invalid.
     #[error("{subject}: {message}")]
     Description {
         /// The file or flag.
         subject: String,
-        /// What is wrong and what would be right.
+        /// The problem, and the expected form.
         message: String,
     },
-    /// An input of a step is not there.
+    /// An input of a step is missing.
     #[error("{what} {} is missing: {remedy}", path.display())]
     Missing {
-        /// What it is.
+        /// The kind of input.
         what: &'static str,
         /// Where it was expected.
         path: PathBuf,
-        /// How to make it.
+        /// How to create it.
         remedy: String,
     },
     /// A program is not installed.
@@ -51,81 +51,81 @@ pub(crate) enum ImageError {
         command: String,
         /// Exit code or signal.
         status: String,
-        /// End of what it printed.
+        /// The last lines of its output.
         tail: String,
     },
-    /// A program did not end in its time and was stopped.
+    /// A program timed out and was stopped.
     #[error("`{command}` did not end within {} s and was stopped; its last lines:\n{tail}", limit.as_secs())]
     ToolTimedOut {
         /// Command line as run.
         command: String,
-        /// The limit.
+        /// The timeout.
         limit: Duration,
-        /// End of what it printed.
+        /// The last lines of its output.
         tail: String,
     },
-    /// A guest did not reach a state.
+    /// A guest did not reach an expected state.
     #[error("{machine}: {message}; end of its serial log {}:\n{tail}", log.display())]
     Guest {
-        /// Which guest.
+        /// The name of the guest.
         machine: String,
-        /// What was waited for.
+        /// The state that was expected.
         message: String,
         /// The whole serial log.
         log: PathBuf,
         /// Its last lines.
         tail: String,
     },
-    /// A part of the finished image is not as it must be.
+    /// Checks of the built image failed.
     #[error("{image}: {failed} of {total} checks failed: {names}")]
     Verification {
         /// The image's file.
         image: String,
-        /// How many failed.
+        /// The number of failed checks.
         failed: usize,
-        /// How many there are.
+        /// The number of checks.
         total: usize,
-        /// Which.
+        /// The names of the failed checks.
         names: String,
     },
-    /// An image is not what was released, or nobody says that it is.
+    /// An image does not match its checksums, or has no trusted signature.
     #[error("{image}: {reason}")]
     Untrusted {
         /// The image's name or file.
         image: String,
-        /// What speaks against it.
+        /// Why verification failed.
         reason: String,
     },
-    /// An image costs more than its description allows.
+    /// An image exceeds the budget in its description.
     #[error(
         "{image}: {what} is over budget: {said}; mend that, or raise [budget] in its image.toml"
     )]
     OverBudget {
         /// The image's name or file.
         image: String,
-        /// What costs too much.
+        /// The quantity that exceeds the budget.
         what: String,
-        /// How much, and how much it may.
+        /// The actual value and the limit.
         said: String,
     },
-    /// Two systems are not the same.
+    /// Two systems differ.
     #[error("{first} and {second} differ")]
     Different {
-        /// One of them.
+        /// The first system.
         first: String,
-        /// The other.
+        /// The second system.
         second: String,
     },
-    /// Another run holds the folder.
+    /// Another run holds the directory's lock.
     #[error("{} is held by another run: wait for its end, or choose another folder", path.display())]
     Busy {
-        /// The lock's file.
+        /// The lock file.
         path: PathBuf,
     },
 }
 
 impl ImageError {
-    /// How the command ends.
+    /// The exit code for this error.
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Description { .. } => Exit::BadConfiguration,
@@ -146,7 +146,7 @@ impl ImageError {
     }
 }
 
-/// Names the file in an error of the file system.
+/// Returns a `map_err` adapter that adds the operation and path to an I/O error.
 pub(super) fn file<'a>(
     attempt: &'static str,
     path: &'a Path,

@@ -1,5 +1,4 @@
-//! What is asked of a running guest: commands over SSH with a key made for it, and keys through
-//! etcdctl.
+//! Access to a running guest: commands over SSH with a dedicated key, and key-value requests through etcdctl.
 
 use std::fs;
 use std::io::Write;
@@ -9,16 +8,16 @@ use std::time::Duration;
 use super::fault::{ImageError, file};
 use super::tool::{Outcome, Tool};
 
-/// An emulated guest answers slowly when the host is busy.
+/// An emulated guest responds slowly when the host is busy.
 const COMMAND_LIMIT: Duration = Duration::from_secs(900);
 /// One attempt to log in while a guest boots.
 const LOGIN_LIMIT: Duration = Duration::from_secs(60);
-/// Longer answers are files.
+/// Longer output is a file's content, and is left out of the transcript.
 const SHOWN_BYTES_MAX: usize = 16 << 10;
 /// One request to the server.
 const REQUEST_LIMIT: Duration = Duration::from_secs(60);
 
-/// A pair of keys that opens one guest.
+/// An SSH key pair for one guest.
 #[derive(Debug, Clone)]
 pub(super) struct SshKey {
     pub(super) private: PathBuf,
@@ -26,13 +25,13 @@ pub(super) struct SshKey {
 }
 
 impl SshKey {
-    /// Makes `key` and `key.pub` in a folder, or takes the pair that is there.
+    /// Generates `key` and `key.pub` in a directory, or reuses an existing pair.
     pub(super) fn in_folder(folder: &Path) -> Result<Self, ImageError> {
         let private = folder.join("key");
         let public = folder.join("key.pub");
         if !private.exists() || !public.exists() {
             for old in [&private, &public] {
-                // What is not there need not go.
+                // The file may not exist.
                 let _ = fs::remove_file(old);
             }
             Tool::new("ssh-keygen")
@@ -57,20 +56,20 @@ impl SshKey {
     }
 }
 
-/// The way into a guest.
+/// SSH access to a guest.
 #[derive(Debug, Clone)]
 pub(super) struct Guest {
     pub(super) ssh_port: u16,
     pub(super) key: SshKey,
-    /// Where commands and what they print are kept, for people.
+    /// A human-readable log of commands and their output.
     pub(super) transcript: Option<Transcript>,
 }
 
-/// A file that several guests write to.
+/// A log file that is shared by several guests.
 #[derive(Debug, Clone)]
 pub(super) struct Transcript {
     pub(super) file: PathBuf,
-    /// Which guest it is.
+    /// The guest's host name in the transcript.
     pub(super) host: &'static str,
 }
 
@@ -94,7 +93,7 @@ impl Transcript {
             .append(true)
             .create(true)
             .open(&self.file);
-        // It tells of the trial, and decides nothing.
+        // The transcript is informational, so write errors are ignored.
         let _ = file.and_then(|mut file| file.write_all(text.as_bytes()));
     }
 }
@@ -105,7 +104,7 @@ impl Guest {
         self.outcome(command, &[])?.success()
     }
 
-    /// Runs a command as root to whatever end.
+    /// Runs a command as root, regardless of its exit code.
     pub(super) fn outcome(&self, command: &[&str], input: &[u8]) -> Result<Outcome, ImageError> {
         let outcome = self
             .ssh(command)
@@ -118,13 +117,13 @@ impl Guest {
         Ok(outcome)
     }
 
-    /// What a command prints, or nothing when the guest cannot be reached yet.
+    /// The output of a command, or `None` if it fails or the guest is not reachable yet.
     pub(super) fn try_text(&self, command: &[&str]) -> Option<String> {
         let outcome = self.ssh(command).limit(LOGIN_LIMIT).outcome(None).ok()?;
         outcome.status.success().then(|| outcome.text())
     }
 
-    /// Arguments that people can use too.
+    /// The ssh arguments, which are also shown to the user.
     pub(super) fn ssh_arguments(&self) -> Vec<String> {
         let mut arguments = vec!["-i".to_owned(), self.key.private.display().to_string()];
         arguments.extend(["-p".to_owned(), self.ssh_port.to_string()]);
@@ -157,7 +156,7 @@ impl Guest {
     }
 }
 
-/// Keys through real etcdctl.
+/// A key-value client that runs etcdctl.
 #[derive(Debug, Clone)]
 pub(super) struct KeyValueClient {
     program: PathBuf,
@@ -175,7 +174,7 @@ impl KeyValueClient {
         }
     }
 
-    /// For a server that knows its clients by certificates.
+    /// For a server that requires client certificates.
     pub(super) fn secure(program: &Path, port: u16, certificates: &Path) -> Self {
         Self {
             program: program.to_owned(),
@@ -184,7 +183,6 @@ impl KeyValueClient {
         }
     }
 
-    /// The member's id.
     pub(super) fn member(&self) -> Result<u64, ImageError> {
         let said = self
             .request(&["endpoint", "status", "-w", "json"])
@@ -228,7 +226,7 @@ impl KeyValueClient {
     }
 }
 
-/// The etcdctl that was named, or the project's own, or the one in PATH.
+/// The given etcdctl, or else the project's own, or else the one in PATH.
 pub(super) fn find_etcdctl(named: Option<&Path>) -> Result<PathBuf, ImageError> {
     const OWN: &str = "target/etcd/3.5/etcdctl";
     let candidates = match named {
@@ -251,7 +249,7 @@ pub(super) fn find_etcdctl(named: Option<&Path>) -> Result<PathBuf, ImageError> 
         })
 }
 
-/// For the shell that sshd hands a command line to.
+/// Quotes a word for the remote shell.
 fn shell_quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }

@@ -1,15 +1,15 @@
-//! Asks a server's `/health`, as a load balancer would.
+//! Probes a server's `/health`, as a load balancer would.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// A guest's forwarded port takes connections before anybody listens in the guest.
+/// A forwarded port accepts connections even before anything listens in the guest.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// The real answer has about a hundred bytes.
+/// A real response has about a hundred bytes.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
-/// Whether a server on the loopback says that it is healthy: it can read linearizably.
+/// Whether the server on this loopback port reports itself healthy, which means that linearizable reads work.
 pub(super) fn is_healthy(port: u16) -> bool {
     ask(port).is_ok_and(|answer| says_healthy(&answer))
 }

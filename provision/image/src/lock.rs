@@ -3,13 +3,13 @@ use std::path::Path;
 
 use super::fault::{ImageError, file};
 
-/// Keeps a folder for one run; free again when dropped, or when the process ends.
+/// An exclusive lock on a directory, released on drop or when the process exits.
 pub(super) struct FolderLock {
     _file: File,
 }
 
 impl FolderLock {
-    /// Makes the folder and takes its lock, or says who else uses it.
+    /// Creates the directory and locks it. Fails if another run holds the lock.
     pub(super) fn take(folder: &Path) -> Result<Self, ImageError> {
         std::fs::create_dir_all(folder).map_err(file("create", folder))?;
         let path = folder.join("lock");

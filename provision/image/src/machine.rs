@@ -1,4 +1,4 @@
-//! One guest: QEMU's command line, and the running process.
+//! A QEMU guest: its command line and its running process.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -17,51 +17,51 @@ use ground::clock;
 
 /// Lines of the serial log that an error shows.
 const SERIAL_LINES_MAX: usize = 25;
-/// The log of a guest that talks for ever is cut here when it is searched.
+/// Only this many bytes at the end of the serial log are searched, in case a guest prints endlessly.
 const SERIAL_BYTES_MAX: usize = 4 << 20;
-/// Time between looks at a guest: each look costs it processor time.
+/// The interval between polls of a guest; each poll costs it CPU time.
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 
-/// What Linux has on all machines that we know.
+/// The value of `CLK_TCK` on all Linux systems that we know.
 const CLOCK_TICKS_USUAL: u32 = 100;
 
-/// What starts the guest.
+/// How the guest boots.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Firmware {
-    /// What the machine has by itself.
+    /// The machine's default firmware.
     Bios,
     /// A UEFI firmware file.
     Uefi(PathBuf),
-    /// UEFI that starts only signed programs, and its variables, which stay as they are.
+    /// UEFI with Secure Boot, and its variable store, which is not modified.
     SecureUefi { code: PathBuf, variables: PathBuf },
-    /// The image's own kernel, handed over by QEMU with a command line of ours. It needs no initial RAM
-    /// disk, since it knows the disk by itself.
+    /// Direct kernel boot of the image's own kernel, with a custom command line. It needs no initramfs, because the
+    /// disk driver is built in.
     Kernel { file: PathBuf, words: String },
 }
 
-/// A network that guests alone are on, carried by a multicast group of the loopback.
+/// A guest-only network, carried by a multicast group on the loopback interface.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct PrivateNetwork {
     pub(super) port: u16,
-    /// The guest's number, which makes its hardware address.
+    /// The guest's number, which determines its MAC address.
     pub(super) guest: u8,
 }
 
-/// A disk beside the guest's own.
+/// A disk in addition to the root disk.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct MoreDisk {
     pub(super) file: PathBuf,
     pub(super) serial: String,
 }
 
-/// A port of the host's loopback that leads into the guest.
+/// Forwards a loopback port of the host to a port of the guest.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Forward {
     pub(super) host: u16,
     pub(super) guest: u16,
 }
 
-/// A guest to be started from its own disk by its own boot loader.
+/// The configuration of a guest that boots from its own disk and boot loader.
 #[derive(Debug, Clone)]
 pub(super) struct MachinePlan {
     pub(super) name: String,
@@ -78,11 +78,11 @@ pub(super) struct MachinePlan {
     pub(super) authorized_key: String,
     pub(super) network: Option<PrivateNetwork>,
     pub(super) disks: Vec<MoreDisk>,
-    /// Names of systemd's credentials, and the files that hold them.
+    /// systemd credentials: their names, and the files that hold them.
     pub(super) credentials: Vec<(&'static str, PathBuf)>,
-    /// More of them, handed in as strings of SMBIOS.
+    /// Further credentials, passed as SMBIOS strings.
     pub(super) short_credentials: Vec<(&'static str, String)>,
-    /// Whether writes may be lost when the host fails: right for tests alone.
+    /// Whether writes may be lost if the host crashes; suitable only for tests.
     pub(super) volatile: bool,
 }
 
@@ -94,7 +94,7 @@ impl MachinePlan {
     /// QEMU's arguments.
     pub(super) fn arguments(&self) -> Vec<String> {
         let machine = match self.firmware {
-            // The variables are protected by it.
+            // SMM protects the UEFI variables.
             Firmware::SecureUefi { .. } => format!("{},smm=on", self.architecture.machine()),
             _ => self.architecture.machine().to_owned(),
         };
@@ -204,10 +204,10 @@ impl MachinePlan {
         arguments
     }
 
-    /// Starts the guest; it is ended when the value is dropped, or with this process.
+    /// Starts the guest. It is killed on drop, or when this process exits.
     pub(super) fn start(self) -> Result<Machine, ImageError> {
         let qemu = self.architecture.qemu();
-        // `setpriv` would not say as well that there is none.
+        // Gives a clearer error than `setpriv` if QEMU is not installed.
         Tool::new(qemu).arg("--version").run()?;
         let log = self.folder.join(format!("{}.qemu.log", self.name));
         let output = File::create(&log).map_err(file("create", &log))?;
@@ -225,7 +225,7 @@ impl MachinePlan {
         Ok(Machine { plan: self, child })
     }
 
-    /// An error about this guest, with the end of what it printed.
+    /// An error about this guest, with the tail of its logs.
     pub(super) fn fault(&self, message: impl Into<String>) -> ImageError {
         let log = self.serial_log();
         let printed = fs::read(&log).unwrap_or_default();
@@ -257,8 +257,7 @@ impl Machine {
         &self.plan
     }
 
-    /// Looks until `look` sees something. A guest that ended or whose kernel gave up is an error at
-    /// once.
+    /// Calls `poll` until it returns a value. Fails immediately if the guest exits or its kernel panics.
     pub(super) fn wait<T>(
         &mut self,
         step: &mut Step,
@@ -310,7 +309,7 @@ impl Machine {
             .fault(format!("did not power off within {} s", limit.as_secs())))
     }
 
-    /// Time that the host's processors spent on this guest so far.
+    /// The host CPU time that this guest has used so far.
     pub(super) fn worked(&self) -> Duration {
         let path = format!("/proc/{}/stat", self.child.id());
         let ticks = ticks_worked(&fs::read_to_string(path).unwrap_or_default());
@@ -333,23 +332,22 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// User and system time of all threads, in ticks, out of a `/proc/PID/stat`.
+/// Parses the user and system time of all threads, in ticks, from `/proc/PID/stat`.
 fn ticks_worked(stat: &str) -> u64 {
-    // The name in parentheses may hold anything; after it come fields from the third on.
+    // The name in parentheses may contain any character; the third field follows it.
     let (_, fields) = stat.rsplit_once(')').unwrap_or_default();
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3).and_then(|text| text.parse().ok());
     ticks(14).unwrap_or(0) + ticks(15).unwrap_or(0_u64)
 }
 
-/// A port of the loopback that nobody listens on now: the wanted one, or one that the system
-/// chooses.
+/// A free loopback port: the preferred one if available, else one that the system chooses.
 pub(super) fn free_port(wanted: Option<u16>) -> Result<u16, ImageError> {
     let listener = wanted
         .and_then(|port| TcpListener::bind(("127.0.0.1", port)).ok())
@@ -360,7 +358,7 @@ pub(super) fn free_port(wanted: Option<u16>) -> Result<u16, ImageError> {
         .map_err(file("find a free port on", Path::new("127.0.0.1")))
 }
 
-/// The last lines that say something, without what steers a terminal, each indented.
+/// The last non-empty lines, indented, without terminal control sequences.
 fn last_lines(text: &str, count: usize) -> String {
     let plain = without_control(text);
     let lines: Vec<&str> = plain
@@ -392,7 +390,7 @@ fn without_control(text: &str) -> String {
     plain
 }
 
-/// QEMU takes a comma for the end of a value unless it stands twice.
+/// Escapes a QEMU option value by doubling its commas.
 fn escaped(value: &str) -> String {
     value.replace(',', ",,")
 }

@@ -1,10 +1,9 @@
-//! The program `provision-image`: bakes bootable images and proves them. `provision image` runs it.
+//! The `provision-image` binary, which builds and tests bootable images. `provision image` runs it.
 //!
-//! A folder under `images/` describes an image. The base system is made from Debian packages
-//! without loop devices, Packer boots it and carries the two programs in, the result is compressed,
-//! and the finished file is booted by its own boot loader and examined. What runs inside the guest,
-//! `provision image check` and `provision image sysprep`, is part of `provision`: images and hosts
-//! have no builder.
+//! A directory under `images/` describes an image. The base system is built from Debian packages without loop devices,
+//! Packer boots it and uploads the two binaries, the result is compressed, and the final file is booted through its own
+//! boot loader and tested. The commands that run inside the guest, `provision image check` and `provision image
+//! sysprep`, are part of `provision`, because images and hosts have no builder.
 
 mod accelerator;
 mod appliance;
@@ -44,7 +43,7 @@ use clap::{Args, Parser, Subcommand};
 use ground::builder::BuilderCommand;
 use ground::output::{Output, refuse};
 
-/// Bakes bootable images that run holdfast, and tests them
+/// Builds and tests bootable images that run holdfast
 #[derive(Debug, Parser)]
 #[command(name = ground::builder::PROGRAM, version, max_term_width = 100)]
 struct CommandLine {
@@ -57,7 +56,7 @@ struct CommandLine {
     command: Called,
 }
 
-/// All commands of `provision` take them, and it passes on whatever it was given.
+/// Global options of `provision`, which forwards all its arguments. They are accepted and ignored.
 #[derive(Debug, Args)]
 struct OptionsOfHosts {
     #[arg(long = "config", global = true, hide = true)]
@@ -72,7 +71,7 @@ struct OptionsOfHosts {
 enum Called {
     #[command(flatten)]
     Directly(BuilderCommand),
-    /// As `provision` passes its arguments on
+    /// The form in which `provision` forwards its arguments
     #[command(subcommand, hide = true)]
     Image(BuilderCommand),
 }

@@ -1,4 +1,4 @@
-//! What an image is and what is in it: a JSON file beside it.
+//! The manifest: a JSON file next to an image that describes it and its content.
 
 use serde::Serialize;
 
@@ -8,22 +8,21 @@ pub(super) struct Package {
     pub(super) name: String,
     pub(super) version: String,
     pub(super) architecture: String,
-    /// The source package, where its name is another.
+    /// The source package, if its name differs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) source: Option<String>,
 }
 
-/// The manifest.
 #[derive(Debug, Serialize)]
 pub(super) struct Manifest {
     pub(super) schema: u32,
     pub(super) name: String,
-    /// The image in each of its formats; the first is what the others were made of.
+    /// The image in each of its formats; the others are derived from the first.
     pub(super) files: Vec<ImageFile>,
-    /// Bytes of the disk that a guest sees.
+    /// The virtual size of the disk.
     pub(super) disk_bytes: u64,
     pub(super) suite: String,
-    /// As Debian calls it.
+    /// The Debian architecture name.
     pub(super) architecture: String,
     /// Seconds since 1970.
     pub(super) created: u64,
@@ -32,18 +31,18 @@ pub(super) struct Manifest {
     pub(super) packages: Vec<Package>,
 }
 
-/// How a disk is kept in a file.
+/// The file format of a disk image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Format {
-    /// Compressed, for QEMU and what is built on it.
+    /// Compressed, for QEMU and platforms based on it.
     Qcow2,
-    /// Byte for byte, with holes, for everything else.
+    /// A sparse raw disk, for all other platforms.
     Raw,
 }
 
 impl Format {
-    /// Ending of the file's name, and QEMU's word for it.
+    /// The file extension, which is also QEMU's name for the format.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Qcow2 => "qcow2",
@@ -61,29 +60,29 @@ pub(super) struct ImageFile {
     pub(super) bytes: u64,
 }
 
-/// One of our programs in the image.
+/// One of our binaries in the image.
 #[derive(Debug, Serialize)]
 pub(super) struct Program {
-    /// What it says about itself.
+    /// The output of `--version`.
     pub(super) version: String,
     pub(super) sha256: String,
     pub(super) bytes: u64,
 }
 
 impl Manifest {
-    /// Digest of the file that the others were made of.
+    /// The checksum of the primary image file.
     pub(super) fn sha256(&self) -> String {
         let first = self.files.first();
         first.map_or_else(String::new, |file| file.sha256.clone())
     }
 
-    /// As it is written to a file.
+    /// The content of the manifest file.
     pub(super) fn json(&self) -> String {
         serde_json::to_string_pretty(self).expect("a manifest has only plain values") + "\n"
     }
 }
 
-/// Installed packages out of dpkg's status file.
+/// Parses the installed packages from dpkg's status file.
 pub(super) fn packages(status: &str) -> Vec<Package> {
     let mut packages: Vec<Package> = status.split("\n\n").filter_map(package).collect();
     packages.sort_by(|one, other| one.name.cmp(&other.name));

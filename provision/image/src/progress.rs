@@ -1,5 +1,4 @@
-//! One line for each step, on standard error, with the time it took; a sign of life while a long
-//! one runs.
+//! Progress output on stderr: one line per step with its duration, and periodic heartbeat lines during long steps.
 
 use std::fmt::Display;
 use std::io::{IsTerminal, Write};
@@ -7,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use ground::clock;
 
-/// Between two signs of life of a running step; longer once it has run for a minute.
+/// The interval between heartbeat lines; longer once a step has run for a minute.
 const SIGN_INTERVAL_FIRST: Duration = Duration::from_secs(10);
 const SIGN_INTERVAL_LATER: Duration = Duration::from_secs(30);
 const LATER: Duration = Duration::from_secs(60);
-/// Longest part of a child's line that is shown.
+/// The maximum number of characters shown from a child's output line.
 const SHOWN_CHARACTERS_MAX: usize = 100;
 
-/// A step that has begun.
+/// A running step.
 pub(super) struct Step {
     phase: &'static str,
     what: String,
@@ -36,7 +35,7 @@ impl Step {
         step
     }
 
-    /// Called often while the step runs; speaks up now and then.
+    /// Call this often while the step runs; it prints a heartbeat line when one is due.
     pub(super) fn tick(&mut self, latest: impl FnOnce() -> String) {
         let is_late = self.began.elapsed() > LATER;
         let interval = if is_late {
@@ -55,14 +54,14 @@ impl Step {
         self.line("...", &latest, Some(self.began.elapsed()));
     }
 
-    /// Says that the step is over and how long it took.
+    /// Reports success and returns the step's duration.
     pub(super) fn done(self, detail: impl Display) -> Duration {
         let elapsed = self.began.elapsed();
         self.line("ok", &detail.to_string(), Some(elapsed));
         elapsed
     }
 
-    /// Says that the step failed; the error itself is told by the caller.
+    /// Reports failure; the caller prints the error itself.
     pub(super) fn failed(self) {
         self.line("FAIL", "", Some(self.began.elapsed()));
     }
@@ -81,14 +80,14 @@ impl Step {
     }
 }
 
-/// A step that needed no time because its result is there.
+/// Reports a step that is skipped because its result already exists.
 pub(super) fn skip(phase: &'static str, what: impl Display) {
     say(&format!("{}  {phase:<9}  {what}", coloured("skip")));
 }
 
-/// A line of its own on standard error.
+/// Prints a line to stderr.
 pub(super) fn say(line: &str) {
-    // Nobody is left to tell when standard error is closed.
+    // A write error on stderr cannot be reported anywhere.
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
 

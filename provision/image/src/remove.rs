@@ -1,4 +1,4 @@
-//! Removing what may be gone already.
+//! Idempotent removal of files and directories.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -6,10 +6,7 @@ use std::path::Path;
 
 use super::fault::{ImageError, file};
 
-/// Removes a file, or a folder with all that is in it.
-///
-/// # Errors
-/// When it is there and stays.
+/// Removes a file, or a directory recursively. A missing path is not an error.
 pub(super) fn remove(path: &Path) -> Result<(), ImageError> {
     let is_folder = path.is_dir() && !path.is_symlink();
     let removed = match is_folder {

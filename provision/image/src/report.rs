@@ -1,42 +1,42 @@
-//! What a trial found: a table for people, JSON for machines, JUnit XML for CI.
+//! The report of an image test: a table for people, JSON for machines, JUnit XML for CI.
 
 use std::fmt::Write;
 
 use serde::Serialize;
 
-/// One thing that was tried.
+/// The result of one test case.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Case {
-    /// Which part of the trial: `budget`, `sealed`, `bios`, `uefi`, `cluster`.
+    /// The part of the test: `budget`, `sealed`, `bios`, `uefi`, `cluster`.
     pub(super) part: &'static str,
     pub(super) name: String,
     pub(super) passed: bool,
-    /// What was found, or what went wrong.
+    /// The observed state, or the error.
     pub(super) found: String,
     pub(super) seconds: f64,
 }
 
-/// Numbers of the image and of its boots.
+/// Sizes of the image and durations of its boots.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 pub(super) struct Figures {
-    /// Bytes of the finished file.
+    /// The size of the image file.
     pub(super) image_bytes: u64,
     /// Size of the disk that a guest sees, in bytes.
     pub(super) disk_bytes: u64,
     pub(super) sha256: String,
-    /// What the guests ran on.
+    /// The QEMU accelerator of the guests.
     pub(super) accelerator: &'static str,
-    /// From the start of QEMU to the first answered get, in seconds; none if it never came.
+    /// Seconds from the start of QEMU to the first successful get; `None` if there was none.
     pub(super) first_get_seconds: Option<f64>,
-    /// What the host's processors worked for the guest until then, in seconds.
+    /// The host CPU time that the guest used until then, in seconds.
     pub(super) first_get_work_seconds: Option<f64>,
-    /// The same at the second boot, which is by UEFI where there is a firmware for it.
+    /// The time to the first get at the second boot, which uses UEFI if firmware is available.
     pub(super) second_get_seconds: Option<f64>,
-    /// Time to multi-user.target after the boot loader, by the guest's own account.
+    /// The time from the boot loader to multi-user.target, as reported by the guest.
     pub(super) multi_user: Option<String>,
 }
 
-/// All of one trial.
+/// The results of one test run.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct Report {
     pub(super) image: String,
@@ -51,7 +51,7 @@ impl Report {
         self.cases.iter().filter(|case| !case.passed).collect()
     }
 
-    /// For people.
+    /// Renders a human-readable table.
     pub(super) fn table(&self) -> String {
         let mut text = String::new();
         for case in &self.cases {
@@ -99,7 +99,7 @@ impl Report {
             &mut text,
             &format!("guests run by       {}", figures.accelerator),
         );
-        // A cluster's guests are told who they are meanwhile, so their time says nothing.
+        // Cluster guests are configured while they boot, so their boot time is not meaningful.
         if !self.cases.iter().any(|case| case.part == "bios") {
             return text;
         }
@@ -133,12 +133,11 @@ impl Report {
         text
     }
 
-    /// For machines.
     pub(super) fn json(&self) -> String {
         serde_json::to_string_pretty(self).expect("a report has only plain values") + "\n"
     }
 
-    /// For CI: one suite, a case for each check.
+    /// Renders JUnit XML: one suite, with a test case for each check.
     pub(super) fn junit(&self) -> String {
         let total: f64 = self.cases.iter().map(|case| case.seconds).sum();
         let mut text = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
@@ -189,7 +188,7 @@ fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// XML 1.0 has no form at all for most control characters, so they become a mark.
+/// Escapes text for XML. XML 1.0 cannot represent most control characters, so they become U+FFFD.
 fn escaped(text: &str) -> String {
     let mut safe = String::new();
     for letter in text.chars() {

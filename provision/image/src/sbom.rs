@@ -1,8 +1,7 @@
-//! What an image consists of, as a CycloneDX 1.5 document: scanners match it with known
-//! vulnerabilities.
+//! The software bill of materials (SBOM) of an image, in CycloneDX 1.5, for vulnerability scanners.
 //!
-//! Debian's packages come from dpkg's status in the image, crates from the lock file that both
-//! programs were built with. What was not built by either is not there.
+//! Debian packages come from dpkg's status in the image, and crates from the lock file that both binaries were built
+//! with. Software from other sources is not listed.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,7 +11,7 @@ use serde::Serialize;
 use super::crates::{CrateId, Linked};
 use super::manifest::{Manifest, Package, Program};
 
-/// The document. Made twice of the same parts it is the same.
+/// The SBOM document. It is reproducible: the same inputs give the same output.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Sbom {
@@ -79,7 +78,7 @@ struct Dependency {
     depends_on: Vec<String>,
 }
 
-/// Writes down what the image of `manifest` consists of.
+/// Builds the SBOM for the image of `manifest`.
 pub(super) fn describe(manifest: &Manifest, server: &Linked, provisioner: &Linked) -> Sbom {
     let image = format!("image:{}", manifest.name);
     let programs = [
@@ -98,7 +97,7 @@ pub(super) fn describe(manifest: &Manifest, server: &Linked, provisioner: &Linke
         });
         components.push(component);
     }
-    // Scanners look for the system by its name, to know whose advisories are about its packages.
+    // Scanners use the operating system component to select the advisories for its packages.
     let system = component(
         "operating-system",
         "debian",
@@ -163,7 +162,7 @@ pub(super) fn describe(manifest: &Manifest, server: &Linked, provisioner: &Linke
 }
 
 impl Sbom {
-    /// As it is written to a file.
+    /// The content of the SBOM file.
     pub(super) fn json(&self) -> String {
         serde_json::to_string_pretty(self).expect("an SBOM has only plain values") + "\n"
     }
@@ -192,7 +191,7 @@ fn of_program(name: &str, program: &Program, linked: &Linked) -> Component {
     }
 }
 
-/// The number of a release of Debian, or its name if that is unknown.
+/// The version number of a Debian suite, or its name if the number is unknown.
 fn debian_release(suite: &str) -> &str {
     match suite {
         "bookworm" => "12",
@@ -209,7 +208,7 @@ fn of_package(package: &Package, suite: &str) -> Component {
         encoded(&package.architecture),
         encoded(suite)
     );
-    // Debian tells of vulnerabilities by source package.
+    // Debian tracks vulnerabilities by source package.
     if let Some(source) = &package.source {
         write!(url, "&upstream={}", encoded(source)).expect("a string takes everything");
     }
@@ -235,7 +234,7 @@ fn expression(expression: String) -> Licence {
     Licence { expression }
 }
 
-/// A UUID (version 8, of our own making) out of the image's digest: one image, one number.
+/// A version 8 UUID derived from the image's checksum, so that it is stable for an image.
 fn serial_number(sha256: &str) -> String {
     let digits: String = sha256.chars().take(32).collect();
     let part = |from: usize, to: usize| digits.get(from..to).unwrap_or_default();
@@ -249,7 +248,7 @@ fn serial_number(sha256: &str) -> String {
     )
 }
 
-/// Percent-encoding as package URLs want it: a colon stays, a plus sign does not.
+/// Percent-encoding for package URLs: a colon is kept, a plus sign is encoded.
 fn encoded(text: &str) -> String {
     let mut safe = String::new();
     for byte in text.bytes() {

@@ -1,5 +1,4 @@
-//! Looks into a finished image without booting it: its root file system, read by debugfs at its
-//! place on the disk.
+//! Inspects an image without booting it: debugfs reads the root file system at its offset in the disk.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,10 +14,10 @@ use super::fault::{ImageError, file};
 use super::tool::Tool;
 use ground::checks::{Entry, Place};
 
-/// Unpacking a compressed image on a busy host.
+/// Enough to decompress an image on a busy host.
 const UNPACK_LIMIT: Duration = Duration::from_secs(300);
 
-/// An image's root file system. The unpacked copy goes with the value.
+/// An image's root file system. The unpacked copy is deleted on drop.
 pub(super) struct SealedImage {
     raw: PathBuf,
     root_offset_bytes: u64,
@@ -27,7 +26,7 @@ pub(super) struct SealedImage {
 }
 
 impl SealedImage {
-    /// Unpacks an image into `work`, which needs room for what the image holds.
+    /// Unpacks an image into `work`, which needs enough space for the image's content.
     pub(super) fn open(image: &Path, work: &Path) -> Result<Self, ImageError> {
         let raw = work.join("sealed.raw");
         Tool::new("qemu-img")
@@ -52,13 +51,13 @@ impl SealedImage {
         Ok(sealed)
     }
 
-    /// Text of a file in the image; empty when there is none.
+    /// The text of a file in the image; empty if it does not exist.
     pub(super) fn read_text(&self, path: &str) -> Result<String, ImageError> {
         let outcome = self.debugfs(&format!("cat \"{path}\""))?;
         Ok(String::from_utf8_lossy(&outcome).into_owned())
     }
 
-    /// Takes the kernel out, for a trial of KVM.
+    /// Extracts the kernel, for the KVM probe.
     pub(super) fn kernel(&self, to: &Path) -> Result<Option<PathBuf>, ImageError> {
         let folder = self.list("/boot")?;
         let Some((name, _)) = folder.iter().find(|(name, _)| name.starts_with("vmlinuz")) else {
@@ -69,7 +68,7 @@ impl SealedImage {
         Ok(Some(kernel))
     }
 
-    /// Its root file system, to be read without another program.
+    /// Opens the root file system for in-process reading.
     pub(super) fn file_system(&self) -> Result<Ext4, ImageError> {
         let disk = File::open(&self.raw).map_err(file("open", &self.raw))?;
         let offset_bytes = self.root_offset_bytes;
@@ -106,7 +105,7 @@ impl SealedImage {
                 named(&self.users, user),
                 named(&self.groups, group)
             ),
-            // Folders have no size here.
+            // debugfs lists no size for directories.
             bytes: size.parse().unwrap_or(0),
         };
         Some((name.to_owned(), entry))
@@ -159,7 +158,7 @@ fn root_start(table: &str) -> Option<u64> {
         .as_u64()
 }
 
-/// Names out of a file like /etc/passwd: `name:x:id:…`.
+/// Parses the names by ID from a file like /etc/passwd: `name:x:id:…`.
 fn names_by_id(text: &str) -> BTreeMap<u32, String> {
     let pair = |line: &str| {
         let fields: Vec<&str> = line.split(':').collect();
@@ -168,7 +167,7 @@ fn names_by_id(text: &str) -> BTreeMap<u32, String> {
     text.lines().filter_map(pair).collect()
 }
 
-/// A disk with a tree as its root file system, for tests.
+/// Creates a disk image with `tree` as its root file system, for tests.
 #[cfg(test)]
 pub(super) fn make_test_image(tree: &Path, image: &Path) {
     let layout = super::base::Layout::of_disk(1 << 30);
@@ -204,8 +203,7 @@ mod tests {
     use super::*;
     use ground::checks::Checks;
 
-    /// A whole small image: the places of the files, their owners and modes come back as they were
-    /// put in.
+    /// The paths, owners and modes of files in a small image are read back unchanged.
     #[test]
     fn a_finished_image_shows_its_files_without_being_booted() {
         let folder = tempfile::tempdir().expect("a folder can be made");

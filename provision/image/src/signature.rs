@@ -1,5 +1,5 @@
-//! Signatures over digests, made and checked by OpenSSH: every Debian has it, keys may lie in an
-//! agent or on a token, and a file of allowed signers says whose signature is good until when.
+//! Signs and verifies checksum files with OpenSSH: every Debian system has it, keys can be held by an agent or hardware
+//! token, and an allowed-signers file defines who is trusted and until when.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use super::fault::{ImageError, file};
 use super::tool::Tool;
 
-/// What a signature is for: one that was made for something else does not count.
+/// The SSH signature namespace; signatures made for another purpose are rejected.
 const NAMESPACE: &str = "holdfast-image";
 
-/// Signs a file; the signature lies beside it.
+/// Signs a file, and writes the signature next to it.
 pub(super) fn sign(what: &Path, key: &Path) -> Result<PathBuf, ImageError> {
     if !key.is_file() {
         return Err(ImageError::Missing {
@@ -23,7 +23,7 @@ pub(super) fn sign(what: &Path, key: &Path) -> Result<PathBuf, ImageError> {
     let mut signature = what.as_os_str().to_owned();
     signature.push(".sig");
     let signature = PathBuf::from(signature);
-    // ssh-keygen would ask whether it may be overwritten.
+    // Otherwise ssh-keygen would prompt before overwriting it.
     let _ = fs::remove_file(&signature);
     Tool::new("ssh-keygen")
         .args(["-q", "-Y", "sign", "-n", NAMESPACE, "-f"])
@@ -33,8 +33,8 @@ pub(super) fn sign(what: &Path, key: &Path) -> Result<PathBuf, ImageError> {
     Ok(signature)
 }
 
-/// Says whose signature it is, by a file of allowed signers (see ssh-keygen(1)); a signature of
-/// nobody in it is an error.
+/// Verifies a signature against an allowed-signers file (see ssh-keygen(1)) and returns the signer. An unknown signer
+/// is an error.
 pub(super) fn verify(what: &Path, signature: &Path, signers: &Path) -> Result<String, ImageError> {
     let untrusted = |reason: String| ImageError::Untrusted {
         image: what.display().to_string(),

@@ -1,5 +1,4 @@
-//! Packer's templates, as Packer sees them: all of them for all architectures, with inputs that only
-//! look right, and without a cloud.
+//! Validates all Packer templates for all architectures with Packer itself, using dummy inputs and no cloud access.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +10,7 @@ fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// What a bake takes in, of no use.
+/// Dummy inputs for a build.
 struct Inputs {
     folder: tempfile::TempDir,
 }
@@ -47,7 +46,7 @@ impl Inputs {
         self.folder.path().join(name).display().to_string()
     }
 
-    /// What Packer says of a template with these inputs and more arguments.
+    /// Runs `packer validate` on a template, with these inputs and further arguments.
     fn validated(&self, template: &str, image: &str, more: &[String]) -> Outcome {
         let mut variables = vec![
             ("holdfast_binary", self.path("holdfast")),
@@ -153,7 +152,7 @@ fn what_is_wrong_is_refused_before_anything_is_started() {
     }
 }
 
-/// Variables that no template has are a mistake in a file of values; Packer only warns of them.
+/// An undeclared variable in a var file is a mistake, but Packer only warns about it.
 #[test]
 fn files_of_values_name_variables_that_are_there() {
     let folder = repository().join("packer");

@@ -1,5 +1,5 @@
-//! Runs the programs that images are made with: arguments never pass a shell, each has a limit of
-//! time, and what they print is kept for the error.
+//! Runs the external tools that build images: without a shell, with a timeout, and with their output captured for error
+//! messages.
 
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
@@ -19,14 +19,14 @@ use ground::clock;
 
 /// Lines of a program's output that an error shows.
 const TAIL_LINES_MAX: usize = 30;
-/// Standard output that is kept for the caller; the rest is read and dropped.
+/// The maximum stdout that is kept for the caller; the rest is read and discarded.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
-/// Time between the request to end and the kill.
+/// The grace period between SIGINT and SIGKILL.
 const END_GRACE: Duration = Duration::from_secs(20);
-/// For programs that need a second or less on a quiet host.
+/// For programs that need a second or less on an idle host.
 const LIMIT_DEFAULT: Duration = Duration::from_secs(120);
 
-/// A command line about to be run.
+/// A builder for an external command.
 pub(super) struct Tool {
     program: OsString,
     arguments: Vec<OsString>,
@@ -36,7 +36,7 @@ pub(super) struct Tool {
     limit: Duration,
 }
 
-/// What a program left behind.
+/// The output and exit status of a finished command.
 pub(super) struct Outcome {
     pub(super) output: Vec<u8>,
     pub(super) status: ExitStatus,
@@ -45,7 +45,7 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    /// Standard output as text, without the space around it.
+    /// Stdout as trimmed text.
     pub(super) fn text(&self) -> String {
         String::from_utf8_lossy(&self.output).trim().to_owned()
     }
@@ -100,13 +100,13 @@ impl Tool {
         self
     }
 
-    /// What the program reads from standard input.
+    /// Sets the data for stdin.
     pub(super) fn input(mut self, input: impl Into<Vec<u8>>) -> Self {
         self.input = input.into();
         self
     }
 
-    /// Where all that it prints is kept.
+    /// Sets a log file for all output.
     pub(super) fn log(mut self, log: &Path) -> Self {
         self.log = Some(log.to_owned());
         self
@@ -117,12 +117,12 @@ impl Tool {
         self
     }
 
-    /// Runs it to a good end.
+    /// Runs the command and requires exit code 0.
     pub(super) fn run(self) -> Result<Outcome, ImageError> {
         self.outcome(None)?.success()
     }
 
-    /// Runs it to a good end as a step that people see.
+    /// Like `run`, and reports it as a progress step.
     pub(super) fn run_as(self, mut step: Step) -> Result<Outcome, ImageError> {
         match self.outcome(Some(&mut step)).and_then(Outcome::success) {
             Ok(outcome) => {
@@ -136,14 +136,14 @@ impl Tool {
         }
     }
 
-    /// Runs it to whatever end; only a program that cannot run or does not end is an error.
+    /// Runs the command regardless of its exit code. Only a spawn failure or a timeout is an error.
     pub(super) fn outcome(self, mut step: Option<&mut Step>) -> Result<Outcome, ImageError> {
         let command = self.command_line();
         let mut child = self.spawn()?;
         let lines = Arc::new(Mutex::new(Lines::open(self.log.as_deref())?));
         let input = child.stdin.take().map(|mut pipe| {
             let input = self.input.clone();
-            // A program may end without having read everything.
+            // A program may exit without reading all of its input.
             std::thread::spawn(move || drop(pipe.write_all(&input)))
         });
         let errors = child
@@ -162,7 +162,7 @@ impl Tool {
             None => end(&mut child).map_err(file("end", Path::new(&self.program)))?,
         };
         if timed_out {
-            // Grandchildren may hold the pipes open for ever, so the readers are left behind.
+            // Grandchildren may hold the pipes open indefinitely, so the reader threads are detached.
             let tail = lock(&lines).tail();
             return Err(ImageError::ToolTimedOut {
                 command,
@@ -235,10 +235,10 @@ impl Tool {
     }
 }
 
-/// Asks a child to end as a terminal would, so that it can end its own children, and insists later.
+/// Sends SIGINT, as a terminal would, so that the child can stop its own children. Kills it after the grace period.
 fn end(child: &mut Child) -> std::io::Result<ExitStatus> {
     if let Ok(id) = i32::try_from(child.id()) {
-        // It may have ended since.
+        // It may have exited already.
         let _ = kill(Pid::from_raw(id), Signal::SIGINT);
     }
     if let Some(status) = clock::wait_for(END_GRACE, || child.try_wait().ok().flatten()) {
@@ -248,7 +248,7 @@ fn end(child: &mut Child) -> std::io::Result<ExitStatus> {
     child.wait()
 }
 
-/// The last lines of what a program prints, and the file for all of them.
+/// The last lines of a program's output, and an optional log file for all of it.
 struct Lines {
     last: VecDeque<String>,
     log: Option<File>,
@@ -268,7 +268,7 @@ impl Lines {
 
     fn add(&mut self, line: &str) {
         if let Some(log) = &mut self.log {
-            // The log is a convenience; a full disk shows in the program's own failure.
+            // The log is best effort; a full disk also makes the program itself fail.
             let _ = writeln!(log, "{line}");
         }
         if self.last.len() == TAIL_LINES_MAX {

@@ -1,5 +1,5 @@
-//! Proves a finished image: looks into the file, boots it by its own boot loader, uses it as a
-//! client and as an operator would, boots it again, and sees that the file did not change.
+//! Tests a finished image: inspects the file, boots it with its own boot loader, uses it as a client and an operator
+//! would, reboots it, and verifies that the file is unchanged.
 
 mod cluster;
 
@@ -25,38 +25,37 @@ use ground::builder::AcceleratorChoice;
 use ground::checks::{Checks, Verdict};
 use ground::clock;
 
-/// Port of the server's clients in the guest.
+/// The server's client port in the guest.
 const CLIENT_PORT: u16 = 2379;
-/// Port of SSH in the guest.
 const SSH_PORT: u16 = 22;
-/// Every command in the guests and what it printed, in a folder of the trial.
+/// Log of all guest commands and their output, in the work directory.
 const TRANSCRIPT: &str = "transcript.txt";
-/// What is written at the first boot and read at the second.
+/// Written during the first boot and read during the second.
 const KEY: &str = "image-trial/key";
 const VALUE: &str = "kept on the disk";
-/// As the smallest machines that clouds offer for a server.
+/// Matches the smallest cloud instance types suitable for a server.
 const PROCESSORS: u8 = 2;
-/// An emulated guest stops its services within seconds; a server may take a minute to hand over.
+/// An emulated guest stops its services within seconds; a server may take a minute to transfer leadership.
 const POWER_OFF_LIMIT: Duration = Duration::from_secs(240);
 
-/// What is to be proved, and with what.
+/// The image under test and the test's settings.
 #[derive(Debug)]
 pub(super) struct TrialPlan {
     pub(super) image: PathBuf,
-    /// What must be true of it, and what it may cost.
+    /// The image's checks, and its size and boot time budgets.
     pub(super) description: Description,
     /// Folder for disks, logs and reports.
     pub(super) work: PathBuf,
     pub(super) etcdctl: PathBuf,
     pub(super) accelerator: AcceleratorChoice,
-    /// UEFI for the second boot, if it is not to be the usual one.
+    /// Overrides the UEFI firmware of the second boot.
     pub(super) firmware: Option<PathBuf>,
     pub(super) memory_mib: u32,
     /// In CI a part that cannot run is a failure.
     pub(super) ci: bool,
 }
 
-/// Runs the whole trial; the report is complete even if parts failed.
+/// Runs the whole boot test; the report is complete even if parts failed.
 pub(super) fn run(plan: &TrialPlan) -> Result<Report, ImageError> {
     if !plan.image.is_file() {
         return Err(ImageError::Missing {
@@ -70,7 +69,7 @@ pub(super) fn run(plan: &TrialPlan) -> Result<Report, ImageError> {
     trial.weigh_the_file();
     trial.look_into_the_file()?;
     if plan.description.members > 1 {
-        // What failed is in the report.
+        // Failures are recorded in the report.
         let _ = trial.of_cluster();
         trial.compare_the_file()?;
         return Ok(trial.report);
@@ -92,7 +91,7 @@ struct Trial<'a> {
     report: Report,
 }
 
-/// A guest that was started, and the ways into it.
+/// A running guest, with its SSH and etcd clients.
 struct Started {
     part: &'static str,
     machine: Machine,
@@ -125,9 +124,9 @@ impl<'a> Trial<'a> {
             skipped: Vec::new(),
         };
         let key = SshKey::in_folder(&work)?;
-        // That of the trial before.
+        // Remove the transcript of the previous run.
         let _ = fs::remove_file(work.join(TRANSCRIPT));
-        // Known after a look into the file; emulation works everywhere.
+        // Chosen after the image is inspected; emulation works everywhere.
         let accelerator = Accelerator::Tcg;
         Ok(Self {
             plan,
@@ -170,7 +169,7 @@ impl<'a> Trial<'a> {
         Ok(disk)
     }
 
-    /// Starts a guest, whose plan may be changed before.
+    /// Starts a guest; `customize` adjusts its plan first.
     fn boot(
         &self,
         part: &'static str,
@@ -227,7 +226,7 @@ impl<'a> Trial<'a> {
         })
     }
 
-    /// Everything a client and an operator do. Leaves the disk of a guest that went off in order.
+    /// Runs the client and operator checks. Returns the disk if the guest shut down cleanly.
     fn first_boot(&mut self) -> Option<PathBuf> {
         let started = self
             .fresh_disk("bios")
@@ -246,7 +245,7 @@ impl<'a> Trial<'a> {
         self.power_off(started)
     }
 
-    /// The same disk again, by the other firmware if there is one.
+    /// Boots the same disk again, with UEFI if available.
     fn second_boot(&mut self, disk: PathBuf) {
         let firmware = self.uefi().unwrap_or_else(|missing| {
             let path = missing.display();
@@ -281,7 +280,7 @@ impl<'a> Trial<'a> {
             );
         }
         if let Some(disk) = self.power_off(started) {
-            // The logs stay; the disk was only for this.
+            // Keep the logs, but not the temporary disk.
             let _ = fs::remove_file(disk);
         }
     }
@@ -368,7 +367,7 @@ impl<'a> Trial<'a> {
         });
     }
 
-    /// Waits for SSH; the server may answer before it.
+    /// Waits for SSH, which may come up after the server.
     fn log_in(&mut self, started: &mut Started) -> bool {
         let mut step = Step::begin(started.part, "waits for SSH");
         let began = clock::now();
@@ -424,7 +423,7 @@ impl<'a> Trial<'a> {
         })
     }
 
-    /// Services that timers start: they must work before anybody relies on the timers.
+    /// Runs each timer-triggered service once, to verify that it works.
     fn maintenance(&mut self, started: &Started) {
         let step = Step::begin(started.part, "runs the maintenance services");
         let guest = &started.guest;
@@ -445,11 +444,11 @@ impl<'a> Trial<'a> {
         step.done("");
     }
 
-    /// The disk, if the guest ended by itself.
+    /// Returns the disk if the guest shut down cleanly.
     fn power_off(&mut self, mut started: Started) -> Option<PathBuf> {
         let began = clock::now();
         let mut step = Step::begin(started.part, "powers off");
-        // The connection may break before the command's end is told.
+        // The connection may close before the exit status arrives.
         drop(started.guest.outcome(&["systemctl", "poweroff"], &[]));
         let ended = started.machine.wait_for_end(&mut step, POWER_OFF_LIMIT);
         match &ended {
@@ -557,7 +556,7 @@ impl<'a> Trial<'a> {
     }
 }
 
-/// A fresh disk that keeps only what differs from the image.
+/// Creates a fresh copy-on-write overlay of the image.
 pub(super) fn make_overlay(image: &Path, disk: &Path) -> Result<(), ImageError> {
     // An earlier run may have left one.
     let _ = fs::remove_file(disk);
@@ -646,8 +645,7 @@ fn run_service(guest: &Guest, unit: &str) -> Result<String, ImageError> {
     }
 }
 
-/// The verdicts in what `provision image check --json` prints: one JSON object a line, one of them
-/// the result.
+/// Extracts the verdicts from the output of `provision image check --json`: JSON lines, one of which is the result.
 fn verdicts_in(printed: &str) -> Option<Vec<Verdict>> {
     printed.lines().find_map(|line| {
         let event: serde_json::Value = serde_json::from_str(line).ok()?;

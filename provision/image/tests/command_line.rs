@@ -1,9 +1,9 @@
-//! The program as `provision image` runs it, and as people can run it themselves.
+//! Tests the binary, both as `provision image` invokes it and when run directly.
 
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Runs the program in a folder, where it may write.
+/// Runs the binary in a writable directory.
 fn builder(arguments: &[&str], folder: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_provision-image"));
     let run = command.args(arguments).current_dir(folder).output();

@@ -21,7 +21,6 @@ const OF_FIRST_START: &str = "discovery";
 /// The file of the members' CA, if clients have another one.
 const PEER_CA: &str = "peer-ca.crt";
 
-/// A process of etcd.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Process {
     /// Without the program name.
@@ -236,9 +235,8 @@ impl Settings {
             return Err("it has https:// URLs but no certificate files".to_owned());
         }
         table.add("tls", "mode", text("files"));
-        // As in etcd: with a trusted CA every client must present a certificate, but only client-cert-auth makes the
-        // name in
-        // it a user name.
+        // As in etcd: with a trusted CA every client must present a certificate, but only client-cert-auth makes its
+        // common name a user name.
         let names_count = self.is_on("client-cert-auth");
         let is_asked = names_count || self.get("trusted-ca-file").is_some();
         table.add("tls", "client_auth", is_asked);
@@ -256,7 +254,7 @@ impl Settings {
         }
         if let Some(dir) = self.kubeadm_dir() {
             table.add("tls", "kubeadm_dir", text(&dir.display().to_string()));
-            // As kubeadm, whose upgrades renew them again after `adopt --back`.
+            // The same validity as kubeadm's, whose upgrades renew them again after `adopt --back`.
             table.add("tls", "validity", text("365d"));
         }
         Ok(())

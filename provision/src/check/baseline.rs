@@ -14,7 +14,6 @@ pub(crate) struct Baseline {
     pub(crate) commit: Option<Spread>,
 }
 
-/// Percentiles of a latency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Spread {
     pub(crate) p50_us: u64,

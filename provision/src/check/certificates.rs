@@ -28,7 +28,7 @@ pub(super) fn certificates(spec: &Spec) -> Result<Certificates, String> {
     {
         return Err(format!("no permission to read {}", folder.path().display()));
     }
-    // The pair of the scraper is copied to the monitoring host.
+    // The scraper's key pair is left out: it is copied to the monitoring host.
     let roles = [LeafRole::Server, LeafRole::Peer, LeafRole::Client];
     let pairs = roles.map(|role| [folder.certificate_path(role), folder.key_path(role)]);
     let files = pairs.into_iter().flatten().chain([folder.bundle_path()]);

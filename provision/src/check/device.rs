@@ -7,7 +7,7 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Real stacks of block devices are never this deep; the limit ends a loop.
+/// Real block device stacks are never this deep; the limit guards against cycles.
 const STACK_DEPTH_MAX: usize = 16;
 
 /// The storage of a path.
@@ -36,7 +36,7 @@ pub(crate) enum Filesystem {
     InPlace(&'static str),
     /// btrfs, zfs: every write relocates the page.
     CopyOnWrite(&'static str),
-    /// Lost at a restart.
+    /// Lost on reboot.
     Memory(&'static str),
     /// On another machine.
     Network(&'static str),
@@ -404,7 +404,7 @@ const SCSI_MODELS: [(&str, LeafKind); 9] = [
     ("QEMU", LeafKind::Unknown),
 ];
 
-/// NVMe models of clouds and hypervisors. A model precedes those that are a prefix of it.
+/// NVMe models of clouds and hypervisors. Matched by prefix, so longer names come first.
 const NVME_MODELS: [(&str, LeafKind); 9] = [
     ("Alibaba Cloud Elastic Block Storage", LeafKind::Remote),
     ("VMware", LeafKind::Unknown),

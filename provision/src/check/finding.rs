@@ -4,13 +4,13 @@ use serde_json::{Value, json};
 
 use crate::spec::CheckId;
 
-/// How a check ended.
+/// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Ok,
     Warn,
     Fail,
-    /// The operator overrides it.
+    /// Overridden by the operator.
     Skip,
     /// It could not be determined.
     Unknown,

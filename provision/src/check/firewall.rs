@@ -1,5 +1,5 @@
-//! Whether the firewall that manages this host lets clients and members in: firewalld, which Enterprise Linux starts by
-//! default, or Ubuntu's ufw. Rules that were written by hand are not judged.
+//! Whether the host's firewall admits clients and members: firewalld, which Enterprise Linux starts by default, or
+//! Ubuntu's ufw. Hand-written rules are not evaluated.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,18 +9,18 @@ use crate::spec::{Cluster, HttpUrl, Spec};
 
 const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
 
-/// What the firewall does with the server's ports.
+/// The firewall's state for the server's ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Firewall {
     /// Neither of the two is active.
     Absent,
-    /// It is active, and closes these ports for everybody.
+    /// It is active, and blocks these ports for all sources.
     Active(Manager, Vec<u16>),
-    /// It is active, but does not tell its rules.
+    /// It is active, but its rules cannot be read.
     Silent(Manager),
 }
 
-/// Who manages the firewall.
+/// The service that manages the firewall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Manager {
     Firewalld,
@@ -44,7 +44,7 @@ impl Manager {
     }
 }
 
-/// Asks the firewall about the ports that others must reach.
+/// Queries the firewall about the ports that other hosts must reach.
 pub(crate) fn firewall(spec: &Spec) -> Firewall {
     let ports = ports(spec);
     let ask = |words: &[&str]| {
@@ -95,7 +95,7 @@ fn ports(spec: &Spec) -> BTreeSet<u16> {
     outside.map(HttpUrl::port).collect()
 }
 
-/// `zone` is what `firewall-cmd --list-all` prints, `service` what it prints of a service.
+/// `zone` is the output of `firewall-cmd --list-all`; `service` returns the definition of a service.
 fn firewalld_opens(zone: &str, service: impl Fn(&str) -> String, port: u16) -> bool {
     let value = |text: &str, name: &str| {
         let mut lines = text.lines().map(str::trim);
@@ -114,7 +114,7 @@ fn firewalld_opens(zone: &str, service: impl Fn(&str) -> String, port: u16) -> b
             .any(|name| has_port(&service(name)))
 }
 
-/// `status` is what `ufw status verbose` prints.
+/// `status` is the output of `ufw status verbose`.
 fn ufw_opens(status: &str, port: u16) -> bool {
     let rules = status.lines().filter_map(|line| {
         let (to, _) = line.split_once(" ALLOW").or(line.split_once(" LIMIT"))?;

@@ -1,5 +1,5 @@
-//! The fixes of `check --fix`: kernel settings that are chosen by writing one word into a file, and systemd's time
-//! service. The previous values are recorded before anything is written, so that all fixes can be undone.
+//! The fixes of `check --fix`: kernel settings in `/proc` and `/sys`, and systemd's time service. The previous values
+//! are recorded before anything is written, so that all fixes can be undone.
 //!
 //! Deliberately not included: swap (a host that is short of memory would run out of it), file systems, firewalls,
 //! anything that belongs to other software.
@@ -27,7 +27,7 @@ const DEADLINE: &str = "mq-deadline";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Fix {
-    /// A word written to a kernel file, now and at every boot.
+    /// A value written to a kernel file, now and at every boot.
     Setting {
         check: String,
         file: String,
@@ -183,7 +183,7 @@ pub(crate) fn mend(root: &Path, fixes: &[Fix]) -> Result<(), HostError> {
     Ok(())
 }
 
-/// Undoes everything that [`mend`] did. Settings that were changed since are left alone and returned.
+/// Undoes everything that [`apply_fixes`] did. Settings that were changed since are left alone and returned.
 ///
 /// # Errors
 /// When a file cannot be written.
@@ -408,7 +408,7 @@ mod tests {
             "{lines}"
         );
 
-        // A second fix with another word keeps the original value.
+        // A second fix with another value keeps the original one for the undo.
         mend(root, &[setting("/sys/a", "madvise", "never")]).expect("mended");
         assert_eq!(read("a"), "never");
         // The operator changed the setting.

@@ -1,6 +1,5 @@
 //! Measures synced writes: for the log, small sequential writes into preallocated space; for the database, many pages
-//! at
-//! random offsets per sync.
+//! at random offsets per sync.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -39,8 +38,7 @@ pub(crate) struct Round {
     pub(crate) total: Duration,
 }
 
-/// Measures in `path`, or in the deepest existing folder above it. Leaves no file behind: the test file never has a
-/// name.
+/// Measures in `path`, or in its deepest existing ancestor. Uses `O_TMPFILE`, so no file is left behind.
 ///
 /// # Errors
 /// When no file can be created there.

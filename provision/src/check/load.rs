@@ -29,8 +29,7 @@ pub(crate) struct Load {
 }
 
 /// Queries the member at `address`, whose clients use `client_port`. Returns `None` if no member responds, as before
-/// the
-/// first start.
+/// the first start.
 pub(crate) fn load(address: &HttpUrl, client_port: u16, proc: &Path) -> Option<Load> {
     let first = page(address)?;
     let began = clock::now();

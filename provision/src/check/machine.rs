@@ -12,7 +12,7 @@ pub(crate) struct Machine {
     pub(crate) memory: Option<ByteSize>,
     /// The active swap devices, except compressed memory.
     pub(crate) swaps: Option<Vec<String>>,
-    /// The chosen word of `transparent_hugepage/enabled`.
+    /// The active mode in `transparent_hugepage/enabled`.
     pub(crate) huge_pages: Option<String>,
     pub(crate) processors: Option<usize>,
     /// The upper bound of any process's limit on open files.
@@ -87,7 +87,7 @@ fn memory_limit(text: &str) -> Option<ByteSize> {
 
 fn virtualization() -> Option<Virtualization> {
     let ask = |kind: &str| {
-        // The exit code is 1 if the answer is "none".
+        // The exit code is 1 if the output is "none".
         let ended = Child::new("systemd-detect-virt").arg(kind).end().ok()?;
         Some(ended.output.trim().to_owned())
     };

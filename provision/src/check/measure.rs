@@ -70,9 +70,8 @@ pub(crate) struct Space {
     pub(crate) available: ByteSize,
 }
 
-/// Measures this host for `spec`. The disk probes take up to ten seconds and leave no file. `tell` is called before
-/// each
-/// slow step.
+/// Measures this host for `spec`. The disk probes take up to ten seconds and leave no file. `progress` is called before
+/// each slow step.
 pub(crate) fn measure(spec: &Spec, others: &Others, mut tell: impl FnMut(&str)) -> Measurements {
     let proc = Path::new("/proc");
     let log = spec.wal_path().as_path();

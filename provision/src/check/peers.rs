@@ -15,16 +15,16 @@ use crate::spec::HttpUrl;
 /// Handshakes per member, and the additional ones if one was lost.
 const SAMPLES: u32 = 100;
 const SAMPLES_MORE: u32 = 200;
-/// A host that does not answer the first handshakes is unreachable.
+/// A host that does not respond to this many initial handshakes is unreachable.
 const SILENT_MAX: u32 = 3;
-/// TCP retransmits after a second; an answer to that would hide a loss.
+/// TCP retransmits after a second; a response to the retransmission would hide a loss.
 const ANSWER_LIMIT: Duration = Duration::from_millis(950);
 const PAUSE: Duration = Duration::from_millis(10);
 /// Time limit for all handshakes with one member.
 const SAMPLING_LIMIT: Duration = Duration::from_secs(8);
 /// Time limit for an HTTP response of a member.
 const PAGE_LIMIT: Duration = Duration::from_secs(2);
-/// Time limit for the answer to one datagram.
+/// Timeout for the response to one datagram.
 const DATAGRAM_LIMIT: Duration = Duration::from_millis(400);
 /// IPv4 and UDP headers.
 const DATAGRAM_HEADERS: usize = 28;
@@ -55,7 +55,7 @@ pub(crate) struct Handshakes {
     pub(crate) is_listening: bool,
     pub(crate) sent: u32,
     pub(crate) lost: u32,
-    /// Round trips of the answered handshakes, shortest first.
+    /// Round-trip times of the successful handshakes, shortest first.
     pub(crate) times: Vec<Duration>,
 }
 
@@ -85,7 +85,7 @@ pub(crate) enum PathMtu {
         link: usize,
         path: usize,
     },
-    /// Small packets are answered, full-sized ones are lost.
+    /// Small packets get a response, full-sized ones are lost.
     Swallowed(usize),
     Unknown(String),
 }
@@ -205,7 +205,7 @@ fn shake(address: SocketAddr, found: &mut Handshakes) {
             found.is_listening = true;
             found.times.push(took);
         }
-        // The host answers that the port is closed.
+        // A refused connection still measures a round trip.
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => found.times.push(took),
         Err(error) => {
             found.lost += 1;
@@ -216,10 +216,10 @@ fn shake(address: SocketAddr, found: &mut Handshakes) {
     }
 }
 
-/// The fate of a datagram.
+/// The outcome of sending a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Datagram {
-    /// The host answered, possibly that the port is closed.
+    /// The host responded, possibly with "port unreachable".
     Arrived,
     TooLarge,
     Silence,
@@ -247,7 +247,7 @@ fn path_mtu(address: SocketAddr) -> PathMtu {
                 } else if send(&socket, 32)? != Datagram::Arrived {
                     PathMtu::Unknown("datagrams are not answered".to_owned())
                 } else if send(&socket, full)? == Datagram::Arrived {
-                    // Hosts limit the rate of these answers and had suppressed the first.
+                    // Hosts rate-limit ICMP errors, and the first one was suppressed.
                     PathMtu::Whole(link)
                 } else {
                     PathMtu::Swallowed(link)
@@ -268,7 +268,7 @@ fn known_mtu(socket: &UdpSocket) -> std::io::Result<usize> {
     Ok(usize::try_from(mtu).unwrap_or(0))
 }
 
-/// Linux forbids the fragmentation of datagrams up to the known path MTU.
+/// Linux sets "don't fragment" on datagrams up to the known path MTU.
 fn send(socket: &UdpSocket, bytes: usize) -> std::io::Result<Datagram> {
     let too_large =
         |error: &std::io::Error| error.raw_os_error() == Some(nix::errno::Errno::EMSGSIZE as i32);
@@ -276,7 +276,7 @@ fn send(socket: &UdpSocket, bytes: usize) -> std::io::Result<Datagram> {
         .send(&vec![0; bytes])
         .and_then(|_| socket.recv(&mut [0; 16]));
     match ended {
-        // Any answer means that it arrived.
+        // Any response means that it arrived.
         Ok(_) => Ok(Datagram::Arrived),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(Datagram::Arrived),
         Err(error) if too_large(&error) => Ok(Datagram::TooLarge),
@@ -320,7 +320,7 @@ fn clock_bounds(mut ask: impl FnMut() -> Option<Told>) -> Option<ClockBounds> {
     Some(known)
 }
 
-/// The member's clock showed `told.seconds` at some time between our two readings.
+/// The member's clock showed `sample.seconds` at some time between our two readings.
 fn bounds(told: &Told) -> ClockBounds {
     let seconds = told.seconds as f64;
     ClockBounds {
@@ -368,7 +368,7 @@ mod tests {
         assert!(trouble.contains("cannot be resolved"), "{trouble}");
     }
 
-    /// Answers each request with the time of a clock that is `ahead`.
+    /// Starts a fake member that responds with the time of a clock that is `ahead`.
     fn member(ahead: Duration) -> u16 {
         let listener = TcpListener::bind("127.0.0.1:0").expect("listen");
         let port = listener.local_addr().expect("address").port();
@@ -422,7 +422,7 @@ mod tests {
         assert!((ahead.certain() - 1.5).abs() < 1e-9, "{ahead:?}");
         let behind = super::bounds(&told(10_500, 8, 10_510));
         assert!((behind.certain() - 1.5).abs() < 1e-9, "{behind:?}");
-        // A clock that is set between two answers.
+        // A clock that is stepped between two responses.
         assert_eq!(ahead.narrowed(behind), None);
     }
 

@@ -104,7 +104,7 @@ pub(crate) fn strangers(listed: &[ListedMember], members: &[PeerMember]) -> Vec<
     strangers.map(|listed| listed.name.to_string()).collect()
 }
 
-/// Decides by the responses of the other listed members.
+/// Decides from the responses of the other listed members.
 ///
 /// # Errors
 /// When a cluster already exists, or the hosts are configured for different clusters.

@@ -1,6 +1,6 @@
-//! Adds a host to a running cluster, as a new member or in place of a lost one: look at the present state, take the
-//! next step, look again. So an interrupted run is resumed from the actual state, and a run on a host that is already
-//! a member changes nothing.
+//! Adds a host to a running cluster, as a new member or in place of a lost one. This is a reconciliation loop: observe
+//! the state, take the next step, repeat. So an interrupted run resumes from the actual state, and a run on a host that
+//! is already a member changes nothing.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,7 +10,7 @@ use crate::member::PeerMember;
 use crate::spec::{HttpUrl, quorum};
 use crate::state::{ClusterRecord, Stage};
 
-/// More than the longest path needs; if this is reached, the steps go in circles.
+/// More than the longest path needs; reaching it means that the steps loop.
 const STEPS_MAX: usize = 20;
 /// The id of a member that is not in the cluster yet.
 const NOT_GIVEN_YET: u64 = u64::MAX;
@@ -50,7 +50,6 @@ pub(crate) struct Situation {
     pub(crate) healthy: BTreeSet<u64>,
 }
 
-/// One step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Remove the lost member from the cluster.
@@ -80,7 +79,7 @@ pub(crate) enum Next {
     Done,
 }
 
-/// The environment in which [`grow`] takes its steps.
+/// The environment in which [`join_cluster`] takes its steps.
 pub(crate) trait Ground {
     /// The present state.
     fn look(&mut self) -> Result<Situation, ClusterError>;
@@ -174,7 +173,7 @@ fn next(situation: &Situation, purpose: Purpose) -> Result<Next, ClusterError> {
         }
         (None, _) => {}
     }
-    // 3. No old member is in the way any more; check for old data.
+    // 3. No old member conflicts any more; check for old data.
     match (&situation.data, purpose) {
         (Data::Empty, _) => {}
         (_, Purpose::Replace) => return Ok(Next::Archive),
@@ -224,7 +223,7 @@ fn in_the_way(what: &str) -> ClusterError {
 /// A lost member may be removed if it is unhealthy and the remaining members have a quorum.
 ///
 /// # Errors
-/// When it must stay.
+/// When the removal is not safe.
 pub(crate) fn check_removal(situation: &Situation, old: &PeerMember) -> Result<(), ClusterError> {
     if situation.healthy.contains(&old.id) {
         return Err(ClusterError::Unsafe(format!(
@@ -266,7 +265,7 @@ pub(crate) fn check_removal(situation: &Situation, old: &PeerMember) -> Result<(
 /// A healthy member may leave if the remaining members have a quorum without it now.
 ///
 /// # Errors
-/// When it must stay.
+/// When the removal is not safe.
 pub(crate) fn check_departure(
     members: &[PeerMember],
     healthy: &BTreeSet<u64>,

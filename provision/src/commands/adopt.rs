@@ -51,7 +51,7 @@ pub(crate) struct AdoptArguments {
     /// Overwrite conflicting files; a copy is kept as NAME.orig-TIME
     #[arg(long)]
     overwrite_drift: bool,
-    /// No configuration management starts or changes the etcd of this host any more
+    /// Confirm that no configuration management tool controls this host's etcd any more
     #[arg(long)]
     unmanaged: bool,
     /// How long to wait for this host's turn
@@ -152,7 +152,7 @@ pub(crate) fn run(
     finish(global, output)
 }
 
-/// Such a tool would give the data back to etcd's user at its next run, and the member would stop.
+/// A configuration management tool would chown the data back to etcd's user at its next run, and the member would stop.
 fn refuse_managed(arguments: &AdoptArguments, keeper: &Keeper) -> Result<(), CommandError> {
     let managers = managers(keeper);
     if arguments.unmanaged || managers.is_empty() {
@@ -195,7 +195,7 @@ fn finish(global: &Global, output: &Output) -> Result<Exit, CommandError> {
     {
         let members = client.members()?.into_iter();
         let endpoints = members.flat_map(|member| member.client_urls);
-        // kubeadm accepts no others.
+        // kubeadm accepts only https endpoints.
         let endpoints: Vec<String> = endpoints
             .filter(|url| url.starts_with("https://"))
             .collect();
@@ -210,7 +210,7 @@ fn finish(global: &Global, output: &Output) -> Result<Exit, CommandError> {
     Ok(Exit::Done)
 }
 
-/// kubeadm must know that etcd is no static pod any more.
+/// Records in kubeadm's configuration that etcd is no longer a static pod.
 fn tell_kubeadm(endpoints: &[String], output: &Output) {
     let (status, text) = match kubeadm::record(endpoints) {
         Recorded::Changed => (
@@ -257,8 +257,8 @@ fn go_on(
     Ok(None)
 }
 
-/// Starts the timers that the interrupted run did not get to. Files that were edited since then are left to the
-/// operator, and a restart to this host's turn.
+/// Starts the timers that the interrupted run did not reach. Leaves edited files to the operator, and a restart to
+/// `provision apply`.
 fn start_the_rest(global: &Global, output: &Output) -> Result<(), CommandError> {
     let mut prepared = prepare(global, WhenMissing::Refuse)?;
     let plan = plan::make(&prepared, Goal::Serving, false);
@@ -433,7 +433,7 @@ impl Takeover<'_> {
     }
 }
 
-/// As an error of the work on this host's member.
+/// Converts the error for the rolling operation.
 pub(super) fn failed(error: &CommandError) -> RollingError {
     HostError::NotServing(error.to_string()).into()
 }

@@ -55,7 +55,7 @@ pub(super) fn run(
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let door = Address::local(&spec);
     let lower = match is_unfinished {
-        // The members may be unable to answer.
+        // The members may be unable to respond.
         true => None,
         false => level_to_lower(&way_back, &door)?,
     };
@@ -148,7 +148,7 @@ fn numbers(version: &str) -> Option<(u64, u64)> {
 
 fn finish(way_back: &WayBack, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     let status = Client::connect(&Address::local(spec))?.status()?;
-    // Without it, no later command starts holdfast beside etcd.
+    // Without the configuration, no later command starts holdfast next to etcd.
     let (from, to) = (paths::CONFIG_FILE, aside());
     std::fs::rename(from, &to).map_err(file_error("move", from))?;
     sync_parent(&to)?;
@@ -209,7 +209,7 @@ fn holdfast_member(spec: &Spec) -> Result<Option<String>, String> {
     unreachable.map_or(Ok(None), Err)
 }
 
-/// Where the configuration is kept.
+/// The path that the configuration is moved to.
 fn aside() -> PathBuf {
     PathBuf::from(format!("{}.before-etcd", paths::CONFIG_FILE))
 }

@@ -1,4 +1,4 @@
-//! `provision apply`: makes the plan and carries it out.
+//! `provision apply`: makes the plan and executes it.
 
 use serde_json::json;
 
@@ -112,7 +112,7 @@ fn led(door: &Address) -> Option<MemberStatus> {
     status.ok().filter(|status| status.leader_id.is_some())
 }
 
-/// Carries out a plan that has no conflicts, and prints each step.
+/// Executes a plan that has no conflicts, and prints each step.
 pub(super) fn carry(
     prepared: &mut Prepared,
     plan: &Plan,

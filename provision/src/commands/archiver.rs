@@ -1,7 +1,7 @@
-//! `provision backup archive`: stores the log of the cluster beside the backups, as it grows.
+//! `provision backup archive`: continuously stores the cluster's log next to the backups.
 //!
-//! It runs on every host. With a bucket, the one whose member leads archives, and another takes over if the archive falls
-//! behind; several at a time do no harm. Without a bucket, each host keeps an archive of its own.
+//! It runs on every host. With a bucket, the leader's host writes the archive, and another host takes over if the
+//! archive falls behind; concurrent archivers do no harm. Without a bucket, each host keeps its own archive.
 
 mod session;
 
@@ -25,22 +25,22 @@ use crate::{clock, host, paths};
 
 /// The name of the log lines in the journal.
 const PHASE: &str = "archive";
-/// How often a host that does not archive checks whether its member leads, and how long it waits after a first error.
+/// How often an idle host checks whether its member is the leader; also the initial retry delay.
 const POLL: Duration = Duration::from_millis(500);
-/// How often it looks at the configuration and at the work of other hosts, and records its state.
+/// How often to reread the configuration, check the progress of other hosts, and record the state.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest pause after an error of the storage.
+/// The maximum backoff after a storage error.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Another host takes over when the archive is this much more than `interval` behind.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(120);
-/// After failing for this long, the process exits: only a restart of its unit brings new credentials.
+/// After failing for this long, the process exits: only a restart of its unit loads new credentials.
 const RESTART_AFTER: Duration = Duration::from_secs(600);
-/// The time to store the rest after SIGTERM.
+/// Time allowed to flush the remaining entries after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Args)]
 pub(crate) struct ArchiveArguments {
-    /// Archive what there is now, then exit
+    /// Archive the current log, then exit
     #[arg(long)]
     once: bool,
     #[command(flatten)]
@@ -56,9 +56,9 @@ struct Archiver<'a> {
     output: &'a Output,
     is_stopping: Arc<AtomicBool>,
     state: ArchiveState,
-    /// When this process began to fail.
+    /// Start of the current series of failures.
     failing: Option<Instant>,
-    /// When it last tried to make a backup, and failed.
+    /// Time and error of the last failed backup attempt.
     backup_failed: Option<(Instant, String)>,
     /// Whether it has reported that old segments cannot be removed.
     has_reported_pruning: bool,
@@ -67,10 +67,10 @@ struct Archiver<'a> {
 /// Why a host archives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// The archive is its own.
+    /// There is no bucket: the host has its own archive.
     Alone,
     Leader,
-    /// The leader's host does not.
+    /// The leader's host has fallen behind.
     Substitute,
 }
 
@@ -101,7 +101,7 @@ pub(super) fn run(
             Ok(()) => continue,
             Err(error) => error,
         };
-        // A member that restarts is back in a moment.
+        // A restarting member is back quickly, so do not back off.
         let is_of_member = matches!(
             error,
             CommandError::Maintenance(MaintenanceError::Member(_))
@@ -128,7 +128,7 @@ pub(super) fn run(
 }
 
 impl Archiver<'_> {
-    /// Whether to archive what there is now, and exit.
+    /// Whether to archive the current log and exit.
     fn is_last_run(&self) -> bool {
         self.arguments.once || self.is_stopping.load(Ordering::Relaxed)
     }
@@ -137,13 +137,13 @@ impl Archiver<'_> {
         self.is_last_run() || self.has_new_configuration()
     }
 
-    /// Its unit starts it again.
+    /// On a configuration change the process exits, and its unit restarts it.
     fn has_new_configuration(&self) -> bool {
         configuration(self.global, WhenMissing::Defaults)
             .is_ok_and(|new| new.spec.backup != self.configuration.spec.backup)
     }
 
-    /// Waits until it is this host's turn, and archives for as long as it is.
+    /// Waits until this host should archive, and archives for as long as it should.
     fn work(&mut self) -> Result<(), CommandError> {
         let address = Address::local(&self.configuration.spec);
         let mut member = maintenance::connect(&address).map_err(MaintenanceError::from)?;
@@ -207,7 +207,7 @@ impl Archiver<'_> {
         }
     }
 
-    /// After the data is lost, the record tells this host's backups from those of other clusters.
+    /// After data loss, this record distinguishes this host's backups from those of other clusters.
     fn record_incarnation(&self, position: &LogPosition) {
         let state = &self.arguments.means.state_dir;
         if let Err(error) = catalog::record_incarnation(state, &position.filed_under()) {

@@ -27,7 +27,7 @@ pub(crate) struct Global {
 
 #[derive(Debug, Args)]
 pub(crate) struct RenderArguments {
-    /// The folder; created if missing
+    /// The output directory; created if missing
     #[arg(long, value_name = "DIR", required_unless_present = "show_origin")]
     pub(crate) out: Option<PathBuf>,
     /// Print each configured value and the file that sets it
@@ -107,7 +107,7 @@ pub(crate) struct ReplaceArguments {
 
 #[derive(Debug, Args)]
 pub(crate) struct MembersArguments {
-    /// Ask the member at this peer URL instead of this host's own
+    /// Query the member at this peer URL instead of this host's own
     #[arg(long, value_name = "URL")]
     pub(crate) peer: Option<HttpUrl>,
 }

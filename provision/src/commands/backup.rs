@@ -29,7 +29,7 @@ use crate::store::StoreError;
 
 /// The name of the log lines in the journal.
 const PHASE: &str = "backup";
-/// Inside the folder of the backups: it has enough space, and the unit may write there.
+/// Scratch directory inside the backup directory, which has enough space and is writable by the unit.
 pub(super) const SCRATCH: &str = "trial.scratch";
 
 #[derive(Debug, Subcommand)]
@@ -46,11 +46,11 @@ pub(crate) enum BackupCommand {
     Prune(PruneArguments),
     /// Restore the newest backup into a test member on loopback, compare the content, and record the result
     Drill(drill::DrillArguments),
-    /// Show the changes of a key in the log archive, the newest first: also those that were compacted
+    /// Show the changes of a key in the log archive, newest first, including compacted ones
     History(history::HistoryArguments),
-    /// Bring keys of the running cluster back to what they were at a time, with the log archive
+    /// Revert keys of the running cluster to their values at a given time, using the log archive
     Undo(backup_undo::UndoArguments),
-    /// Store the log of the cluster beside the backups, as it grows; holdfast-archive.service runs this
+    /// Continuously store the cluster's log next to the backups; run by holdfast-archive.service
     Archive(archiver::ArchiveArguments),
 }
 
@@ -102,7 +102,7 @@ pub(crate) struct PruneArguments {
 
 #[derive(Debug, Args)]
 pub(super) struct Place {
-    /// The folder of the backups; defaults to backup.dir
+    /// The backup directory; defaults to backup.dir
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -110,7 +110,7 @@ pub(super) struct Place {
 /// Paths that tests replace.
 #[derive(Debug, Args)]
 pub(super) struct Means {
-    /// Folder of the lock and of the recorded state
+    /// Directory of the lock and of the recorded state
     #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]
     pub(super) state_dir: PathBuf,
     /// The server's binary, which contains the tools
@@ -162,11 +162,8 @@ pub(crate) fn run(
     }
 }
 
-/// Makes a local backup through the member at `door`, before a command changes the cluster. `server` is the binary
+/// Makes a local backup through the member at `endpoint`, before a command changes the cluster. `server` is the binary
 /// that verifies it.
-///
-/// # Errors
-/// When the backup fails.
 pub(super) fn first(
     global: &Global,
     door: &Address,
@@ -197,10 +194,7 @@ pub(super) fn first(
     Ok(())
 }
 
-/// Makes the backup that a log archive begins with.
-///
-/// # Errors
-/// When the backup fails.
+/// Makes the base backup of a log archive.
 pub(super) fn base_for_archive(
     configuration: &Configuration,
     place: &Place,
@@ -226,13 +220,10 @@ pub(super) fn base_for_archive(
     Ok(())
 }
 
-/// Gives the files that [`first`] made before the service account existed to the present owner of their folder, so
-/// that the timers can use them.
-///
-/// # Errors
-/// When an owner cannot be set.
+/// Changes the owner of files that [`before_change`] made before the service account existed to the owner of their
+/// directory, so that the timers can use them.
 pub(super) fn hand_over(spec: &Spec) -> Result<(), MaintenanceError> {
-    // The folder may also contain files of others.
+    // The directory may also contain unrelated files.
     let folder = spec.backup.dir.as_path();
     for backup in maintenance::list(folder)? {
         give_to_owner_of(&folder.join(backup.name), folder)?;
@@ -259,8 +250,8 @@ fn create(
     Ok(Exit::Done)
 }
 
-/// Saves a backup and returns the JSON result. Without an endpoint, saves from the member at `door` or from a
-/// follower that it names.
+/// Saves a backup and returns the JSON result. Without `--endpoint`, saves from the member at `endpoint` or from one of
+/// its followers.
 fn save(
     configuration: &Configuration,
     arguments: &CreateArguments,
@@ -344,8 +335,8 @@ fn remove_old(folder: &Path, spec: &Spec, output: &Output) -> Result<usize, Main
     Ok(removed.len())
 }
 
-/// The backups that the log archive needs for the time that it keeps: those of one cluster in the remote, or else those on
-/// this host.
+/// The backups that the log archive needs for its retention period: the remote ones of cluster `in_remote`, or else the
+/// local ones.
 fn needed_by_archive(
     spec: &Spec,
     folder: &Path,
@@ -549,7 +540,7 @@ fn prune(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exi
     Ok(Exit::Done)
 }
 
-/// While backups fail, the old ones are the only ones.
+/// Refuses to prune while backups are failing: no new ones would replace the old.
 fn refuse_after_a_failure(means: &Means) -> Result<(), CommandError> {
     let runs = maintenance::last_runs(&means.remembered(paths::BACKUP_RUNS))?;
     match runs.and_then(|runs| runs.result) {

@@ -79,7 +79,7 @@ pub(super) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Those that `restore --at` would choose from, or all that the remote has.
+/// The incarnations that `restore --at` would choose from, or all those in the remote.
 fn incarnations(
     recovery: &Recovery<'_>,
     is_remote: bool,

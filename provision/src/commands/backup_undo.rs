@@ -21,10 +21,10 @@ pub(crate) struct UndoArguments {
     /// All keys that begin with KEY
     #[arg(long)]
     prefix: bool,
-    /// The time to go back to: "10 minutes ago", 10m, or "2026-12-20 14:03:10 UTC"
+    /// The time to revert to: "10 minutes ago", 10m, or "2026-12-20 14:03:10 UTC"
     #[arg(long, value_name = "TIME")]
     to: String,
-    /// Leave out the keys that begin with this; may be repeated
+    /// Exclude keys with this prefix; may be repeated
     #[arg(long, value_name = "PREFIX")]
     exclude: Vec<String>,
     /// Also undo keys that had or have a lease

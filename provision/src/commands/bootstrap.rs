@@ -153,7 +153,7 @@ pub(super) fn for_clients(url: &Address) -> String {
     )
 }
 
-/// Asks the server itself, even if nothing was changed.
+/// Verifies that the server is healthy, even if nothing was changed.
 fn prove(prepared: &mut Prepared, plan: &Plan, output: &Output) -> Result<Exit, CommandError> {
     let url = Address::local(&prepared.configuration.spec);
     let health = member::health(&url).map_err(|error| {

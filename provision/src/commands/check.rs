@@ -143,7 +143,7 @@ pub(super) fn others(spec: &Spec) -> Others {
     }
 }
 
-/// Runs the checks, prints the findings, and saves the report if permitted.
+/// Runs the checks, prints the findings, and saves the report if run as root.
 pub(super) fn findings(spec: &Spec, output: &Output) -> Result<Vec<Finding>, CommandError> {
     let run = Run {
         others: others(spec),

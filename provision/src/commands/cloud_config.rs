@@ -1,5 +1,5 @@
-//! What a seed disk says in cloud-init's formats, as Proxmox, virt-install and others write them: the host's name, the
-//! keys of its operators, and its addresses. Other instructions are cloud-init's own and are ignored.
+//! Parses the cloud-init formats on a seed disk, as Proxmox, virt-install and others write them: host name, SSH keys
+//! and network addresses. All other cloud-init directives are ignored.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -9,12 +9,12 @@ use serde_json::Value;
 /// First line of user data in this format.
 const MARK: &str = "#cloud-config";
 
-/// What user data says.
+/// The supported fields of cloud-init user data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct UserData {
     /// Without its domain.
     pub(super) host_name: Option<String>,
-    /// Of all users: the images have only root.
+    /// The keys of all users: the images have only root.
     pub(super) ssh_keys: Vec<String>,
 }
 
@@ -52,7 +52,6 @@ impl UserData {
     }
 }
 
-/// One interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Interface {
     /// `Name=...` or `MACAddress=...`
@@ -170,7 +169,7 @@ impl Interface {
     }
 }
 
-/// The address of a card is certain; its name may change with the kernel.
+/// The `[Match]` line. Prefers the MAC address, because the interface name may change with the kernel.
 fn matched(address: &Value, name: &Value) -> String {
     let word = |value: &Value| {
         value
@@ -209,7 +208,7 @@ fn texts(value: &Value) -> Vec<String> {
     one.chain(many).collect()
 }
 
-/// Whether it can stand in a file of systemd's without a new meaning.
+/// Whether the text is safe to write unquoted into a systemd unit file.
 fn is_word(text: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || ".:/-_*".contains(c);
     !text.is_empty() && text.chars().all(fits)

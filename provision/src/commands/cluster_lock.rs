@@ -14,8 +14,8 @@ pub(super) fn require(lock: Option<&Lock>) -> Result<(), RollingError> {
         .map_err(RollingError::LockLost)
 }
 
-/// Takes the lock through the member at `door`. `None`: the cluster is out of space and cannot grant a lock; this
-/// work may be part of the recovery.
+/// Takes the lock through the member at `endpoint`. Returns `None` if the cluster is out of space and cannot grant a
+/// lock, because this work may be part of the recovery.
 ///
 /// # Errors
 /// When another host holds it, or the cluster does not respond.

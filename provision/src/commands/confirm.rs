@@ -1,5 +1,5 @@
-//! Prints the planned steps and asks for confirmation. For irreversible changes the operator types the cluster's
-//! name, which is not done by habit.
+//! Prints the planned steps and asks for confirmation. For irreversible changes the operator must type the cluster's
+//! name, which cannot happen out of habit.
 
 use std::io::{BufRead, IsTerminal, Write};
 

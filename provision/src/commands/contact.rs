@@ -10,10 +10,10 @@ use crate::member::{
 use crate::spec::{AdvertisedUrl, Cluster, HttpUrl, Spec};
 use crate::state::ClusterRecord;
 
-/// Another host responds at once or is down.
+/// Short, because another host either responds at once or is down.
 const HEAR_LIMIT: Duration = Duration::from_secs(2);
 
-/// A member that responds, and what it reports.
+/// A reachable member, and its view of the cluster.
 pub(super) struct Contact {
     /// Its client address.
     pub(super) via: Address,
@@ -54,7 +54,7 @@ impl Contact {
     }
 }
 
-/// Asks this host's own member; another one if it does not respond, or if `peer` is given.
+/// Queries this host's own member; another one if it does not respond, or if `peer` is given.
 ///
 /// # Errors
 /// When no member responds.

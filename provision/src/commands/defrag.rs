@@ -39,7 +39,7 @@ pub(crate) struct DefragArguments {
     /// Only the member at this client URL; defaults to all members of the cluster, one after the other
     #[arg(long, value_name = "URL")]
     pub(super) endpoint: Option<HttpUrl>,
-    /// Folder of the history and the lock
+    /// Directory of the history and the lock
     #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]
     pub(super) state_dir: PathBuf,
 }

@@ -175,7 +175,7 @@ impl Work<'_> {
         Exit::Done
     }
 
-    /// Takes the cluster's lock; otherwise returns how the command ends.
+    /// Takes the cluster's lock; otherwise returns the command's exit code.
     pub(super) fn lock(&self, view: &View) -> Result<Result<Lock, Exit>, CommandError> {
         Ok(match rolling::take(view, self.door, OPERATION)? {
             Taken::Acquired(lock) => {
@@ -220,7 +220,7 @@ impl Work<'_> {
         let run = DefragRun {
             decide: &|view, member| self.decide(view, member),
             only: self.arguments.endpoint.as_ref().map(|_| own),
-            // The right to work depends on leadership here, so it must not move.
+            // Leadership stands in for the lock here, so it must not move.
             leadership_may_move: !matches!(lock, Lock::Leader),
             // Writes are blocked anyway, so clients gain nothing from a pause.
             settle: match self.arguments.recover_space {
@@ -305,7 +305,7 @@ impl Work<'_> {
         Ok(Exit::Done)
     }
 
-    /// Clears the NOSPACE alarm if every member has room again; returns false if it stays.
+    /// Clears the NOSPACE alarm if every member is below its quota again; returns false if it stays.
     pub(super) fn disarm(&self) -> Result<bool, CommandError> {
         let view = rolling::look(self.spec, self.door)?;
         if !view.has(Alarm::NoSpace) {
@@ -375,7 +375,7 @@ fn words(decision: &Decision) -> (StepStatus, &'static str, &str) {
     }
 }
 
-/// Why no member is defragmented, and whether one should be, later.
+/// Why no member is defragmented, and whether any was deferred.
 fn reasons(view: &View, decisions: &[(u64, Decision)]) -> (String, bool) {
     let why: Vec<String> = decisions
         .iter()

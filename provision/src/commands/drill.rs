@@ -19,9 +19,9 @@ use crate::spec::{ByteSize, Remote, Spec};
 
 /// The name of the log lines in the journal.
 const PHASE: &str = "drill";
-/// For the test member's log, including the part that is filled in advance.
+/// For the test member's log, including its preallocated part.
 const SPARE_ROOM: ByteSize = ByteSize::from_mib(256);
-/// Seconds after a backup by which the log archive must have passed it, besides its interval.
+/// The log archive must cover a backup within this many seconds, plus its interval.
 const ARCHIVE_DELAY_MAX: u64 = 300;
 
 #[derive(Debug, Args)]
@@ -113,7 +113,7 @@ fn try_newest(
         Some(remote) => {
             let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
             drill.origin = remote.shown();
-            // Never that of another cluster, if this one is known.
+            // If this host's cluster is known, never use another cluster's backup.
             let member = maintenance::connect(&Address::local(spec));
             let running = member.and_then(|mut member| member.position()).ok();
             let running = running.map(|it| it.filed_under());
@@ -175,9 +175,9 @@ fn try_newest(
     Ok(())
 }
 
-/// Restores a random second of those that the backup's cluster offers, and compares the result with the history of the
-/// running member, as far as that still has it. The inner result is the verdict: the second, `None` if the archive has
-/// only just begun.
+/// Restores a random restorable second of the backup's cluster, and compares the result with the running member's
+/// history, unless that is compacted. The inner result is the verdict: the second, or `None` if the archive has only
+/// just started.
 fn try_a_second(
     spec: &Spec,
     arguments: &DrillArguments,
@@ -229,7 +229,7 @@ fn try_a_second(
                 found.hash
             ))
         }
-        // A later compaction has changed or removed what could be compared.
+        // A later compaction makes the hashes incomparable.
         _ => Ok(Some(second)),
     })
 }

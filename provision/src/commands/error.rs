@@ -45,7 +45,7 @@ pub(crate) enum CommandError {
         "another provision command is changing this host; wait until it has finished (lock: {0})"
     )]
     Locked(String),
-    /// A folder is missing that every host has after its setup.
+    /// A directory that the setup creates on every host is missing.
     #[error(
         "this host is not set up: {0} is missing; run: provision bootstrap (or provision apply, which does not start the server)"
     )]

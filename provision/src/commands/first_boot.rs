@@ -11,8 +11,8 @@
 //!    on Google's machines, which have no such disk, their metadata `user-data` and `provision-token`, and their name;
 //! 4. `provision.name=` on the kernel command line, which every user of the host can read.
 //!
-//! From that disk also come root's SSH keys and the addresses of the interfaces, as Proxmox and virt-install write them.
-//! With `provision.token`, a credential or a file on that disk, the host gets its certificates.
+//! That disk also supplies root's SSH keys and the interface addresses, as Proxmox and virt-install write them. With
+//! `provision.token`, a credential or a file on that disk, the host gets its certificates.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -49,7 +49,7 @@ const SIGNER_PAUSE: Duration = Duration::from_secs(3);
 /// How often to check whether certificates were installed.
 const CERTIFICATES_POLL: Duration = Duration::from_secs(1);
 
-/// What the environment provides about this host.
+/// The identity inputs that the boot environment provides.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Said {
     credential_config: Option<String>,
@@ -68,7 +68,7 @@ struct Seed {
     network: Option<String>,
 }
 
-/// The identity that follows from it.
+/// The identity derived from the [`BootInputs`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Identity {
     /// The source, to show to the operator.
@@ -97,8 +97,8 @@ pub(crate) fn run(global: &Global, output: &Output) -> Result<Exit, CommandError
         return unconfigured("cluster.mode is not set", output);
     }
     output.progress(&format!("This host is configured by {}", identity.source));
-    // This image contains the complete configuration of one host. Everything is installed; only the server was not
-    // started before this was known.
+    // This image contains the complete configuration of one host. Everything is installed; it only remains to start the
+    // server.
     let ended = match identity.source == NOBODY && is_image_s && spec.cluster == Cluster::Single {
         true => start_as_baked(),
         false => begin(global, &said, &spec, output),
@@ -115,8 +115,7 @@ pub(crate) fn run(global: &Global, output: &Output) -> Result<Exit, CommandError
     ended
 }
 
-/// Sets up what a seed disk in cloud-init's formats says about access and network. What cannot be read is reported, and
-/// does not keep the host from its work.
+/// Applies the SSH keys and network configuration of a cloud-init seed disk. Parse errors are reported but not fatal.
 fn take_over(seed: &Seed, output: &Output) -> Result<(), HostError> {
     match seed.user_data.as_deref().map(UserData::parse) {
         Some(Ok(Some(said))) => let_in(&said.ssh_keys)?,
@@ -145,7 +144,7 @@ fn take_over(seed: &Seed, output: &Output) -> Result<(), HostError> {
     Ok(())
 }
 
-/// Adds keys to those with which root can log in.
+/// Adds keys to root's `authorized_keys`.
 fn let_in(keys: &[String]) -> Result<(), HostError> {
     let path = Path::new(paths::ROOT_KEYS);
     let mut text = std::fs::read_to_string(path).unwrap_or_default();
@@ -169,7 +168,7 @@ fn let_in(keys: &[String]) -> Result<(), HostError> {
     write(paths::ROOT_KEYS, &text, 0o600)
 }
 
-/// Records that this host of an image is a member, however it became one. Does nothing on other hosts.
+/// Marks the first boot as done, however the host became a member. Does nothing on hosts that are not from an image.
 pub(super) fn end(source: &str) -> Result<(), HostError> {
     if !Path::new(paths::FIRST_BOOT_UNIT).exists() || Path::new(paths::FIRST_BOOT_DONE).exists() {
         return Ok(());
@@ -257,7 +256,7 @@ fn get_certificates(
                 pki::join(&folder, spec, &host, &invitation, clock::unix_seconds())
             };
             match joined {
-                // The host that signs may start later than this one.
+                // The signing host may start later than this one.
                 Err(error @ PkiError::Unreached { .. }) => {
                     if error.to_string() != told {
                         told = error.to_string();
@@ -306,7 +305,7 @@ fn announce_failure(identity: &Identity, error: &CommandError) -> Result<(), Hos
     ))
 }
 
-/// The identity comes only from files that the host already has.
+/// The source label when the identity comes only from files that the host already has.
 const NOBODY: &str = "its own files";
 
 /// Derives the configuration files from what the environment provides.

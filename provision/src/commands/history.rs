@@ -1,4 +1,4 @@
-//! `provision backup history`: the changes of keys in the log archive, beyond what compactions have left.
+//! `provision backup history`: the changes of keys in the log archive, including compacted ones.
 
 use clap::Args;
 

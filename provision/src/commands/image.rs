@@ -1,4 +1,4 @@
-//! `provision image`: what runs inside a guest is done here, all else by the image builder.
+//! `provision image`: runs the in-guest subcommands itself, and delegates all others to the image builder.
 
 use std::ffi::OsString;
 use std::io::Read;
@@ -20,7 +20,7 @@ pub(crate) enum ImageCommand {
     Builder(BuilderCommand),
     /// Run the [[booted]] checks of a checks.toml on this host
     Check(CheckArguments),
-    /// Inside a guest that is being baked: take out what belongs to it alone
+    /// Inside a guest that is being baked: remove its machine-specific state
     Sysprep,
 }
 

@@ -1,4 +1,4 @@
-//! `provision join` and `provision replace`: carry out the steps of [`grow`] on this host and in its cluster.
+//! `provision join` and `provision replace`: execute the steps of [`join_cluster`] on this host and in its cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -210,9 +210,9 @@ struct RealGround<'a> {
     name: String,
     peer: String,
     membership: &'a MembershipArguments,
-    /// The member that the last look used.
+    /// The member that the last `observe` used.
     via: Option<Address>,
-    /// The cluster that the first look found.
+    /// The cluster that the first `observe` found.
     cluster_id: Option<u64>,
     checked: bool,
     has_backup: bool,
@@ -403,7 +403,7 @@ impl<'a> RealGround<'a> {
         }
     }
 
-    /// The applied indexes of this member and of the one that the command talks to.
+    /// The applied indexes of this member and of the contacted one.
     fn applied(&self) -> Option<(u64, u64)> {
         let own = Address::local(&self.prepared.configuration.spec);
         let applied =
@@ -516,7 +516,7 @@ impl Ground for RealGround<'_> {
         }
         self.hold_cluster()?;
         if next.changes_the_list() && !self.has_backup {
-            // The backup may have taken long, so look again before the next step.
+            // The backup may take long, so observe the state again before the next step.
             return self.back_up();
         }
         let began = clock::now();

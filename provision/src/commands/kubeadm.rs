@@ -1,5 +1,5 @@
-//! kubeadm's record of its cluster: after an adoption, etcd is no static pod of its own any more. As long as the record
-//! says so, `kubeadm upgrade` and `kubeadm join --control-plane` fail.
+//! kubeadm's `ClusterConfiguration`. After an adoption etcd is no longer a static pod; `kubeadm upgrade` and `kubeadm
+//! join --control-plane` fail until the configuration reflects that.
 
 use std::time::Duration;
 
@@ -12,22 +12,23 @@ const ADMIN: &str = "/etc/kubernetes/admin.conf";
 const LIMIT: Duration = Duration::from_secs(60);
 /// The API server needs some seconds to reconnect after its member has restarted.
 const RECONNECT_LIMIT: Duration = Duration::from_secs(30);
-/// The `ConfigMap` with the record.
+/// The `ConfigMap` with the `ClusterConfiguration`.
 const RECORD: &str = "kubeadm-config";
-/// The `ConfigMap` with the record from before the adoption. It is in the cluster, because any host may return last.
+/// The `ConfigMap` with the configuration from before the adoption. It is stored in the cluster, because any host may
+/// be the last to return to etcd.
 pub(super) const SAVED: &str = "kubeadm-config-before-holdfast";
 
-/// What was done with the record.
+/// The outcome of updating kubeadm's configuration.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Recorded {
     Changed,
     /// It already had that kind of etcd.
     Unchanged,
-    /// An operator must change it, because of this.
+    /// The update failed for this reason; an operator must make it.
     Not(String),
 }
 
-/// Records the members with these client URLs as an external etcd, and saves the old record.
+/// Records the members with these client URLs as an external etcd, and saves the old configuration.
 pub(super) fn record(endpoints: &[String]) -> Recorded {
     let change = || {
         let current = get(RECORD)?;
@@ -43,7 +44,7 @@ pub(super) fn record(endpoints: &[String]) -> Recorded {
     change().unwrap_or_else(Recorded::Not)
 }
 
-/// Puts the saved section `etcd` back. The rest of the record stays, as upgrades may have changed it.
+/// Restores the saved `etcd` section. The rest of the configuration stays, as upgrades may have changed it.
 pub(super) fn restore() -> Recorded {
     let change = || {
         let current = get(RECORD)?;
@@ -112,7 +113,7 @@ pub(super) fn section(endpoints: &[String]) -> String {
     )
 }
 
-/// Replaces the section `etcd`; `None` if it is about an external one already.
+/// Replaces the `etcd` section; `None` if it already describes an external etcd.
 fn with_external(configuration: &str, endpoints: &[String]) -> Option<String> {
     let (rest, old) = split(configuration);
     (!is_external(&old)).then(|| rest + &section(endpoints))
@@ -145,7 +146,7 @@ fn parse(yaml: &str) -> Result<Value, String> {
     serde_saphyr::from_str(yaml).map_err(|error| format!("it is not valid YAML: {error}"))
 }
 
-/// The section `etcd` of the `saved` record, in the API version of the `current` one.
+/// The `etcd` section of the `saved` configuration, in the API version of the `current` one.
 fn saved_section(saved: &str, current: &str) -> Result<String, String> {
     let version = |record: &Value| record["apiVersion"].as_str().unwrap_or_default().to_owned();
     let mut old = parse(saved)?;

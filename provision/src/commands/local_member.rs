@@ -35,7 +35,6 @@ pub(super) struct ServiceArguments {
     wal_dir: Option<PathBuf>,
 }
 
-/// The member of this host.
 pub(super) struct MemberHere<'a> {
     spec: &'a Spec,
     arguments: &'a ServiceArguments,
@@ -132,7 +131,7 @@ impl<'a> MemberHere<'a> {
         client.status().ok()
     }
 
-    /// The member's status in words, if it responds and has a leader.
+    /// A description of the member's status, if it responds and has a leader.
     pub(super) fn answers(&self) -> Option<String> {
         let status = self.status()?;
         let leader = status.leader_id?;

@@ -16,7 +16,7 @@ use crate::spec::HttpUrl;
 pub(crate) enum LockCommand {
     /// Show the holder; exit code 5 if there is one
     Show(Door),
-    /// Take the lock away from its holder, which then stops before the next member
+    /// Break the lock; its holder then stops before the next member
     Break(BreakArguments),
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Door {
 pub(crate) struct BreakArguments {
     #[command(flatten)]
     door: Door,
-    /// Confirm; the lock of a dead holder expires by itself within a minute
+    /// Confirm; the lock of a dead holder expires automatically within a minute
     #[arg(long)]
     yes: bool,
 }

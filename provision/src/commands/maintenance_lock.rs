@@ -9,7 +9,7 @@ use crate::host::lock;
 use crate::output::Output;
 use crate::paths;
 
-/// For a run of a timer, which another one follows.
+/// The reason for deferring a timer-triggered run; the next run retries.
 pub(super) const ANOTHER_RUNS: &str =
     "another maintenance command is running on this host; try again later";
 
@@ -43,7 +43,7 @@ fn locked(folder: &Path) -> CommandError {
     CommandError::Locked(lock_file(folder).display().to_string())
 }
 
-/// Waits for the same lock: work whose turn has come must not fail because a backup is running.
+/// Waits for the lock: a rolling operation must not fail at this host's turn because a backup is running.
 ///
 /// # Errors
 /// When the lock is still held after `limit`.
@@ -66,7 +66,7 @@ pub(super) fn await_maintenance(
     held.unwrap_or_else(|| Err(locked(folder)))
 }
 
-/// For a command whose user waits for it: another one that holds the lock is an error.
+/// Takes the lock or fails at once; for interactive commands.
 ///
 /// # Errors
 /// When another maintenance command is running.

@@ -92,7 +92,7 @@ pub(super) fn missing_folder(spec: &Spec) -> Option<String> {
     })
 }
 
-/// Replaces node exporter's file in one step, readable by all users.
+/// Atomically replaces node exporter's file, readable by all users.
 fn write(
     folder: &AbsolutePath,
     collected: &Collected,

@@ -49,7 +49,7 @@ pub(crate) enum PkiCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct IssueArguments {
-    /// The folder; created if missing
+    /// The output directory; created if missing
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// Only these certificates; defaults to all four of a host

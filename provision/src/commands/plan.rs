@@ -68,7 +68,7 @@ fn certificates(prepared: &Prepared) -> Option<Wanted> {
     pki::wanted(spec, &folder, &pki::host_name(), clock::unix_seconds())
 }
 
-/// Prints a plan; `next` is the command that carries it out.
+/// Prints a plan; `next` is the command that executes it.
 pub(super) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
     for step in &plan.steps {
         let changes = match step {

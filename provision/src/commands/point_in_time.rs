@@ -23,10 +23,10 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Enough to read the keys of a large database.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What to restore.
+/// The point in time to restore.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target {
-    /// What the cluster had when this second began.
+    /// The state at the start of this second.
     Second(u64),
     /// Everything that is archived.
     Latest,
@@ -46,10 +46,10 @@ pub(super) fn parse_time(flag: &str, text: &str) -> Result<u64, CommandError> {
     second.map_err(|what| CommandError::Usage(format!("{flag} {text}: {what}")))
 }
 
-/// What the operator has asked for.
+/// The operator's selection of backup and cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Choice<'a> {
-    /// The name of the backup to begin with.
+    /// The name of the base backup.
     pub(super) backup: Option<&'a str>,
     /// The cluster, as `backup list --remote` prints it.
     pub(super) cluster: Option<&'a str>,
@@ -111,8 +111,8 @@ impl<'a> Recovery<'a> {
         own.has_data() || self.host.incarnation.is_some() && is_written()
     }
 
-    /// The lineage to restore from: the one that is named, or this host's. A host without data takes the only other
-    /// one, unless its own `suffices`.
+    /// The lineage to restore from: the named one, or this host's. A host without data uses the only other lineage,
+    /// unless its own `suffices`.
     pub(super) fn lineage(
         &self,
         choice: Choice<'_>,
@@ -156,7 +156,7 @@ impl<'a> Recovery<'a> {
             }
             ids = with_backup;
         }
-        // A name has only the second and the revision, so two clusters can have the same.
+        // A name contains only the second and the revision, so it can occur in two clusters.
         if ids.len() > 1 {
             let own = self.repository.lineage(&self.host)?;
             if let [only] = &Vec::from_iter(ids.iter().filter(|id| own.get(id).is_some()))[..] {
@@ -176,7 +176,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// A refusal because the lineage has nothing suitable. It names the other clusters that have backups.
+    /// The error for a lineage without a suitable backup. It lists the other clusters that have backups.
     pub(super) fn refusal(&self, mut text: String, lineage: &Lineage) -> CommandError {
         let others = self.repository.others(lineage).unwrap_or_default();
         if !others.is_empty() {

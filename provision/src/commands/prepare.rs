@@ -24,7 +24,7 @@ pub(super) struct Configuration {
 }
 
 impl Configuration {
-    /// What the target should have.
+    /// The desired state of the target.
     pub(super) fn desired(&self) -> Result<Desired, RenderError> {
         Ok(render::desired(&self.spec, &self.text)?.with_pieces(&self.pieces))
     }
@@ -158,13 +158,13 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
-    /// The recorded place in a cluster.
+    /// The recorded cluster membership.
     pub(super) fn record(&self) -> Option<&ClusterRecord> {
         self.facts.state.cluster.as_ref()
     }
 }
 
-/// What this host has recorded about its cluster, whether or not systemd runs here.
+/// The configuration and the recorded cluster membership, whether or not systemd runs here.
 pub(super) fn known(global: &Global) -> Result<(Spec, Option<ClusterRecord>), CommandError> {
     let configuration = configuration(global, WhenMissing::Refuse)?;
     let root = global.root.as_deref().unwrap_or(Path::new("/"));
@@ -192,7 +192,7 @@ pub(super) fn prepare(
 }
 
 /// Locks the target against other commands that change it. From here on this command also survives the loss of its
-/// terminal: it must start again what it has stopped.
+/// terminal, because it must restart the services that it stops.
 pub(super) fn lock_host(global: &Global) -> Result<host::lock::Lock, CommandError> {
     host::outlive_terminal().map_err(host::file_error("handle", "signals"))?;
     let (lock, name) = match &global.root {

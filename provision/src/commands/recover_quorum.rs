@@ -29,7 +29,7 @@ const LIMIT: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArguments {
-    /// Print what this member has, to compare it with the other remaining members, and change nothing
+    /// Print this member's term and revision, to compare with the other remaining members, and change nothing
     #[arg(long)]
     look: bool,
     /// Print the plan and change nothing
@@ -136,7 +136,7 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-/// Prints what the operator compares between the remaining hosts.
+/// Prints the values that the operator compares between the remaining hosts.
 fn look(
     here: &MemberHere<'_>,
     arguments: &RecoverArguments,

@@ -82,7 +82,7 @@ fn finish(
     Ok(Exit::Unhealthy)
 }
 
-/// Revisions to compact to, one after the other until there is enough room. The last one keeps no history: without
+/// Revisions to compact to, one after the other until enough space is free. The last one keeps no history: without
 /// writes, every connected watcher has caught up by then.
 fn compactions(compaction: &Compaction, revision: i64) -> Vec<i64> {
     let kept = match compaction {
@@ -163,7 +163,7 @@ fn fill(member: &SeenMember, status: &MemberStatus, quota: ByteSize) -> String {
     )
 }
 
-/// What the operator can do when reclaiming space was not enough.
+/// Advice for the operator when reclaiming space was not enough.
 fn judgement(view: &View, quota: &dyn Fn(&MemberStatus) -> ByteSize) -> String {
     let full = view.members.iter().filter_map(|member| {
         let status = member.status.as_ref().ok()?;

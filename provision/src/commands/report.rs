@@ -1,4 +1,4 @@
-//! `provision report`: writes all that helps to understand a problem into one file.
+//! `provision report`: collects diagnostics into one file.
 
 use std::fmt::Write as _;
 use std::fs::OpenOptions;
@@ -18,7 +18,7 @@ use crate::host::{Child, file_error};
 use crate::output::{Output, harmless};
 use crate::paths;
 
-/// How long each part may take.
+/// Timeout for collecting each section.
 const PART_LIMIT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
@@ -34,14 +34,13 @@ pub(crate) struct ReportArguments {
     lines: u32,
 }
 
-/// A part of the report.
 struct Part {
     title: &'static str,
     source: Source,
 }
 
 enum Source {
-    /// A command of this program.
+    /// A subcommand of `provision`.
     Own(&'static [&'static str]),
     Program(&'static str, Vec<String>),
     File(&'static str),
@@ -112,7 +111,7 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-/// What is asked, the most telling first.
+/// The sections of the report, most informative first.
 fn parts(arguments: &ReportArguments) -> Vec<Part> {
     let own = |title, command| Part {
         title,
@@ -196,8 +195,8 @@ fn parts(arguments: &ReportArguments) -> Vec<Part> {
 }
 
 impl Source {
-    /// What it tells, and in a few words what went wrong, if anything did. One that fails does not end the report: it
-    /// is made when things fail.
+    /// Returns the output, and a short description of any failure. A failing source does not abort the report, which is
+    /// needed most when things fail.
     fn ask(self, this: &Path, global: &Global) -> (String, Option<String>) {
         let child = match self {
             Source::File(path) => {
@@ -233,10 +232,10 @@ impl Source {
     }
 }
 
-/// Hides what looks like a password: we write none, but people add settings to units and addresses.
+/// Redacts anything that looks like a password: we write none, but operators may add them to units and URLs.
 fn without_secrets(line: &str) -> String {
     const HIDDEN: &str = "[hidden]";
-    // Has the same length.
+    // ASCII lowercasing preserves byte offsets.
     let small = line.to_ascii_lowercase();
     let name = ["password", "passwd", "secret", "private key"]
         .into_iter()

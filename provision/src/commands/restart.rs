@@ -43,7 +43,7 @@ pub(crate) struct RestartArguments {
     /// Skip the backup
     #[arg(long)]
     no_backup: bool,
-    /// Folder of the lock
+    /// Directory of the lock
     #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]
     state_dir: PathBuf,
 }
@@ -126,7 +126,7 @@ pub(super) fn turn(
     }
 }
 
-/// Takes the lock, or returns what speaks against stopping this host's member now.
+/// Takes the lock, or returns the reasons why this host's member cannot be stopped now.
 fn attempt(
     spec: &Spec,
     door: &Address,
@@ -146,7 +146,7 @@ fn attempt(
     })
 }
 
-/// Why only the leader's host may work now, and only on reclaiming space.
+/// Explains that in a cluster that is out of space only the leader's host may work, and only to reclaim space.
 pub(super) fn without_space(view: &View) -> String {
     format!(
         "the cluster is out of space (NOSPACE) and cannot grant a lock, so space must be reclaimed first; {}",

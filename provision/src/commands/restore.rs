@@ -40,8 +40,8 @@ pub(crate) struct RestoreArguments {
     /// Restore from backup.remote
     #[arg(long)]
     remote: bool,
-    /// Restore what the cluster had when this second began, with the log archive: "10 minutes ago", 10m,
-    /// "2026-12-20 14:03:10 UTC", or "latest" for all that is archived
+    /// Restore the state at the start of this second, using the log archive: "10 minutes ago", 10m, "2026-12-20
+    /// 14:03:10 UTC", or "latest" for the end of the archive
     #[arg(long, value_name = "TIME", conflicts_with = "file")]
     at: Option<String>,
     /// Restore this cluster instead of this host's, as `provision backup list --remote` names it
@@ -75,7 +75,7 @@ struct Chosen {
     /// Part of the new cluster's token: the same on all hosts that restore the same backup.
     mark: String,
     revision: u64,
-    /// What the backup is filed under, unless it is a file.
+    /// The incarnation that the backup belongs to; `None` for `--file`.
     origin: Option<String>,
     /// Holds the snapshot if it was fetched.
     _scratch: Option<Scratch>,
@@ -360,7 +360,7 @@ fn choose(
     })
 }
 
-/// Brings the last backup before a time to that time, with the log archive.
+/// Replays the log archive onto the last backup before the target time.
 fn at_time(
     recovery: &Recovery<'_>,
     target: Target,
@@ -385,7 +385,7 @@ fn at_time(
                 format!("{} entries", replayed.entries)
             },
         ),
-        // The same on all hosts, whichever backups they begin with.
+        // The same on all hosts, whichever base backups they use.
         mark: format!("{:x}", replayed.index),
         revision: replayed.revision,
         origin: Some(origin),
@@ -427,8 +427,8 @@ fn newest(
     })
 }
 
-/// Records what the new cluster replaces, so that a second attempt finds the same backups: the cluster that this host had,
-/// or on a host without data the one that is restored.
+/// Records the new cluster's predecessor, so that a second attempt finds the same backups: this host's previous
+/// cluster, or the restored one on a host without data.
 fn record_lineage(
     spec: &Spec,
     arguments: &RestoreArguments,
@@ -436,7 +436,7 @@ fn record_lineage(
     chosen: &Chosen,
     output: &Output,
 ) {
-    // Other backups are on this host, which is record enough, and the bucket may be down.
+    // A local backup needs no such record, and the bucket may be down.
     if !(arguments.remote || arguments.at.is_some() || arguments.cluster.is_some()) {
         return;
     }

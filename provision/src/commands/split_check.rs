@@ -1,5 +1,5 @@
-//! Checks whether the cluster is still running without this host. Creating another cluster beside it would cause a
-//! split: both accept writes, and members of one report to members of the other that they were removed.
+//! Checks whether the cluster is still running without this host. Creating another cluster next to it would cause split
+//! brain: both accept writes, and members of one report to members of the other that they were removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const HEAR_LIMIT: Duration = Duration::from_secs(10);
 /// A member may have several peer URLs, and may have moved once or twice.
 const ADDRESSES_MAX: usize = 4 * MEMBERS_MAX;
 
-/// What is known about the member at a peer URL.
+/// The state of the member at a peer URL.
 enum Told {
     /// Nothing responds there.
     Nothing,
@@ -39,7 +39,7 @@ pub(super) struct NewCluster<'a> {
 }
 
 /// Queries every member behind `peers`, and the members that these know, and refuses to continue if one has a leader.
-/// The cluster `but` is allowed, unless this host has already served in it: it would forget its votes there.
+/// The cluster `allowed` is exempt, unless this host has already served in it: it would forget its votes there.
 ///
 /// # Errors
 /// When a member has a leader, or runs and its state cannot be determined.
@@ -72,7 +72,7 @@ pub(super) fn refuse_beside(
     Ok(())
 }
 
-/// Why the state of the member at `peer` forbids to continue, if it does.
+/// Why the state of the member at `peer` prevents continuing, if it does.
 fn against(
     peer: &str,
     told: &Told,

@@ -84,7 +84,7 @@ pub(crate) fn run(
     )
 }
 
-/// For example in a container, where a server may run anyway.
+/// The status on a host without systemd, such as a container, where a server may still run.
 fn without_systemd(
     global: &Global,
     arguments: &StatusArguments,

@@ -11,9 +11,9 @@ use crate::output::Output;
 use crate::spec::Spec;
 use crate::{clock, paths};
 
-/// For the member, and for the first response of the bucket.
+/// Timeout for the member, and for the first response of the bucket.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// For listing a week of segments.
+/// Long enough to list a week of segments.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The archive of an idle cluster is updated once a minute, and a takeover needs two.
 const AGE_MAX: Duration = Duration::from_secs(180);
@@ -21,7 +21,7 @@ const AGE_MAX: Duration = Duration::from_secs(180);
 /// A row: its name, and its text as `Ok` if it is healthy.
 pub(super) type Row = (&'static str, Result<String, String>);
 
-/// The rows for what is configured.
+/// The rows for the configured features.
 pub(super) fn rows(spec: &Spec) -> Vec<Row> {
     let (sender, results) = channel();
     // The store retries for minutes, so the thread may be left behind.

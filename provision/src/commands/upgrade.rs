@@ -194,7 +194,7 @@ fn end_trial(
         output.log(StepStatus::Pending, PHASE, &text, json!({}));
         return Ok(planned(Exit::ChangesPending, output));
     }
-    // Held by the run that still tries the version.
+    // A run that is still testing the version holds this lock.
     let _host = lock_host(global)?;
     let mut against = gate(&rolling::look(spec, &Address::local(spec))?, Step::Look);
     if !against.is_empty() {
@@ -216,7 +216,7 @@ fn end_trial(
     Ok(Exit::Done)
 }
 
-/// Starts a stopped server with this version. The other members lose nothing by that.
+/// Starts a stopped server with this version. It is down already, so there is no need to wait for its turn.
 fn revive(
     global: &Global,
     arguments: &UpgradeArguments,
@@ -286,7 +286,7 @@ fn refuse_failed(door: &Address, key: &str, new: &Program) -> Result<(), Command
     .into())
 }
 
-/// Exchanges one binary for another.
+/// Replaces one binary with another.
 struct Exchange<'a> {
     old: Program,
     new: Program,

@@ -24,7 +24,7 @@ use crate::plan::Goal;
 use crate::spec::{Cluster, ListedMember, Spec, Start, quorum};
 use crate::state::{ClusterRecord, RecordedMember, Stage};
 
-/// Another host of the cluster responds at once or is down.
+/// Short, because another host either responds at once or is down.
 const HEAR_LIMIT: Duration = Duration::from_millis(1500);
 /// Pause between two rounds of queries: short at first, longer after a minute, as the others may start much later.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(300);
@@ -171,7 +171,7 @@ fn others<'a>(founding: &Founding<'a>) -> Vec<&'a ListedMember> {
         .collect()
 }
 
-/// Asks the other members once, before anything is changed.
+/// Queries the other members once, before anything is changed.
 ///
 /// # Errors
 /// When the cluster already exists, or the hosts are configured for different clusters.

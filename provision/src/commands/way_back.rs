@@ -1,4 +1,4 @@
-//! The way back from holdfast to the etcd whose data it took over.
+//! Rolls back from holdfast to the etcd whose data it took over.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,24 +18,24 @@ use crate::paths;
 /// etcd, too, needs minutes to read a large log.
 const BACK_LIMIT: Duration = Duration::from_secs(600);
 
-/// What is needed to run etcd again on its data. On disk before anything is changed.
+/// The state needed to run etcd again on its data. Written to disk before anything is changed.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct WayBack {
     pub(super) keeper: Keeper,
     /// The release of that etcd; earlier releases of provision did not record it.
     #[serde(default)]
     pub(super) version: Option<String>,
-    /// With their previous owners.
+    /// The data directories, with their previous owners.
     pub(super) folders: Vec<Owned>,
 }
 
 impl WayBack {
-    /// That of a takeover which was interrupted.
+    /// The record of an interrupted takeover.
     pub(super) fn unfinished() -> Result<Option<WayBack>, HostError> {
         WayBack::read(paths::ADOPTION_FILE)
     }
 
-    /// That of the takeover which this host's member comes from.
+    /// The record of the completed takeover that created this host's member.
     pub(super) fn of_member() -> Result<Option<WayBack>, HostError> {
         WayBack::read(paths::ADOPTED_FILE)
     }
@@ -49,13 +49,13 @@ impl WayBack {
         parsed.map(Some).map_err(file_error("parse", path))
     }
 
-    /// Marks the beginning of a takeover, or of the return from one.
+    /// Marks the start of a takeover, or of its rollback.
     pub(super) fn write(&self) -> Result<(), HostError> {
         let text = serde_json::to_vec_pretty(self).expect("paths and numbers serialize");
         put(Path::new(paths::ADOPTION_FILE), &text)
     }
 
-    /// Keeps what a later return needs.
+    /// Marks the takeover as complete, and keeps the record for `adopt --back`.
     pub(super) fn finished() -> Result<(), HostError> {
         let (from, to) = (paths::ADOPTION_FILE, paths::ADOPTED_FILE);
         std::fs::rename(from, to).map_err(file_error("move", from))?;

@@ -1,4 +1,4 @@
-//! Runs the image builder, a program that hosts do not have.
+//! Runs the image builder, a binary that production hosts do not have.
 
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -11,8 +11,8 @@ pub(super) use ground::builder::{PACKAGE, PROGRAM};
 
 use super::{HostError, file_error};
 
-/// Becomes the builder beside this program, or else the one in PATH: the same process goes on with the same streams, so
-/// that its output, its exit code and what signals do are the builder's.
+/// Replaces this process (`exec`) with the builder next to this binary, or else the one in PATH, so that output, exit
+/// code and signal handling are the builder's.
 ///
 /// # Errors
 /// When there is none; otherwise this does not return.

@@ -18,7 +18,7 @@ const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// systemd's tools finish in well under a second; a busy host may need a hundred times as long.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// A program and its arguments, before the start.
+/// A builder for a child process.
 #[derive(Clone, Debug)]
 pub(crate) struct Child {
     program: Cow<'static, str>,
@@ -81,7 +81,7 @@ impl Child {
         }
     }
 
-    /// Sets another time limit than the default for systemd's tools.
+    /// Overrides the default timeout, which suits systemd's tools.
     pub(crate) fn limit(mut self, limit: Duration) -> Child {
         self.limit = limit;
         self
@@ -124,7 +124,7 @@ impl Child {
         self
     }
 
-    /// Runs it and requires exit code 0.
+    /// Runs the command and requires exit code 0.
     ///
     /// # Errors
     /// When it cannot be started, times out, or returns another exit code than 0.
@@ -137,7 +137,7 @@ impl Child {
         }
     }
 
-    /// Runs it and accepts any exit code.
+    /// Runs the command and accepts any exit code.
     ///
     /// # Errors
     /// When it cannot be started or times out.

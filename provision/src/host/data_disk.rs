@@ -56,8 +56,7 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
 }
 
 /// Grows the data partition, if there is one, and the file system to the size of the disk; both may be in use. Returns
-/// a
-/// description of the changes.
+/// a description of the changes.
 ///
 /// # Errors
 /// When the partition or the file system cannot be grown.
@@ -113,7 +112,7 @@ fn make(disk: &DataDisk) -> Result<(), HostError> {
     Ok(())
 }
 
-/// Whether the device contains no recognisable or other data.
+/// Whether the device has no signature that `blkid` knows, and starts with zeros.
 fn is_blank(device: &Path) -> Result<bool, HostError> {
     // The partition's entry in the partition table says nothing about its contents.
     let known = Child::new("blkid")

@@ -17,7 +17,7 @@ use crate::paths;
 
 /// The static pod manifest that kubeadm writes for kubelet.
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
-/// The condition is never true.
+/// A drop-in that blocks a unit: its condition is never true.
 const BARRIER: &str = "\
 # Written by provision adopt: holdfast.service runs on this etcd's data. To return to etcd: provision adopt --back
 [Unit]
@@ -33,16 +33,15 @@ const END_LIMIT: Duration = Duration::from_secs(180);
 pub(crate) struct RunningEtcd {
     pub(crate) process: Process,
     pub(crate) keeper: Keeper,
-    /// Its process id.
     pub(crate) number: u32,
 }
 
-/// What would restart it.
+/// The supervisor that would restart an etcd.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Keeper {
     Unit(String),
     StaticPod,
-    /// Nothing: it was started by hand or by a script.
+    /// None: it was started manually or by a script.
     Hand(Box<Started>),
 }
 
@@ -120,7 +119,7 @@ impl RunningEtcd {
         })
     }
 
-    /// Stops it, for now and for every boot.
+    /// Stops it and disables it at boot.
     ///
     /// # Errors
     /// When it cannot be stopped or disabled.
@@ -139,7 +138,7 @@ fn await_end(number: u32, otherwise: &str) -> Result<(), HostError> {
 }
 
 impl Keeper {
-    /// Stops the etcd, for now and for every boot; `number` is its process, if it runs.
+    /// Stops the etcd and disables it at boot; `pid` is its process, if it runs.
     ///
     /// # Errors
     /// When it cannot be stopped or disabled.
@@ -208,7 +207,7 @@ impl std::fmt::Display for Keeper {
 }
 
 impl Started {
-    /// Its terminal is gone, so systemd runs it until the next boot.
+    /// Starts the process again as a transient systemd unit, because its terminal is gone.
     fn again(&self) -> Result<(), HostError> {
         // Escape `$`, because systemd expands variables.
         let plain = |text: &str| text.replace('$', "$$");
@@ -230,7 +229,7 @@ impl Started {
     }
 }
 
-/// What a process belongs to.
+/// The kind of cgroup that a process runs in.
 #[derive(Debug, PartialEq, Eq)]
 enum Place {
     Unit(String),
@@ -238,7 +237,7 @@ enum Place {
     Nowhere,
 }
 
-/// Determines this from the process's cgroups, in the format of `/proc/PID/cgroup`.
+/// Classifies a process by its cgroups, in the format of `/proc/PID/cgroup`.
 ///
 /// # Errors
 /// When the process runs in a container, whose paths differ from the host's.
@@ -268,7 +267,8 @@ fn barrier(unit: &str) -> PathBuf {
         .join("50-holdfast.conf")
 }
 
-/// Keeps whoever enables or starts the unit again from running etcd on the data: systemd then skips it.
+/// Installs a drop-in that makes systemd skip the unit, so that etcd does not run on the data even if it is enabled or
+/// started again.
 fn bar(unit: &str) -> Result<(), HostError> {
     let path = barrier(unit);
     let folder = path.parent().expect("it is in the unit's folder");
@@ -286,7 +286,7 @@ fn unbar(unit: &str) -> Result<(), HostError> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         removed => removed.map_err(file_error("remove", path.display()))?,
     }
-    // Others may have files in the folder.
+    // The directory may contain other drop-ins.
     let _ = std::fs::remove_dir(path.parent().expect("it is in the unit's folder"));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What Google's cloud tells a machine at its first boot: Debian's images there have no cloud-init that would hear it.
+//! Reads the first-boot seed from Google Compute Engine's metadata service: Debian's images there have no cloud-init.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,25 +8,25 @@ use hyper::Method;
 use super::{HostError, file_error};
 use crate::net::{Listener, Question};
 
-/// The file that tells on whose hardware a machine runs.
+/// The DMI product name, which identifies the platform.
 const PRODUCT: &str = "/sys/class/dmi/id/product_name";
 const GOOGLES: &str = "Google Compute Engine";
-/// Exists in containers, which are not the machine on whose hardware they run.
+/// Exists in containers, which must not use their host's metadata.
 const CONTAINER: &str = "/run/systemd/container";
 const ADDRESS: (&str, u16) = ("169.254.169.254", 80);
-/// The service runs on the machine's own host.
+/// Short, because the service runs on the instance's hypervisor.
 const LIMIT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 256 << 10;
-/// The name of the machine, and where its own metadata are.
+/// The paths of the instance name and of its custom metadata.
 const NAME: &str = "/computeMetadata/v1/instance/name";
 const ATTRIBUTES: &str = "/computeMetadata/v1/instance/attributes";
 const HEADER: (&str, &str) = ("metadata-flavor", "Google");
 const ABSENT: u16 = 404;
 
-/// What a machine was told.
+/// The instance metadata used at the first boot.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct GoogleSeed {
-    /// Its name.
+    /// The instance name.
     pub(crate) name: Option<String>,
     /// The metadata `user-data`.
     pub(crate) user_data: Option<String>,
@@ -34,7 +34,7 @@ pub(crate) struct GoogleSeed {
     pub(crate) token: Option<String>,
 }
 
-/// What this machine was told; `None` if it is not one of Google's.
+/// Reads this instance's metadata; `None` outside Google Compute Engine.
 ///
 /// # Errors
 /// When the metadata service does not respond, as before the network is up.
@@ -80,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers as Google's service does, with this `user-data`.
+    /// Starts a fake metadata service with this `user-data`.
     fn service(user_data: &'static str) -> u16 {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
         let port = listener.local_addr().expect("an address").port();

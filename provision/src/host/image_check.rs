@@ -1,4 +1,4 @@
-//! Looks whether this host is as the `[[booted]]` checks of an image want it.
+//! Runs the `[[booted]]` checks of an image on this host.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -8,12 +8,12 @@ use ground::checks::{Check, Entry, Place, Verdict};
 
 use super::Child;
 
-/// Output of a command that a verdict shows.
+/// How much of a command's output a verdict shows.
 const SHOWN_CHARACTERS_MAX: usize = 300;
-/// Last lines of a failed command that it shows.
+/// How many final lines of a failed command a verdict shows.
 const SHOWN_LINES_MAX: usize = 30;
 
-/// Looks whether a check is true of this host.
+/// Runs one check on this host.
 pub(crate) fn image_verdict(check: &Check) -> Verdict {
     check.verdict(match check {
         Check::Entry(check) => check.look(&ThisHost),

@@ -1,4 +1,4 @@
-//! Configuration management that would start an adopted etcd again, or take its data back.
+//! Detects configuration management tools that would restart an adopted etcd, or chown its data back.
 
 use std::path::Path;
 
@@ -8,13 +8,13 @@ use super::{Child, Keeper};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Manager {
     pub(crate) name: &'static str,
-    /// What shows that it is at work here.
+    /// The file or marker that indicates its presence.
     evidence: &'static str,
     /// What to change in its configuration.
     pub(crate) advice: &'static str,
 }
 
-/// Agents that run by themselves, with the file that each needs.
+/// Tools with an agent, each identified by its configuration file.
 const AGENTS: [Manager; 5] = [
     Manager {
         name: "Chef",
@@ -43,7 +43,7 @@ const AGENTS: [Manager; 5] = [
     },
 ];
 
-/// It has no agent, but marks the files that it writes.
+/// Ansible has no agent, but marks the files that it writes.
 const ANSIBLE: Manager = Manager {
     name: "Ansible",
     evidence: "Ansible managed",

@@ -1,8 +1,7 @@
 //! The target: how to query it, and the only ways to change it.
 //!
 //! [`Host`] has two implementations: [`RealHost`] (a live machine, or a directory tree) and the fake of the tests.
-//! Every
-//! change is one call, so that a test can simulate a power failure between any two.
+//! Every change is one call, so that a test can simulate a power failure between any two.
 
 mod account;
 mod builder;
@@ -127,7 +126,7 @@ pub(crate) enum UnitAction {
 }
 
 impl UnitAction {
-    /// The word of systemctl.
+    /// The systemctl verb.
     pub(crate) fn verb(self) -> &'static str {
         match self {
             UnitAction::Enable => "enable",
@@ -144,7 +143,7 @@ impl UnitAction {
     }
 }
 
-/// What issues certificates.
+/// A callback that issues certificates.
 pub(crate) type Make<'a> = &'a dyn Fn() -> Result<(), Box<dyn Error + Send + Sync>>;
 
 /// A target that can be queried and changed.
@@ -182,8 +181,7 @@ pub(crate) trait Host {
     /// Makes systemd reload all units.
     fn reload_manager(&mut self) -> Result<(), HostError>;
     /// Enables, disables, starts, restarts or stops a unit. Starting does not wait for readiness; systemd notices
-    /// enabled and
-    /// disabled units at the next reload.
+    /// enabled and disabled units at the next reload.
     fn act_on_unit(&mut self, name: &str, action: UnitAction) -> Result<(), HostError>;
     /// Applies the kernel settings in a sysctl.d file.
     fn set_kernel_settings(&mut self, sysctl_file: &str) -> Result<(), HostError>;
@@ -222,13 +220,13 @@ pub(crate) enum HostError {
         "the credential {0} does not exist; store it in /etc/credstore/{0} (mode 0600). If it is encrypted in /etc/credstore.encrypted, only the unit can read it: systemctl start holdfast-backup.service"
     )]
     NoCredential(String),
-    /// Hosts need no image builder.
+    /// The image builder is not installed; production hosts do not need it.
     #[error(
         "{program}, which bakes images and tests them, is neither beside this program nor in PATH; install the Debian package {package}, or in a checkout of the sources run: cargo build -p {program}",
         program = builder::PROGRAM, package = builder::PACKAGE
     )]
     NoImageBuilder,
-    /// Only a guest that is being baked is emptied.
+    /// Sysprep runs only in a guest that is being baked.
     #[error(
         "refused: this empties logs, keys and identity of the host it runs on, and {0} does not say that the host is being baked"
     )]

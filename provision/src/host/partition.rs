@@ -45,7 +45,7 @@ pub(super) fn grow_partition(device: &Path) -> Result<bool, HostError> {
     Ok(true)
 }
 
-/// Reads the partition from its folder `known` in sysfs; `None` if it cannot grow.
+/// Reads the partition from its directory in sysfs; `None` if it cannot grow.
 fn look(known: &Path) -> Result<Option<Growing>, HostError> {
     if !known.join("partition").exists() {
         return Ok(None);

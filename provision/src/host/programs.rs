@@ -1,5 +1,4 @@
-//! The program that the server's unit runs. The program of the package or image is never overwritten: another version
-//! is
+//! The binary that the server's unit runs. The binary of the package or image is never overwritten: another version is
 //! stored separately, and a drop-in of the unit selects it. So a rollback is possible before a new version is tried,
 //! also on hosts with a read-only `/usr`.
 
@@ -10,10 +9,10 @@ use crate::paths;
 use crate::paths::SERVER_UNIT;
 use crate::state::Sha256Hex;
 
-/// Exists where the kernel enforces SELinux's rules, or reports what breaks them.
+/// Exists if SELinux is enforcing or permissive.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
 
-/// A version of the server's program.
+/// A version of the server binary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Program {
     pub(crate) path: PathBuf,
@@ -22,7 +21,7 @@ pub(crate) struct Program {
     pub(crate) version: String,
 }
 
-/// With SELinux, systemd starts only what has the label of programs, and files in this folder have that of data.
+/// Labels a binary `bin_t`: with SELinux, systemd does not execute files with this directory's default data label.
 fn label(program: &Path) -> Result<(), HostError> {
     if Path::new(SELINUX).exists() {
         let child = Child::new("chcon").arg("--type=bin_t").arg(program);
@@ -32,7 +31,7 @@ fn label(program: &Path) -> Result<(), HostError> {
 }
 
 impl Program {
-    /// Reads the program at `path`, which must run on this host.
+    /// Reads the binary at `path`, which must run on this host.
     ///
     /// # Errors
     /// When it cannot be read or does not report its version.
@@ -48,7 +47,7 @@ impl Program {
         })
     }
 
-    /// The program of the running server, even if its file has been replaced since; `None` if the service does not run.
+    /// The binary of the running server, even if its file has been replaced since; `None` if the service does not run.
     ///
     /// # Errors
     /// When systemd cannot be queried, or the program cannot be read.
@@ -87,11 +86,11 @@ impl Program {
         Program::at(&to)
     }
 
-    /// Returns the program at a path that a unit can use: the package's or image's own path, or a copy of any other
-    /// program.
+    /// Returns the binary at a path that a unit can use: the package's or image's own path, or a copy of any other
+    /// binary.
     ///
     /// # Errors
-    /// As [`Program::keep`].
+    /// As [`ServerBinary::store_copy`].
     pub(crate) fn in_place(self) -> Result<Program, HostError> {
         match self.path == Path::new(paths::SERVER_BINARY) {
             true => Ok(self),
@@ -113,7 +112,7 @@ impl Program {
     }
 
     /// Selects it for the unit until the next boot. If the trial is interrupted, the host boots with the previous
-    /// program.
+    /// binary.
     ///
     /// # Errors
     /// When the drop-in cannot be written, or systemd cannot reload.
@@ -122,7 +121,7 @@ impl Program {
         systemd::reload()
     }
 
-    /// Whether the unit runs a program on trial.
+    /// Whether the unit runs a binary on trial.
     pub(crate) fn is_on_trial() -> bool {
         Path::new(paths::TRIAL_DROP_IN).exists()
     }
@@ -156,7 +155,7 @@ fn drop_in(program: &Path) -> String {
     )
 }
 
-/// Removes the stored programs that are not in `kept`.
+/// Removes the stored binaries that are not in `kept`.
 ///
 /// # Errors
 /// When the folder cannot be read, or one cannot be removed.

@@ -104,9 +104,8 @@ impl RealHost {
 
     /// Translates a path on the target into a path on this machine.
     ///
-    /// In a tree, a parent folder may be a link. A link that leads out of the tree is rejected, because writing there
-    /// would
-    /// change the machine that builds the image.
+    /// In a tree, a parent directory may be a link. A link that leads out of the tree is rejected, because writing
+    /// there would change the machine that builds the image.
     fn locate(&self, path: &str) -> Result<PathBuf, HostError> {
         let Target::Tree(root) = &self.target else {
             return Ok(PathBuf::from(path));

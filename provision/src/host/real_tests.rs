@@ -1,4 +1,4 @@
-//! Plans carried out on a real directory tree, with systemd's own tools.
+//! Plans executed on a real directory tree, with systemd's own tools.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! The tools that come with the server: `holdfast snapshot`, `check`, `hashkv`.
 //!
-//! So the program that has to start with a backup or data directory also verifies it.
+//! This way the binary that has to start from a backup or data directory also verifies it.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -98,14 +98,14 @@ impl LogSources {
     }
 }
 
-/// What `holdfast snapshot history` is asked. Times are in seconds since 1970.
+/// The arguments of `holdfast snapshot history`. Times are in seconds since 1970.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ChangesOf<'a> {
     pub(crate) key: &'a str,
     /// All keys that begin with `key`.
     pub(crate) is_prefix: bool,
     pub(crate) since: u64,
-    /// `None` for all that the log has.
+    /// `None` for the end of the log.
     pub(crate) until: Option<u64>,
     pub(crate) in_json: bool,
 }
@@ -238,7 +238,7 @@ impl ServerTool {
         Ok(told.level)
     }
 
-    /// Brings a backup to a later second or to the end of the log, as the new backup `output`.
+    /// Replays the log onto a backup, up to a given second or to its end, and writes the new backup `output`.
     ///
     /// # Errors
     /// When entries are missing, something is damaged, or the tool cannot be run.
@@ -278,7 +278,7 @@ impl ServerTool {
         Ok(child.args(["--", wanted.key]).succeed()?.output)
     }
 
-    /// Runs `holdfast undo` towards a snapshot, on the operator's terminal and with their `ETCDCTL_USER`. Returns its exit
+    /// Runs `holdfast undo --from-snapshot` on the operator's terminal and with their `ETCDCTL_USER`. Returns its exit
     /// code.
     ///
     /// # Errors

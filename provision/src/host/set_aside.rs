@@ -14,9 +14,6 @@ pub(crate) fn is_set_aside(name: &str) -> bool {
 
 /// Renames `folder` to `FOLDER.removed-SECONDS`. A mount point cannot be renamed: then its contents are moved to
 /// `INNER.removed-SECONDS` inside it. Returns the new path; `None` if there was nothing to move.
-///
-/// # Errors
-/// When the file system returns an error.
 pub(crate) fn set_aside(
     folder: &Path,
     inner: &str,

@@ -1,5 +1,4 @@
-//! The last step of a bake, inside the guest: takes out what belongs to this one guest and must not
-//! be in an image.
+//! The last step of an image build, run inside the guest: removes instance-specific state.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -8,17 +7,16 @@ use std::path::{Path, PathBuf};
 use super::{Child, HostError, file_error};
 use crate::paths::{FIRST_BOOT_UNIT, SERVER_UNIT};
 
-/// Whoever bakes makes this file; it is gone with the guest's memory. Without it nothing is
-/// emptied.
+/// Created by the image builder on a tmpfs, so it vanishes at shutdown. Nothing is removed unless it exists.
 const BAKE_MARK: &str = "/run/provision/bake";
 
-/// Services that would write their state again while the guest shuts down, where they are there.
+/// Services to stop, if installed, because they would rewrite their state at shutdown.
 const STOPPED: [&str; 2] = ["chrony.service", "systemd-random-seed.service"];
 const UNIT_DIR: &str = "/usr/lib/systemd/system";
-/// Images of clouds begin with one that asks its cloud for keys and a name at the first boot.
+/// Cloud base images include cloud-init, which fetches keys and a hostname at first boot.
 const CLOUD_INIT: &str = "/usr/bin/cloud-init";
 
-/// Files and folders that go.
+/// Files and directories to remove.
 const REMOVED: [&str; 10] = [
     "/root/.ssh",
     "/root/.bash_history",
@@ -32,7 +30,7 @@ const REMOVED: [&str; 10] = [
     "/etc/.pwd.lock",
 ];
 
-/// Folders that lose their files and keep their folders, whose owners and modes packages have set.
+/// Directories whose files are removed. Subdirectories stay, because packages set their owners and modes.
 const EMPTIED: [&str; 5] = [
     "/var/lib/apt/lists",
     "/var/cache/apt",
@@ -41,14 +39,14 @@ const EMPTIED: [&str; 5] = [
     "/var/backups",
 ];
 
-/// Folders that lose all, save what running services hold open until they stop.
+/// Directories that are emptied, except for the private directories of running services.
 const SWEPT: [&str; 2] = ["/tmp", "/var/tmp"];
 const HELD_BY_SERVICES: &str = "systemd-private-";
 
-/// Empties the guest that is being baked.
+/// Removes instance-specific state from the guest being baked.
 ///
 /// # Errors
-/// On a host that is not being baked, which keeps all it has; or when something cannot be taken out.
+/// When a removal fails, or the host is not being baked; in that case nothing is removed.
 pub(crate) fn empty_baked_guest() -> Result<(), HostError> {
     if !Path::new(BAKE_MARK).exists() {
         return Err(HostError::NotBaked(BAKE_MARK));
@@ -61,13 +59,13 @@ pub(crate) fn empty_baked_guest() -> Result<(), HostError> {
     if Path::new(CLOUD_INIT).exists() {
         Child::new(CLOUD_INIT).args(["clean", "--logs"]).succeed()?;
     }
-    // Who the host is must be known before its server starts.
+    // The host's identity must be set before its server starts.
     if Path::new(FIRST_BOOT_UNIT).exists() {
         Child::new("systemctl")
             .args(["--no-pager", "disable", SERVER_UNIT])
             .succeed()?;
     }
-    // From here on the journal lies in memory.
+    // From here on the journal is kept in memory.
     Child::new("journalctl").arg("--relinquish-var").succeed()?;
     for path in REMOVED {
         remove(Path::new(path))?;
@@ -129,7 +127,7 @@ fn remove_files(folder: &Path) -> Result<(), HostError> {
     Ok(())
 }
 
-/// Removes a file, or a folder with all that is in it, unless it is gone already.
+/// Removes a file or a directory tree, if it exists.
 fn remove(path: &Path) -> Result<(), HostError> {
     let removed = match path.is_dir() && !path.is_symlink() {
         true => fs::remove_dir_all(path),

@@ -84,9 +84,8 @@ pub(super) fn reload() -> Result<(), HostError> {
     Ok(())
 }
 
-/// Passes only the file name, which is looked up in the target's sysusers.d folders: a full path would be opened
-/// outside
-/// the tree.
+/// Passes only the file name, which is looked up in the target's sysusers.d directories: a full path would be opened
+/// outside the tree.
 pub(super) fn create_accounts(target: &Target, sysusers_file: &str) -> Result<(), HostError> {
     let name = sysusers_file.rsplit('/').next().unwrap_or(sysusers_file);
     let child = Child::new("systemd-sysusers");

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{HostError, file_error, sync_parent};
 
-/// No folder of a member is this deep.
+/// Deeper than any member's data directory.
 const DEPTH_MAX: usize = 16;
 
 /// Copies a folder with all its files, and syncs them. The copy gets the owner and mode of this process; a restore must
@@ -43,9 +43,6 @@ fn copy_below(from: &Path, to: &Path, depth: usize) -> Result<(), HostError> {
 }
 
 /// Changes the owner of a folder and its contents to the owner of `like`.
-///
-/// # Errors
-/// When an owner cannot be set.
 pub(crate) fn give_to_owner_of(path: &Path, like: &Path) -> Result<(), HostError> {
     let owner = std::fs::metadata(like).map_err(file_error("access", like.display()))?;
     give(path, owner.uid(), owner.gid(), DEPTH_MAX)
@@ -61,8 +58,6 @@ pub(crate) struct Owned {
 }
 
 impl Owned {
-    /// # Errors
-    /// When the metadata of the folder or of a parent cannot be read.
     pub(crate) fn look(path: &Path) -> Result<Owned, HostError> {
         let metadata =
             |path: &Path| std::fs::metadata(path).map_err(file_error("access", path.display()));
@@ -82,18 +77,12 @@ impl Owned {
     }
 
     /// Changes the owner of the whole folder. The new owner can traverse the parent folders, but not list them.
-    ///
-    /// # Errors
-    /// When an owner or a mode cannot be set.
     pub(crate) fn give(&self, (user, group): (u32, u32)) -> Result<(), HostError> {
         self.open(0o011)?;
         give(&self.path, user, group, DEPTH_MAX)
     }
 
     /// Restores the original owner and modes.
-    ///
-    /// # Errors
-    /// When an owner or a mode cannot be set.
     pub(crate) fn give_back(&self) -> Result<(), HostError> {
         give(&self.path, self.ids.0, self.ids.1, DEPTH_MAX)?;
         self.open(0)
@@ -137,7 +126,7 @@ fn entries(folder: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
 /// Exchanges `new` and `old` atomically; if `old` does not exist, renames `new` to `old`.
 ///
 /// # Errors
-/// When the file system returns an error; both then keep their places.
+/// When the file system returns an error; neither path has then moved.
 pub(crate) fn exchange(new: &Path, old: &Path) -> Result<(), HostError> {
     let done = match old.try_exists() {
         Ok(true) => renameat2(AT_FDCWD, new, AT_FDCWD, old, RenameFlags::RENAME_EXCHANGE)
@@ -151,9 +140,6 @@ pub(crate) fn exchange(new: &Path, old: &Path) -> Result<(), HostError> {
 }
 
 /// The total size of all files in a folder.
-///
-/// # Errors
-/// When it cannot be read.
 pub(crate) fn tree_bytes(path: &Path) -> Result<u64, HostError> {
     fn below(path: &Path, depth: usize) -> Result<u64, HostError> {
         let mut bytes = 0;

@@ -11,13 +11,13 @@ use crate::member::{
 };
 use crate::spec::{HttpUrl, Spec};
 
-/// Which members to query, and the time limit.
+/// Which members to query, and the timeout.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asking<'a> {
     pub(crate) spec: &'a Spec,
     /// Peer URLs of the other members that this host knows of.
     pub(crate) peers: &'a [HttpUrl],
-    /// The time limit for each member.
+    /// The timeout for each member.
     pub(crate) limit: Duration,
 }
 
@@ -52,7 +52,7 @@ impl Asking<'_> {
             .map_err(|it| brief(&it))
     }
 
-    /// The list of members from other members; otherwise the reason for each that did not provide it.
+    /// The member list from the first peer that provides it; otherwise each peer's error.
     fn listed_elsewhere(self) -> Result<Vec<PeerMember>, Vec<MemberGlance>> {
         let heard = at_once(self.peers, |peer| {
             let address = peer_address(self.spec, peer.clone());
@@ -107,7 +107,7 @@ impl Asking<'_> {
     }
 }
 
-/// Calls `ask` for all in parallel, so that one without a response does not delay the others.
+/// Calls `query` on all items in parallel, so that an unresponsive member does not delay the others.
 fn at_once<T: Sync, R: Send>(all: &[T], ask: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let ask = &ask;
     std::thread::scope(|scope| {

@@ -61,7 +61,7 @@ pub(crate) enum BackupGlance {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateGlance {
     pub(crate) role: String,
-    /// Seconds since 1970, or why it is unknown.
+    /// The expiry time in Unix seconds, or why it is unknown.
     pub(crate) ends: Result<i64, String>,
 }
 

@@ -43,7 +43,7 @@ const TRAILER_BYTES: usize = 32;
 const PAGE_ALIGNMENT: u64 = 512;
 /// Space that must be free in addition to the database's size.
 const SPARE_ROOM: ByteSize = ByteSize::from_mib(16);
-/// A backup that does not record when it was complete may have entries from this many seconds after its name.
+/// A backup without a completion time may contain entries up to this many seconds after the time in its name.
 const SAVING_TAKES: u64 = 5;
 /// Size of a read.
 const READ_BYTES: usize = 1 << 20;
@@ -80,7 +80,7 @@ pub(crate) struct Created {
     pub(crate) took: Duration,
 }
 
-/// What was recorded when the backup was opened and hashed.
+/// Metadata recorded when the backup was verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Meta {
     pub(crate) schema: u32,
@@ -91,7 +91,7 @@ pub(crate) struct Meta {
     /// 16 hexadecimal digits; absent if the member had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) incarnation: Option<String>,
-    /// What the earlier incarnations on this host are filed under.
+    /// The storage keys of this host's earlier incarnations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) predecessors: Vec<String>,
     /// The snapshot has no entry from after this second, on the clock of the cluster.
@@ -99,12 +99,12 @@ pub(crate) struct Meta {
     pub(crate) completed: Option<u64>,
     pub(crate) member_id: String,
     pub(crate) server_version: String,
-    /// Of the snapshot file, including its trailer.
+    /// Size of the snapshot file, including its trailer.
     pub(crate) size: u64,
-    /// Of the snapshot file.
+    /// Hash of the snapshot file.
     pub(crate) sha256: Sha256Hex,
     pub(crate) revision: u64,
-    /// An entry of the log that the snapshot has; it may have later ones. Absent in backups without it.
+    /// A log index that the snapshot includes; it may include later entries too. Not all backups record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) log_index: Option<u64>,
     /// Number of pairs in all buckets and the hash over them, as reported by `holdfast snapshot status`.
@@ -120,7 +120,7 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
-    /// The name of its directory in a bucket, and of that of its log archive.
+    /// The name of its directory in a bucket, and of its log archive's directory.
     pub(crate) fn filed_under(&self) -> String {
         match &self.incarnation {
             Some(incarnation) => format!("{}-{incarnation}", self.cluster_id),
@@ -207,7 +207,7 @@ pub(crate) fn create(
     let path = folder.join(name.to_string());
     let part = folder.join(format!("{name}{PART}"));
     let filled = make_folder(&part).and_then(|()| {
-        // At once: if root's run is interrupted here, the timer's user must be able to remove the folder.
+        // Do this first: if a run as root is interrupted here, the timer's user must be able to remove the directory.
         give_to_owner_of(&part, folder)?;
         let snapshot = part.join(SNAPSHOT);
         let (size, sha256) = stream(client, &snapshot, making)?;
@@ -445,9 +445,6 @@ pub(super) fn check_room(folder: &Path, size: ByteSize) -> Result<(), Maintenanc
 }
 
 /// The backups in `folder`, the newest last.
-///
-/// # Errors
-/// When the folder cannot be read.
 pub(crate) fn list(folder: &Path) -> Result<Vec<BackupInfo>, MaintenanceError> {
     let mut names: Vec<BackupName> = file_names(folder)?
         .iter()
@@ -459,10 +456,7 @@ pub(crate) fn list(folder: &Path) -> Result<Vec<BackupInfo>, MaintenanceError> {
     Ok(names.into_iter().map(|name| info(folder, name)).collect())
 }
 
-/// What the newest verified backup in `folder` is filed under.
-///
-/// # Errors
-/// When the folder cannot be read.
+/// The storage key of the newest verified backup in `dir`.
 pub(crate) fn cluster_of_newest(folder: &Path) -> Result<Option<String>, MaintenanceError> {
     let backups = list(folder)?;
     let newest = backups.iter().rev().find_map(BackupInfo::verified_meta);
@@ -590,11 +584,8 @@ pub(super) fn hash_file(path: &Path) -> std::io::Result<Sha256Hex> {
     }
 }
 
-/// Removes the backups that `retention` does not keep, oldest first; never the last verified one, nor one that the
-/// log archive has `needed`. With `only_named`, removes nothing and only returns the names.
-///
-/// # Errors
-/// When the folder cannot be read or a backup cannot be removed.
+/// Removes the backups that `retention` does not keep, oldest first; never the last verified one, nor those in
+/// `needed`, which the log archive depends on. With `dry_run`, removes nothing and only returns the names.
 pub(crate) fn prune(
     folder: &Path,
     retention: Retention,

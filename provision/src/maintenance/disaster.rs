@@ -96,7 +96,7 @@ pub(crate) fn replace_by_backup(
         },
         deadline.remaining(),
     )?;
-    // 2. Check it, and give it to the member's user.
+    // 2. Check it, and change its owner to the member's user.
     let checked = tool.check(&restored, restored_wal.as_deref(), deadline.remaining())?;
     give_to_owner_of(&restored, data)?;
     if let (Some(restored_wal), Some(wal)) = (&restored_wal, wal) {

@@ -46,23 +46,17 @@ pub(crate) struct LastDrill {
     pub(crate) hash: u32,
     #[serde(default)]
     pub(crate) took_ms: u64,
-    /// The second that was brought back with the log archive.
+    /// The point in time that was restored from the log archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) second: Option<u64>,
 }
 
 /// The last drill; `None` before the first.
-///
-/// # Errors
-/// When the file at `path` cannot be read or is damaged.
 pub(crate) fn last_drill(path: &Path) -> Result<Option<LastDrill>, MaintenanceError> {
     read_history(path)
 }
 
 /// Records a drill.
-///
-/// # Errors
-/// When the file at `path` cannot be written.
 pub(crate) fn remember_drill(path: &Path, drill: &LastDrill) -> Result<(), MaintenanceError> {
     let mut bytes = serde_json::to_vec_pretty(drill).expect("strings and numbers serialize");
     bytes.push(b'\n');
@@ -97,9 +91,6 @@ impl Scratch {
     }
 
     /// Removes the files of an interrupted drill.
-    ///
-    /// # Errors
-    /// When it cannot be removed.
     pub(crate) fn clear(path: &Path) -> Result<(), MaintenanceError> {
         match std::fs::remove_dir_all(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -125,7 +116,7 @@ impl Drop for Scratch {
 /// is the verdict.
 ///
 /// # Errors
-/// When the drill could not be carried out.
+/// When the drill could not be run.
 pub(crate) fn drill(
     scratch: &Scratch,
     snapshot: &Path,

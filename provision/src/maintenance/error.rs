@@ -6,7 +6,6 @@ use crate::host::{HostError, ToolError};
 use crate::member::MemberError;
 use crate::store::StoreError;
 
-/// Why maintenance failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MaintenanceError {
     #[error(transparent)]

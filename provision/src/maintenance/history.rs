@@ -41,7 +41,7 @@ impl LastDefrag {
 /// The state of the log archive, as this host last saw it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ArchiveState {
-    /// When it looked.
+    /// When the archive was last checked.
     pub(crate) unix_seconds: u64,
     /// How long entries have been missing, or the archiver has been failing.
     pub(crate) behind_seconds: u64,
@@ -52,18 +52,12 @@ pub(crate) struct ArchiveState {
     pub(crate) problem: Option<String>,
 }
 
-/// The state of the log archive; `None` before the first look.
-///
-/// # Errors
-/// When the file at `path` cannot be read or is damaged.
+/// The state of the log archive; `None` before the first check.
 pub(crate) fn archive_state(path: &Path) -> Result<Option<ArchiveState>, MaintenanceError> {
     read_history(path)
 }
 
 /// Records the state of the log archive.
-///
-/// # Errors
-/// When the file at `path` cannot be written.
 pub(crate) fn remember_archive(path: &Path, state: &ArchiveState) -> Result<(), MaintenanceError> {
     let bytes = serde_json::to_vec(state).expect("strings and numbers serialize");
     let ownership = Ownership::of_the_folder(path, 0o640)?;
@@ -71,17 +65,11 @@ pub(crate) fn remember_archive(path: &Path, state: &ArchiveState) -> Result<(), 
 }
 
 /// The last defragmentation; `None` before the first.
-///
-/// # Errors
-/// When the file at `path` cannot be read or is damaged.
 pub(crate) fn last_defrag(path: &Path) -> Result<Option<LastDefrag>, MaintenanceError> {
     read_history(path)
 }
 
 /// Records a defragmentation.
-///
-/// # Errors
-/// When the file at `path` cannot be written.
 pub(crate) fn remember_defrag(path: &Path, defrag: LastDefrag) -> Result<(), MaintenanceError> {
     let mut bytes = serde_json::to_vec_pretty(&defrag).expect("numbers always serialize");
     bytes.push(b'\n');

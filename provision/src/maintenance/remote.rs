@@ -50,12 +50,12 @@ pub(crate) struct RemoteBackups<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct RemoteInfo {
     pub(crate) cluster: String,
-    /// What it is filed under: the cluster, and its incarnation if the member had one.
+    /// Its storage key: the cluster ID, and the incarnation if the member had one.
     pub(crate) directory: String,
     pub(crate) name: String,
     /// RFC 3339, UTC.
     pub(crate) time: String,
-    /// Of the snapshot as stored.
+    /// Size of the snapshot as stored.
     pub(crate) size: u64,
     /// It was read back after the upload, and still has the same size.
     pub(crate) verified: bool,
@@ -171,7 +171,7 @@ impl<'a> RemoteBackups<'a> {
         let mut upload = self.store.upload(key);
         let copied = match &self.remote.encrypt_to[..] {
             [] => copy(file, &mut upload, deadline, told),
-            // What is encrypted cannot be compressed any more.
+            // Compress first: encrypted data does not compress.
             recipients => encryption::encrypt(recipients, &mut upload).and_then(|writer| {
                 let mut writer = GzEncoder::new(writer, Compression::fast());
                 copy(file, &mut writer, deadline, told)?;
@@ -221,18 +221,12 @@ impl<'a> RemoteBackups<'a> {
         }
     }
 
-    /// What the backups are filed under.
-    ///
-    /// # Errors
-    /// When the store does not respond.
+    /// The storage keys of all clusters with backups in the bucket.
     pub(crate) fn clusters(&self) -> Result<Vec<String>, MaintenanceError> {
         Ok(self.store.numbered_folders(&self.remote.prefix)?)
     }
 
     /// The backups of one cluster or of all, the newest last.
-    ///
-    /// # Errors
-    /// When the store does not respond.
     pub(crate) fn list(&self, cluster: Option<&str>) -> Result<Vec<RemoteInfo>, MaintenanceError> {
         let prefix = &self.remote.prefix;
         let clusters = match cluster {
@@ -401,11 +395,8 @@ impl<'a> RemoteBackups<'a> {
         looked
     }
 
-    /// Removes the backups of `cluster` that `retention` does not keep, oldest first; never the last verified one,
-    /// nor one that the log archive has `needed`. With `only_named`, removes nothing and only returns the names.
-    ///
-    /// # Errors
-    /// When the store rejects a request or does not respond.
+    /// Removes the backups of `cluster` that `retention` does not keep, oldest first; never the last verified one, nor
+    /// those in `needed`, which the log archive depends on. With `dry_run`, removes nothing and only returns the names.
     pub(crate) fn prune(
         &self,
         cluster: &str,
@@ -461,7 +452,8 @@ fn grouped(
     backups
 }
 
-/// Copies in chunks; fails with `TimedOut` at the deadline. `told` is called with the number of bytes copied so far.
+/// Copies in chunks; fails with `TimedOut` at the deadline. `on_progress` is called with the number of bytes copied so
+/// far.
 fn copy(
     mut from: impl Read,
     mut to: impl Write,

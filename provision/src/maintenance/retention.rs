@@ -11,16 +11,15 @@ const WEEK: u64 = 7 * DAY;
 /// 1970 started on a Thursday; weeks start on Mondays.
 const MONDAY_SHIFT: u64 = 3 * DAY;
 
-/// The backups that `retention` does not keep, oldest first. The value of a backup tells whether it counts: it was
-/// verified and not found damaged since.
+/// The backups that `retention` does not keep, oldest first. The map's value says whether a backup is valid: verified,
+/// and not found damaged since.
 ///
-/// For hours, days and weeks alike, the newest backup of each of the last N periods *that have one* is kept. So a
-/// host that was off for a month does not lose its old backups when it makes a new one. The newest backup that counts
-/// is always kept. One that does not count takes the place of no other, and is removed once it is older than all that
-/// are kept.
+/// For each of hours, days and weeks, the newest backup of each of the last N periods *that have one* is kept. So a
+/// host that was off for a month does not lose its old backups when it makes a new one. The newest valid backup is
+/// always kept. An invalid one uses no retention slot, and is removed once it is older than all kept backups.
 ///
-/// Backups dated after `now` are ignored: the clock was changed, and it is unknown when it was right. They are kept
-/// and take the place of no other; otherwise the backup just made would be removed as the oldest.
+/// Backups dated after `now` are ignored: the clock was changed, and it is unknown when it was right. They are kept and
+/// use no slot; otherwise the backup just made would be removed as the oldest.
 pub(super) fn to_prune(
     backups: &BTreeMap<BackupName, bool>,
     retention: Retention,
@@ -129,7 +128,7 @@ mod tests {
         // Older than all that are kept: removed.
         check_some(&[(1, false), (2, true), (DAY, true)], (1, 0, 0), &[DAY]);
         check_some(&[(1, false), (2, true)], (1, 0, 0), &[2]);
-        // None counts: none is removed.
+        // None is valid: none is removed.
         check_some(&[(1, false), (2, false)], (1, 0, 0), &[1, 2]);
     }
 

@@ -42,17 +42,11 @@ impl Runs {
 }
 
 /// The last runs; `None` before the first.
-///
-/// # Errors
-/// When the file at `path` cannot be read or is damaged.
 pub(crate) fn last_runs(path: &Path) -> Result<Option<Runs>, MaintenanceError> {
     read_history(path)
 }
 
 /// Adds a run to the file at `path`. A damaged file is replaced, as its content is not essential.
-///
-/// # Errors
-/// When the file cannot be written.
 pub(crate) fn remember_run(path: &Path, exit: Exit, now: u64) -> Result<(), MaintenanceError> {
     let before = last_runs(path).ok().flatten().unwrap_or_default();
     let runs = before.and(exit, now);

@@ -49,11 +49,11 @@ fn is_fit(other: &MemberStatus, first: &MemberStatus) -> bool {
         && lag <= LAG_MAX
 }
 
-/// Asks the member at `door` and the members that it lists, and returns the first suitable one; otherwise the one at
-/// `door`.
+/// Queries the member at `endpoint` and the members that it lists, and returns the first suitable one; otherwise the
+/// one at `endpoint`.
 ///
 /// # Errors
-/// When the member at `door` does not respond.
+/// When the member at `endpoint` does not respond.
 pub(crate) fn choose(spec: &Spec, door: &Address) -> Result<Source, MemberError> {
     let mut client = connect(door)?;
     let first = client.status()?;
@@ -94,8 +94,8 @@ pub(crate) fn choose(spec: &Spec, door: &Address) -> Result<Source, MemberError>
     here(client, "no suitable follower is available")
 }
 
-/// The only function of the backups that connects to members. It is more patient than commands that somebody waits for:
-/// a busy host must not cost a backup.
+/// All backup code connects to members through this function. Its timeout is longer than that of interactive commands,
+/// so that a busy host does not miss a backup.
 pub(crate) fn connect(address: &Address) -> Result<Client, MemberError> {
     Client::connect_within(address, CONNECT_LIMIT)
 }

@@ -23,7 +23,7 @@ pub(crate) use log::LogPosition;
 
 /// A host on the same network accepts a connection quickly or not at all.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
-/// Limit for calls that only read; the server responds from memory.
+/// Timeout for read-only calls; the server responds from memory.
 const LOOK_LIMIT: Duration = Duration::from_secs(10);
 
 /// A connection to one member.
@@ -33,7 +33,7 @@ pub(crate) struct Client {
     channel: Channel,
     maintenance: MaintenanceClient<Channel>,
     url: String,
-    /// Limit for calls that only read.
+    /// Timeout for read-only calls.
     look_limit: Duration,
 }
 
@@ -68,9 +68,9 @@ pub(crate) struct MemberStatus {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     pub(crate) revision: i64,
-    /// Of the database file.
+    /// Size of the database file.
     pub(crate) size: ByteSize,
-    /// Of the used part of the file.
+    /// Size of the used part of the file.
     pub(crate) in_use: ByteSize,
     /// Absent if the member does not report it (etcd before 3.6).
     pub(crate) quota: Option<ByteSize>,
@@ -151,8 +151,7 @@ impl Client {
         Client::connect_within(address, CONNECT_LIMIT)
     }
 
-    /// For a quick look at a member that may hang: `limit` applies to the connection and to each call that only
-    /// reads.
+    /// Connects to a member that may hang: `timeout` applies to the connection and to each read-only call.
     ///
     /// # Errors
     /// When it does not respond, or a certificate file is invalid.
@@ -164,7 +163,7 @@ impl Client {
         })
     }
 
-    /// Connects to a member within `limit`.
+    /// Connects to a member within `timeout`.
     ///
     /// # Errors
     /// When it does not respond, or a certificate file is invalid.
@@ -198,9 +197,6 @@ impl Client {
     }
 
     /// Requests the member's status.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn status(&mut self) -> Result<MemberStatus, MemberError> {
         let mut maintenance = self.maintenance.clone();
         let answer = self.call("Maintenance.Status", self.look_limit, async move {
@@ -247,7 +243,7 @@ impl Client {
     /// The hash over the history up to a revision, and the revision of the last compaction, -1 for none.
     ///
     /// # Errors
-    /// When the call fails, also because the revision is compacted, or takes longer than `limit`.
+    /// When the revision is compacted, or the call fails otherwise or exceeds `timeout`.
     pub(crate) fn hash_kv(
         &mut self,
         revision: i64,
@@ -261,9 +257,6 @@ impl Client {
     }
 
     /// Defragments the member; returns when that is complete.
-    ///
-    /// # Errors
-    /// When the call fails or takes longer than `limit`.
     pub(crate) fn defragment(&mut self, limit: Duration) -> Result<(), MemberError> {
         let mut maintenance = self.maintenance.clone();
         self.call("Maintenance.Defragment", limit, async move {
@@ -275,7 +268,7 @@ impl Client {
     /// Streams the database; `sink` gets each chunk and the number of remaining bytes.
     ///
     /// # Errors
-    /// When the call or the sink fails, or it takes longer than `limit`.
+    /// When the call or the sink fails, or `timeout` elapses.
     pub(crate) fn snapshot(
         &mut self,
         limit: Duration,

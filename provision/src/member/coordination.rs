@@ -36,9 +36,6 @@ impl Client {
     }
 
     /// The alarms of the cluster, each with its member.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn raised_alarms(&mut self) -> Result<Vec<(u64, Alarm)>, MemberError> {
         let answer = self.alarm_call(alarm_request::AlarmAction::Get, 0, AlarmType::None)?;
         Ok(answer
@@ -49,9 +46,6 @@ impl Client {
     }
 
     /// Clears the NOSPACE alarm of a member.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn disarm_no_space(&mut self, member: u64) -> Result<(), MemberError> {
         let action = alarm_request::AlarmAction::Deactivate;
         self.alarm_call(action, member, AlarmType::Nospace)
@@ -59,9 +53,6 @@ impl Client {
     }
 
     /// The value of a key.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn get(&mut self, key: &str) -> Result<Option<Bytes>, MemberError> {
         let mut keys = KvClient::new(self.channel());
         let request = range(key);
@@ -129,9 +120,6 @@ impl Client {
     }
 
     /// Deletes a key; returns whether it existed.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn delete(&mut self, key: &str) -> Result<bool, MemberError> {
         let mut keys = KvClient::new(self.channel());
         let request = DeleteRangeRequest {
@@ -161,9 +149,6 @@ impl Client {
     }
 
     /// Renews a lease; returns false if it no longer exists.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn renew_lease(&mut self, id: i64, limit: Duration) -> Result<bool, MemberError> {
         let mut leases = LeaseClient::new(self.channel());
         let answer = self.call("Lease.LeaseKeepAlive", limit, async move {
@@ -175,9 +160,6 @@ impl Client {
     }
 
     /// Revokes a lease, which deletes its keys.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn revoke_lease(&mut self, id: i64) -> Result<(), MemberError> {
         let mut leases = LeaseClient::new(self.channel());
         self.call("Lease.LeaseRevoke", CHANGE_LIMIT, async move {
@@ -200,9 +182,6 @@ impl Client {
     }
 
     /// Removes the history before `revision`; returns when it is deleted.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn compact(&mut self, revision: i64) -> Result<(), MemberError> {
         let mut keys = KvClient::new(self.channel());
         let request = CompactionRequest {

@@ -1,4 +1,4 @@
-//! The page `/health` of a member.
+//! A member's `/health` endpoint.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ const VERSION_LIMIT: Duration = Duration::from_secs(2);
 /// The server itself gives up after 5 s plus two election timeouts.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
-/// The same page, ignoring the NOSPACE alarm.
+/// The same endpoint, ignoring the NOSPACE alarm.
 const WITHOUT_NO_SPACE: &str = "/health?exclude=NOSPACE";
-/// The reason that the page gives in a cluster that is out of space.
+/// The reason that `/health` reports in a cluster that is out of space.
 const NO_SPACE: &str = "ALARM NOSPACE";
 
 /// The health that a member reports.

@@ -14,7 +14,7 @@ const DRIP: Duration = Duration::from_millis(20);
 /// How a server handles a connection.
 type Manner = fn(TcpStream) -> std::io::Result<()>;
 
-/// Sends `piece` until the client disconnects.
+/// Sends `chunk` until the client disconnects.
 fn pour(mut socket: TcpStream, first: &str, piece: &[u8], pause: Duration) -> std::io::Result<()> {
     let _ = socket.read(&mut [0; 1024])?;
     socket.write_all(first.as_bytes())?;
@@ -111,7 +111,7 @@ fn whoever_answers_strangely_is_unclear_and_keeps_nobody() {
             );
         }
     }
-    // `health` has its own limit of ten seconds.
+    // `health` has its own timeout of ten seconds.
     for (manner, act) in &MANNERS[1..3] {
         let address = Address {
             url: listen(*act),

@@ -39,9 +39,6 @@ pub(crate) struct MemberList {
 
 impl Membership {
     /// Connects to a member.
-    ///
-    /// # Errors
-    /// When it does not respond.
     pub(crate) fn connect(address: &Address) -> Result<Membership, MemberError> {
         Ok(Membership {
             client: Client::connect_within(address, CONNECT_LIMIT)?,
@@ -67,9 +64,6 @@ impl Membership {
     }
 
     /// Adds a learner and returns its id.
-    ///
-    /// # Errors
-    /// When the cluster rejects it.
     pub(crate) fn add_learner(&mut self, peer: &str) -> Result<u64, MemberError> {
         let cluster = ClusterClient::new(self.client.channel());
         let request = MemberAddRequest {
@@ -94,9 +88,6 @@ impl Membership {
     }
 
     /// Changes the peer URLs of a member in the cluster.
-    ///
-    /// # Errors
-    /// When the cluster rejects it.
     pub(crate) fn update(&mut self, id: u64, peer_urls: Vec<String>) -> Result<(), MemberError> {
         let mut cluster = ClusterClient::new(self.client.channel());
         let request = MemberUpdateRequest { id, peer_urls };
@@ -107,9 +98,6 @@ impl Membership {
     }
 
     /// Removes a member.
-    ///
-    /// # Errors
-    /// When the cluster rejects it.
     pub(crate) fn remove(&mut self, id: u64) -> Result<(), MemberError> {
         let cluster = ClusterClient::new(self.client.channel());
         let request = MemberRemoveRequest { id };

@@ -1,4 +1,4 @@
-//! Clients for a running member: its HTTP pages, and the gRPC calls for maintenance and membership.
+//! Clients for a running member: its HTTP endpoints, and the gRPC calls for maintenance and membership.
 
 mod address;
 mod client;

@@ -1,4 +1,4 @@
-//! Requests one HTTP page from a member.
+//! Sends one HTTP GET request to a member.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(super) enum PageError {
     NoAnswer(#[from] AskError),
 }
 
-/// Requests `path`, with TLS if the address has it, within `limit`.
+/// Requests `path`, with TLS if the address has it, within `timeout`.
 ///
 /// # Errors
 /// When there is no response, or a certificate file is invalid.

@@ -10,9 +10,9 @@ use super::{Address, TlsFiles};
 use crate::net::AskError;
 use crate::spec::{HttpUrl, LeafRole, MEMBERS_MAX, Spec};
 
-/// Page of a host that is ready to start.
+/// Served by a host that is ready to start.
 pub(crate) const READY_PATH: &str = "/provision/ready";
-/// Page of the server.
+/// Served by a running member.
 const MEMBERS_PATH: &str = "/members";
 const VERSION_PATH: &str = "/version";
 const CLUSTER_ID: &str = "X-Etcd-Cluster-Id";
@@ -79,7 +79,7 @@ pub(crate) fn told_date(peer: &Address, limit: Duration) -> Option<String> {
 pub(crate) fn hear(peer: &Address, limit: Duration) -> Heard {
     let heard = hear_members(peer, limit).and_then(|members| match members {
         Some(members) => Ok(members),
-        // Before its server runs, a host serves only this page.
+        // Before its server runs, a host serves only this path.
         None => hear_ready(peer, limit),
     });
     heard.unwrap_or_else(|silence| silence)

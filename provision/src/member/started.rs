@@ -82,7 +82,7 @@ impl Started {
         );
     }
 
-    /// Stops the server as it is: its connections stay open, and nothing is answered.
+    /// Pauses the server with SIGSTOP: its connections stay open, but it does not respond.
     pub(crate) fn freeze(&self) {
         let process = i32::try_from(self.child.id()).expect("a process id");
         kill(Pid::from_raw(process), Signal::SIGSTOP).expect("it runs");

@@ -22,7 +22,7 @@ pub(crate) struct Sources<'a> {
     pub(crate) now: u64,
 }
 
-/// The present state, as far as it had to be queried; errors contain the reason.
+/// Live state that had to be queried; each error holds the reason.
 #[derive(Debug)]
 pub(crate) struct Observed {
     pub(crate) drift: Result<Drift, String>,

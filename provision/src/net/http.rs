@@ -39,11 +39,11 @@ pub(crate) struct Listener {
 pub(crate) struct Question<'a> {
     pub(crate) method: &'a Method,
     pub(crate) path: &'a str,
-    /// Name and value of a header that the server wants.
+    /// Name and value of an extra header.
     pub(crate) header: Option<(&'a str, &'a str)>,
     /// JSON, or empty.
     pub(crate) body: &'a str,
-    /// Time limit for everything, from name resolution to the last byte of the response.
+    /// Timeout for the whole exchange, from name resolution to the last byte of the response.
     pub(crate) limit: Duration,
     /// Size limit of the response body.
     pub(crate) bytes_max: usize,
@@ -63,7 +63,7 @@ pub(crate) enum AskError {
     /// No server accepted the connection.
     #[error("{0}")]
     Absent(String),
-    /// A server accepted the connection, but its identity is unknown.
+    /// A server accepted the connection, but the exchange failed, so its identity is unknown.
     #[error("{why}")]
     Unclear {
         why: String,
@@ -154,7 +154,7 @@ impl Listener {
             .build()
             .map_err(|error| AskError::unclear(&error))?;
         let answer = runtime.block_on(self.converse(question));
-        // Name resolution cannot be cancelled; it ends by itself.
+        // Name resolution cannot be cancelled; let it finish in the background.
         runtime.shutdown_background();
         answer
     }
@@ -213,7 +213,7 @@ impl Listener {
         }
     }
 
-    /// Has the proxy at the other end connect to the server.
+    /// Opens a CONNECT tunnel to the server through the proxy.
     async fn tunnel(&self, proxy: TcpStream) -> std::io::Result<BoxedStream> {
         let failed = |why: String| std::io::Error::other(format!("the proxy {why}"));
         let broken = |error: hyper::Error| failed(format!("failed: {}", root_cause(&error)));
@@ -260,9 +260,6 @@ impl Listener {
 }
 
 /// Sends one request and waits for the response headers.
-///
-/// # Errors
-/// When there is no response.
 pub(crate) async fn send(
     stream: BoxedStream,
     request: request::Builder,

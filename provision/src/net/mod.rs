@@ -1,5 +1,5 @@
-//! Connections to other hosts, which may be silent, slow, or send endless or unexpected data: each connection has one
-//! time limit for the whole exchange, and a size limit.
+//! Connections to other hosts, which may be unresponsive, slow, or send endless or unexpected data: each connection has
+//! one timeout for the whole exchange, and a size limit.
 
 mod http;
 mod timed;

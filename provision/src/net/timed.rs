@@ -14,8 +14,6 @@ pub(crate) struct TimedSocket {
 }
 
 impl TimedSocket {
-    /// # Errors
-    /// When the socket cannot be configured.
     pub(crate) fn new(socket: TcpStream, limit: Duration) -> std::io::Result<TimedSocket> {
         // On some systems the socket inherits the listener's non-blocking mode.
         socket.set_nonblocking(false)?;

@@ -279,7 +279,7 @@ fn walk(folder: &Path, files: &mut Vec<PathBuf>) -> Result<(), HostError> {
 mod tests {
     use super::*;
 
-    /// What `dpkg-deb` tells of a package.
+    /// The output of `dpkg-deb` for a package.
     fn ask(package: &Path, what: &str) -> String {
         let asked = Child::new("dpkg-deb").arg(what).arg(package);
         asked.succeed().expect("a package").output

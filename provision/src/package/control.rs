@@ -1,5 +1,4 @@
-//! What apt and people are told of the packages: the control files, from which apt knows what they need, and the
-//! changelog.
+//! Package metadata: the control files and the changelog.
 
 use ground::builder::PACKAGE;
 use ground::elf;
@@ -28,7 +27,7 @@ const BAKED_WITH: [&str; 13] = [
 const BAKED_WITH_ON_AMD64: [&str; 3] = ["grub-common", "grub-pc-bin", "qemu-system-x86"];
 const BAKED_WITH_ON_ARM64: [&str; 2] = ["qemu-efi-aarch64", "qemu-system-arm"];
 
-/// What both packages tell of themselves in the same way.
+/// The control fields that both packages have.
 pub(super) struct Facts<'a> {
     pub(super) architecture: &'a str,
     /// The packages of the libraries that its programs are linked with.

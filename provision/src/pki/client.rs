@@ -36,7 +36,7 @@ pub(crate) struct Invitation {
     pub(crate) signer: HttpUrl,
 }
 
-/// The host that signs this host's certificates, and the name under which this host joined.
+/// The signing host, and the name under which this host joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Signer {
     /// `HOST:PORT`.
@@ -70,7 +70,7 @@ pub(crate) fn can_renew(folder: &Folder) -> bool {
 }
 
 impl Signer {
-    /// The host that signs; `None` if this host has not joined one.
+    /// The signing host; `None` if this host has not joined one.
     pub(super) fn read(folder: &Folder) -> Result<Option<Signer>, PkiError> {
         let path = folder.path().join("signer.json");
         let Some(text) = folder::read(&path)? else {
@@ -97,8 +97,8 @@ impl Signer {
     }
 }
 
-/// Gets the trusted CAs and all certificates from the host that signs, whose CA is pinned by the token. A host that
-/// joins again keeps its keys.
+/// Gets the trusted CAs and all certificates from the signing host, whose CA is pinned by the token. A host that joins
+/// again keeps its keys.
 ///
 /// # Errors
 /// When the request is rejected or fails; the present files stay unchanged.
@@ -110,7 +110,7 @@ pub(crate) fn join(
     now: u64,
 ) -> Result<Vec<Made>, PkiError> {
     let Invitation { token, signer } = invitation;
-    // 1. Keep the certificates of another cluster.
+    // 1. Never overwrite the certificates of another cluster.
     let known = folder.trust()?;
     if known.is_some_and(|trust| !trust.fingerprints().contains(&token.pin)) {
         return Err(PkiError::Refused(format!(

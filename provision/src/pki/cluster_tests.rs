@@ -1,5 +1,5 @@
-//! Three real members get their certificates from the host that signs, renew them, and change to a new CA, while
-//! clients continue to work.
+//! Three real members get their certificates from the signing host, renew them, and rotate to a new CA, while clients
+//! continue to work.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -211,7 +211,7 @@ fn the_door_closes_with_the_last_token_and_stays_ajar_for_those_who_joined() {
         assert!(error.contains("CertificateRequired"), "{error}");
         assert_eq!(renewed(&n2), []);
     });
-    // While nothing is due, the host that signs may be down.
+    // While nothing is due, the signing host may be down.
     assert_eq!(renewed(&n2), []);
     let error = renew_all(&n2.folder, &n2.spec, n2.name, now, Keys::Stay).expect_err("down");
     assert!(matches!(error, PkiError::Unreached { .. }), "{error}");

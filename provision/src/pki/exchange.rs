@@ -1,4 +1,4 @@
-//! The protocol between a host and the one that signs: one message in each direction, as a line of JSON over TLS 1.3.
+//! The protocol between a host and the signing host: one message in each direction, as a line of JSON over TLS 1.3.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ use crate::spec::LeafRole;
 
 /// Size of a message: a few certificates and requests of less than 2 KiB each.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// Time limit on both sides for the whole exchange.
+/// Timeout on both sides for the whole exchange.
 pub(super) const EXCHANGE_LIMIT: Duration = Duration::from_secs(15);
 /// Label of the key material that binds a proof to its connection.
 const BINDING_LABEL: &[u8] = b"EXPORTER-holdfast-pki";
@@ -22,7 +22,7 @@ const BINDING_LABEL: &[u8] = b"EXPORTER-holdfast-pki";
 /// The message that a host sends.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Envelope {
-    /// An [`Ask`] as JSON; the proof is computed over this text.
+    /// A [`SigningRequest`] as JSON; the proof is computed over this text.
     pub(super) body: String,
     /// Absent if the host authenticates with its certificate as a member.
     pub(super) token: Option<Proof>,
@@ -116,7 +116,8 @@ impl<C: Side> Connection<C> {
         &self.tls
     }
 
-    /// Key material that only the two sides of this connection know, so that a proof cannot be reused elsewhere.
+    /// TLS channel binding: key material that only the two sides of this connection know, so that a proof cannot be
+    /// replayed on another.
     ///
     /// # Errors
     /// Never after a handshake.

@@ -82,15 +82,12 @@ impl Folder {
         self.path.join(format!("{role}.key"))
     }
 
-    /// A file of the CA, on the host that signs; readable by root only.
+    /// A file of the CA, on the signing host; readable by root only.
     pub(crate) fn authority_path(&self, name: &str) -> PathBuf {
         self.path.join("authority").join(name)
     }
 
     /// Creates the folder, and that of the CA if requested.
-    ///
-    /// # Errors
-    /// When a folder cannot be created.
     pub(crate) fn make(&self, with_authority: bool) -> Result<(), PkiError> {
         let mut folders = vec![(self.path.clone(), 0o750)];
         if with_authority {
@@ -126,15 +123,12 @@ impl Folder {
         files.into_iter().flatten().filter(is_foreign).collect()
     }
 
-    /// Whether [`Folder::settle`] has something to do.
+    /// Whether [`CertDir::fix_group`] has anything to do.
     pub(super) fn is_unsettled(&self) -> bool {
         !self.unsettled().is_empty()
     }
 
     /// Gives the service's group access to its files.
-    ///
-    /// # Errors
-    /// When an owner cannot be set.
     pub(super) fn settle(&self) -> Result<(), PkiError> {
         let Some(group) = self.keeper.group else {
             return Ok(());
@@ -147,9 +141,6 @@ impl Folder {
     }
 
     /// The trusted CAs; `None` if there are none yet.
-    ///
-    /// # Errors
-    /// What is wrong with the file.
     pub(crate) fn trust(&self) -> Result<Option<Trust>, PkiError> {
         let path = self.bundle_path();
         let Some(text) = read(&path)? else {
@@ -160,9 +151,6 @@ impl Folder {
     }
 
     /// The first of the trusted CA certificates, for display.
-    ///
-    /// # Errors
-    /// What is wrong with the file.
     pub(crate) fn bundle(&self) -> Result<Option<Leaf>, PkiError> {
         let path = self.bundle_path();
         let Some(text) = read(&path)? else {
@@ -173,9 +161,6 @@ impl Folder {
     }
 
     /// Replaces the trusted CAs.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
     pub(crate) fn write_bundle(&self, pem: &str) -> Result<(), PkiError> {
         let ownership = self.keeper.ownership(0o644);
         Ok(replace_file(
@@ -209,9 +194,6 @@ impl Folder {
     }
 
     /// Writes a CA, readable by root only. The key file alone is enough to read it back.
-    ///
-    /// # Errors
-    /// When a file cannot be written.
     pub(crate) fn write_authority(
         &self,
         name: &str,
@@ -232,9 +214,6 @@ impl Folder {
     }
 
     /// Writes a file next to the CA, readable by root only.
-    ///
-    /// # Errors
-    /// When the file cannot be written.
     pub(crate) fn write_secret(&self, name: &str, content: &[u8]) -> Result<(), PkiError> {
         let ownership = Ownership {
             ids: self.keeper.group.map(|_| (0, 0)),
@@ -248,9 +227,6 @@ impl Folder {
     }
 
     /// The certificate of a role; `None` if there is none.
-    ///
-    /// # Errors
-    /// What is wrong with the file.
     pub(crate) fn leaf(&self, role: LeafRole) -> Result<Option<Leaf>, PkiError> {
         let path = self.certificate_path(role);
         let Some(text) = read(&path)? else {
@@ -319,7 +295,7 @@ impl Folder {
         }
     }
 
-    /// Puts a new pair in place. [`Folder::finish_pair`] completes this after an interruption.
+    /// Installs a new pair. [`CertDir::recover_pair`] completes this after an interruption.
     fn change_key(&self, role: LeafRole) -> Result<(), PkiError> {
         let [place, key_place] = [self.certificate_path(role), self.key_path(role)];
         match std::fs::remove_file(&place) {
@@ -335,7 +311,7 @@ impl Folder {
     /// Renames the temporary file of `path`.
     fn put_in_place(&self, role: LeafRole, path: &Path) -> Result<(), PkiError> {
         match std::fs::rename(new(path), path) {
-            // A server that is starting has done it already, see `finish_pair`.
+            // A starting server has already done it, see `recover_pair`.
             Err(error) if error.kind() == NotFound && self.pair_matches(role) => {}
             renamed => renamed.map_err(file_error("write", path.display()))?,
         }

@@ -1,4 +1,4 @@
-//! The hosts that have joined, as recorded on the host that signs.
+//! The hosts that have joined, as recorded on the signing host.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,9 +29,6 @@ pub(crate) struct Hosts {
 
 impl Hosts {
     /// Reads the recorded hosts.
-    ///
-    /// # Errors
-    /// What is wrong with the file.
     pub(crate) fn read(folder: &Folder) -> Result<Hosts, PkiError> {
         let path = folder.authority_path("hosts.json");
         match folder::read(&path)? {
@@ -55,8 +52,8 @@ impl Hosts {
             .find(|host| host.shown.contains(fingerprint))
     }
 
-    /// Records a request of a host, which authenticated with the certificate `showing` or with a token, and the
-    /// certificate that it got, if any.
+    /// Records a request from a host, which authenticated with the certificate `presented` or with a token, and the
+    /// certificate issued to it, if any.
     ///
     /// A host that joins with a token gets only the names of that token, not those of another host that joined under
     /// the same name.

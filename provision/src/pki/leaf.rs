@@ -35,9 +35,6 @@ pub(crate) struct Trust {
 
 impl Leaf {
     /// Parses the certificate chain in `pem`; the first certificate is the host's own.
-    ///
-    /// # Errors
-    /// What is wrong with the text.
     pub(crate) fn read(pem: &str) -> Result<Leaf, String> {
         let mut certificates = of_pem(pem)?.into_iter();
         let der = certificates.next().ok_or("it contains no certificate")?;
@@ -49,9 +46,6 @@ impl Leaf {
     }
 
     /// Parses a single certificate.
-    ///
-    /// # Errors
-    /// What is wrong with it.
     pub(super) fn of(der: &CertificateDer<'_>) -> Result<Leaf, String> {
         let (_, parsed) = X509Certificate::from_der(der)
             .map_err(|error| format!("a damaged certificate: {error}"))?;
@@ -85,9 +79,6 @@ impl Leaf {
     }
 
     /// Whether a CA in `trust` issued it for the use of `role`, and it is valid at `now`.
-    ///
-    /// # Errors
-    /// Why not.
     pub(crate) fn verify(&self, role: LeafRole, trust: &Trust, now: u64) -> Result<(), String> {
         let mut authorities = Authorities::default();
         for authority in &trust.authorities {
@@ -129,7 +120,7 @@ impl Leaf {
         now.max(from).min(until)
     }
 
-    /// When the given share of its validity is over, in seconds since 1970.
+    /// The time at which `fraction` of its validity period has elapsed, in Unix seconds.
     pub(crate) fn at_share(&self, share: f64) -> i64 {
         let life = self.not_after.saturating_sub(self.not_before);
         self.not_before.saturating_add((life as f64 * share) as i64)
@@ -144,9 +135,6 @@ impl Leaf {
 
 impl Trust {
     /// Parses a bundle of CA certificates.
-    ///
-    /// # Errors
-    /// What is wrong with the text.
     pub(crate) fn read(pem: &str) -> Result<Trust, String> {
         let authorities = of_pem(pem)?;
         if authorities.is_empty() {
@@ -169,9 +157,6 @@ impl Trust {
 }
 
 /// Whether the key matches the certificate and a server can use them.
-///
-/// # Errors
-/// Why not.
 pub(crate) fn is_fit(certificate: &str, key: &str) -> Result<(), String> {
     let chain = of_pem(certificate)?;
     if chain.is_empty() {

@@ -1,4 +1,4 @@
-//! Limits the rate of connections from each address.
+//! A token bucket per address, to limit the connection rate.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

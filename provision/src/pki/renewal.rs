@@ -80,7 +80,7 @@ pub(crate) fn request(spec: &Spec, role: LeafRole, host: &str) -> Request {
     }
 }
 
-/// Whether the certificate of `request` must be replaced, and why. `signs` is the CA that would issue it, if known.
+/// Whether the certificate of `request` must be replaced, and why. `issuer` is the CA that would issue it, if known.
 pub(crate) fn due(
     folder: &Folder,
     spec: &Spec,
@@ -119,9 +119,6 @@ pub(crate) fn due(
 }
 
 /// Creates the cluster's CA, unless this host already knows one.
-///
-/// # Errors
-/// When something cannot be created or written.
 pub(crate) fn found(folder: &Folder, spec: &Spec, now: u64) -> Result<(), PkiError> {
     folder.make(false)?;
     if folder.trust()?.is_some() {
@@ -134,12 +131,12 @@ pub(crate) fn found(folder: &Folder, spec: &Spec, now: u64) -> Result<(), PkiErr
     }
 }
 
-/// Creates the certificates that are missing or unusable. A host with the CA signs them itself; at the first start of
-/// a single member the CA is created too. A host that has joined gets them from the host that signs. Usable
-/// certificates stay, however old.
+/// Creates the certificates that are missing or unusable. A host with the CA signs them itself; at the first start of a
+/// single member the CA is created too. A host that has joined gets them from the signing host. Usable certificates are
+/// kept, however old.
 ///
 /// # Errors
-/// When something cannot be created or written, or the host that signs is unknown.
+/// When something cannot be created or written, or the signing host is unknown.
 pub(crate) fn make_missing(
     folder: &Folder,
     spec: &Spec,
@@ -162,7 +159,7 @@ pub(crate) fn make_missing(
     })
 }
 
-/// Renews the certificates that are due, and updates the trusted CAs from the host that signs.
+/// Renews the certificates that are due, and updates the trusted CAs from the signing host.
 ///
 /// # Errors
 /// When something cannot be created or written; the present files stay unchanged.
@@ -192,9 +189,6 @@ pub(crate) fn renew_all(
 }
 
 /// Creates a CA, and trusts it.
-///
-/// # Errors
-/// When a file cannot be written.
 pub(crate) fn init(folder: &Folder, cluster: &str, now: u64) -> Result<Authority, PkiError> {
     let authority = Authority::make(cluster, now)?;
     folder.write_authority("ca", &authority)?;
@@ -216,7 +210,7 @@ fn make(
     }
     folder.settle()?;
     let wanted = |trust: &Trust, signs: Option<&Trust>| -> Vec<(Request, Why)> {
-        // The server and peer certificates come last, as other hosts judge the progress by them.
+        // The server and peer certificates come last, as other hosts use them to track progress.
         let roles = spec.tls.roles().iter().rev();
         let request = roles.map(|role| request(spec, *role, host));
         request
@@ -293,7 +287,7 @@ pub(super) fn key(folder: &Folder, request: &Request, keys: Keys) -> Result<Key,
         })
 }
 
-/// Takes over the trusted CAs from the host that signs, unless that would make this host's certificates invalid.
+/// Adopts the trusted CAs from the signing host, unless that would make this host's certificates invalid.
 fn take_over(
     folder: &Folder,
     spec: &Spec,
@@ -632,7 +626,7 @@ mod tests {
         assert_eq!(read.fingerprint(), authority.fingerprint());
     }
 
-    /// The state after each call of a key replacement, and how it is completed.
+    /// Interrupts a key replacement after each file operation, and checks the recovery.
     #[test]
     fn a_change_of_the_key_that_was_cut_off_leaves_a_whole_pair() {
         let ground = ground();

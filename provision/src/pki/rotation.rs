@@ -235,7 +235,7 @@ fn answered(url: &HttpUrl, config: std::sync::Arc<rustls::ClientConfig>) -> Resu
     probe::ask(url, config, (&Method::GET, "/version", "")).map(|_| ())
 }
 
-/// The members that fail `look` at one of their addresses, with the reason.
+/// The members that fail `check` at one of their addresses, with the reason.
 fn lacking(
     folder: &Folder,
     spec: &Spec,

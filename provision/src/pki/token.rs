@@ -144,9 +144,6 @@ impl Tokens {
     }
 
     /// Reads the stored tokens.
-    ///
-    /// # Errors
-    /// What is wrong with the file.
     pub(crate) fn read(folder: &Folder) -> Result<Tokens, PkiError> {
         let path = folder.authority_path("tokens.json");
         match folder::read(&path)? {

@@ -28,12 +28,12 @@ impl Wanted {
     }
 }
 
-/// What this host lacks before its server can start; `None` if certificates come from elsewhere.
+/// The certificates that this host needs before its server can start; `None` if they are managed externally.
 pub(crate) fn wanted(spec: &Spec, folder: &Folder, host: &str, now: u64) -> Option<Wanted> {
     if spec.tls.mode != TlsMode::ClusterCa || spec.cluster == Cluster::Unset {
         return None;
     }
-    // A damaged bundle is reported when the step is carried out.
+    // A damaged bundle is reported when the step is executed.
     let trust = folder.trust().ok().flatten();
     let is_due = |role: &&LeafRole| is_wanted(folder, spec, **role, host, trust.as_ref(), now);
     let roles: Vec<LeafRole> = spec.tls.roles().iter().filter(is_due).copied().collect();

@@ -35,7 +35,7 @@ pub(crate) enum ConflictKind {
     Foreign,
     /// A link or a folder; never overwritten.
     NotAFile(String),
-    /// The server would start there without its data, which is in this other folder; never done.
+    /// The server would start there without its data, which is in this other directory; cannot be overridden.
     WithoutData(String),
 }
 

@@ -14,7 +14,7 @@ use crate::pki::Wanted;
 use crate::render::{Desired, DesiredFile, DesiredUnit, FileRole};
 use crate::state::Sha256Hex;
 
-/// Time limit until a started server responds. Replaying a long log takes minutes on a slow disk.
+/// Timeout for a started server to respond. Replaying a long log takes minutes on a slow disk.
 const SERVING_LIMIT: Duration = Duration::from_secs(300);
 
 /// The goal of a run.
@@ -41,7 +41,7 @@ pub(crate) struct Options {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) steps: Vec<Step>,
-    /// Files in conflict; while there are any, no step is carried out.
+    /// Files in conflict; while there are any, no step is executed.
     pub(crate) conflicts: Vec<Conflict>,
     /// The changes of existing files, by path.
     pub(crate) changes: BTreeMap<String, Changes>,

@@ -197,7 +197,7 @@ fn known_bones() -> BTreeMap<String, BTreeSet<String>> {
     known
 }
 
-/// The string at `place` in the configuration.
+/// The string at `key_path` in the configuration.
 fn given<'a>(table: &'a Table, place: [&str; 2]) -> Option<&'a str> {
     table.get(place[0])?.as_table()?.get(place[1])?.as_str()
 }

@@ -1,8 +1,7 @@
 //! Quoting for each file format: escapers that reject values which would break the file.
 //!
 //! Templates put every value where its escaper expects it: within double quotes in units, environment files and TOML,
-//! or
-//! as a bare word in sysctl.d and presets. No escaper accepts control characters. The types of the configuration reject
+//! or as a bare word in sysctl.d and presets. No escaper accepts control characters. The configuration types reject
 //! them as well, so an error here is a bug, found before anything is written.
 
 use std::fmt::{self, Display, Write};

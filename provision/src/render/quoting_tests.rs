@@ -72,7 +72,7 @@ pub(super) fn content<'a>(desired: &'a Desired, path: &str) -> &'a str {
     &file.content
 }
 
-/// Renders the value; `None` if it is rejected, with the second line, which has the value.
+/// Renders the value; `None` if it is rejected, in which case the error must point to line 2, which has the value.
 fn rendered(table: &str, key: &str, value: &str) -> Option<Desired> {
     let config = format!(
         "[{table}]\n{key} = {}\n",

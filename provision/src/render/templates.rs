@@ -15,9 +15,9 @@ const SWAPPINESS: u32 = 10;
 const DIRTY_BACKGROUND_BYTES: u64 = 64 << 20;
 /// Connections that can wait to be accepted: enough for all clients of a large cluster to reconnect at once.
 const CONNECTIONS_WAITING: u32 = 8192;
-/// Additional time that systemd allows a maintenance command beyond the command's own time limit.
+/// Extra time that systemd allows a maintenance command beyond the command's own timeout.
 pub(super) const UNIT_GRACE: TimeSpan = TimeSpan::from_secs(60);
-/// Largest cluster size that the time limit allows for.
+/// Largest cluster size that the defrag timeout allows for.
 const MEMBERS_MAX: u32 = 7;
 
 /// The common name of members' peer certificates, so that a client's certificate from the same CA is not accepted as
@@ -420,7 +420,7 @@ pub(super) fn defrag_service(spec: &Spec) -> Result<String, RenderError> {
     )
 }
 
-/// The time limit for all members: one host defragments them one after the other.
+/// The timeout for all members: one host defragments them one after the other.
 fn defrag_limit(spec: &Spec) -> TimeSpan {
     let each = spec.defrag.timeout.plus(spec.defrag.settle);
     (0..MEMBERS_MAX).fold(UNIT_GRACE, |limit, _| limit.plus(each))
@@ -541,9 +541,6 @@ pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
 
 /// The same with every value commented out, except `schema` and a given profile, for a host whose values come from
 /// other configuration files.
-///
-/// # Errors
-/// As [`init_config`].
 pub(crate) fn outlined_config(profile: Option<Profile>) -> Result<String, RenderError> {
     let text = init_config(profile.unwrap_or(Profile::Prod))?;
     let stays = |line: &str| {

@@ -97,11 +97,11 @@ pub(crate) fn next(view: &View, decisions: &BTreeMap<u64, Decision>, done: &BTre
     }
 }
 
-/// Works until nothing is left to do or a step is not safe. `tell` is called before each step, `gained` after each
+/// Runs until nothing is left to do or a step is not safe. `on_step` is called before each step, `on_result` after each
 /// defragmentation.
 ///
 /// # Errors
-/// What prevents the next step; [`RollingError`] tells whether anything was changed.
+/// What prevents the next step; the [`RollingError`] variant says whether anything was changed.
 pub(crate) fn run(
     fleet: &mut dyn Fleet,
     run: &DefragRun<'_>,
@@ -242,7 +242,7 @@ fn result(
     })
 }
 
-/// Waits for `time`, then until the gate has no objections; returns the state at that moment.
+/// Waits for `time`, then until the safety gate reports no blockers; returns the state at that moment.
 pub(super) fn settle(fleet: &mut dyn Fleet, before: &View, time: Duration) -> Result<View, String> {
     if before.members.len() > 1 {
         fleet.rest(time);

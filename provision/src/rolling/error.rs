@@ -5,7 +5,6 @@ use crate::host::HostError;
 use crate::maintenance::MaintenanceError;
 use crate::member::MemberError;
 
-/// Why an operation on all members was not done, or not completed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RollingError {
     #[error(transparent)]

@@ -18,19 +18,18 @@ pub(crate) trait Fleet {
     fn defragment(&mut self, view: &View, member: u64) -> Result<Duration, RollingError>;
     /// Makes the leader hand leadership over.
     fn move_leader(&mut self, view: &View, to: u64) -> Result<(), RollingError>;
-    /// Does the work on this host's member, which stops for it, and waits until it is healthy.
+    /// Runs the local operation, which stops this host's member, and waits until the member is healthy.
     fn restart_here(&mut self) -> Result<(), RollingError>;
-    /// Rolls that work back, and waits until the member is healthy.
+    /// Rolls that operation back, and waits until the member is healthy.
     fn take_back_here(&mut self) -> Result<(), RollingError>;
-    /// Waits.
     fn rest(&mut self, time: Duration);
     /// Checks that the cluster's lock is still held; otherwise returns why not.
     fn still_locked(&self) -> Result<(), String>;
 }
 
-/// Work on this host's member while the other members continue without it.
+/// An operation on this host's member, while the other members continue without it.
 pub(crate) trait Work {
-    /// Does the work, and waits until the member is healthy.
+    /// Runs the operation, and waits until the member is healthy.
     fn carry(&mut self) -> Result<(), RollingError>;
 
     /// Restores the previous state, and waits until the member is healthy.
@@ -56,11 +55,11 @@ impl Work for Restart<'_> {
     }
 }
 
-/// The real members, reached through `door`.
+/// The real members, reached through `endpoint`.
 pub(crate) struct RealFleet<'a> {
     pub(crate) spec: &'a Spec,
     pub(crate) door: &'a Address,
-    /// The address of this host's member after the work, if the work changes it.
+    /// The address of this host's member after the operation, if that changes it.
     pub(crate) new_door: Option<&'a Address>,
     pub(crate) lock: &'a Lock,
     /// Shows the progress.

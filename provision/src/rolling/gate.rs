@@ -1,4 +1,4 @@
-//! Decides whether the cluster is healthy enough to take one member away for a while. Pure.
+//! The safety gate: decides whether the cluster is healthy enough to take one member offline for a while. Pure.
 
 use super::View;
 use crate::member::Alarm;

@@ -16,7 +16,7 @@ use super::{RollingError, View};
 use crate::clock;
 use crate::member::{Address, Client, MemberError};
 
-/// The lock's key, with a prefix that clients do not use by chance.
+/// The lock's key, with a prefix that clients are unlikely to use.
 pub(crate) const LOCK_KEY: &str = "/provision/lock/maintenance";
 /// Identifies a host until its next boot; unlike the machine id it is not confidential.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -24,10 +24,10 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const TTL: Duration = Duration::from_secs(60);
 /// Three renewals may fail before the lease expires.
 const RENEW_EVERY: Duration = Duration::from_secs(15);
-/// How long to repeat what was lost in an election: members do not repeat it themselves.
+/// How long to retry requests that were dropped during an election: members do not retry them.
 const ELECTION_LIMIT: Duration = Duration::from_secs(30);
 const ELECTION_LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A member under maintenance may not respond; then the next one is asked.
+/// A member under maintenance may not respond; then the next one is tried.
 const RENEW_LIMIT: Duration = Duration::from_secs(5);
 
 /// The holder of the lock, to show to operators.
@@ -141,7 +141,7 @@ impl std::fmt::Display for Holder {
 
 /// Takes the lock, or returns its holder.
 ///
-/// The holder may move leadership at that moment, and the cluster loses what it is asked meanwhile.
+/// The holder may be transferring leadership at that moment, and the cluster drops requests meanwhile.
 ///
 /// # Errors
 /// When the cluster does not respond.
@@ -163,14 +163,15 @@ pub(crate) fn take(view: &View, door: &Address, op: &str) -> Result<Taken, Rolli
             Err(error) => Err(error.into()),
         };
         if let Some(lease) = lease {
-            // If this fails, the lease expires by itself.
+            // If this fails, the lease expires anyway.
             let _ = Client::connect(door).and_then(|mut client| client.revoke_lease(lease));
         }
         return ended;
     }
 }
 
-/// Takes the lock with `lease`, or with a new one. An earlier attempt with it may have succeeded without an answer.
+/// Takes the lock with `lease`, or with a new one. An earlier attempt with it may have succeeded although its response
+/// was lost.
 fn attempt(
     view: &View,
     door: &Address,
@@ -179,7 +180,7 @@ fn attempt(
 ) -> Result<Taken, MemberError> {
     let mut client = Client::connect(door)?;
     let lease = match *lease {
-        // Earlier attempts may have taken most of its time.
+        // Earlier attempts may have used up most of its TTL.
         Some(lease) if client.renew_lease(lease, ELECTION_LIMIT)? => lease,
         _ => *lease.insert(client.grant_lease(TTL)?),
     };
@@ -201,22 +202,16 @@ fn attempt(
 }
 
 /// The holder of the lock, if there is one.
-///
-/// # Errors
-/// When the cluster does not respond.
 pub(crate) fn holder(client: &mut Client) -> Result<Option<Holder>, MemberError> {
     Ok(client.get(LOCK_KEY)?.map(|value| Holder::parse(&value)))
 }
 
 /// Takes the lock away from its holder; returns whether there was one.
-///
-/// # Errors
-/// When the cluster does not respond.
 pub(crate) fn break_lock(client: &mut Client) -> Result<bool, MemberError> {
     client.delete(LOCK_KEY)
 }
 
-/// Both servers answer this way to calls that arrive between two leaders.
+/// Both etcd and Holdfast return this error during a leader change.
 fn is_lost_in_election(error: &MemberError) -> bool {
     matches!(error, MemberError::Refused { code, .. } if *code == tonic::Code::Unavailable)
 }
@@ -347,7 +342,7 @@ impl Drop for Renewed {
             let _ = thread.join();
         }
         for door in &self.doors {
-            // A lease that is not revoked expires by itself.
+            // A lease that is not revoked expires anyway.
             let revoked =
                 Client::connect(door).and_then(|mut client| client.revoke_lease(self.lease));
             if revoked.is_ok() {

@@ -16,7 +16,7 @@ pub(crate) struct Restarted {
 /// Hands leadership over if necessary, restarts, and waits until all members are healthy.
 ///
 /// # Errors
-/// What prevents the restart; [`RollingError`] tells whether anything was changed.
+/// What prevents the restart; the [`RollingError`] variant says whether anything was changed.
 pub(crate) fn run(fleet: &mut dyn Fleet, time: Duration) -> Result<Restarted, RollingError> {
     let (view, leadership_to) = hand_over(fleet)?;
     fleet
@@ -29,7 +29,7 @@ pub(crate) fn run(fleet: &mut dyn Fleet, time: Duration) -> Result<Restarted, Ro
 /// Like [`run`], but for a change that is rolled back if this host's member does not become healthy.
 ///
 /// # Errors
-/// Like [`run`]; [`RollingError::TakenBack`] when the member was rolled back.
+/// Like [`run`]; [`RollingError::RolledBack`] when the member was rolled back.
 pub(crate) fn on_trial(fleet: &mut dyn Fleet, time: Duration) -> Result<Restarted, RollingError> {
     let (view, leadership_to) = hand_over(fleet)?;
     let why = match fleet.restart_here() {

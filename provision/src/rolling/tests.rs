@@ -638,7 +638,7 @@ mod real {
         let place = (0..3).find(|place| leader == format!("n{place}"));
         let place = place.expect("its name");
         cluster.members[place].freeze();
-        // What it is sent now is lost with it.
+        // Requests forwarded to the frozen leader are now lost.
         let taken = take(&view, &cluster.door((place + 1) % 3), "restart").expect("asked");
         let Taken::Acquired(lock) = taken else {
             panic!("{taken:?}")

@@ -7,7 +7,7 @@ use crate::spec::{HttpUrl, Spec};
 
 #[derive(Clone, Debug)]
 pub(crate) struct View {
-    /// The member that was asked first: that of this host, or the one given on the command line.
+    /// The member that was queried first: that of this host, or the one given on the command line.
     pub(crate) asked: u64,
     pub(crate) members: Vec<SeenMember>,
     pub(crate) alarms: Vec<(u64, Alarm)>,
@@ -17,7 +17,7 @@ pub(crate) struct View {
 #[derive(Clone, Debug)]
 pub(crate) struct SeenMember {
     pub(crate) listed: PeerMember,
-    /// Where the member was asked; absent if none of its URLs is valid.
+    /// The address at which the member was queried; absent if none of its URLs is valid.
     pub(crate) address: Option<Address>,
     /// The status, or why it could not be read.
     pub(crate) status: Result<MemberStatus, String>,
@@ -105,7 +105,7 @@ pub(crate) fn way_out_of_no_space(view: &View) -> String {
     }
 }
 
-/// Gathers the state of all members through the one at `door`.
+/// Gathers the state of all members through the one at `endpoint`.
 ///
 /// # Errors
 /// When that member does not respond, or there is no quorum.

@@ -25,7 +25,7 @@ pub(crate) struct TypedArchive {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Archive {
     pub(crate) enabled: bool,
-    /// How long changes wait until they are stored.
+    /// How long changes are buffered before they are stored.
     pub(crate) interval: TimeSpan,
     /// How long they are kept.
     pub(crate) keep: TimeSpan,

@@ -13,8 +13,7 @@ use super::wording::from_text;
 const CALENDAR_BYTES_MAX: usize = 128;
 
 /// A valid systemd.time(7) calendar expression such as `Sun 03:00`. It is validated here, because systemd would reject
-/// an
-/// invalid timer only on the host, possibly long after an image was built.
+/// an invalid timer only on the host, possibly long after an image was built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Calendar(String);
 

@@ -15,7 +15,7 @@ pub(crate) struct Checks {
 const ETCD_HARDWARE: &str = "etcd's hardware guide (etcd.io/docs, op-guide/hardware)";
 const ETCD_TUNING: &str = "etcd's tuning guide (etcd.io/docs, tuning)";
 
-/// What is told of a check.
+/// The documentation of a check.
 #[derive(Debug)]
 pub(crate) struct About {
     pub(crate) name: &'static str,
@@ -27,8 +27,8 @@ pub(crate) struct About {
     pub(crate) source: &'static str,
 }
 
-/// Makes [`CheckId`] of the records below, which are in the order of the report. `check::judge` matches it, so that a
-/// check without a verdict does not compile.
+/// Generates [`CheckId`] from the records below, which are in report order. The evaluation in `check` matches on it
+/// exhaustively, so a check without a verdict does not compile.
 macro_rules! checks {
     ($($id:ident $about:tt)*) => {
         /// One check of a host.

@@ -519,7 +519,7 @@ fn listeners(
         }
     }
     if urls.is_empty() {
-        // The fault is recorded; later code relies on at least one URL.
+        // The error is recorded; later code relies on at least one URL.
         return vec![default.clone()];
     }
     urls.clone()

@@ -105,15 +105,13 @@ pub(crate) enum Start {
     New,
     /// As one of the first members of a new cluster, `NAME=URL,…`.
     Founding { initial_cluster: String },
-    /// It refuses to start, because it is unknown yet whether the cluster exists. The list contains only the others, so
-    /// that
-    /// a start without data fails.
+    /// It refuses to start, because it is not yet known whether the cluster exists. The list contains only the others,
+    /// so that a start without data fails.
     NotYet { others: String },
     /// As a new member of a running cluster: `NAME=URL,…` of all members.
     Joining { initial_cluster: String },
     /// It refuses to start, because it has lost its data. The list contains only the others, so that a start without
-    /// data
-    /// fails.
+    /// data fails.
     Began { others: String },
 }
 

@@ -28,7 +28,7 @@ pub(crate) struct Origin {
 /// Parses and merges `layers`; `profile` overrides the one in the files.
 ///
 /// # Errors
-/// All faults, with the line if a fault is in a single file.
+/// All issues, with the line if an issue is in a single file.
 pub(crate) fn layered(
     layers: &[Layer],
     profile: Option<Profile>,

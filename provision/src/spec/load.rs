@@ -1,4 +1,4 @@
-//! Parses the configuration into a validated [`Spec`], and reports every fault with its line.
+//! Parses the configuration into a validated [`Spec`], and reports every issue with its line.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use super::wording;
 /// Largest configuration file; a complete one has about 8 KiB.
 const CONFIG_BYTES_MAX: usize = 1 << 20;
 
-/// Longest message of one fault; a list of all keys of a section has about 400 characters.
+/// Longest message of one issue; a list of all keys of a section has about 400 characters.
 const MESSAGE_CHARACTERS_MAX: usize = 1000;
 
 /// The source of the configuration, for messages.
@@ -21,15 +21,15 @@ pub(crate) enum ConfigSource {
     Defaults,
 }
 
-/// One fault in the configuration.
+/// One problem in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// Counted from 1; absent if the fault is not in a single line.
+    /// Counted from 1; absent if the issue is not in a single line.
     pub(crate) line: Option<usize>,
     pub(crate) message: String,
 }
 
-/// All faults of a rejected configuration.
+/// All issues of a rejected configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) struct ConfigError {
     pub(crate) source_name: String,
@@ -80,7 +80,7 @@ impl fmt::Display for ConfigSource {
 /// Parses `bytes` as a configuration; `profile` overrides the one in the file.
 ///
 /// # Errors
-/// All faults with their lines.
+/// All issues with their lines.
 pub(crate) fn load(
     source: &ConfigSource,
     bytes: &[u8],
@@ -131,7 +131,7 @@ fn not_utf8(bytes: &[u8], valid_up_to: usize) -> String {
 /// Parses `text` as a configuration; `profile` overrides the one in the text.
 ///
 /// # Errors
-/// All faults with their lines.
+/// All issues with their lines.
 pub(crate) fn parse(text: &str, profile: Option<Profile>) -> Result<Spec, Vec<Fault>> {
     let typed: TypedSpec =
         toml::from_str(text).map_err(|error| vec![syntax_fault(text, &error)])?;
@@ -148,23 +148,20 @@ pub(crate) fn parse(text: &str, profile: Option<Profile>) -> Result<Spec, Vec<Fa
 }
 
 /// Checks that `text` is valid TOML with known keys and values of the right types.
-///
-/// # Errors
-/// The first fault.
 pub(super) fn check_syntax(text: &str) -> Result<(), Vec<Fault>> {
     toml::from_str::<TypedSpec>(text)
         .map(drop)
         .map_err(|error| vec![syntax_fault(text, &error)])
 }
 
-/// Collects faults with their lines in `text`.
+/// Collects issues with their lines in `text`.
 pub(super) struct Checking<'a> {
     text: &'a str,
     faults: Vec<Fault>,
 }
 
 impl Checking<'_> {
-    /// Records a fault of the value at `span`.
+    /// Records an issue with the value at `span`.
     pub(super) fn refuse(&mut self, span: Option<std::ops::Range<usize>>, message: String) {
         let line = span.map(|span| line_of(self.text, span.start));
         self.faults.push(Fault { line, message });
@@ -179,7 +176,7 @@ fn line_of(text: &str, offset: usize) -> usize {
         + 1
 }
 
-/// A fault that the TOML parser or the type of a value reports.
+/// An issue reported by the TOML parser or by a value's type.
 fn syntax_fault(text: &str, error: &toml::de::Error) -> Fault {
     let line = error.span().map(|span| line_of(text, span.start));
     let typed = line.and_then(|line| text.lines().nth(line - 1));

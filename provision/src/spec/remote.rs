@@ -38,7 +38,7 @@ pub(crate) struct TypedRemote {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum RemoteKind {
-    /// Amazon's, which many others offer.
+    /// Amazon S3 and compatible stores.
     S3,
     /// Azure's Blob Storage, whose buckets are called containers.
     Azure,
@@ -46,14 +46,14 @@ pub(crate) enum RemoteKind {
     Google,
 }
 
-/// Google's store has one address for everybody.
+/// Google Cloud Storage has a single global endpoint.
 const GOOGLE: &str = "https://storage.googleapis.com";
 
 /// Where the keys of the store come from: `instance`, `credential:NAME`, or the path of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(crate) enum KeySource {
-    /// The role that this cloud machine has.
+    /// The instance role of this cloud machine.
     Instance,
     Secret(SecretSource),
 }
@@ -90,7 +90,7 @@ pub(crate) struct Remote {
     /// Empty, or with a trailing `/`.
     pub(crate) prefix: String,
     pub(crate) region: String,
-    /// What other tools of this kind of store use: a file of profiles, a connection string, a service account's key.
+    /// In the store's standard format: an AWS credentials file, a connection string, or a service account key.
     pub(crate) credentials: KeySource,
     /// The profile in the credentials; absent: the default one.
     pub(crate) profile: Option<String>,
@@ -190,7 +190,7 @@ pub(super) fn check_remote(typed: &TypedRemote, checking: &mut Checking<'_>) -> 
     })
 }
 
-/// The first key that other stores have no use for.
+/// The first configured key that applies only to S3.
 fn for_s3_alone(typed: &TypedRemote) -> Option<(&'static str, Option<std::ops::Range<usize>>)> {
     let named = |key, value: &Option<Spanned<String>>| {
         let value = value.as_ref()?;

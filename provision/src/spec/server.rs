@@ -47,7 +47,7 @@ const ELSEWHERE: [&str; 32] = [
     "wal-dir",
 ];
 
-/// By the names of the server's flags.
+/// Flag values by flag name.
 pub(crate) type Flags = BTreeMap<String, String>;
 
 #[derive(Debug, Default, Deserialize)]

@@ -141,7 +141,7 @@ impl Tls {
         Some(AbsolutePath::try_from(path).expect("a checked directory and a constant name"))
     }
 
-    /// Whether the scheme of `url` is allowed for `whose` URLs.
+    /// Whether the scheme of `url` is allowed for URLs of this `kind`.
     pub(super) fn allows(&self, whose: Caller, url: &HttpUrl) -> bool {
         url.is_https() == self.is_on() || (self.is_on() && self.plain.contains(&whose))
     }

@@ -1,4 +1,4 @@
-//! The structure of the configuration file: every key is optional, every value has a type.
+//! The configuration file as deserialized, before validation: every key is optional.
 
 use std::fmt;
 

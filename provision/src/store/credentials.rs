@@ -1,12 +1,12 @@
-//! Parses credentials in the forms that other tools use, too.
+//! Parses credentials in the standard formats of each provider.
 //!
-//! - For Amazon and its imitators, `~/.aws/credentials`: profiles, each with `aws_access_key_id = ...`,
+//! - For S3 and compatible stores, `~/.aws/credentials`: profiles, each with `aws_access_key_id = ...`,
 //!   `aws_secret_access_key = ...` and optionally `aws_session_token = ...`.
 //! - For Azure, the connection string that its portal shows.
 
 use super::StoreError;
 
-/// What an access needs to be signed for Amazon.
+/// The credentials for signing S3 requests.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct AmazonKeys {
     pub(super) id: String,
@@ -30,10 +30,7 @@ pub(super) enum AzureKey {
 }
 
 /// Reads `DefaultEndpointsProtocol=https;AccountName=...;AccountKey=...`, or the form with `SharedAccessSignature=...`.
-/// `place` is the name of the file.
-///
-/// # Errors
-/// When it has no key.
+/// `source` is the name of the file.
 pub(super) fn azure(text: &str, place: &str) -> Result<AzureKeys, StoreError> {
     let value = |name: &str| {
         let mut parts = unquoted(text.trim_start_matches('\u{feff}'))
@@ -74,10 +71,7 @@ struct Profile<'a> {
 }
 
 /// The keys of the given profile; otherwise those of `[default]`, or if it has none, of the first profile that has
-/// keys. `place` is the name of the file.
-///
-/// # Errors
-/// When no keys are found.
+/// keys. `source` is the name of the file.
 pub(super) fn amazon(
     text: &str,
     profile: Option<&str>,

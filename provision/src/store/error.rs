@@ -1,6 +1,5 @@
 //! Why a request to the store failed.
 
-/// Why a request to the store failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
     #[error("{place} has no credentials for backup.remote; it needs {needed}")]
@@ -51,7 +50,7 @@ pub(crate) enum StoreError {
 }
 
 impl StoreError {
-    /// Whether an upload in parts no longer exists.
+    /// Whether a multipart upload no longer exists.
     pub(super) fn is_absent_upload(&self) -> bool {
         matches!(self, StoreError::Refused { code, .. } if code == "NoSuchUpload")
     }
@@ -71,7 +70,7 @@ pub(super) enum Failure {
         code: String,
         message: String,
     },
-    /// By a service that hands out credentials.
+    /// The credential service failed.
     NoKeys {
         server: String,
         cause: String,
@@ -79,7 +78,7 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// The error to tell, of a request for `key` to `store`.
+    /// The error to report for a request for `key` to `store`.
     pub(super) fn about(self, store: &str, key: &str) -> StoreError {
         let (store, key) = (store.to_owned(), key.to_owned());
         match self {
@@ -106,10 +105,10 @@ impl Failure {
     }
 }
 
-/// As Amazon and Google, and as Azure calls it.
+/// The error codes of Amazon and Google, and of Azure.
 const ABSENT_BUCKET: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
 
-/// Codes of errors that pass, which stores also send with status 400, or with 200 after a long wait.
+/// Codes of transient errors, which stores also send with status 400, or with 200 after a long wait.
 const PASSING: [&str; 8] = [
     "RequestTimeout",
     "InternalError",

@@ -1,8 +1,7 @@
 //! Access to a bucket of an object store: put, read, list, remove.
 //!
-//! The library `object_store` speaks with Amazon's, Azure's and Google's stores, and with those that imitate them;
-//! `wire.rs` carries its requests, with the HTTP and TLS libraries that the project already uses. Large objects are
-//! transferred in parts of limited size.
+//! The `object_store` crate implements the protocols of S3, Azure, Google and compatible stores; `transport.rs` sends
+//! its requests with the HTTP and TLS libraries that the project already uses. Large objects use multipart uploads.
 
 mod credentials;
 mod error;
@@ -30,11 +29,10 @@ use wire::Wire;
 use crate::clock::Deadline;
 use crate::spec::Remote;
 
-/// Time limit for reading a small object.
+/// Timeout for reading a small object.
 const SMALL_LIMIT: Duration = Duration::from_secs(300);
 /// Largest object that is read as a whole.
 const SMALL_BYTES_MAX: usize = 4 << 20;
-/// Of hexadecimal numbers.
 const DIGITS: &str = "0123456789abcdef";
 
 /// A bucket of any kind of store.
@@ -89,9 +87,6 @@ impl Store {
     }
 
     /// Stores a small object.
-    ///
-    /// # Errors
-    /// When the store rejects it or does not respond.
     pub(crate) fn put(&self, key: &str, content: Bytes) -> Result<(), StoreError> {
         self.ask(key, self.bucket.put(&self.path(key)?, content.into()))?;
         Ok(())
@@ -103,9 +98,6 @@ impl Store {
     }
 
     /// The size of an object; `None` if it does not exist.
-    ///
-    /// # Errors
-    /// When the store does not respond.
     pub(crate) fn size(&self, key: &str) -> Result<Option<u64>, StoreError> {
         match self.runtime.block_on(self.bucket.head(&self.path(key)?)) {
             Ok(object) => Ok(Some(object.size)),
@@ -188,9 +180,6 @@ impl Store {
     }
 
     /// All objects below `prefix`, which is empty or ends with `/`, ordered by key.
-    ///
-    /// # Errors
-    /// When the store does not respond.
     pub(crate) fn list(&self, prefix: &str) -> Result<Vec<Object>, StoreError> {
         let below = self.folder(prefix)?;
         self.sorted(prefix, self.bucket.list(below.as_ref()))
@@ -198,9 +187,6 @@ impl Store {
 
     /// The objects below `prefix` whose keys sort after `key`, ordered by key. `key` includes the prefix, and need not
     /// exist.
-    ///
-    /// # Errors
-    /// When the store does not respond.
     pub(crate) fn list_after(&self, prefix: &str, key: &str) -> Result<Vec<Object>, StoreError> {
         let (below, offset) = (self.folder(prefix)?, self.path(key)?);
         let listing = self.bucket.list_with_offset(below.as_ref(), &offset);
@@ -225,13 +211,11 @@ impl Store {
     }
 
     /// The directories directly below `prefix`, which is empty or ends with `/`, that are named `HEX` or `HEX-HEX`.
-    /// Others may have objects there, with any names.
-    ///
-    /// # Errors
-    /// When the store does not respond.
+    /// Other applications may store objects there, under any name.
     pub(crate) fn numbered_folders(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
         let mut names = match self.runtime.block_on(self.folders(prefix)) {
-            // The library refuses a name such as `//1.jpg`, and the whole list with it. The numbers are in shorter lists.
+            // The library fails the whole listing on a name such as `//1.jpg`. List each hex digit as a prefix to avoid
+            // such names.
             Err(Error::InvalidPath { .. }) => self.ask(prefix, async {
                 let mut names = Vec::new();
                 for digit in DIGITS.chars() {
@@ -246,7 +230,7 @@ impl Store {
         Ok(names)
     }
 
-    /// The names of the folders whose paths begin so and have no further `/`.
+    /// The names of the directories whose paths start with `prefix` and have no further `/`.
     async fn folders(&self, beginning: &str) -> Result<Vec<String>, Error> {
         let beginning = Some(beginning).filter(|beginning| !beginning.is_empty());
         let mut names = Vec::new();
@@ -267,9 +251,6 @@ impl Store {
     }
 
     /// Removes an object; does nothing if it does not exist.
-    ///
-    /// # Errors
-    /// When the store rejects the request or does not respond.
     pub(crate) fn remove(&self, key: &str) -> Result<(), StoreError> {
         let removed = self.runtime.block_on(self.bucket.delete(&self.path(key)?));
         match removed {
@@ -298,7 +279,7 @@ impl Store {
         answer.map_err(|error| self.failure(key, &error))
     }
 
-    /// What the wire saw last says more than the library's error.
+    /// Prefers the transport's last failure, which is more specific than the library's error.
     fn failure(&self, key: &str, error: &Error) -> StoreError {
         match self.wire.last_failure() {
             Some(failure) => failure.about(&self.shown, key),

@@ -1,4 +1,4 @@
-//! Opens a bucket as its kind of store wants it.
+//! Builds the `object_store` client for each kind of store.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::spec::{Remote, RemoteKind};
 /// The variable that Amazon's tools read, too.
 const METADATA_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 
-/// Stores regularly respond with "slow down", and ask for pauses that grow and differ.
+/// Stores regularly respond with "slow down", and expect exponential backoff with jitter.
 fn retries() -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
@@ -56,7 +56,7 @@ fn amazon(remote: &Remote, keys: Option<&str>, wire: &Wire) -> Result<Box<dyn Bu
         .with_bucket_name(&remote.bucket)
         .with_region(&remote.region)
         .with_allow_http(true)
-        // Not all stores have it.
+        // Not all stores support bulk delete.
         .with_disable_bulk_delete(true)
         .with_retry(retries())
         .with_http_connector(wire.clone());

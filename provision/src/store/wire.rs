@@ -1,4 +1,4 @@
-//! Carries the requests of `object_store`, each on a new connection, and remembers why one failed.
+//! The HTTP transport for `object_store`: sends each request on a new connection, and records why one failed.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -28,18 +28,18 @@ use super::signer::Signer;
 use crate::net::{Listener, root_cause, send};
 use crate::spec::{AbsolutePath, Remote};
 
-/// Time limit for name resolution, TCP and TLS together.
+/// Timeout for name resolution, TCP and TLS together.
 const CONNECT_LIMIT: Duration = Duration::from_secs(15);
-/// The same for a service that runs on the machine's own host, if there is one.
+/// The same for the instance metadata service, which may not exist.
 const METADATA_CONNECT_LIMIT: Duration = Duration::from_secs(2);
-/// Time limit for a request until its response begins; a part of an upload may take a while.
+/// Timeout for a request until its response begins; a part of an upload may take a while.
 const REQUEST_LIMIT: Duration = Duration::from_secs(300);
 /// Longest pause in the middle of a download.
 const SILENCE_LIMIT: Duration = Duration::from_secs(60);
 /// Largest response that is read as a whole: a list of a thousand names.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
-/// The way to a store.
+/// The HTTP transport to a store.
 #[derive(Clone, Debug)]
 pub(super) struct Wire(Arc<Way>);
 
@@ -58,9 +58,6 @@ struct Way {
 
 impl Wire {
     /// Reads the CA certificates. Sends nothing yet.
-    ///
-    /// # Errors
-    /// When they cannot be read.
     pub(super) fn to(remote: &Remote) -> Result<Wire, StoreError> {
         let mut base = remote.endpoint.clone();
         if remote.virtual_host {
@@ -87,7 +84,7 @@ impl Wire {
         &self.0.base
     }
 
-    /// Has `signer` add a checksum to every upload.
+    /// Makes `signer` add a checksum to every upload.
     pub(super) fn sign_with(&self, signer: Signer) {
         self.0.signer.get_or_init(|| signer);
     }
@@ -110,7 +107,7 @@ impl Wire {
             .unwrap_or_else(PoisonError::into_inner) = failure;
     }
 
-    /// The server of a request: the store, or one that hands out credentials.
+    /// The endpoint of a request: the store, or a credential service.
     fn listener(&self, uri: &Uri) -> Result<Listener, String> {
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -130,7 +127,7 @@ impl Wire {
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let listener = Listener::new((host, port), authority.to_owned(), tls);
         Ok(match &self.0.proxy {
-            // A machine reaches its own metadata service, and nobody else does.
+            // The metadata service is reachable only from this machine, so it bypasses the proxy.
             Some(proxy) if is_store || is_secure => listener.through(proxy),
             _ => listener,
         })
@@ -173,7 +170,7 @@ impl Wire {
             .map_err(|error| (HttpErrorKind::Interrupted, root_cause(&*error)))
     }
 
-    /// Notes what a refusal says, and has the library repeat what may pass.
+    /// Records an error response, and rewrites its status so that the library retries transient errors.
     fn judged(
         &self,
         server: &str,

@@ -1,4 +1,4 @@
-//! The log archive: it restores exactly the seconds that it lists, and shows when it does not work.
+//! The log archive restores exactly the seconds that it lists, and reports its own failures.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -64,7 +64,7 @@ impl Drop for Archiver {
     }
 }
 
-/// Archives what there is. Returns the last second that can be restored.
+/// Runs the archiver once. Returns the last restorable second.
 fn archive(host: &Host) -> u64 {
     host.backup("archive", &["--once"]).expect(0);
     *host.spans(&[]).last().expect("a span").end()
@@ -157,7 +157,7 @@ fn a_bucket_that_refuses_deletes_gets_each_segment_once_and_serves_every_tool() 
         .expect(0);
     assert_eq!(length(&member), Some(100));
 
-    // Retention keeps the only base, and goes on when the bucket refuses to delete another.
+    // Retention keeps the only base backup, and continues when the bucket refuses to delete another.
     for _ in 0..2 {
         host.backup("create", &[]).expect(0);
         next_second();
@@ -192,7 +192,7 @@ fn a_missing_segment_leaves_a_gap_that_is_refused() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = cluster(directory.path(), &["n1"]).remove(0);
     let host = Host::of(&member, ARCHIVE);
-    // The archive begins with the backup that is there.
+    // The archive starts from the existing backup.
     host.backup("create", &[]).expect(0);
     let seconds = [1, 2, 3].map(|bytes| {
         member.fill(1, bytes);

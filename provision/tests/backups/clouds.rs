@@ -1,4 +1,4 @@
-//! Stores and machines of clouds: their roles, proxies on the way, and the stores of Azure and Google.
+//! Cloud object stores: instance roles, HTTP proxies, Azure Blob Storage and Google Cloud Storage.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -19,7 +19,7 @@ use crate::ground::{Host, free_port, wait_for};
 use crate::remote::member;
 use crate::store::{BUCKET, KEY, SECRET, Special, Store, credentials};
 
-/// A stand-in for the metadata service of a cloud, whose machine has a role with the store's keys.
+/// A mock instance metadata service, whose instance role has the store's keys.
 fn metadata_service() -> String {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -45,7 +45,7 @@ fn metadata_service() -> String {
     format!("http://{address}")
 }
 
-/// A proxy that connects its clients to the server that they name, or always to `server`. Counts them.
+/// A CONNECT proxy that tunnels to the requested server, or always to `server`. Counts its clients.
 fn proxy(clients: Arc<AtomicU64>, server: Option<SocketAddr>) -> String {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -118,7 +118,7 @@ fn backup_needs_no_deletes_and_uploads_each_object_once() {
     }
 }
 
-/// Azurite, Microsoft's own imitation of Azure's storage. It ends with the test.
+/// Azurite, Microsoft's Azure Storage emulator. It is killed on drop.
 struct Azurite {
     address: SocketAddr,
     process: Child,
@@ -164,7 +164,7 @@ impl Azurite {
         };
         wait_for("Azurite", || TcpStream::connect(address).ok());
         azurite.make(BUCKET, ("", Some(("restype", "container"))));
-        // Somebody else's, which must not be in the way.
+        // Unrelated objects, which must not interfere.
         for name in ["photos//1.jpg", "/1.jpg"] {
             let other = format!("{BUCKET}/fleet/one/{name}");
             azurite.make(&other, ("x-ms-blob-type:BlockBlob\n", None));
@@ -172,7 +172,7 @@ impl Azurite {
         Some(azurite)
     }
 
-    /// Makes a container, or an empty object in it; with a header and a query, if it needs them.
+    /// Creates a container, or an empty object in it, with an optional header and query.
     #[expect(
         clippy::disallowed_methods,
         reason = "requests are signed with the time"
@@ -202,7 +202,7 @@ impl Azurite {
 
 impl Drop for Azurite {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -215,7 +215,7 @@ fn keys(folder: &Path, text: &str) -> PathBuf {
     path
 }
 
-/// Two backups of several parts each, which are listed, tried, and removed from the store.
+/// Creates two multipart backups, then lists them, runs a restore drill, and prunes them from the store.
 fn goes_through_its_life(host: &Host) {
     for _ in 0..2 {
         host.backup("create", &[]).expect(0);
@@ -246,7 +246,7 @@ fn backups_go_to_azures_store() {
     let (folder, member) = member(20, 1 << 20);
     let key = BASE64_STANDARD.encode(ACCOUNT_KEY);
     let text = format!("AccountName={ACCOUNT};AccountKey={key};EndpointSuffix=test\n");
-    // The account is a part of the host name, which no test can have resolved.
+    // The account is part of the host name, which a test cannot resolve, so a proxy is used.
     let proxy = proxy(Arc::default(), Some(azurite.address));
     let section = |bucket: &str, text: &str| {
         format!(
@@ -270,7 +270,7 @@ fn backups_go_to_azures_store() {
 fn backups_go_to_googles_store() {
     let (folder, member) = member(20, 1 << 20);
     let account = KeyPair::generate(KeySize::Rsa2048).expect("a key");
-    // Google's store takes the same requests as Amazon's, but for how they are signed.
+    // Google Cloud Storage accepts the same requests as S3; only the signing differs.
     let store = Store::start(Special {
         account: Some(account.public_key().as_ref().to_owned()),
         ..Special::default()

@@ -9,7 +9,7 @@ use crate::ground::{Host, Member, Ran, cluster, free_port, holdfast, start, wait
 pub(crate) const NAME: &str = "holdfast-cluster";
 const BUMP: i64 = 1_000_000_000;
 
-/// Runs `provision WORD` for a member that runs without a service.
+/// Runs `provision COMMAND` for a member that runs without a service.
 pub(crate) fn run(host: &Host, word: &str, data: &Path, arguments: &[&str]) -> Ran {
     let mut all: Vec<String> = vec![word.to_owned()];
     let mut add = |flag: &str, value: &Path| {

@@ -47,7 +47,7 @@ pub(crate) fn free_port() -> u16 {
     }
 }
 
-/// Polls until `look` returns a value.
+/// Calls `poll` until it returns a value.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "real processes take real time")]
 pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
@@ -177,7 +177,7 @@ impl Member {
         end(&mut self.process, signal);
     }
 
-    /// Starts it again after [`Member::end`].
+    /// Starts it again after [`Member::stop`].
     pub(crate) fn restart(&mut self) {
         self.process = self.command.spawn().expect("the server runs");
     }
@@ -297,7 +297,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 /// A host with all its folders below a temporary one.
 pub(crate) struct Host {
     folder: tempfile::TempDir,
-    /// The beginning of its configuration.
+    /// The fixed first part of its configuration.
     own: String,
 }
 
@@ -357,7 +357,7 @@ impl Host {
         std::fs::write(self.path("provision.toml"), text).expect("configuration");
     }
 
-    /// The seconds that `backup list` offers with these arguments.
+    /// The restorable time spans that `backup list` reports with these arguments.
     pub(crate) fn spans(&self, arguments: &[&str]) -> Vec<RangeInclusive<u64>> {
         let listed = self.backup("list", arguments).expect(0);
         let second =
@@ -388,7 +388,7 @@ impl Host {
         }
     }
 
-    /// `provision backup WORD ...`
+    /// Runs `provision backup SUBCOMMAND ...`.
     pub(crate) fn backup(&self, word: &str, arguments: &[&str]) -> Ran {
         self.backup_with(word, arguments, &[])
     }
@@ -470,7 +470,7 @@ pub(crate) fn damage(path: &Path) {
     std::fs::write(path, bytes).expect("written");
 }
 
-/// Runs `provision backup WORD` successfully, and returns its peak memory in bytes.
+/// Runs `provision backup SUBCOMMAND` successfully, and returns its peak memory in bytes.
 pub(crate) fn peak_memory(host: &Host, word: &str) -> u64 {
     let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
     command

@@ -1,4 +1,4 @@
-//! `undo` and `restore --at` against a model of what a client was acknowledged, on three members with faults.
+//! Checks `undo` and `restore --at` against a model of the acknowledged writes, on three members with fault injection.
 //!
 //! `TEST_SEED` chooses other faults, and `RECOVERY_FAULTS` more of them.
 
@@ -25,7 +25,7 @@ use crate::store::{SECRET, Store, credentials};
 
 /// Seconds that the archive keeps: short enough that it is pruned during the test.
 const KEEP: u64 = 16;
-/// Counts the writes, so that a write that is sent again has no second effect.
+/// Counts the writes, which makes a retried write idempotent.
 const COUNTER: &str = "/model/counter";
 
 type Keys = BTreeMap<String, String>;
@@ -46,7 +46,7 @@ impl Random {
 struct Write {
     sent: Duration,
     acknowledged: Duration,
-    /// After it.
+    /// The keys after this write.
     keys: Keys,
 }
 
@@ -115,7 +115,7 @@ impl Model {
         });
     }
 
-    /// Everything that was acknowledged before the second must be there, and nothing that was sent later.
+    /// All writes acknowledged before `second` must be present, and none that was sent later.
     #[track_caller]
     fn check(&self, second: u64, found: &Keys, what: &str) {
         let time = Duration::from_secs(second);
@@ -161,7 +161,7 @@ struct Node {
     archiver: Archiver,
 }
 
-/// Small logs, so that a member that was away receives a snapshot.
+/// Keeps the log short, so that a member that was down receives a snapshot.
 fn flags(peer: &str, initial: &str, state: &str) -> Vec<(&'static str, String)> {
     let flags = [
         ("listen-peer-urls", peer),
@@ -206,7 +206,7 @@ impl Rig {
         }
     }
 
-    /// A new host takes the place of one: no data, no backups, no state.
+    /// Replaces a host with a new one that has no data, backups or state.
     fn replace(&mut self, place: usize) {
         let (id, port) = (
             self.nodes[place].member.id(),
@@ -250,7 +250,7 @@ impl Rig {
         self.nodes.insert(place, node);
     }
 
-    /// One fault, after which all three members serve again.
+    /// Injects one fault, then waits until all three members serve again.
     fn inject(&mut self, kind: usize, random: &mut Random) {
         let leader = self.nodes[0].member.leader();
         let leads = self
@@ -315,7 +315,7 @@ fn write_with_faults(rig: &mut Rig, model: &mut Model, random: &mut Random) -> u
     let urls: Vec<String> = rig.nodes.iter().map(|it| it.member.url.clone()).collect();
     let mut own = Random(random.below(1 << 30) as u64);
     let has_ended = AtomicBool::new(false);
-    // Every kind once in seven, in random order.
+    // Each of the seven kinds occurs once in every seven faults; they run in random order.
     let mut kinds: Vec<usize> = (0..number_from("RECOVERY_FAULTS", 8) as usize)
         .map(|it| (it + 3) % 7)
         .collect();
@@ -374,7 +374,7 @@ fn undo_and_restore_return_what_was_acknowledged() {
     }
     let kept_from = first.max(now() - KEEP);
 
-    // No refusal is allowed, except for what was pruned.
+    // Only pruned times may be rejected.
     for second in first..=last {
         let at = format!("@{second}");
         for node in &rig.nodes {

@@ -50,9 +50,9 @@ pub(crate) struct Special {
     pub(crate) tls: Option<Arc<rustls::ServerConfig>>,
     /// The size of its disk, in MiB.
     pub(crate) disk_mib: Option<u32>,
-    /// It wants tokens that this RSA key has signed, as Google's does, instead of Amazon's signatures.
+    /// If set, requires bearer tokens signed with this RSA key, like Google Cloud Storage, instead of AWS signatures.
     pub(crate) account: Option<Vec<u8>>,
-    /// Somebody else has an object there whose name is strange.
+    /// Whether listings include an unrelated object with an unusual name.
     pub(crate) is_shared: bool,
     /// Each download breaks after this many bytes.
     pub(crate) download_limit: Option<usize>,
@@ -290,8 +290,8 @@ async fn truncated(response: Response<s3s::Body>, limit: usize) -> Response<s3s:
     Response::from_parts(head, body)
 }
 
-/// Adds to lists what they would have if the bucket contained the object `fleet/one//1.jpg` of somebody else. It cannot be
-/// stored as a file.
+/// Adds to listings the prefix that they would have if the bucket contained the unrelated object `fleet/one//1.jpg`,
+/// which cannot be stored as a file.
 async fn with_a_strange_name(query: &str, answer: Response<s3s::Body>) -> Response<s3s::Body> {
     const FOLDER: &str = "fleet/one//";
     let value = |name: &str| {

@@ -35,9 +35,6 @@ pub(crate) struct Known {
 
 impl Authorities {
     /// Reads the certificates in a PEM file.
-    ///
-    /// # Errors
-    /// What is wrong with the file.
     pub fn of_file(path: &Path) -> Result<Authorities, FileError> {
         let mut authorities = Authorities::default();
         for certificate in certificates(path)? {

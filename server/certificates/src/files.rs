@@ -12,15 +12,12 @@ pub enum FileError {
     /// It cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     Read {
-        /// The file.
         path: PathBuf,
-        /// The cause.
         source: io::Error,
     },
     /// Its content is invalid.
     #[error("{}: {what}", path.display())]
     Content {
-        /// The file.
         path: PathBuf,
         /// What is wrong with it.
         what: String,
@@ -50,9 +47,6 @@ impl FileError {
 }
 
 /// The certificates in a file, at least one.
-///
-/// # Errors
-/// What is wrong with the file.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let bytes = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
@@ -66,9 +60,6 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileErr
 }
 
 /// The first private key in a file.
-///
-/// # Errors
-/// What is wrong with the file.
 pub fn key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     let bytes = read(path)?;
     let is_encrypted = String::from_utf8_lossy(&bytes).contains(ENCRYPTED_HEADER);
@@ -97,7 +88,7 @@ enum Wanted {
     Key,
 }
 
-/// Explains why the file does not contain what is `wanted`.
+/// Explains why the file does not contain the `expected` kind of PEM block.
 fn explained(path: &Path, bytes: &[u8], wanted: Wanted) -> String {
     let text = String::from_utf8_lossy(bytes);
     let wanted_name = match wanted {

@@ -36,9 +36,6 @@ pub struct NoCertificate;
 
 impl Leaf {
     /// Parses a certificate.
-    ///
-    /// # Errors
-    /// If it is not a certificate.
     pub fn read(certificate: &[u8]) -> Result<Leaf, NoCertificate> {
         let (parts, rest) = inner(certificate, SEQUENCE)?;
         if !rest.is_empty() {
@@ -53,7 +50,7 @@ impl Leaf {
         })
     }
 
-    /// The certificate for webpki. Its signature only matches [`Leaf::as_signed`].
+    /// The certificate for webpki. Its signature only matches [`LeafCertificate::as_signed`].
     #[must_use]
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate

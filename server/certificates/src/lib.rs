@@ -24,9 +24,6 @@ pub use pair::{Unfit, fit, pair};
 pub use verifier::{Usage, Verifier};
 
 /// The TLS configuration of a client with these trusted CAs and, if set, a client certificate and its key.
-///
-/// # Errors
-/// What is wrong with a file.
 pub fn client_config(
     authorities: Authorities,
     shown: Option<(&Path, &Path)>,

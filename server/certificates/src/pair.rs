@@ -18,7 +18,7 @@ const READINGS_MAX: usize = 3;
 /// Loads a certificate chain and the key of its first certificate, for a server or client.
 ///
 /// # Errors
-/// What is wrong with a file, or that they do not match.
+/// If a file is invalid, or the key does not match the certificate.
 pub fn pair(certificate: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, FileError> {
     let mut read = read_pair(certificate, key);
     for _ in 1..READINGS_MAX {

@@ -2,10 +2,10 @@
 //! treated the same.
 //!
 //! webpki verifies chains, times, names, usages and signatures. This crate contains all differences to Go:
-//! - a leaf may have version 1 or `CA:TRUE` ([`Leaf`]);
+//! - a leaf may have version 1 or `CA:TRUE` ([`LeafCertificate`]);
 //! - a leaf that is itself trusted needs no issuer;
 //! - the extended key usage may be "any";
-//! - a trusted CA must be valid now and be marked as a CA (`authorities.rs`), which webpki does not check.
+//! - a trusted CA must be valid now and be marked as a CA (`trust_store.rs`), which webpki does not check.
 
 use aws_lc_rs::signature::{
     RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY as SHORT_SHA256,
@@ -85,10 +85,7 @@ impl Verifier {
         })
     }
 
-    /// Verifies a certificate with the intermediates `others` for `usage` and `time`, and for `name` if it is set.
-    ///
-    /// # Errors
-    /// Why the certificate is rejected.
+    /// Verifies a certificate with its `intermediates` for `usage` and `time`, and for `name` if it is set.
     pub fn judge(
         &self,
         shown: &CertificateDer<'_>,

@@ -12,7 +12,7 @@ use crate::node::ENTRY_BYTES_MAX;
 /// Maximum size of the entries in a message, in bytes; etcd's value.
 pub(crate) const BYTES_TOGETHER_MAX: usize = 1024 * 1024;
 
-/// The size of an entry for this limit.
+/// The size of an entry, as counted against [`APPEND_BYTES_MAX`].
 fn bytes_together(entry: &eraftpb::Entry) -> usize {
     const HEAD_BYTES: usize = 24;
     HEAD_BYTES + entry.data.len()
@@ -500,7 +500,7 @@ mod tests {
         }
     }
 
-    /// Does all that there is to do, and returns what is sent.
+    /// Executes all pending work and returns the outgoing messages.
     fn work(node: &mut Node) -> Vec<eraftpb::Message> {
         let mut sent = Vec::new();
         while let Some(work) = node.work() {
@@ -550,7 +550,8 @@ mod tests {
         sent
     }
 
-    /// The new commit index waits to be sent when a lost connection shows that the member lacks entries.
+    /// An append with only the new commit index is still queued when a lost connection shows that the member lacks
+    /// entries.
     #[test]
     fn entries_that_are_sent_again_begin_after_what_their_message_names() {
         let mut node = leader();

@@ -2,7 +2,7 @@
 //!
 //! A synchronous core around the `raft` crate, without threads, files, sockets or clocks. Its interface has no types of
 //! that crate. The caller calls [`Node::tick`], [`Node::propose`] and [`Node::step`], then gets a [`Work`] from
-//! [`Node::work`] and executes it:
+//! [`Node::next_work`] and executes it:
 //!
 //! 1. send `work.messages`;
 //! 2. pass `work.committed` to the state machine (these entries are already durable);
@@ -10,7 +10,7 @@
 //!    `work.must_sync`;
 //! 4. call [`Node::persisted`] with `work.number`, and only then apply `work.snapshot`;
 //! 5. send `work.messages_after_sync`;
-//! 6. call [`Node::work`] again: it returns what step 4 committed.
+//! 6. call [`Node::next_work`] again: it returns the entries that step 4 committed.
 //!
 //! Further proposals and work are possible while earlier work is still being written.
 

@@ -109,7 +109,7 @@ pub(crate) fn veil(entry: &mut eraftpb::Entry) {
     }
 }
 
-/// Undoes [`veil`] on an entry that leaves the raft crate.
+/// Undoes [`hide_conf_change`] on an entry that leaves the raft crate.
 pub(crate) fn unveil(entry: &mut eraftpb::Entry) {
     if !entry.context.is_empty() {
         entry.data = std::mem::take(&mut entry.context);

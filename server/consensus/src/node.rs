@@ -56,9 +56,9 @@ pub struct Options {
     pub election_ticks: usize,
     /// Heartbeat interval in ticks.
     pub heartbeat_ticks: usize,
-    /// Whether a leader sends a new commit index only with the next entries, or when [`Node::tell_commit`] is called.
-    /// This saves a message and a response per follower. If a follower proposed the entry, the commit index is sent at
-    /// once.
+    /// Whether a leader piggybacks a new commit index on the next entries, or sends it when [`Node::broadcast_commit`]
+    /// is called. This saves a message and a response per follower. If a follower proposed the entry, the commit index
+    /// is sent immediately.
     pub commit_with_entries: bool,
     /// Makes elections reproducible: the same seed and the same calls give the same elections.
     pub seed: u64,
@@ -218,7 +218,7 @@ impl Node {
         self.propose_entry(EntryType::EntryNormal, data)
     }
 
-    /// Sets the bytes that this member appends to each command that it accepts as the leader, whoever proposed it.
+    /// Sets the bytes that this member appends to each command that it accepts as the leader, including forwarded ones.
     pub fn set_suffix(&mut self, suffix: Bytes) {
         self.suffix = suffix;
     }
@@ -343,9 +343,9 @@ impl Node {
         }
     }
 
-    /// Requests the index that must be applied before a linearizable read. A follower requests it from the leader. The
-    /// result is returned in [`Work::reads`], or never, if a message is lost or the leader changes. Then retry with a
-    /// new context.
+    /// Requests the index that must be applied before a linearizable read (ReadIndex). A follower requests it from the
+    /// leader. The result is returned in [`Work::reads`], or never, if a message is lost or the leader changes. Then
+    /// retry with a new context.
     ///
     /// # Errors
     /// If there is currently no leader that could respond.
@@ -455,7 +455,7 @@ impl Node {
         Index(self.raw.raft.raft_log.committed)
     }
 
-    /// Returns what must be done next; `None` if there is nothing to do.
+    /// Returns the next [`Work`] (raft's `Ready`), or `None` if there is nothing to do.
     pub fn work(&mut self) -> Option<Work> {
         if self.proposed_by_others > self.told_commit {
             self.tell_commit();
@@ -494,8 +494,8 @@ impl Node {
         Some(work)
     }
 
-    /// Reports that this work and all earlier ones are durable. The next [`Node::work`] returns the entries that this
-    /// has committed.
+    /// Reports that this work and all earlier work is durable. The next [`Node::next_work`] returns the entries
+    /// committed as a result.
     pub fn persisted(&mut self, number: WorkNumber) {
         self.raw.on_persist_ready(number.0);
     }
@@ -521,8 +521,8 @@ impl Node {
         }
     }
 
-    /// Whether a proposal is a configuration change that the crate would drop, although it will be possible within
-    /// moments.
+    /// Whether a proposal is a configuration change that the crate would drop now, but accept once the previous one is
+    /// applied.
     fn must_wait(&self, proposal: &Message) -> bool {
         let raft = &self.raw.raft;
         self.led_term().is_some()
@@ -636,7 +636,7 @@ impl Node {
         Ok(())
     }
 
-    /// Size of the unapplied entries. Those that the next work will return are not in the log yet.
+    /// Size of the unapplied entries, including unstable ones that are not in the log yet.
     fn unapplied_bytes(&self) -> usize {
         self.raw.store().unapplied_bytes() + self.raw.raft.raft_log.unstable.entries_size
     }
@@ -731,10 +731,10 @@ impl Node {
         sealed
     }
 
-    /// Makes a message name the entry before its first one; returns whether it can be sent.
+    /// Makes an append's index and log term refer to the entry before its first one. Returns whether it can be sent.
     ///
-    /// The raft crate adds entries to an empty message that still waits, even if the member has turned out to need earlier
-    /// ones since. An etcd would then confirm an entry that it does not have.
+    /// The raft crate batches entries into a queued empty append, even if the member has since turned out to need
+    /// earlier ones. An etcd member would then acknowledge an entry that it does not have.
     fn mend_start(&self, message: &mut eraftpb::Message) -> bool {
         let before = match message.entries.first() {
             Some(first) if first.index != message.index + 1 => first.index - 1,

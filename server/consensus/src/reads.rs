@@ -75,8 +75,8 @@ impl Reads {
         }
     }
 
-    /// Processes the reads confirmed by the raft crate, either as the leader in `self.led_term` or by a response from
-    /// the leader.
+    /// Processes the reads confirmed by the raft crate, either as the leader in `self.leader_term` or by a response
+    /// from the leader.
     pub(crate) fn confirm(&mut self, confirmed: Vec<raft::ReadState>) {
         for state in confirmed {
             let Some(context) = number(&state.request_ctx) else {

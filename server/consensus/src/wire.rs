@@ -310,8 +310,8 @@ const FRAME_MESSAGE: u8 = 2;
 /// Encodes the append stream, etcd's "msgappv2". Each connection needs its own writer.
 ///
 /// ```text
-/// 0                                                     the connection lives
-/// 1  u64 count  count x (u64 size, Entry)  u64 commit    follows the frame before
+/// 0                                                     keepalive
+/// 1  u64 count  count x (u64 size, Entry)  u64 commit    continues the previous frame
 /// 2  u64 size  Message                                   a whole message
 /// ```
 ///

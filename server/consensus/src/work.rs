@@ -7,11 +7,11 @@ use crate::log::{Entry, HardState, Index, Term};
 use crate::members::NodeId;
 use crate::node::SnapshotMark;
 
-/// Number of a work. Works must be persisted in this order.
+/// Sequence number of a [`Work`]. Work must be persisted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WorkNumber(pub(crate) u64);
 
-/// What the caller must do next. See the crate documentation for the order.
+/// The actions that the caller must execute next, like raft's `Ready`. See the crate documentation for the order.
 #[derive(Debug, PartialEq)]
 pub struct Work {
     /// Pass this to [`crate::Node::persisted`] once the work is durable.
@@ -65,7 +65,7 @@ pub struct ReadReady {
 pub enum Role {
     /// Follows a leader or waits for one.
     Follower,
-    /// Asks whether it could win an election, without increasing the term.
+    /// Runs a pre-vote: checks whether it could win an election, without increasing the term.
     PreCandidate,
     /// Requests votes in an election.
     Candidate,

@@ -1,5 +1,5 @@
-//! Decides what happens to applied entries: when they are committed to the disk, when that allows cutting the log, and
-//! when a compaction takes its next step.
+//! Decides when applied entries are committed to disk, when that allows truncating the log, and when a compaction takes
+//! its next step.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub struct Pace {
     pub compaction_pause: Duration,
 }
 
-/// What applying starts with.
+/// The state that the apply loop starts from.
 pub struct Beginning {
     /// The state found at startup.
     pub machine: StateMachine,
@@ -47,9 +47,9 @@ pub struct Beginning {
     pub has_old_requests: bool,
 }
 
-/// Whether a raft snapshot must cut the log early. At startup, etcd reads its log from the last snapshot on. An
-/// older version exits if it finds the newer cluster version there; from 3.6 on, etcd exits if it finds requests
-/// of the v2 API, which 3.5 logs at startup.
+/// Whether a raft snapshot must truncate the log early. At startup, etcd reads its log from the last snapshot on. An
+/// older version exits if it finds the newer cluster version there; from 3.6 on, etcd exits if it finds requests of the
+/// v2 API, which 3.5 logs at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cut {
     Unneeded,
@@ -59,10 +59,11 @@ enum Cut {
     Now,
 }
 
-/// The state machine, and everything that waits for its commits. `W` is a caller that does.
+/// The state machine, and everything that waits for its commits. `W` is a waiting caller.
 ///
-/// The disk does one job at a time, and entries are applied meanwhile: the caller takes a [`Commit`] when the disk is
-/// idle, has [`Commit::batch`] written, and calls [`ApplyLoop::committed`]. Times are since any fixed moment.
+/// The disk does one job at a time, and entries are applied meanwhile: the caller takes a [`PendingCommit`] when the
+/// disk is idle, writes [`PendingCommit::batch`], and calls [`ApplyLoop::committed`]. Times are relative to an
+/// arbitrary epoch.
 pub struct ApplyLoop<W> {
     machine: StateMachine,
     settings: Settings,
@@ -86,16 +87,16 @@ pub struct ApplyLoop<W> {
     compactions: Vec<(Revision, W)>,
 }
 
-/// What an entry has done.
+/// The outcome of applying an entry.
 pub enum Step {
     /// It was applied. There is no result if it had been applied before.
     Applied(Option<Applied>),
-    /// It changes the members: pass [`PendingChange::change`] to consensus, and the configuration after it to
-    /// [`ApplyLoop::configured`].
+    /// A membership change: pass [`PendingChange::change`] to consensus, and the resulting configuration to
+    /// [`ApplyLoop::finish_member_change`].
     Configure(PendingChange),
 }
 
-/// A change of the members that consensus does not know yet.
+/// A membership change that is not applied to consensus yet.
 pub struct PendingChange {
     /// The change; `None` if it was rejected and has no effect.
     pub change: Option<ConfigurationChange>,
@@ -105,15 +106,15 @@ pub struct PendingChange {
     result: Result<(), Refusal>,
 }
 
-/// What a batch of entries has changed, for those that follow the state.
+/// The changes made by a batch of entries, for the components that track the state.
 pub struct Changes {
     /// Leases that were granted, renewed or revoked.
     pub leases: Vec<LeaseChange>,
-    /// Tokens that were given or dropped.
+    /// Tokens that were issued or invalidated.
     pub auth: Vec<AuthChange>,
     /// Keys, by revision.
     pub keys: Vec<Changed>,
-    /// Who changed them.
+    /// The users that made the changes.
     pub authors: Vec<Authored>,
 }
 
@@ -121,36 +122,37 @@ pub struct Changes {
 pub struct Commit<W> {
     /// The changes.
     pub batch: Batch,
-    /// What to do once they are durable.
+    /// Actions to take once they are durable.
     pub after: AfterCommit<W>,
 }
 
-/// What may be done only once a commit is durable.
+/// Actions that must wait until a commit is durable.
 pub struct AfterCommit<W> {
     /// Messages to be sent with the committed state.
     pub to_send: Vec<Envelope>,
     /// Save this raft snapshot, and remove the log before it.
     pub snapshot: Option<RaftSnapshot>,
-    /// Give them the committed state.
+    /// Callers that receive the committed state.
     pub waiting: Vec<W>,
 }
 
 impl<W> AfterCommit<W> {
-    /// Whether somebody is going to copy the committed state.
+    /// Whether a snapshot message or a waiting caller will copy the committed state.
     #[must_use]
     pub fn is_copied(&self) -> bool {
         !self.to_send.is_empty() || !self.waiting.is_empty()
     }
 }
 
-/// What a compaction needs next.
+/// The next action that a compaction needs.
 pub enum Compaction {
     /// Nothing now.
     Waits,
-    /// The index has dropped a part of the compaction at this revision. Publish the state: the one before keeps the old
-    /// index in memory.
+    /// Part of the index was compacted at this revision. Publish the state: the previous one keeps the old index in
+    /// memory.
     Forgot(Revision),
-    /// Call [`CompactionStep::read`], which reads from the disk, and pass the result to [`ApplyLoop::compacted`].
+    /// Call [`CompactionStep::read`], which reads from disk, and pass the result to
+    /// [`ApplyLoop::finish_compaction_step`].
     Reads(CompactionStep),
 }
 
@@ -164,9 +166,9 @@ pub struct Deleted {
     pub is_last: bool,
 }
 
-/// The state before a leader's replaced it.
+/// The state before a leader's snapshot replaced it.
 pub struct Replaced {
-    /// Its revision: changes after it were not told.
+    /// Its revision. Later changes were not published to watchers.
     pub revision: Revision,
     /// Its members.
     pub members: Arc<Members>,
@@ -211,7 +213,7 @@ impl<W> ApplyLoop<W> {
         &self.machine
     }
 
-    /// The state, with what it has to tell. Changes go through [`ApplyLoop::apply`].
+    /// The state, for draining its pending notifications. Changes go through [`ApplyLoop::apply`].
     pub fn machine_mut(&mut self) -> &mut StateMachine {
         &mut self.machine
     }
@@ -308,7 +310,7 @@ impl<W> ApplyLoop<W> {
         (applied, is_effective.then_some(pending.members))
     }
 
-    /// Ends a batch of entries, and returns what they have changed.
+    /// Ends a batch of entries and returns their changes.
     pub fn take_changes(&mut self) -> Changes {
         self.look_at_log();
         Changes {
@@ -341,8 +343,8 @@ impl<W> ApplyLoop<W> {
         self.flushes.push(waiting);
     }
 
-    /// Cuts the log if another version of etcd would exit on it, and drops the caller if it would not.
-    /// `is_cutting` tells whether the commit in progress does so.
+    /// Truncates the log if another version of etcd would exit on it; otherwise drops the waiter. `is_truncating` says
+    /// whether the commit in progress truncates it.
     pub fn cut_log(&mut self, waiting: W, is_cutting: bool) {
         self.look_at_log();
         if self.cut > Cut::Unneeded {
@@ -358,7 +360,7 @@ impl<W> ApplyLoop<W> {
         self.compactions.push((at, waiting));
     }
 
-    /// The callers whose compactions have.
+    /// Removes and returns the waiters whose compactions have finished.
     pub fn take_compacted(&mut self) -> Vec<W> {
         let finished = self.machine.store().compaction_finished();
         let ended = self
@@ -367,7 +369,7 @@ impl<W> ApplyLoop<W> {
         ended.map(|(_, waiting)| waiting).collect()
     }
 
-    /// When there will be something to do without another input. Nothing is committed while the disk is busy.
+    /// The next deadline, if no further input arrives. Nothing is committed while the disk is busy.
     #[must_use]
     pub fn next_due(&self, is_disk_busy: bool) -> Option<Duration> {
         let commit_due = self.commit_due.filter(|_| !is_disk_busy);
@@ -423,7 +425,7 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Whether the log must be cut now, and there is something to cut.
+    /// Whether the log must be truncated now, and has entries to truncate.
     fn is_cut_due(&self) -> bool {
         self.cut == Cut::Now && self.machine.applied().index > self.snapshot_index
     }
@@ -434,7 +436,7 @@ impl<W> ApplyLoop<W> {
     }
 
     fn is_snapshot_due(&mut self, position: Position) -> bool {
-        // The log still lacks what a leader's database brought.
+        // A database received from a leader is still ahead of the log.
         let has_gap = self.machine.members_applied() < position.index;
         let is_due = !has_gap && (self.is_log_long(position) || self.is_cut_due());
         if is_due {
@@ -443,7 +445,7 @@ impl<W> ApplyLoop<W> {
         is_due
     }
 
-    /// The messages that wait for a state, with the current one.
+    /// Attaches the current snapshot to the queued snapshot messages and returns them.
     fn snapshots_of(&mut self, position: Position) -> Vec<Envelope> {
         let waiting = std::mem::take(&mut self.snapshots_to_send);
         if waiting.is_empty() {
@@ -467,7 +469,7 @@ impl<W> ApplyLoop<W> {
         Ok(self.machine.store().batch_committed(committed)?)
     }
 
-    /// The database has the same content in other places of its file.
+    /// Switches to a rewritten database file: the same content in different pages.
     ///
     /// # Errors
     /// When the disk fails. The member must stop.
@@ -506,7 +508,7 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Deletes what [`CompactionStep::read`] has found.
+    /// Deletes the records that [`CompactionStep::read`] found.
     pub fn compacted(&mut self, found: Scanned, now: Duration) -> Deleted {
         self.compaction_due = Some(now + self.pace.compaction_pause);
         let store = self.machine.store();
@@ -524,7 +526,7 @@ impl<W> ApplyLoop<W> {
         self.machine.store().compaction_state() == CompactionState::Reads
     }
 
-    /// Continues from a leader's state, which the database has now. Nothing applied here is lost: the leader has
+    /// Continues from a leader's snapshot, which is now the database. Nothing applied here is lost: the leader has
     /// committed everything that this member has.
     ///
     /// # Errors

@@ -7,8 +7,8 @@
 //! DATA/member/wal/                        the log, or --wal-dir
 //! ```
 //!
-//! Every refusal comes before any change to the directory. The only exception is a database received from a leader,
-//! which replaces the old one first: the member cannot start without it.
+//! All checks run before the directory is modified. The only exception is a database received from a leader, which
+//! replaces the old one first: the member cannot start without it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ use crate::received;
 /// Why a member cannot start on a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// The disk, or the data on it.
+    /// An I/O error or corrupt data.
     #[error(transparent)]
     Storage(#[from] Fault),
     /// The content of the database.
@@ -79,7 +79,7 @@ impl Paths {
     }
 }
 
-/// What a new member begins with.
+/// The freshly created data of a new member.
 pub struct Created {
     /// The database file.
     pub store: Store,
@@ -87,7 +87,7 @@ pub struct Created {
     pub machine: StateMachine,
     /// The log.
     pub log: wal::Log,
-    /// What the log holds.
+    /// The initial raft state in the log.
     pub initial: Initial,
 }
 
@@ -153,7 +153,7 @@ fn open_machine(store: &Store, settings: Settings) -> Result<StateMachine, Direc
     })
 }
 
-/// How syncing a folder fails if it belongs to another user, or if its file system does not support syncs.
+/// The errors from syncing a directory that belongs to another user, or whose file system does not support syncs.
 const NOT_OURS: [io::ErrorKind; 2] = [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
 
 /// Creates a folder and its parents, unless they exist. Its name is durable afterwards in any case: the process
@@ -180,7 +180,7 @@ pub fn make_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
     }
 }
 
-/// What the operator should know about a start.
+/// A startup event to report to the operator.
 #[derive(Debug)]
 pub enum Notice<'n> {
     /// A raft snapshot was skipped.
@@ -192,11 +192,11 @@ pub enum Notice<'n> {
     },
     /// The database received from a leader is in use now.
     TookReceived(wal::Index),
-    /// The database had other members than the log.
+    /// The database's members differed from the log's and were corrected.
     CorrectedMembers,
 }
 
-/// What a member continues from.
+/// The recovered data of an existing member.
 pub struct Reopened {
     /// The database file.
     pub store: Store,
@@ -209,7 +209,7 @@ pub struct Reopened {
 }
 
 impl Reopened {
-    /// What consensus continues from.
+    /// The initial state for consensus.
     #[must_use]
     pub fn initial(&self) -> Initial {
         let recovered = self.log.recovered();
@@ -221,11 +221,8 @@ impl Reopened {
     }
 }
 
-/// Opens the state and the log of a member, and checks that they belong together. `supported` is the newest version of
-/// data that this program knows.
-///
-/// # Errors
-/// Why the member cannot start.
+/// Opens the state and the log of a member, and checks that they belong together. `supported` is the newest storage
+/// version that this binary can read.
 pub fn reopen(
     disk: &Arc<dyn Disk>,
     paths: &Paths,
@@ -294,7 +291,7 @@ pub fn reopen(
     })
 }
 
-/// What to do about a member whose data is incomplete.
+/// Advice for a member whose data is incomplete.
 const RENEW: &str = "restore this member from a backup, or remove it from its cluster and add it again \
                      with an empty data directory";
 
@@ -348,7 +345,7 @@ fn refuse_mismatch(
     };
     let members = machine.members();
     let applied = machine.applied().index;
-    // The raft snapshot is stored with the database, and may be more current: see `recount_members`.
+    // The raft snapshot is stored with the database, and may be more current: see `rebuild_members`.
     let ConfState { voters, learners } = &snapshot.conf_state;
     let known = members.get(MemberId(own.0)).is_some()
         || members.is_removed(MemberId(own.0))
@@ -375,8 +372,8 @@ fn refuse_mismatch(
         .entries
         .last()
         .map_or(snapshot.index.0, |entry| entry.index.0);
-    // A database that came with a leader's snapshot may be ahead of that: see `StateMachine::begin_at`. A member that is
-    // alone never gets the entries between.
+    // A database that came with a leader's snapshot may be ahead of the log: see `StateMachine::start_at`. A single
+    // member never receives the missing entries.
     let gets_more = recovered.entries.is_empty() && voters.iter().any(|it| *it != own);
     if applied > last && !gets_more {
         return refused(format!(

@@ -20,7 +20,7 @@ pub(crate) struct InFlightProposals {
     given: VecDeque<RequestId>,
     /// Proposals sent to earlier leaders.
     in_flight: Vec<RequestId>,
-    /// The term that has started without them, and its first entry once that is committed.
+    /// The new leader's term, and the index of its first entry once that is committed.
     term: Term,
     begins: Option<Index>,
 }
@@ -52,7 +52,7 @@ impl InFlightProposals {
         }
     }
 
-    /// Returns the proposals that are lost, once everything up to `applied` is applied and answered.
+    /// Returns the lost proposals, once everything up to `applied` is applied and its responses are sent.
     pub(crate) fn lost(&mut self, applied: Index) -> Vec<RequestId> {
         match self.begins {
             Some(begins) if begins <= applied => {

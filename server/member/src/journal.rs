@@ -1,4 +1,4 @@
-//! The log and the raft snapshots on disk: what is written when, and what must be synced before anybody relies on it.
+//! The WAL and the raft snapshots on disk: the order of writes, and the syncs that must precede an acknowledgement.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use storage::{Fault, wal};
 
 use crate::log_form::{to_log_configuration, to_log_entry, to_log_state};
 
-/// Which files are kept, and where.
+/// The location and retention of WAL segments and raft snapshots.
 #[derive(Clone)]
 pub struct KeptFiles {
     /// The disk.
@@ -44,7 +44,7 @@ impl Journal {
         }
     }
 
-    /// The files that are kept.
+    /// The retention options.
     #[must_use]
     pub fn files(&self) -> &KeptFiles {
         &self.files
@@ -56,8 +56,8 @@ impl Journal {
         self.log.bytes_written()
     }
 
-    /// Writes what must be durable. Returns whether it must be synced before [`crate::RaftLoop::persisted`].
-    /// `told` hears the steps in which the snapshot in it is saved.
+    /// Writes the parts of `work` that must be durable. Returns whether a sync is needed before
+    /// [`crate::RaftLoop::persisted`]. `on_step` is called for each step of saving its snapshot.
     ///
     /// # Errors
     /// When the disk fails.
@@ -132,7 +132,8 @@ impl Journal {
         snapshot: &RaftSnapshot,
         told: impl FnMut(SaveStep),
     ) -> Result<Index, Fault> {
-        // A start skips marks beyond the commit index in the log, and what they replace may be gone by then.
+        // Startup skips snapshot marks beyond the commit index in the log, and the segments that they replace may be
+        // purged by then.
         self.write_commit()?;
         self.save(snapshot, told)?;
         self.log.release_to(snapshot.index);

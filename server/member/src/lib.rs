@@ -1,4 +1,4 @@
-//! What a member does with consensus and its log, as plain functions: inputs and the time go in, [`Effect`]s come out.
+//! A member's raft and apply logic, free of threads and clocks: inputs and the time go in, [`Effect`]s come out.
 //!
 //! `raft_thread` of the server runs this code with channels, clocks and metrics around it; `tests/sim` runs the same
 //! code with a simulated clock, network and disk.
@@ -6,12 +6,12 @@
 //! [`RaftLoop`] decides about proposals, reads and messages, and [`Journal`] writes. One round is:
 //!
 //! 1. pass all waiting inputs to the loop;
-//! 2. call [`RaftLoop::work`] and carry out its effects;
+//! 2. call [`RaftLoop::next_work`] and execute its effects;
 //! 3. for the work that it returns, call [`Journal::write`], and [`Journal::sync`] if that is needed;
 //! 4. call [`RaftLoop::persisted`], and start again at 2, until there is no more work.
 //!
-//! [`ApplyLoop`] has the state machine: it applies what [`Effect::Apply`] brings, and decides when that is committed to
-//! the database.
+//! [`ApplyLoop`] owns the state machine: it applies the entries of [`Effect::Apply`], and decides when they are
+//! committed to the database.
 
 mod apply_loop;
 mod directory;

@@ -68,7 +68,7 @@ pub fn to_log_configuration(configuration: &ConfState) -> wal::ConfState {
     }
 }
 
-/// The place of a raft snapshot in the log, and the configuration there.
+/// The position of a raft snapshot in the log, and the configuration there.
 #[must_use]
 pub fn to_mark(snapshot: Option<&RaftSnapshot>) -> SnapshotMark {
     let Some(snapshot) = snapshot else {
@@ -98,8 +98,8 @@ pub fn configuration(members: &Members) -> ConfState {
     }
 }
 
-/// Corrects the machine's members from a raft snapshot and the entries after it; see
-/// [`StateMachine::recount_members`]. Returns whether they were different.
+/// Corrects the machine's members from a raft snapshot and the entries after it; see [`StateMachine::rebuild_members`].
+/// Returns whether they were different.
 pub fn recount_members<'e>(
     machine: &mut StateMachine,
     snapshot: &ConfState,

@@ -13,7 +13,7 @@ use state_machine::RequestId;
 use crate::in_flight::InFlightProposals;
 use crate::reads::Reads;
 
-/// A proposed entry of the log. `T` notes how far the request has come.
+/// A proposed log entry. `T` is the request's trace.
 pub struct Proposal<T> {
     /// The request that waits for it.
     pub id: RequestId,
@@ -26,7 +26,7 @@ pub struct Proposal<T> {
     pub trace: Option<T>,
 }
 
-/// What an entry can hold.
+/// The payload of a proposal.
 pub enum Content {
     /// An encoded request.
     Request(Bytes),
@@ -37,7 +37,7 @@ pub enum Content {
 /// Why a proposal gets no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Only the leader of a certain term may make it, and this member is not that.
+    /// The proposal requires the leader of a certain term, and this member is not that leader.
     NotLeading,
     /// There was no leader to take it.
     NoLeader,
@@ -51,24 +51,24 @@ pub enum Refusal {
     LeaderFailed,
 }
 
-/// What the caller must do, in this order.
+/// An action that the caller must execute, in order.
 pub enum Effect<R, T> {
     /// Send messages.
     Send(Vec<Envelope>),
-    /// Send this message with the state that the applying side has.
+    /// Send this message with a snapshot of the apply loop's state.
     SendSnapshot(Envelope),
     /// Apply these entries, which are durable here and on a quorum.
     Apply(Vec<Entry>),
-    /// Continue from a leader's state.
+    /// Install a leader's snapshot.
     Install(SnapshotReceived),
-    /// Tell the readers that they must see this index.
+    /// Notify these readers of their read index.
     Readable(Vec<R>, Index),
     /// From now on, a state that has applied this index serves linearizable reads without ReadIndex; with `None`, no state
     /// does. It precedes the messages that carry a membership change.
     LocalReads(Option<Index>),
     /// A traced request was given to consensus.
     Proposed(T),
-    /// Tell the caller of a request that it gets no result.
+    /// Fail this request.
     Refuse(RequestId, Refusal),
     /// Publish the status of consensus; `before` is the leader that was known until now.
     Status {
@@ -179,7 +179,7 @@ impl<R, T> RaftLoop<R, T> {
         }
     }
 
-    /// Proposes what was held back, if there is a leader by now.
+    /// Proposes the held proposals, if there is a leader by now.
     fn propose_held(&mut self, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
         if self.leader.is_none() || self.held.is_empty() {
             return;
@@ -191,7 +191,7 @@ impl<R, T> RaftLoop<R, T> {
         }
     }
 
-    /// Finds out which index a linearizable read must see.
+    /// Queues a linearizable read for the next ReadIndex request.
     pub fn read(&mut self, reader: R) {
         self.reads.wait(reader);
     }
@@ -224,7 +224,7 @@ impl<R, T> RaftLoop<R, T> {
         self.node.transfer_leader(to);
     }
 
-    /// Everything up to this index was applied, and its requests were answered.
+    /// Reports that everything up to this index was applied and its responses were sent.
     pub fn applied(&mut self, index: Index, effects: &mut Effects<R, T>) {
         self.node.applied(index);
         let lost = self.in_flight.lost(index).into_iter();
@@ -247,7 +247,7 @@ impl<R, T> RaftLoop<R, T> {
         self.node.apply_configuration(change)
     }
 
-    /// Forgets the entries in memory before this index.
+    /// Drops the in-memory entries before this index.
     pub fn compact_log(&mut self, index: Index) {
         self.node.compact_log(index);
     }
@@ -260,7 +260,7 @@ impl<R, T> RaftLoop<R, T> {
         }
     }
 
-    /// A tick of the clock. Times are since any fixed moment.
+    /// Advances the clock by one tick. Times are relative to an arbitrary epoch.
     pub fn tick(&mut self, now: Duration, is_waiting: IsWaiting<'_>, effects: &mut Effects<R, T>) {
         self.node.tick();
         self.reads.tick(now);
@@ -268,7 +268,7 @@ impl<R, T> RaftLoop<R, T> {
         self.propose_held(is_waiting, effects);
     }
 
-    /// Forgets the waiting readers for which `keep` is false.
+    /// Drops the waiting readers for which `keep` is false.
     pub fn retain_readers(&mut self, keep: impl FnMut(&R) -> bool) {
         self.reads.retain(keep);
     }
@@ -279,13 +279,13 @@ impl<R, T> RaftLoop<R, T> {
         self.node.owes_commit()
     }
 
-    /// Tells them.
+    /// Sends the commit index to the followers.
     pub fn tell_commit(&mut self) {
         self.node.tell_commit();
     }
 
-    /// The next work that must be written; `None` if there is none. Carry out the effects in either case, before the
-    /// work is written.
+    /// The next work that must be written; `None` if there is none. Execute the effects in either case, before the work
+    /// is written.
     pub fn work(
         &mut self,
         now: Duration,
@@ -298,8 +298,8 @@ impl<R, T> RaftLoop<R, T> {
                 self.has_local_reads = commit.is_some();
                 effects.push(Effect::LocalReads(commit));
             }
-            // Also after each work: it may have answered the request in flight, and the reads that came meanwhile wait
-            // for the next one.
+            // Runs after each work too: it may have completed the ReadIndex request in flight, and the reads that
+            // arrived meanwhile wait for the next one.
             self.reads.ask(&mut self.node, now);
             if let Some(mut work) = self.node.work() {
                 send(std::mem::take(&mut work.messages), effects);
@@ -354,7 +354,7 @@ fn refuse<R, T>(id: RequestId, error: &ProposeError) -> Effect<R, T> {
     Effect::Refuse(id, reason)
 }
 
-/// Snapshots go through the applying side, which has the state that they carry.
+/// Snapshot messages go through the apply loop, which owns the state that they carry.
 fn send<R, T>(envelopes: Vec<Envelope>, effects: &mut Effects<R, T>) {
     let is_snapshot = |envelope: &Envelope| envelope.kind() == EnvelopeKind::Snapshot;
     let (snapshots, others) = match envelopes.iter().any(is_snapshot) {

@@ -1,4 +1,4 @@
-//! Waits for a linearizable state: one that includes everything answered to any client before the wait began.
+//! Batches linearizable reads (ReadIndex). A read must see every write acknowledged to any client before it started.
 //!
 //! All reads that wait at the same time share one request to the leader. A read does not join a request that is already
 //! in flight, since that may be about an earlier moment. The only member of a cluster needs no request.
@@ -10,7 +10,7 @@ use consensus::{Index, Node, ReadContext, ReadReady};
 /// How long a request waits for its response before it is repeated; etcd's value.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// The reads that wait; `R` is what tells a reader its index.
+/// The waiting reads. `R` is the handle that notifies a reader of its index.
 pub struct Reads<R> {
     /// Returns a new number at each call. No two requests in a cluster have the same.
     contexts: Box<dyn FnMut() -> u64 + Send>,
@@ -26,7 +26,7 @@ struct Asked<R> {
 }
 
 impl<R> Reads<R> {
-    /// `contexts` returns a number that no other request in the cluster has, also not one of an earlier start.
+    /// `next_context` returns a number that is unique in the cluster, even across restarts.
     pub fn new(contexts: Box<dyn FnMut() -> u64 + Send>) -> Reads<R> {
         Reads {
             contexts,
@@ -40,7 +40,7 @@ impl<R> Reads<R> {
         self.waiting.push(reader);
     }
 
-    /// Sends a request for all waiting reads, unless one is in flight. Times are since any fixed moment.
+    /// Sends a request for all waiting reads, unless one is in flight. Times are relative to an arbitrary epoch.
     pub fn ask(&mut self, node: &mut Node, now: Duration) {
         if self.asked.is_some() || self.waiting.is_empty() {
             return;
@@ -65,7 +65,7 @@ impl<R> Reads<R> {
         })
     }
 
-    /// Abandons a request that gets no response; [`Reads::ask`] sends a new one.
+    /// Abandons a request that gets no response; [`ReadBatcher::send_request`] sends a new one.
     pub fn tick(&mut self, now: Duration) {
         if self.asked.as_ref().is_some_and(|asked| asked.again <= now) {
             self.give_up();
@@ -79,7 +79,7 @@ impl<R> Reads<R> {
         }
     }
 
-    /// Forgets the waiting readers for which `keep` is false.
+    /// Drops the waiting readers for which `keep` is false.
     pub fn retain(&mut self, keep: impl FnMut(&R) -> bool) {
         self.waiting.retain(keep);
     }

@@ -1,6 +1,6 @@
 //! A database received from a leader, `<index as 16 hex digits>.snap.db`, next to the member's own.
 //!
-//! How it takes effect, and what a crash in between leaves:
+//! The steps by which it takes effect, and what a crash after each leaves:
 //!
 //! 1. it is received as `tmp…`, synced and renamed: an orphan, removed once the member has passed its index;
 //! 2. a raft snapshot with its index is saved, then marked in the log: from here on the log starts after entries that
@@ -18,11 +18,11 @@ use storage::{Fault, read_only};
 use crate::directory::{DirectoryError, Paths};
 
 const SUFFIX: &str = ".snap.db";
-/// The name of a database that is arriving starts like this.
+/// File name prefix of a database that is being received.
 const UNFINISHED_PREFIX: &str = "tmp";
 /// Files that were being written when the member, or `holdfast defrag`, stopped.
 const UNFINISHED_PREFIXES: [&str; 2] = [UNFINISHED_PREFIX, DEFRAGMENTED_PREFIX];
-/// The name of a defragmented database starts like this until it replaces the original.
+/// File name prefix of a defragmented database until it replaces the original.
 pub const DEFRAGMENTED_PREFIX: &str = "db.tmp";
 
 /// The name of the database that was received with the snapshot at `index`.
@@ -41,8 +41,7 @@ pub struct Receiving {
 }
 
 impl Receiving {
-    /// Creates a file in the folder of the database. `number` is another one for each that arrives in one life of the
-    /// member.
+    /// Creates a file in the database's directory. `number` must be unique within one run of the member.
     ///
     /// # Errors
     /// If the disk fails.
@@ -58,7 +57,7 @@ impl Receiving {
         })
     }
 
-    /// Writes the next piece.
+    /// Appends the next chunk.
     ///
     /// # Errors
     /// If the disk fails.
@@ -77,8 +76,8 @@ impl Receiving {
         self.file.sync().map_err(Fault::io("sync", &self.aside))
     }
 
-    /// Gives the synced file its name, by which the snapshot at `index` finds it. Returns its size. Only then may
-    /// consensus learn of the snapshot.
+    /// Renames the synced file to the name under which the snapshot at `index` finds it. Returns its size. Only then
+    /// may consensus learn of the snapshot.
     ///
     /// # Errors
     /// If the disk fails.
@@ -167,8 +166,8 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, Fault> {
     }
 }
 
-/// Removes what no later start needs: databases received with a snapshot that the member's own has reached, and
-/// unfinished files. The member must be the only user of the folder. Returns what was removed.
+/// Removes temporary files, and received databases whose index the member has already applied. The member must be the
+/// only user of the directory. Returns the removed paths.
 ///
 /// # Errors
 /// If the disk fails.
@@ -183,8 +182,8 @@ pub fn clean_snapshot_folder(
     })
 }
 
-/// Removes databases received with a snapshot that the member's own has reached. Others may be arriving. Returns what
-/// was removed.
+/// Removes received databases whose index the member has already applied. Others may still be arriving. Returns the
+/// removed paths.
 ///
 /// # Errors
 /// If the disk fails.

@@ -1,4 +1,4 @@
-//! Starts consensus on what a data directory holds.
+//! Starts consensus from the contents of a data directory.
 
 use consensus::{ConfState, ConsensusError, Index, Initial, Node, Options};
 use state_machine::StateMachine;

@@ -11,7 +11,7 @@ const MONTHS: &str =
     "january february march april may june july august september october november december";
 const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday";
 
-/// The fields that a text has.
+/// The fields found in a text.
 #[derive(Default)]
 pub(crate) struct CalendarTime {
     year: Option<i16>,
@@ -128,7 +128,7 @@ impl CalendarTime {
         set(&mut self.day, day.parse().ok()?)
     }
 
-    /// The one moment that the fields can mean. `local` returns the zone of this host.
+    /// Resolves the fields to an unambiguous timestamp. `local` returns the zone of this host.
     pub(crate) fn resolve(
         &self,
         now: Timestamp,
@@ -187,7 +187,7 @@ impl CalendarTime {
         Ok(moment)
     }
 
-    /// The date and time on the clocks of `zone`.
+    /// The civil date and time in `zone`.
     fn date_time(&self, now: Timestamp, zone: &TimeZone) -> Result<DateTime, String> {
         let today = zone.to_datetime(now).date();
         let date = match (self.year, self.month.zip(self.day)) {

@@ -1,4 +1,4 @@
-//! Times as people write and paste them: `10m`, `18:43:21`, the output of `date`. docs/server.md lists the forms.
+//! Parses human-written times: `10m`, `18:43:21`, the output of `date`. docs/server.md lists the formats.
 
 mod calendar;
 pub mod timeline;
@@ -11,11 +11,11 @@ use calendar::CalendarTime;
 const EXPECTED: &str = "expected a time such as \"10 minutes ago\", \"14:03:10 UTC\", \"yesterday 14:03 +01:00\", \
                         \"2026-12-20 14:03:10 Europe/Berlin\", or the output of `date`";
 
-/// Parses a moment in the past, as seconds since 1970; `now` is the present second. Fractions of a second are dropped.
-/// A time without a zone is accepted only if it means the same in UTC and in the zone of this host.
+/// Parses a time in the past to Unix seconds; `now` is the current Unix time. Fractions of a second are dropped. A time
+/// without a zone is accepted only if it means the same in UTC and in the zone of this host.
 ///
 /// # Errors
-/// Why the text is invalid, ambiguous or in the future, for people.
+/// A message for the user if the text is invalid, ambiguous or in the future.
 pub fn parse(text: &str, now: u64) -> Result<u64, String> {
     parse_in(text, now, local_zone)
 }
@@ -101,7 +101,7 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// A time for people, in UTC.
+/// Formats Unix seconds as RFC 3339 in UTC.
 #[must_use]
 pub fn shown(second: u64) -> String {
     let time = i64::try_from(second).map(Timestamp::from_second);

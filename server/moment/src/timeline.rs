@@ -1,4 +1,4 @@
-//! Which position of the log belongs to a second.
+//! Maps a wall-clock second to a position in the log.
 //!
 //! The leader writes the time into each entry. Those times ascend while one leader's clock runs without a step: a
 //! *period*. Between two periods lies an election, a restart, a step of the clock, or entries without a time.
@@ -41,12 +41,12 @@ impl ClockId {
     }
 }
 
-/// The time of some entries.
+/// The timestamp of one or more entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reading {
     /// The clock that was read.
     pub clock: ClockId,
-    /// Since 1970.
+    /// Unix time.
     pub second: u64,
 }
 
@@ -81,12 +81,12 @@ struct Period {
     separation: Option<Unknown>,
 }
 
-/// The seconds after `after`, up to `until`.
+/// The seconds in `(after, until]`, and their position in the log.
 struct Claim {
     after: u64,
     until: u64,
     position: Result<Range<usize>, Unknown>,
-    /// Whether a clock showed these seconds, so that no other claim to them is valid.
+    /// Whether a clock showed these seconds, so that no other interval may contain them.
     is_exclusive: bool,
 }
 
@@ -129,7 +129,7 @@ impl Timeline {
         });
     }
 
-    /// Entries follow that are missing or have no time.
+    /// Records that the following entries are missing or have no time.
     pub fn interrupt(&mut self) {
         self.is_interrupted = true;
     }
@@ -153,9 +153,6 @@ impl Timeline {
     /// `second`. They ascend. If there are none, it is the end of the log.
     ///
     /// `complete_until` is a second before which no further entry was committed, or 0.
-    ///
-    /// # Errors
-    /// Why the second has no position.
     pub fn locate(&self, second: u64, complete_until: u64) -> Result<Range<usize>, Unknown> {
         self.resolve(&self.claims(complete_until), second)
     }
@@ -228,7 +225,7 @@ impl Timeline {
         claims
     }
 
-    /// Whether nothing was committed between two consecutive readings.
+    /// Checks that nothing was committed between two consecutive readings.
     fn between(&self, after: u64, until: u64, separation: Option<Unknown>) -> Result<(), Unknown> {
         let overlaps =
             |period: &Period| period.last.second > after + SKEW && period.first + SKEW < until;
@@ -240,7 +237,7 @@ impl Timeline {
     }
 }
 
-/// The union of spans, as few as possible and ascending.
+/// Merges spans into a minimal ascending list.
 pub fn merge(spans: impl IntoIterator<Item = RangeInclusive<u64>>) -> Vec<RangeInclusive<u64>> {
     let mut spans: Vec<_> = spans.into_iter().filter(|span| !span.is_empty()).collect();
     spans.sort_unstable_by_key(|span| *span.start());
@@ -256,7 +253,7 @@ pub fn merge(spans: impl IntoIterator<Item = RangeInclusive<u64>>) -> Vec<RangeI
     merged
 }
 
-/// Names the restorable seconds that are nearest to one outside the spans, which ascend.
+/// Describes the restorable times nearest to `second`, which is outside the ascending `spans`.
 #[must_use]
 pub fn nearest(spans: &[RangeInclusive<u64>], second: u64) -> String {
     let before = spans

@@ -9,7 +9,7 @@ use crate::revision::{Position, RecordKey, Revision};
 use crate::state::KEY_BUCKET;
 use crate::store::Store;
 
-/// Keys that are deleted in one hold of the index's lock, for which readers wait: some microseconds.
+/// Keys deleted per acquisition of the index lock, which blocks readers for a few microseconds.
 const DELETED_AT_ONCE: usize = 64;
 
 /// A write transaction. Its changes share one revision, and later operations see earlier ones. A transaction without
@@ -45,7 +45,7 @@ pub enum EventKind {
 /// The result of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PutAnswer {
-    /// Position of the previous value, for [`Change::pair`]; `None` if the key is new.
+    /// Position of the previous value, for [`WriteTxn::pair`]; `None` if the key is new.
     pub previous: Option<Position>,
     /// The revision that created the key.
     pub create_revision: Revision,
@@ -58,7 +58,7 @@ pub struct PutAnswer {
 pub struct Removed {
     /// The key.
     pub key: Bytes,
-    /// Position of its last value, for [`Change::pair`].
+    /// Position of its last value, for [`WriteTxn::pair`].
     pub previous: Position,
 }
 
@@ -174,7 +174,7 @@ impl<'a> Change<'a> {
         self.store.compact_revision()
     }
 
-    /// The pair at a position from [`PutAnswer`] or [`Removed`].
+    /// The pair at a position from [`PutInfo`] or [`DeletedKey`].
     ///
     /// # Errors
     /// When the record cannot be read.

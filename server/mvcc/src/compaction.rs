@@ -96,7 +96,7 @@ impl Scanned {
     }
 }
 
-/// What the owner of a store must do next for the compaction.
+/// The action that the store's owner must take next for the compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CompactionState {
     /// Nothing.
@@ -115,7 +115,7 @@ impl Store {
     /// The owner must commit the batch next.
     ///
     /// # Errors
-    /// A refusal when `at` is not above the last compaction, or is above the current revision.
+    /// If `at` is not above the last compaction, or is above the current revision.
     pub fn schedule_compaction(&mut self, at: Revision) -> Result<(), Refusal> {
         let before = self.state.compacted;
         if let Some(oldest) = before.filter(|oldest| at <= *oldest) {
@@ -169,7 +169,7 @@ impl Store {
     }
 
     /// Runs the next step of the compaction on at most `entries_max` index keys or records. Adds the deletions to the
-    /// batch. Does nothing unless the state is [`CompactionState::Runs`].
+    /// batch. Does nothing unless the state is [`CompactionState::Runnable`].
     ///
     /// # Errors
     /// When a record cannot be read.

@@ -74,9 +74,9 @@ impl Digest {
         }
     }
 
-    /// Adds the next record, unless it is excluded. `counts` decides this for records up to the last compaction. Its
-    /// argument is `any_stays`: if true, it returns whether this record remains after a compaction at the hash's
-    /// revision; otherwise whether it remains after the last compaction.
+    /// Adds the next record, unless it is excluded. `is_included` decides this for records up to the last compaction.
+    /// Its argument is `any_survives`: if true, it returns whether this record survives a compaction at the hash's
+    /// revision; otherwise whether it survives the last compaction.
     pub(crate) fn add(
         &mut self,
         key: RecordKey,

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use crate::revision::{Position, Revision, SUB_MAX};
 
-/// Maximum number of changes in a piece of a key's history. A piece that readers hold is copied before the key's next
-/// change; 64 changes take 1 KiB.
+/// Maximum number of changes in a segment of a key's history. A segment that readers hold is copied before the key's
+/// next change (copy-on-write); 64 changes take 1 KiB.
 const PIECE_LENGTH: usize = 64;
 
 /// A change, in 16 bytes.
@@ -186,7 +186,7 @@ impl History {
         self.version = version;
     }
 
-    /// Whether [`History::compact`] would change anything.
+    /// Whether [`KeyHistory::compact`] would change anything.
     pub(crate) fn can_compact(&self, at: Revision) -> bool {
         self.is_gone(at) || self.stays_below(at) != self.older_length
     }
@@ -243,7 +243,7 @@ impl History {
         self.older_length = count;
     }
 
-    /// Heap memory in bytes. Shared pieces are counted in full.
+    /// Heap memory in bytes. Shared segments are counted in full.
     pub(crate) fn heap_bytes(&self) -> usize {
         let mut bytes = 0;
         let mut piece = self.older.as_ref();
@@ -269,8 +269,8 @@ pub(crate) fn record_stays(change: Change, last: Option<Change>, at: Revision) -
 }
 
 impl Drop for Piece {
-    /// Frees the chain of pieces in a loop. A key with a million changes has a long chain, and the default drop would
-    /// recurse once per piece.
+    /// Frees the chain of segments in a loop. A key with a million changes has a long chain, and the default drop would
+    /// recurse once per segment.
     fn drop(&mut self) {
         let mut next = self.before.take();
         while let Some(piece) = next {

@@ -1,14 +1,14 @@
-//! The key index, as its writer and the readers of all views share it.
+//! The key index, shared between the writer and the readers of all views.
 //!
-//! The writer changes the index in place, under a lock that it holds for a few keys at a time. A view needs no copy: the
-//! index knows the past of each key, so a read at the view's revision finds the same whatever was written since.
+//! The writer changes the index in place, under a lock that it holds for a few keys at a time. A view needs no copy:
+//! the index keeps each key's history, so a read at the view's revision is unaffected by later writes.
 //!
-//! Some reads need an index that stands still. They take a snapshot, after which the writer copies each node before it
-//! changes it for the first time:
+//! Some reads need an immutable index. They take a snapshot, after which the writer copies each node before its first
+//! change (copy-on-write):
 //!
-//! - those that visit many keys, or look far back, so that the writer does not wait for them;
-//! - those of a view that is read often: it then needs the lock no more;
-//! - those of views from before a compaction, which may read what it removes.
+//! - reads that visit many keys or old revisions, so that they do not block the writer;
+//! - reads of a frequently read view, which then no longer needs the lock;
+//! - reads of views from before a compaction, which may need the entries that it removes.
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,10 +20,10 @@ use crate::key_index::{KeyIndex, PutOutcome, Towards};
 use crate::range::KeyRange;
 use crate::revision::{Position, Revision};
 
-/// Reads of a view with the lock, before it gets a snapshot. Copying the nodes that the writer changes then costs as much
-/// as some hundred reads.
+/// Reads of a view under the lock, before it gets a snapshot. The resulting copy-on-write costs as much as a few
+/// hundred reads.
 const LOCKED_READS_MAX: u32 = 1000;
-/// How many revisions a read may look back with the lock. If all of them changed the same key, that takes some
+/// How many revisions back a read may go under the lock. If all of them changed the same key, that takes a few
 /// microseconds.
 const LOCKED_REVISIONS_MAX: i64 = 10_000;
 
@@ -35,7 +35,7 @@ pub(crate) struct Index {
     seen: Option<Seen>,
 }
 
-/// What a view sees of the index.
+/// A view's state of the index.
 #[derive(Debug)]
 struct Seen {
     revision: Revision,
@@ -46,7 +46,7 @@ struct Seen {
 }
 
 impl Index {
-    /// For the writer.
+    /// Creates the writer's handle.
     pub(crate) fn new(index: KeyIndex) -> Index {
         Index {
             shared: Arc::new(RwLock::new(index)),
@@ -54,7 +54,7 @@ impl Index {
         }
     }
 
-    /// For a view of this revision, which must be the newest one.
+    /// Creates the handle for a view of this revision, which must be the newest one.
     pub(crate) fn view(&self, revision: Revision) -> Index {
         Index {
             shared: self.shared.clone(),
@@ -67,7 +67,7 @@ impl Index {
         }
     }
 
-    /// Views that exist now keep the index as it is, because some of it is about to be removed.
+    /// Leaves existing views with the current index, because a compaction is about to remove entries.
     pub(crate) fn part_from_views(&mut self) {
         let index = self.read().clone();
         self.shared = Arc::new(RwLock::new(index));
@@ -157,7 +157,7 @@ impl Index {
         self.look(KeyIndex::heap_bytes)
     }
 
-    /// Looks for one key at a revision.
+    /// Runs a lookup of one key at a revision.
     fn look_at_key<T>(&self, revision: Revision, look: impl FnOnce(&KeyIndex) -> T) -> T {
         match &self.seen {
             Some(seen) if seen.needs_snapshot(revision) => look(self.snapshot(seen)),
@@ -165,7 +165,8 @@ impl Index {
         }
     }
 
-    /// Looks at any part of the index. The writer does not wait for itself.
+    /// Runs a read of any part of the index. Views use a snapshot; the writer takes the lock, since it cannot block
+    /// itself.
     fn look<T>(&self, look: impl FnOnce(&KeyIndex) -> T) -> T {
         match &self.seen {
             Some(seen) => look(self.snapshot(seen)),

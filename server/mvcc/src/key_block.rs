@@ -68,11 +68,11 @@ impl KeyBlock {
         Err(low)
     }
 
-    /// Compares a suffix with `other`, which begins with `number`. Most differ there.
+    /// Compares a suffix with `other`, whose first eight bytes are `leading`. Most suffixes differ within those.
     fn compare(&self, place: usize, other: &[u8], number: u64) -> Ordering {
         let (start, end) = (self.start(place), self.ends[place] as usize);
         if let Some(bytes) = self.bytes[start..].first_chunk() {
-            // Zeros instead of what belongs to the next suffixes.
+            // Mask out the bytes of the following suffixes.
             let foreign = u64::BITS - 8 * (end - start).min(8) as u32;
             let own = u64::from_be_bytes(*bytes) & u64::MAX.checked_shl(foreign).unwrap_or(0);
             if own != number {
@@ -90,7 +90,7 @@ impl KeyBlock {
         }
     }
 
-    /// Inserts `key` at `place`, as returned by [`KeyBlock::search`].
+    /// Inserts `key` at `slot`, as returned by [`KeyBlock::search`].
     pub(crate) fn insert(&mut self, place: usize, key: &[u8]) {
         assert!(
             key.len() <= KEY_BYTES_MAX,
@@ -120,7 +120,7 @@ impl KeyBlock {
         }
     }
 
-    /// Removes the keys at the positions for which `stay` returns false.
+    /// Removes the keys at the positions for which `keep` returns false.
     pub(crate) fn retain(&mut self, mut stay: impl FnMut(usize) -> bool) {
         let mut kept = KeyBlock {
             bytes: self.prefix().to_vec(),
@@ -137,7 +137,7 @@ impl KeyBlock {
         *self = kept;
     }
 
-    /// Moves the keys from `place` on to a new block.
+    /// Moves the keys from `slot` on to a new block.
     pub(crate) fn split_off(&mut self, place: usize) -> KeyBlock {
         let mut right = KeyBlock {
             bytes: self.prefix().to_vec(),
@@ -230,7 +230,7 @@ impl KeyBlock {
     }
 }
 
-/// A key of a block, which is only put together for those who want it.
+/// A key of a block. Its prefix and suffix are concatenated only on demand.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KeyParts<'a> {
     keys: &'a KeyBlock,

@@ -7,7 +7,7 @@
 //! - `live`: number of existing keys. A count at the current revision visits only one path at each end of the range.
 //! - `newest`: the last revision that changed the subtree. From that revision on the subtree is as it is now, so a
 //!   count at a recent revision visits only what changed since.
-//! - `spare`: number of changes that a compaction could remove. It skips subtrees without any.
+//! - `compactable`: number of changes that a compaction could remove. It skips subtrees without any.
 
 use std::iter::Peekable;
 use std::ops::ControlFlow;

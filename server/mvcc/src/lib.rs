@@ -1,8 +1,7 @@
 //! A multi-version key-value store: revisions, ranges, compaction.
 //!
-//! One thread owns the [`Store`] and writes to it; a [`Change`] is a write transaction. Readers on any thread hold a
-//! [`View`]. Nothing here blocks or reads the clock: the owner decides when to commit and when to continue a
-//! compaction.
+//! One thread owns the [`Store`] and writes to it through a [`WriteTxn`]. Readers on any thread hold a [`View`].
+//! Nothing here blocks or reads the clock: the owner decides when to commit and when to continue a compaction.
 
 mod range;
 mod record;

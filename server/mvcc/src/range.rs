@@ -70,7 +70,7 @@ impl RangeQuery {
         }
     }
 
-    /// Whether it asks for the pairs of many keys in the order of the keys.
+    /// Whether it requests the pairs of a multi-key range, unfiltered and in key order.
     pub fn is_list(&self) -> bool {
         !matches!(self.keys, KeyRange::Single(_))
             && self.content == Content::Pairs
@@ -170,7 +170,7 @@ pub struct RangeAnswer {
     pub revision: Revision,
 }
 
-/// The pairs of a range in the order of their keys, as they are stored; see [`RangeAnswer`].
+/// The encoded pairs of a range, in key order; see [`RangeResult`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordList<'v> {
     /// The encoded `mvccpb.KeyValue` of each pair.

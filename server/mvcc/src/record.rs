@@ -218,7 +218,7 @@ impl<'a> Fields<'a> {
         }
         let mut rest = Cursor(record);
         while let Some(tag) = rest.0.first() {
-            // Those of etcd have one byte.
+            // etcd's tags are one byte long.
             match u64::from(*tag) {
                 KEY => fields.key = rest.field()?.block()?,
                 CREATE_REVISION => fields.create_revision = Revision(rest.field()?.number()?),
@@ -235,7 +235,7 @@ impl<'a> Fields<'a> {
         Ok(fields)
     }
 
-    /// Checks that a record can be decoded. Those that a correct writer produces take a few instructions.
+    /// Checks that a record can be decoded. Records from a correct writer take a fast path of a few instructions.
     #[inline]
     pub(crate) fn check(record: &[u8]) -> Result<(), Malformed> {
         match Cursor(record).passes_usual() {
@@ -367,11 +367,11 @@ impl Span {
     }
 }
 
-/// What is left of a record.
+/// The unread rest of a record.
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
-    /// Passes over a whole record with a key, three numbers, a value and maybe a lease; `None` if it has another form.
+    /// Skips a whole record with a key, three numbers, a value and an optional lease; `None` if it has another layout.
     #[inline]
     fn passes_usual(&mut self) -> Option<()> {
         self.pass_tag(KEY)?.block().ok()?;
@@ -392,7 +392,7 @@ impl<'a> Cursor<'a> {
         (u64::from(*first) == tag).then_some(self)
     }
 
-    /// Passes over a number of up to eight bytes, in a record that has as many left.
+    /// Skips a varint of up to eight bytes. The record must have eight bytes left.
     #[inline]
     fn pass_number(&mut self) -> Option<()> {
         const HAS_NEXT: u64 = 0x8080_8080_8080_8080;
@@ -402,7 +402,7 @@ impl<'a> Cursor<'a> {
         (last < size_of::<u64>()).then_some(())
     }
 
-    /// Goes on behind a tag of one byte.
+    /// Skips a one-byte tag.
     #[inline]
     fn field(&mut self) -> Result<&mut Self, Malformed> {
         self.0 = self.0.get(1..).ok_or(CUT_NUMBER)?;

@@ -1,9 +1,9 @@
-//! Errors: refusals and faults.
+//! Errors: unreadable revisions and store failures.
 
 use crate::record::Malformed;
 use crate::revision::{Position, Revision};
 
-/// A request that cannot be fulfilled, with etcd's own error text.
+/// The requested revision cannot be read. The messages are etcd's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The revision is older than the last compaction, or was compacted already.
@@ -64,7 +64,7 @@ pub enum Fault {
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The request was refused.
+    /// The request was rejected.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The store failed.

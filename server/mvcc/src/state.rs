@@ -21,7 +21,7 @@ use crate::revision::{Position, RECORD_KEY_BYTES, RecordKey, Revision, encode_li
 /// The bucket of the records.
 pub(crate) const KEY_BUCKET: &str = "key";
 
-/// A state of the store: that of the writer, or what a view sees. Both share all parts.
+/// A state of the store: the writer's or a view's. They share all their parts.
 pub(crate) struct State {
     pub(crate) index: Index,
     pub(crate) recent: Recent,
@@ -36,7 +36,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// The current state, as it stays for readers.
+    /// An immutable snapshot of the current state, for readers.
     pub(crate) fn view(&self) -> State {
         State {
             index: self.index.view(self.revision),
@@ -201,7 +201,7 @@ impl State {
         Ok((pairs, more))
     }
 
-    /// Positions of the first values of a range, at most `most`.
+    /// Positions of the first values of a range, at most `limit_keys`.
     fn positions(
         &self,
         keys: &KeyRange,
@@ -223,7 +223,7 @@ impl State {
         positions
     }
 
-    /// Like [`State::range`], for a [list](RangeQuery::is_list): its records stay where they are.
+    /// Like [`StoreState::range`], for a [list](RangeQuery::is_list). Zero-copy: the records are borrowed.
     pub(crate) fn records(
         &self,
         query: &RangeQuery,
@@ -259,7 +259,7 @@ impl State {
         positions: &[Position],
         read: impl Fn(Position, Record<'s>) -> Result<T, Fault>,
     ) -> Result<Vec<T>, Fault> {
-        // The file has them in the order of their revisions.
+        // The file stores records in revision order, so read them in that order.
         let numbered = positions.iter().enumerate();
         let mut order: Vec<(Revision, usize)> = numbered
             .map(|(at, position)| (position.revision, at))
@@ -314,7 +314,7 @@ impl State {
     }
 }
 
-/// A record where it is.
+/// A record borrowed from the file or from the uncommitted records.
 enum Record<'s> {
     Stored(Value<'s>),
     Recent(&'s Bytes),

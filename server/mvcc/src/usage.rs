@@ -1,4 +1,4 @@
-//! What each record needs, for those who ask what fills the database.
+//! The size of each record, for space usage reports.
 
 use crate::record::Fields;
 use crate::refusal::Fault;
@@ -21,8 +21,8 @@ pub struct Stored<'a> {
 }
 
 impl View {
-    /// Shows all changes of keys with a prefix to `look`, in order. This reads every record of the store, so run it on
-    /// a separate thread.
+    /// Calls `visit` for every change of the keys with a prefix, in order. This reads every record of the store, so run
+    /// it on a separate thread.
     ///
     /// # Errors
     /// When a record cannot be read.

@@ -1,4 +1,4 @@
-//! The versions of keys that can still be read, for those who ask what happened.
+//! The versions of keys that can still be read, for history queries.
 
 use crate::change::Event;
 use crate::history::{Change, record_stays};
@@ -8,14 +8,14 @@ use crate::revision::{Position, Revision};
 use crate::view::View;
 
 impl View {
-    /// The positions of the changes that [`View::versions`] has for one key.
+    /// The positions of the changes that [`View::versions`] returns for one key.
     pub fn places(&self, key: &[u8]) -> Vec<Position> {
         let changes = self.state.index.changes(key, self.revision()).into_iter();
         let stays = changes.filter(|change| self.stays(*change, key));
         stays.map(Change::position).collect()
     }
 
-    /// Whether a change is there after the last compaction, which may not have come to it yet.
+    /// Whether a change survives the last compaction, which may not have reached it yet.
     fn stays(&self, change: Change, key: &[u8]) -> bool {
         let compacted = self.compact_revision().unwrap_or(Revision(0));
         let last = self.state.index.last_change(key, compacted);

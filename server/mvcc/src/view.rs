@@ -51,13 +51,12 @@ impl View {
     /// Reads a range.
     ///
     /// # Errors
-    /// A refusal when the revision is older than the last compaction or newer than the current one; a fault when a
-    /// record cannot be read.
+    /// If the revision is older than the last compaction or newer than the current one, or a record cannot be read.
     pub fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, ReadError> {
         self.state.range(query, self.state.revision)
     }
 
-    /// The same for a [list](RangeQuery::is_list), whose pairs are neither copied nor shared.
+    /// Like [`View::range`], for a [list](RangeQuery::is_list). Zero-copy: the records are borrowed.
     ///
     /// # Errors
     /// See [`View::range`].
@@ -93,7 +92,7 @@ impl View {
     /// changes that the compaction kept are included.
     ///
     /// # Errors
-    /// A refusal when `from` is older than the last compaction. A future revision yields no changes.
+    /// If `from` is older than the last compaction. A future revision yields no changes.
     pub fn history(
         &self,
         from: Revision,

@@ -18,25 +18,25 @@ mod generated {
 /// The `google.protobuf.FileDescriptorSet` of all packages, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors"));
 
-/// What the server must know of a method besides its messages, from the .proto files.
+/// The options of a method that the server needs, from the .proto files.
 #[derive(Debug)]
 pub struct Rules {
     /// Such as `/etcdserverpb.KV/Put`.
     pub method: &'static str,
-    /// Who may call it while authentication is on.
+    /// Who may call it while authentication is enabled.
     pub access: Access,
-    /// Whether a learner answers, too.
+    /// Whether learners serve it.
     pub learner: bool,
     /// Its paths in the JSON gateway.
     pub paths: &'static [&'static str],
 }
 
-/// Who may call a method while authentication is on.
+/// Who may call a method while authentication is enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Everybody.
+    /// No authentication is required.
     Anybody,
-    /// Every user.
+    /// Any authenticated user.
     User,
     /// Users with the role `root`.
     Root,

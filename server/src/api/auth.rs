@@ -35,8 +35,8 @@ const NO_PASSWORD: &str = "auth: authentication failed, password was given for n
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 /// etcd accepts passwords of any length, and so does Holdfast; shorter ones than this are logged as a warning.
 const SHORT_PASSWORD_BYTES: usize = 8;
-/// Passwords hashed at a time; further ones wait. Any client may send them, each costs a core 50 ms or more, and
-/// the log's threads need cores, too.
+/// Maximum concurrent password hashes. Any client can trigger one, each takes 50 ms or more of CPU, and the raft
+/// threads need cores too.
 const HASHES_AT_ONCE_MAX: usize = 2;
 
 pub(super) struct AuthService {

@@ -1,9 +1,9 @@
 //! Decides where a response is built, and acquires its memory first.
 //!
-//! The work is a function that can be repeated. It starts on the caller's thread, which may serve many connections, and
-//! asks its [`Budget`] before each step whose cost depends on the data. If the budget refuses, the work is dropped and
-//! [`run`] repeats it in a larger [`Tier`], or when there is memory. A waiting read thus holds neither memory nor a state
-//! of the database.
+//! The work is a retryable function. It starts on the caller's thread, which may serve many connections, and charges
+//! its [`Budget`] before each step whose cost depends on the data. If the budget is exceeded, the attempt is dropped
+//! and [`run`] retries it in a larger [`Tier`], or once memory is available. A waiting read therefore holds neither
+//! memory nor a database snapshot.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ impl Tier {
     }
 }
 
-/// Why work has no result.
+/// Why an attempt produced no result.
 pub(super) enum Stop {
     /// The call fails.
     Failed(Status),
@@ -68,7 +68,7 @@ impl From<Status> for Stop {
     }
 }
 
-/// What one attempt may use.
+/// The limits of one attempt.
 pub(super) struct Budget<'m> {
     pub(super) member: &'m Member,
     tier: Tier,
@@ -89,7 +89,8 @@ impl Budget<'_> {
         }
     }
 
-    /// Asks to look at these keys at all. Even counting an interval takes long while a large write is being applied.
+    /// Checks that this tier may access these keys. Even counting an interval is slow while a large write is being
+    /// applied.
     pub(super) fn look_at(&self, keys: &KeyRange) -> Result<(), Stop> {
         if self.tier == Tier::Inline && !matches!(keys, KeyRange::Single(_)) {
             return Err(Stop::TooLong);
@@ -97,7 +98,7 @@ impl Budget<'_> {
         Ok(())
     }
 
-    /// Asks to execute a query.
+    /// Charges for executing a query.
     pub(super) fn read(&mut self, view: &View, query: &RangeQuery) -> Result<(), Stop> {
         self.look_at(&query.keys)?;
         let stops_at_limit = !query.filters.is_set()
@@ -116,7 +117,7 @@ impl Budget<'_> {
         }
     }
 
-    /// Asks to process this many more keys.
+    /// Charges for processing this many more keys.
     pub(super) fn handle_keys(&mut self, keys: u64) -> Result<(), Stop> {
         self.keys = self.keys.saturating_add(keys);
         if self.keys > self.tier.keys_max() {
@@ -125,7 +126,7 @@ impl Budget<'_> {
         Ok(())
     }
 
-    /// Asks to process this many bytes.
+    /// Checks that this tier may process this many bytes.
     pub(super) fn handle_bytes(&self, bytes: usize) -> Result<(), Stop> {
         if bytes > self.tier.bytes_max() {
             return Err(Stop::TooLong);
@@ -133,7 +134,7 @@ impl Budget<'_> {
         Ok(())
     }
 
-    /// Asks to build a response of this size.
+    /// Reserves memory for a response of this size.
     pub(super) fn reserve(&mut self, bytes: usize) -> Result<MemoryPermit, Stop> {
         self.handle_bytes(bytes)?;
         let permit = std::mem::take(&mut self.permit);
@@ -176,7 +177,7 @@ where
     }
 }
 
-/// Finished work is dropped where it ran, because that can take long, too.
+/// The result of one attempt. Finished work is dropped on the thread where it ran, because dropping can be slow too.
 enum Attempt<T, W> {
     Done(Result<T, Status>),
     TooLong(W),

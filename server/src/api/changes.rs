@@ -17,7 +17,7 @@ use crate::wire;
 
 /// Bytes of the changes in a response. One change may have more.
 const PIECE_BYTES: usize = 1 << 20;
-/// Callers for whom the whole store is read at the same time; others wait.
+/// Maximum concurrent scans of the whole store; further callers wait.
 const AT_ONCE: usize = 1;
 
 pub(super) struct Changes {

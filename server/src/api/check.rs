@@ -1,6 +1,6 @@
 //! Checks that a request must pass before it is processed.
 //!
-//! The order of the checks is etcd's, so a request with several faults gets the same error as from etcd.
+//! The checks run in etcd's order, so a request with several errors gets the same one as from etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! The cluster service: lists and changes the members.
 //!
-//! A change is checked twice: here, whether the cluster could carry it now, and when it is applied, whether it
-//! fits the members at that time.
+//! A change is checked twice: here, whether the cluster would keep its quorum; and at apply time, whether it is valid
+//! for the membership at that point.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,8 +106,8 @@ impl Strength {
         }
     }
 
-    /// The new member may never start, and the others must keep their quorum then. A learner is meant to become a
-    /// voter, so the connected members must be a quorum with one voter more from the start.
+    /// The new member may never start, so the others must keep a quorum without it. A learner is meant to become a
+    /// voter, so the connected members must already form a quorum of the enlarged cluster.
     fn check_add(&self, is_learner: bool) -> Result<(), BadRequest> {
         let is_second = self.started == 1 && self.voters == 1;
         if !is_learner && !is_second && !is_quorum(self.started, self.voters + 1) {
@@ -306,7 +306,7 @@ impl Cluster {
 
     async fn promote(&self, id: MemberId) -> Result<Vec<MemberMessage>, Status> {
         if self.member.state().members.get(id).is_none() {
-            // Another member may have answered the call that added it before this one has applied that.
+            // Another member may have acknowledged the addition before this one has applied it.
             self.member.linearizable_state().await?;
         }
         let progress = self.member.progress().await?;

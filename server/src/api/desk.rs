@@ -1,8 +1,8 @@
-//! Answers the calls of one connection: short reads at once, and writes when the log has them.
+//! Handles the unary KV calls of one connection: short reads immediately, writes once they are applied.
 //!
-//! This is the fast path of [`Kv`], and uses the same functions for validation and responses. Writes that arrive together
-//! go to the log together, and their results come back together. A call becomes one of [`Kv`]'s futures only if it must
-//! wait for something else: the quorum of a read, a read pool, memory, or the alarm of a full store.
+//! This is the fast path of [`KvService`], and shares its validation and response code. Writes that arrive together are
+//! proposed as one batch, and their results come back together. A call falls back to a future of [`KvService`] only if
+//! it must wait for something else: ReadIndex, a read pool, memory, or the NOSPACE alarm.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,24 +33,24 @@ use crate::trace::{self, Trace};
 /// The calls of one connection.
 pub(super) struct Desk {
     kv: Kv,
-    /// Requests for the log that were begun and not sent yet.
+    /// Proposals that have not been submitted yet.
     begun: Vec<Proposal>,
     logged: HashMap<RequestId, Logged, RandomState>,
     outcomes: Arc<Outcomes>,
-    /// Always empty between two calls.
+    /// Reused buffer; empty between calls.
     taken: Vec<(RequestId, Outcome)>,
-    /// When the first request in `logged` is overdue, or earlier.
+    /// No later than the earliest deadline in `pending`.
     due: Option<Instant>,
     headers: LastHeader,
 }
 
-/// A request that waits for the log.
+/// A write that waits to be applied.
 struct Logged {
     stream: u32,
     kind: Option<RequestKind>,
     submitted: Instant,
     trace: Arc<Trace>,
-    /// What it may take of the quota.
+    /// Its estimated cost against the quota.
     cost: u64,
 }
 
@@ -96,7 +96,7 @@ impl Desk {
     ) -> Result<Reply, Status> {
         let (member, cost) = (&*self.kv.member, request.cost());
         if !member.has_space_for(cost) || request.to_foresee().is_some() {
-            // Something must be done before the log gets it.
+            // Slow path: the quota alarm or a precheck must come before the proposal.
             let kv = self.kv.clone();
             return Ok(Reply::Waits(Box::pin(async move {
                 kv.write(credentials, request).await
@@ -122,7 +122,7 @@ impl Desk {
         Ok(Reply::Logged)
     }
 
-    /// Continues a write that the log has answered.
+    /// Completes a write whose outcome has arrived.
     fn finish(&self, logged: Logged, outcome: Outcome, now: Instant) -> Result<Reply, Status> {
         let (member, cost) = (&*self.kv.member, logged.cost);
         if let Some(kind) = logged.kind {
@@ -189,7 +189,7 @@ impl crate::http::Desk for Desk {
     fn send(&mut self) {
         if !self.begun.is_empty() {
             let begun = std::mem::take(&mut self.begun);
-            // Probably as many will follow.
+            // The next batch will probably be of similar size.
             self.begun.reserve(begun.len());
             self.kv.member.requests.submit_all(begun, &self.outcomes);
         }
@@ -218,7 +218,7 @@ impl crate::http::Desk for Desk {
         let requests = &self.kv.member.requests;
         let forgotten = self.logged.extract_if(|_, logged| logged.stream == stream);
         forgotten.for_each(|(id, _)| requests.forget(id));
-        // One that was not sent yet must not be: nobody knows of it.
+        // Drop proposals that are not submitted yet: they no longer have a waiter.
         self.begun
             .retain(|proposal| self.logged.contains_key(&proposal.id));
     }

@@ -1,8 +1,8 @@
 //! The key-value service: from a decoded request to an encoded response.
 //!
-//! Every call ends up here, whether its connection runs it ([`super::desk`]), a task of its own ([`super::kv_service`]), or
-//! another service. The futures may be polled on a connection thread, so all work whose cost grows with the data goes
-//! through [`budget`].
+//! Every KV call ends up here, whether it runs on its connection's thread, in a task of its own
+//! ([`super::kv_service`]), or on behalf of another service. The futures may be polled on a connection thread, so all
+//! work whose cost grows with the data goes through [`budget`].
 
 use std::sync::Arc;
 
@@ -63,7 +63,6 @@ impl Kv {
         }
     }
 
-    /// Executes a request.
     pub(super) async fn execute(
         self,
         credentials: Credentials,
@@ -195,7 +194,7 @@ impl Kv {
         .await
     }
 
-    /// Refuses before proposing what members of other versions would not refuse alike.
+    /// Rejects, before proposing, transactions that etcd versions would treat differently.
     async fn foresee(&self, credentials: Credentials, txn: Txn) -> Result<(), Status> {
         self.member.linearizable_state().await?;
         budget::run(&self.member, move |budget| {
@@ -214,7 +213,7 @@ fn to_txn(request: &TxnRequest) -> Result<Txn, Status> {
     Txn::try_from(request.clone()).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// Asks for all compares and ranges of a transaction.
+/// Charges the budget for all compares and ranges of a transaction.
 fn budget_txn(budget: &mut Budget<'_>, view: &View, txn: &Txn) -> Result<(), Stop> {
     for compare in &txn.compares {
         budget.read(view, &RangeQuery::new(compare.keys.clone()))?;

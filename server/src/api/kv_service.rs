@@ -79,7 +79,8 @@ async fn compact(
     .await
 }
 
-/// The messages of a range. Each is read when the connection has room for it, and holds its memory until it is sent.
+/// The messages of a range stream. Each is read when the connection can accept it, and holds its memory until it is
+/// sent.
 fn range_stream(
     kv: Kv,
     pieces: Pieces,

@@ -1,5 +1,5 @@
-//! Requests that only the leader can answer, forwarded to it by other members: the time of leases, and promotions.
-//! All other requests reach the leader through the log.
+//! Forwards the requests that only the leader can serve: lease renewals, lease TTLs and promotions. All other requests
+//! reach the leader through the log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const PROTOBUF: &str = "application/protobuf";
 /// The leader's response.
 pub(super) enum Reply {
     Ok(Bytes),
-    /// A final refusal, with its text.
+    /// A non-retryable error, with its text.
     Refused(StatusCode, String),
 }
 
@@ -68,8 +68,8 @@ impl Member {
             authorization: None,
             body: LeaseKeepAliveRequest { id: id.0 }.encode_to_vec().into(),
         };
-        // A stream is not polled while its client does not read. Without a task of its own, the request would keep
-        // a connection of the pool from all other clients meanwhile.
+        // A stream is not polled while its client does not read. Without a task of its own, the request would hold a
+        // pooled connection that other clients need.
         let member = self.clone();
         let task = tokio::spawn(async move { member.ask_leader(&question).await });
         let reply = AbortOnDropHandle::new(task).await;
@@ -146,8 +146,8 @@ impl Member {
         }
     }
 
-    /// Sends a request to the leader, trying its URLs in turn and following changes of leadership, until one
-    /// responds, all fail with lasting errors, or the request times out.
+    /// Sends a request to the leader, trying its URLs in turn and following leader changes, until one responds, all
+    /// fail with permanent errors, or the request times out.
     pub(super) async fn ask_leader(&self, question: &Question) -> Result<Reply, Status> {
         let mut leaders = self.consensus.leaders();
         let asked = async {

@@ -87,7 +87,7 @@ impl Lease {
         }
     }
 
-    /// Renews a lease if that needs nobody else: neither other members nor the log.
+    /// Fast path: renews a lease if that needs neither other members nor the log.
     pub(super) fn renew_at_once(&self, id: i64) -> Option<LeaseKeepAliveResponse> {
         let state = self.member.linearizable_state_now()?;
         if state.auth.is_enabled() || !self.member.keeps_leases() {
@@ -160,8 +160,8 @@ impl Member {
         }
     }
 
-    /// Asks a quorum for the commit index, since another member may already lead and have revoked the lease. Waits only
-    /// for the entries that affect the lease; returns whether all others are applied, too.
+    /// Confirms leadership with ReadIndex, since a new leader may already have revoked the lease. Waits only for the
+    /// entries that affect the lease; returns whether all others are applied too.
     async fn confirm_leadership(&self, id: LeaseId) -> Result<bool, NoAnswer> {
         if self.linearizable_state_now().is_some() {
             return Ok(true);

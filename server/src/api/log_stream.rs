@@ -20,12 +20,12 @@ use crate::this_member::Member;
 const MESSAGE_BYTES: usize = 128 << 10;
 /// Entries that were applied must appear in the log within this time.
 const UNREADABLE_AFTER: Duration = Duration::from_secs(30);
-/// How long a message waits for the confirmation of a quorum. With the second before it, this must fit into the time that
-/// calls get at a shutdown.
+/// How long a message waits for ReadIndex. Together with the preceding wait of one second, this must fit into the
+/// shutdown grace period of calls.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The log after an entry: a message when each second has begun, and more while the client is behind. When the member
-/// stops, the stream ends with everything that it has applied.
+/// Streams the log after an entry: one message at the start of each second, and more while the client is behind. When
+/// the member stops, the stream ends after everything that it has applied.
 pub(super) async fn open(
     member: Arc<Member>,
     request: PastLogRequest,
@@ -57,7 +57,7 @@ struct LogStream {
     follower: Follower,
     /// The request, until its last entry was compared with the log.
     unchecked: Option<PastLogRequest>,
-    /// When the log was last as complete as it should be.
+    /// When reading last made progress or had caught up.
     read_at: Instant,
     /// Whether the next message is due at once.
     is_behind: bool,

@@ -306,7 +306,6 @@ impl maintenance_server::Maintenance for Maintenance {
     }
 }
 
-/// Waits for a permit.
 async fn turn(turns: &Arc<Semaphore>) -> OwnedSemaphorePermit {
     let turn = turns.clone().acquire_owned().await;
     turn.expect("the semaphore is never closed")
@@ -314,8 +313,8 @@ async fn turn(turns: &Arc<Semaphore>) -> OwnedSemaphorePermit {
 
 type SnapshotPiece = Result<SnapshotResponse, Status>;
 
-/// Sends the file in pieces, then its SHA-256 or the error. Reserves space for this final message up front:
-/// otherwise a client that stops reading would take a truncated snapshot for a complete one.
+/// Sends the file in chunks, then its SHA-256 or the error. Reserves a slot for this final message up front: otherwise
+/// a client that stops reading would mistake a truncated snapshot for a complete one.
 fn send_snapshot(
     committed: &Committed,
     client: &mpsc::Sender<SnapshotPiece>,

@@ -132,7 +132,7 @@ impl Api {
     fn begin(&mut self, call: &'static Call, request: Request<CallBody>) -> Result<Answer, Status> {
         let metadata = Metadata::of(request.headers());
         admit(&self.member, &metadata)?;
-        // Of ranges, a learner serves only serializable ones.
+        // A learner serves only serializable ranges.
         if self.member.is_learner() && !call.rules.learner {
             return Err(BadRequest::Learner.into());
         }

@@ -1,5 +1,5 @@
-//! Ownership of a name: it belongs to the key under it that was created first. Lock and Election are thin layers
-//! on this, which calls the other services of this member with the client's own metadata.
+//! Ownership of a name: the owner is the oldest key under it. Lock and Election are thin layers over this module, which
+//! calls the other services of this member with the client's own metadata.
 
 use std::sync::Arc;
 
@@ -108,7 +108,7 @@ impl Call {
         self.range(first_under(name)).await
     }
 
-    /// Enters the queue for a name, or finds the place that the lease already has there.
+    /// Joins the queue for a name, or finds the key that the lease already has in it.
     pub(super) async fn enter(
         &self,
         name: &[u8],

@@ -1,4 +1,4 @@
-//! The past service: when and by whom changes were made, and the log for those who archive it.
+//! The `Past` service: the times and authors of changes, and the log stream for archivers.
 
 use std::pin::Pin;
 use std::sync::Arc;

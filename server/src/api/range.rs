@@ -1,5 +1,5 @@
-//! Reads a range and encodes the response. The pairs of a list in key order are copied once: from where they are stored
-//! to the message.
+//! Reads a range and encodes the response. The pairs of a list in key order are copied only once, from the store to the
+//! message.
 
 use std::time::{Duration, Instant};
 
@@ -69,7 +69,7 @@ impl RangeRead {
         })
     }
 
-    /// Acquires the memory for what was read since `started`. Only the last attempt is counted.
+    /// Reserves memory for the result read since `started`. Only the last attempt is recorded in the metrics.
     fn reserve<F: Found>(
         &self,
         found: Result<F, ReadError>,

@@ -1,4 +1,4 @@
-//! Reads a range in pieces, so that a long list needs little memory on either side.
+//! Reads a range in chunks, so that a long list needs little memory on either side.
 
 use std::num::NonZeroUsize;
 
@@ -15,19 +15,19 @@ use crate::credentials::Credentials;
 use crate::http::UnaryAnswer;
 use crate::wire;
 
-/// Keys in the first piece; the size of each piece decides how many the next one gets. etcd's value.
+/// Keys in the first chunk; the size of each chunk determines the number of keys in the next. etcd's value.
 const FIRST_KEYS: usize = 10;
 
-/// The rest of a range. It holds no state of the database, so a client that stops reading keeps no pages in use.
+/// The unread rest of a range. It holds no database snapshot, so a client that stops reading pins no pages.
 #[derive(Clone)]
 pub(super) struct Pieces {
     credentials: Credentials,
     request: RangeRequest,
     /// The part that is still to be read.
     query: RangeQuery,
-    /// Revision of the store when the first piece was read.
+    /// Revision of the store when the first chunk was read.
     revision: Option<Revision>,
-    /// Keys in the next piece.
+    /// Keys in the next chunk.
     keys: usize,
 }
 
@@ -59,8 +59,8 @@ impl Pieces {
         Ok(Pieces {
             credentials: kv.member.keep_login(credentials),
             request,
-            // A sort target without an order sorts as well. The first pair may then be the last one read, so all are sent
-            // in one piece.
+            // A sort target without an order also sorts. The first pair may then be the last one read, so all are sent
+            // in one chunk.
             keys: if query.sort_by == SortBy::Key {
                 FIRST_KEYS
             } else {
@@ -71,7 +71,7 @@ impl Pieces {
         })
     }
 
-    /// The next piece, and the rest if there is any.
+    /// The next chunk, and the cursor for the rest if there is any.
     pub(super) fn next(
         &self,
         budget: &mut Budget<'_>,
@@ -121,7 +121,7 @@ impl Pieces {
         Ok((piece, rest))
     }
 
-    /// The number of keys that brings a piece of `bytes` closer to `target`.
+    /// The number of keys that brings a chunk of `bytes` closer to `target`.
     fn next_keys(&self, bytes: usize, target: usize) -> usize {
         if bytes < target / 2 {
             self.keys.saturating_mul(2)

@@ -42,7 +42,7 @@ impl Member {
                 authorization: None,
                 body: encode(ids.iter().map(|id| id.0)),
             };
-            // All later renewals wait for this batch, so a connection that hangs is given up early.
+            // All later renewals wait for this batch, so use a short timeout in case the connection hangs.
             let timeout = self.limits.election_timeout;
             let reply = tokio::time::timeout(timeout, self.ask_leader(&question)).await;
             let Ok(Ok(Reply::Ok(ttls))) = reply else {

@@ -1,4 +1,4 @@
-//! The renewals of leases, as connections answer them: in order, and mostly at once.
+//! Handles lease keep-alive streams on the connection's thread: in order, and usually without waiting.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use tonic::{Request, Status};
 use super::lease::Lease;
 use crate::http::{Answers, Dialogue};
 
-/// Renewals of one stream that are being answered.
+/// Maximum renewals in flight per stream.
 const ANSWERING_MAX: usize = 64;
 
 /// One stream of renewals.

@@ -1,4 +1,4 @@
-//! The space service: what fills the database.
+//! The `Space` service: database usage by key prefix.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::status::of_lost_task;
 use crate::this_member::Member;
 use crate::usage::{Folders, Sum, total};
 
-/// Callers whose answers are made at the same time; others wait.
+/// Maximum concurrent scans; further callers wait.
 const AT_ONCE: usize = 1;
 
 pub(super) struct Space {
@@ -51,7 +51,7 @@ impl space_server::Space for Space {
             let mut reader = chronicle.reader();
             let mut writers: BTreeMap<String, u64> = BTreeMap::new();
             let see_fresh = |revision: Revision| {
-                // What cannot be read is not known; the history of a key says why.
+                // Treat a read error as an unknown author; the history of a key reports the cause.
                 let known = reader.of(revision.0).unwrap_or_default();
                 if let Some(user) = known.user {
                     *writers.entry(user).or_default() += 1;

@@ -26,8 +26,8 @@ fn decode(message: Bytes, mut left: usize) -> Result<TxnRequest, Status> {
     TxnRequest::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Counts the conditions and operations of all lists down together. Malformed messages are left to the decoder,
-/// which reports them.
+/// Subtracts the compares and operations of all lists from `left`. Malformed messages are left to the decoder, which
+/// reports them.
 fn count_txn(message: &[u8], depth_left: usize, left: &mut usize) -> Result<(), BadRequest> {
     parts(message, &[COMPARE, SUCCESS, FAILURE], |field, part| {
         *left = left.checked_sub(1).ok_or(BadRequest::TooManyOperations)?;

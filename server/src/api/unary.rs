@@ -1,4 +1,5 @@
-//! The calls that are answered without a task of their own: those of the key-value service, watches and renewals.
+//! The fast path: calls that are handled on their connection's thread, without a task of their own. These are KV calls,
+//! watches and lease renewals.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -70,8 +71,8 @@ impl Unary for Api {
     }
 }
 
-/// Admits a call to the task of its connection. With `None` it gets a task of its own, which rejects it, decompresses it,
-/// or waits for its token.
+/// Admits a call to the fast path. `None` falls back to a separate task, which rejects the call, decompresses it, or
+/// waits for its token.
 pub(super) fn admit_inline<'h>(
     member: &Member,
     head: &CallHead<'h>,
@@ -85,7 +86,7 @@ pub(super) fn admit_inline<'h>(
 }
 
 impl Api {
-    /// Answers calls for connections.
+    /// The fast-path handler for connections.
     pub fn unary(&self) -> Arc<dyn Unary> {
         Arc::new(self.clone())
     }

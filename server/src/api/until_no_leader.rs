@@ -1,5 +1,5 @@
-//! Streams whose clients want them to end when this member has lost its leader, so that they can switch to a
-//! member that has one.
+//! Ends streams that require a leader once this member has lost it, so that their clients can switch to a member that
+//! has one.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -42,12 +42,12 @@ impl UntilNoLeader {
     }
 }
 
-/// Returns when a stream should end because there has been no leader for long.
+/// Returns once there has been no leader for so long that a stream should end.
 pub(super) async fn lost_for_long(leaders: watch::Receiver<u64>, election_timeout: Duration) {
     lost(leaders, election_timeout * ELECTIONS_MAX).await;
 }
 
-/// Returns once there has been no leader for `patience`.
+/// Returns once there has been no leader for `timeout`.
 async fn lost(mut leaders: watch::Receiver<u64>, patience: Duration) {
     loop {
         // The sender is dropped only when the member stops, which ends its streams anyway.

@@ -1,4 +1,4 @@
-//! The requests that change keys: what is done with each before it goes to the log, and after.
+//! Write requests: validation before they are proposed, and responses after they are applied.
 
 use mvcc::Revision;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -22,19 +22,18 @@ const PUT_OVERHEAD: u64 = 256;
 
 /// A request that changes keys.
 pub(super) trait Write: Logged + 'static {
-    /// How much of the quota it may take.
+    /// Its estimated cost against the quota.
     fn cost(&self) -> u64;
 
-    /// Refuses what etcd refuses. `operations_max` limits each list of a transaction.
+    /// Applies etcd's validation. `operations_max` limits each list of a transaction.
     fn check(&self, operations_max: usize) -> Result<(), BadRequest>;
 
-    /// The transaction, if members of etcd 3.5 and 3.6 may carry it out otherwise than this one: it must be refused before
-    /// the log has it if they would refuse it.
+    /// The transaction, if etcd 3.5 and 3.6 members might execute it differently. If they would reject it, it must be
+    /// rejected before it is proposed.
     fn to_foresee(&self) -> Option<&TxnRequest> {
         None
     }
 
-    /// Counts it.
     fn count(metrics: &MvccMetrics);
 }
 
@@ -66,7 +65,7 @@ pub(super) fn respond(
             budget.encode(&response)
         }
         Answer::Txn(txn) => {
-            // Too many pairs are also too many to drop here.
+            // Charge first: an oversized result is also too expensive to drop on this thread.
             budget.handle_keys(txn.pairs().unwrap_or(usize::MAX) as u64)?;
             txn.pairs().ok_or_else(too_many_pairs)?;
             trace::note(|trace| trace.brought(txn.succeeded.into()));
@@ -139,7 +138,7 @@ impl Write for TxnRequest {
     }
 }
 
-/// Whether a transaction reads a revision that was asked for, or has a put in a nested one.
+/// Whether a transaction reads at an explicit revision, or has a put in a nested transaction.
 fn may_differ(request: &TxnRequest, is_nested: bool) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);
     operations.any(|operation| match &operation.request {

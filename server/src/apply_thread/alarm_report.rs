@@ -1,4 +1,4 @@
-//! Logs alarms that are raised and disarmed, and shows them as metrics.
+//! Logs alarms that are raised and disarmed, and exports them as metrics.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Follows changes of the members: the log tells them, and the transport keeps connections to the other members.
+//! Logs membership changes, and updates the transport's peers.
 
 use consensus::NodeId;
 use state_machine::{MemberChange, MemberId, Members};
@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::logging::list;
 use crate::peer::Transport;
 
-/// This member, and who must know about the others.
+/// Propagates membership changes to the transport.
 pub(super) struct MemberChanges {
     id: MemberId,
     transport: Transport,
@@ -28,7 +28,6 @@ impl MemberChanges {
         }
     }
 
-    /// Follows one change.
     pub(super) fn follow(&self, change: MemberChange) {
         self.log(&change);
         match change {
@@ -78,7 +77,7 @@ impl MemberChanges {
         }
     }
 
-    /// Follows from the members `before` to those of a leader's state.
+    /// Updates the peers from the members `before` to those of a leader's snapshot.
     pub(super) fn replaced(&self, before: &Members, members: &Members) {
         for member in members.iter().filter(|member| member.id != self.id) {
             let id = NodeId(member.id.0);

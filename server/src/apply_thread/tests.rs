@@ -1,4 +1,4 @@
-//! The thread with stand-ins for its neighbours, on a simulated disk.
+//! Tests the apply thread with stubs for the other threads, on a simulated disk.
 
 use std::sync::OnceLock;
 use std::sync::mpsc::{Sender, channel};
@@ -22,7 +22,7 @@ use crate::peer;
 use crate::peer_handler::PeerHandler;
 use crate::raft_queue::{RaftReceiver, raft_queue};
 
-/// A thread that has not run yet, and its surroundings.
+/// An apply thread that has not run yet, and its dependencies.
 struct Rig {
     thread: ApplyThread,
     commit: std::thread::JoinHandle<()>,
@@ -189,7 +189,7 @@ fn a_change_of_the_members_is_not_committed_without_the_members_after_it() {
     assert_eq!(open(&disk).machine.applied().index, 0);
 }
 
-/// The skipped entries may have revoked them: a password was changed, or a user deleted.
+/// The skipped entries may have revoked the tokens: a password was changed, or a user deleted.
 #[test]
 fn tokens_do_not_count_any_more_when_a_leaders_state_is_taken_over() {
     const INDEX: u64 = 50;

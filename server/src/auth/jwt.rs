@@ -53,7 +53,7 @@ impl JwtTokens {
     /// Reads the keys. A private key includes its public half, which takes precedence over `pub-key`, as in etcd.
     ///
     /// # Errors
-    /// What is wrong with the algorithm or a key.
+    /// If the algorithm or a key is invalid.
     pub fn new(options: &JwtOptions) -> Result<JwtTokens, String> {
         let algorithm = algorithm(&options.method)?;
         let private = read(options.private_key.as_ref())?;

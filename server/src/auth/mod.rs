@@ -42,7 +42,7 @@ impl Tokens {
     /// Creates tokens of the configured kind.
     ///
     /// # Errors
-    /// What is wrong with a key, and how to fix it.
+    /// If a key is invalid; the text says how to fix it.
     pub fn new(setting: &TokenSetting) -> Result<Tokens, String> {
         Ok(match setting {
             TokenSetting::Off => Tokens::Off,
@@ -72,7 +72,7 @@ impl Tokens {
         }
     }
 
-    /// Counts as a use of a token, if tokens expire when they are idle.
+    /// Extends the lifetime of a simple token, as if it had been used.
     pub(crate) fn refresh(&self, token: &str) {
         if let Tokens::Simple(tokens) = self {
             tokens.user(token);

@@ -47,10 +47,7 @@ impl SimpleTokens {
         }
     }
 
-    /// The first part of a new token, from the system's secure random numbers.
-    ///
-    /// # Errors
-    /// If the system provides none.
+    /// The secret prefix of a new token, from the system's secure random generator.
     pub(crate) fn first_part() -> Result<String, getrandom::Error> {
         let mut part = String::with_capacity(LENGTH);
         while part.len() < LENGTH {

@@ -22,24 +22,12 @@ const PAUSE_DOUBLES_MAX: u32 = 8;
 /// The discovery service.
 pub trait Registry {
     /// The value of a key, if it exists.
-    ///
-    /// # Errors
-    /// Why the request failed.
     fn get(&self, key: &str) -> Result<Option<String>, String>;
     /// Writes a key.
-    ///
-    /// # Errors
-    /// Why the request failed.
     fn put(&self, key: &str, value: &str) -> Result<(), String>;
     /// All keys with this prefix.
-    ///
-    /// # Errors
-    /// Why the request failed.
     fn list(&self, prefix: &str) -> Result<Listed, String>;
     /// Waits until a key with this prefix is written after `revision`.
-    ///
-    /// # Errors
-    /// Why the request failed.
     fn wait(&self, prefix: &str, revision: i64) -> Result<(), String>;
     /// Waits before the next attempt.
     fn pause(&self, duration: Duration);
@@ -48,9 +36,7 @@ pub trait Registry {
 /// Keys at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listed {
-    /// The revision.
     pub revision: i64,
-    /// The keys.
     pub entries: Vec<Registered>,
 }
 
@@ -59,9 +45,7 @@ pub struct Listed {
 pub struct Registered {
     /// The create revision, which gives the order of registration.
     pub created: i64,
-    /// The key.
     pub key: String,
-    /// Its value.
     pub value: String,
 }
 
@@ -126,7 +110,7 @@ struct Found {
 }
 
 impl Search<'_> {
-    /// Reads the registry. Fails if the cluster has no size or no room for this member.
+    /// Reads the registrations. Fails if the size key is missing or invalid, or the cluster is full.
     fn look(&self) -> Result<Found, StartError> {
         let size = self.insist("read the cluster's size", || {
             self.registry.get(&self.size_key)

@@ -138,7 +138,7 @@ pub(super) fn check_versions(remotes: &[Member], ask: &dyn Ask) -> Result<(), St
     if are_near(&versions, Downgrade::Off) {
         return Ok(());
     }
-    // Ask this last: without a quorum there is no answer.
+    // Query this last: it gets no response without a quorum.
     let mut urls = remotes.iter().flat_map(|member| &member.peer_urls);
     let is_near = are_near(&versions, Downgrade::Enabled)
         && urls.any(|url| ask.downgrade_enabled(url).unwrap_or(false));
@@ -176,7 +176,7 @@ pub(super) fn are_near(versions: &[String], downgrade: Downgrade) -> bool {
     !known.is_empty() && known.iter().all(is_near)
 }
 
-/// The error if no other member answers.
+/// The error if no other member responds.
 pub(super) fn nobody_answers(failures: &[String]) -> String {
     let failures = match failures.is_empty() {
         true => "--initial-cluster lists no other member".to_owned(),
@@ -189,7 +189,7 @@ pub(super) fn nobody_answers(failures: &[String]) -> String {
     )
 }
 
-/// The error if the answering member is not in a cluster yet.
+/// The error if the responding member is not in a cluster yet.
 pub(super) fn no_members() -> String {
     "cannot fetch cluster info from peer urls: failed to get raft cluster member(s) from the given \
      URLs; try again when the cluster has a leader"

@@ -1,7 +1,7 @@
 //! Bootstraps a member without data: it creates a new cluster with others or joins a running one.
 //!
-//! Decisions are separate from I/O: [`Ask`] sends the queries, and the functions here and in the submodules evaluate
-//! the answers.
+//! Decisions are separate from I/O: [`ClusterQuerier`] sends the queries, and the functions here and in the submodules
+//! evaluate the responses.
 
 mod discovery;
 mod force_new_cluster;
@@ -25,37 +25,25 @@ use crate::start_error::StartError;
 pub use discovery::{Listed, Registered, Registry};
 pub use force_new_cluster::{Alone, Found, alone};
 
-/// Timeout for queries to members of a new cluster, which do not answer until they have started; etcd's value.
+/// Timeout for queries to members of a new cluster, which do not respond until they have started; etcd's value.
 const NEW_CLUSTER_PATIENCE: Duration = Duration::from_secs(1);
-/// Timeout for queries to a running cluster, whose answer this member needs; etcd's value.
+/// Timeout for queries to a running cluster, whose response this member needs; etcd's value.
 const RUNNING_CLUSTER_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Queries to other members, DNS and the discovery service. [`crate::asker::Asker`] is the real implementation.
 pub trait Ask {
     /// The cluster's members according to the member at `url`.
-    ///
-    /// # Errors
-    /// If the member does not return them.
     fn members(&self, url: &str, patience: Duration) -> Result<RemoteMembers, AskError>;
     /// The cluster version according to the member at `url`.
-    ///
-    /// # Errors
-    /// If the member does not answer.
     fn cluster_version(&self, url: &str) -> Result<String, AskError>;
     /// Whether a downgrade of the cluster is in progress.
-    ///
-    /// # Errors
-    /// If the member at `url` does not answer.
     fn downgrade_enabled(&self, url: &str) -> Result<bool, AskError>;
     /// The addresses of a host.
-    ///
-    /// # Errors
-    /// If the host cannot be resolved.
     fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, AskError>;
     /// The SRV records of a name.
     ///
     /// # Errors
-    /// If there are none, or DNS does not answer.
+    /// If there are none, or DNS does not respond.
     fn srv(&self, name: &str) -> Result<Vec<SrvRecord>, AskError>;
     /// A client of the discovery service.
     fn registry(&self, discovery: &Discovery) -> Box<dyn Registry + '_>;
@@ -67,7 +55,6 @@ pub trait Ask {
 pub struct AskError {
     /// The URL or name.
     pub asked: String,
-    /// What happened.
     pub what: String,
 }
 
@@ -87,7 +74,6 @@ pub struct SrvRecord {
     pub priority: u16,
     /// The host, without a trailing dot.
     pub host: String,
-    /// The port.
     pub port: u16,
 }
 
@@ -194,7 +180,7 @@ pub(crate) fn own_member(
 fn join(config: &Config, listed: &[InitialMember], ask: &dyn Ask) -> Result<Beginning, StartError> {
     let own = own_place(&config.name, listed)?;
 
-    // 1. Get the members from the first other member that answers.
+    // 1. Get the members from the first other member that responds.
     let mut failures = Vec::new();
     let remote = others_urls(listed, own).iter().find_map(|url| {
         match ask.members(url, RUNNING_CLUSTER_PATIENCE) {

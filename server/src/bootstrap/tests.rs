@@ -1,4 +1,4 @@
-//! The initial state of a member for every kind of answer.
+//! Tests of bootstrapping, for every kind of response from peers and DNS.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use super::join::{Downgrade, are_near};
 use super::*;
 use crate::config::Invocation;
 
-/// Answers from tables; hosts and names that are not in them do not answer.
+/// Responds from tables; queries for other hosts and names fail.
 #[derive(Default)]
 pub(crate) struct Fake {
     members: BTreeMap<&'static str, RemoteMembers>,
@@ -22,7 +22,7 @@ pub(crate) struct Fake {
 }
 
 impl Fake {
-    /// No member answers.
+    /// No member responds.
     pub(crate) fn silent() -> Fake {
         Fake::default()
     }
@@ -255,7 +255,7 @@ fn a_new_member_must_be_in_the_list_under_its_urls_or_their_addresses() {
     }
 }
 
-/// Joins a cluster in which only the second member is up, with these answers.
+/// Joins a cluster in which only the second member is up, with these responses.
 fn join_with(
     remote: RemoteMembers,
     versions: &[(&'static str, &'static str)],
@@ -389,7 +389,7 @@ fn a_joining_member_must_be_near_enough_in_version() {
     join_asking(&fake).unwrap_err();
     fake.downgrade = true;
     join_asking(&fake).unwrap();
-    // A compatible member does not wait for the answer that needs a quorum.
+    // A compatible member skips the query that needs a quorum.
     fake.versions = BTreeMap::from([(URLS[1], "3.7.0")]);
     fake.asked.borrow_mut().clear();
     join_asking(&fake).unwrap();

@@ -31,7 +31,7 @@ struct Known {
     names: Names,
 }
 
-/// Revisions of one user.
+/// Consecutive revisions by one user.
 #[derive(Debug, Clone, Copy)]
 struct Run {
     first: i64,
@@ -60,7 +60,7 @@ impl Record for Run {
 }
 
 impl Authors {
-    /// Continues the files in this folder.
+    /// Opens the files in this directory.
     pub(super) fn open(disk: Arc<dyn Disk>, folder: &Path) -> Authors {
         let mut names = Names {
             disk: disk.clone(),
@@ -72,7 +72,7 @@ impl Authors {
         let mut runs = Table::open(disk, folder, NAME, RECORDS_MAX);
         if let Err(error) = names.read() {
             tracing::warn!(%error, path = %names.path.display(), "cannot read the users who made earlier changes");
-            // Their numbers mean nothing now.
+            // Without the names, the stored user numbers are meaningless.
             runs.tell(|runs| runs.cut(0));
         }
         Authors {
@@ -81,7 +81,7 @@ impl Authors {
         }
     }
 
-    /// Changes were made. They are ascending.
+    /// Records the authors of changes, in ascending order of revision.
     pub(crate) fn note(&self, authored: Vec<Authored>) {
         if !authored.is_empty() {
             lock(&self.waiting).extend(authored);
@@ -104,7 +104,7 @@ impl Authors {
         known
     }
 
-    /// Who made the change of this revision, if that is known, and up to which revision it holds.
+    /// The author of this revision, if known, and the last revision with the same result.
     pub(super) fn of(&self, revision: i64) -> io::Result<Until<Option<String>>> {
         let known = self.known();
         let place = known.runs.first_place(|run| run.last >= revision)?;
@@ -130,7 +130,7 @@ impl Table<Run> {
             last: authored.last.0,
             user: 0,
         };
-        // After a restart, entries are applied again that were applied before.
+        // After a restart, already recorded entries are replayed.
         if run.last < run.first {
             return Ok(());
         }
@@ -153,7 +153,7 @@ struct Names {
     all: Vec<String>,
     /// `None` before the first name.
     file: Option<Arc<dyn File>>,
-    /// Of the lines with these names.
+    /// Bytes of the file that hold these names.
     size: u64,
 }
 
@@ -181,8 +181,8 @@ impl Names {
         self.all.get(usize::try_from(number).ok()?).cloned()
     }
 
-    /// The number of a user. A new one is durable before anything has it: after a power loss, it must not become
-    /// somebody else's.
+    /// The number of a user. A new name is synced before any record refers to it, so that a power loss cannot reassign
+    /// its number.
     fn number(&mut self, name: &str) -> io::Result<u64> {
         if let Some(place) = self.all.iter().position(|known| known == name) {
             return Ok(place as u64);
@@ -225,7 +225,7 @@ mod tests {
         }]
     }
 
-    /// A letter for each revision; a dot where nobody is known.
+    /// One letter per revision; a dot for an unknown author.
     fn of(authors: &Authors, revisions: i64) -> String {
         let user = |revision| authors.of(revision).unwrap().value;
         let users = (1..=revisions).map(user);
@@ -242,14 +242,14 @@ mod tests {
         authors.note(written(2, 3, "ann"));
         authors.note(written(4, 4, "ann"));
         authors.note(written(5, 5, "\"bob\n"));
-        // Somebody without a name wrote the next two.
+        // The next two revisions are anonymous.
         authors.note(written(8, 8, "ann"));
         assert_eq!(of(&authors, 9), ".aaa\"..a.");
         assert_eq!(authors.of(2).unwrap().last, 4);
         assert_eq!(lock(&authors.known).runs.len(), 3);
         let authors = on(&disk);
         assert_eq!(of(&authors, 9), ".aaa\"..a.");
-        // What is applied again after a crash changes nothing.
+        // Replaying entries after a crash changes nothing.
         authors.note(written(4, 9, "ann"));
         authors.note(written(10, 10, "cleo"));
         authors.write();

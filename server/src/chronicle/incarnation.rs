@@ -1,8 +1,8 @@
-//! The identity of one life of a cluster, from a bootstrap, a restore or `--force-new-cluster` to the next. The cluster ID
-//! cannot serve: it follows from the peer URLs and the token.
+//! Identifies one incarnation of a cluster: from a bootstrap, a restore or `--force-new-cluster` to the next. The
+//! cluster ID cannot be used for this, because it is derived from the peer URLs and the token.
 //!
-//! The upper half of an incarnation is the second in which it began, the lower half is random. A leader that knows none
-//! proposes one in its stamps, and the first proposal in the log counts. From then on every stamp repeats it, so a member
+//! The upper 32 bits are the second in which the incarnation began, the lower 32 are random. A leader that knows none
+//! proposes one in its stamps, and the first proposal in the log wins. From then on every stamp repeats it, so a member
 //! that starts from a snapshot learns it with its next entry.
 //!
 //! ```text
@@ -59,7 +59,7 @@ impl Incarnation {
         Some(self.id.load(Ordering::Acquire)).filter(|id| *id != 0)
     }
 
-    /// The entry with this stamp was applied.
+    /// Records the stamp of an applied entry.
     pub(super) fn note(&self, stamp: &LogStamp, index: u64) {
         let known = self.get();
         if known == Some(stamp.incarnation) || known.is_some() && stamp.is_proposal {

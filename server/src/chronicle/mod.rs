@@ -1,8 +1,7 @@
-//! What a member knows of its changes beyond the database, which has revisions, but neither times nor users, and not the
-//! incarnation of the cluster.
+//! Metadata that the database lacks: the time and author of each revision, and the cluster's incarnation.
 //!
 //! All of it comes from the entries of the log. The files are optional: a failed write is only logged, and etcd ignores
-//! them. What is not on record is unknown, never guessed.
+//! them. Missing records are reported as unknown, never guessed.
 
 mod authors;
 mod incarnation;
@@ -27,7 +26,7 @@ use times::{Batch, Times};
 
 use crate::clock;
 
-/// The times and the authors of a member's changes. `apply_thread` notes them, `commit_thread` writes them.
+/// The times and authors of a member's changes. `apply_thread` records them, `commit_thread` writes them.
 pub(crate) struct Chronicle {
     pub(crate) times: Times,
     pub(crate) authors: Authors,
@@ -40,12 +39,12 @@ pub(crate) struct Chronicle {
     snapshots: watch::Sender<Option<(u64, i64)>>,
 }
 
-/// The data of a member at startup.
+/// The position of a member's database and log at startup.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Recovered {
     pub(crate) applied_index: u64,
     pub(crate) revision: i64,
-    /// Of the log.
+    /// The last index of the log.
     pub(crate) last_index: u64,
 }
 
@@ -57,7 +56,7 @@ pub(crate) struct Circumstances {
 }
 
 impl Chronicle {
-    /// Continues the files in this directory.
+    /// Opens the files in this directory.
     pub(crate) fn open(disk: &Arc<dyn Disk>, directory: &Path, found: Recovered) -> Chronicle {
         Chronicle {
             times: Times::open(disk.clone(), directory, found.applied_index, found.revision),
@@ -69,7 +68,7 @@ impl Chronicle {
         }
     }
 
-    /// An entry was applied, which took the store from one revision to another, or the same.
+    /// Records an applied entry, with the store's revision before and after it.
     pub(crate) fn note(&self, entry: &Entry, revision_before: i64, last_revision: i64) {
         if entry.kind != EntryKind::Normal || entry.data.is_empty() {
             return;
@@ -106,12 +105,12 @@ impl Chronicle {
         self.snapshots.send_replace(Some((index, revision)));
     }
 
-    /// Follows [`Chronicle::note_snapshot`].
+    /// Subscribes to [`RevisionLog::record_snapshot`].
     pub(crate) fn snapshots(&self) -> watch::Receiver<Option<(u64, i64)>> {
         self.snapshots.subscribe()
     }
 
-    /// Writes what was noted.
+    /// Writes the buffered records.
     pub(crate) fn write(&self) {
         self.incarnation.write();
         self.times.write();
@@ -128,7 +127,7 @@ impl Chronicle {
     }
 }
 
-/// Looks only for what differs from the revision before.
+/// Caches the last lookup, which usually covers the following revisions too.
 pub(crate) struct Reader<'a> {
     chronicle: &'a Chronicle,
     time: Until<Option<Reading>>,
@@ -150,7 +149,7 @@ impl Reader<'_> {
     }
 }
 
-/// What holds up to a revision.
+/// A value that is valid up to the revision `last`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Until<T> {
     value: T,
@@ -158,6 +157,6 @@ struct Until<T> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each change of what the mutexes protect is one step.
+    // Every update under these mutexes is a single step, so a panic leaves them consistent.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! Ascending records in two files: when one is full, it takes the place of the older one.
+//! Ascending records in two files: when the newer one is full, it replaces the older one.
 
 use std::io;
 use std::marker::PhantomData;
@@ -10,7 +10,7 @@ use storage::disk::{Disk, File, Open};
 
 const NUMBER_BYTES: usize = size_of::<u64>();
 
-/// Some numbers, stored in little endian.
+/// A fixed number of `u64` values, stored in little endian.
 pub(super) trait Record: Sized {
     const NUMBERS: usize;
     const BYTES: usize = Self::NUMBERS * NUMBER_BYTES;
@@ -37,7 +37,7 @@ pub(super) struct Table<R> {
     name: &'static str,
     /// The older one first.
     parts: Vec<Part>,
-    /// Of each file.
+    /// Maximum records per file.
     records_max: u64,
     rotations: u64,
     kind: PhantomData<R>,
@@ -49,7 +49,7 @@ struct Part {
 }
 
 impl<R: Record> Table<R> {
-    /// Continues the files `name` and `name.old`. If they cannot be read, it is empty.
+    /// Opens the files `name` and `name.old`. If they cannot be read, the table is empty.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         folder: &Path,
@@ -101,7 +101,7 @@ impl<R: Record> Table<R> {
         self.folder.join(format!("{}.old", self.name))
     }
 
-    /// Does something of which the member's clients need not know that it failed.
+    /// Runs `action`, and only logs a failure: clients are not affected.
     pub(super) fn tell(&mut self, act: impl FnOnce(&mut Table<R>) -> io::Result<()>) {
         if let Err(error) = act(self) {
             let folder = self.folder.display();
@@ -113,12 +113,12 @@ impl<R: Record> Table<R> {
         self.parts.iter().map(|part| part.records).sum()
     }
 
-    /// How often a file was begun, which changes the places of the records.
+    /// The number of file rotations, each of which shifts the indexes of the records.
     pub(super) fn rotations(&self) -> u64 {
         self.rotations
     }
 
-    /// The records at these places, as far as they exist.
+    /// The records at these indexes, as far as they exist.
     pub(super) fn read(&self, places: Range<u64>) -> io::Result<Vec<R>> {
         let (mut records, mut first) = (Vec::new(), 0);
         for part in &self.parts {
@@ -141,12 +141,12 @@ impl<R: Record> Table<R> {
         }
     }
 
-    /// The first place for which this is true. It must stay true from there on.
+    /// Binary search for the first index at which `predicate` is true. It must be true for all later records.
     pub(super) fn first_place(&self, is: impl Fn(&R) -> bool) -> io::Result<u64> {
         self.first_place_in(0..self.len(), is)
     }
 
-    /// The same among some places; their end if it is true for none.
+    /// The same within a range of indexes; returns the end of the range if no record matches.
     pub(super) fn first_place_in(
         &self,
         places: Range<u64>,
@@ -211,7 +211,7 @@ impl<R: Record> Table<R> {
         Ok(())
     }
 
-    /// Drops the records from this place on.
+    /// Drops the records from this index on.
     pub(super) fn cut(&mut self, mut place: u64) -> io::Result<()> {
         for part in &mut self.parts {
             let kept = place.min(part.records);

@@ -1,4 +1,4 @@
-//! When revisions were made: one record for each second in which the log has entries.
+//! The times of revisions: one record for each second in which the log has entries.
 //!
 //! ```text
 //! member/times        records of 48 bytes, in the order of the log; numbers of 8 bytes, little endian:
@@ -6,9 +6,10 @@
 //! member/times.old    the ones before them
 //! ```
 //!
-//! A record's time is from the leader's stamps. Entries without a stamp, from a leader that runs etcd or an earlier
-//! release, have the time at which this member applied them ([`ClockId::LOCAL`]), which is only an upper bound. Revisions
-//! between two records have no time: they came with a snapshot, etcd applied them, or a power loss took their records.
+//! A record's time comes from the leader's stamps. Entries without a stamp, from a leader that runs etcd or an earlier
+//! release, have the time at which this member applied them ([`ClockId::LOCAL`]), which is only an upper bound.
+//! Revisions in a gap between two records have no time: they came with a snapshot, etcd applied them, or their records
+//! were lost in a power failure.
 
 use std::io;
 use std::ops::Range;
@@ -21,9 +22,9 @@ use storage::disk::Disk;
 use super::table::{Record, Table};
 use super::{Until, lock};
 
-/// Records of a file. Both files together cover at least twelve days.
+/// Maximum records per file. Both files together cover at least twelve days.
 const RECORDS_MAX: u64 = 1 << 20;
-/// Records of one read.
+/// Records per read.
 const READ_RECORDS: u64 = 1 << 14;
 const NAME: &str = "times";
 /// The files of format version 2.
@@ -44,12 +45,12 @@ pub(crate) struct Batch {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RevisionAt {
     Exact(i64),
-    /// This member had applied it by then; others may have been further.
+    /// A lower bound: this member had applied it by then, but others may have been ahead.
     AtLeast(i64),
     Unknown(Unknown),
 }
 
-/// The times of a member's changes. `apply_thread` notes them, `commit_thread` writes them.
+/// The times of a member's changes. `apply_thread` records them, `commit_thread` writes them.
 pub(crate) struct Times {
     waiting: Mutex<Vec<Batch>>,
     stored: Mutex<Stored>,
@@ -58,14 +59,14 @@ pub(crate) struct Times {
 struct Stored {
     /// `None` is a damaged record.
     table: Table<Option<Batch>>,
-    /// Of the first records; it is extended when a time is looked up.
+    /// Covers a prefix of the records, and is extended when a time is looked up.
     timeline: Timeline,
     /// [`Table::rotations`] when the timeline began.
     rotations: u64,
 }
 
 impl Times {
-    /// Continues the files in this directory, for a database that has applied `index` and is at `revision`.
+    /// Opens the files in this directory, for a database that has applied `index` and is at `revision`.
     pub(super) fn open(disk: Arc<dyn Disk>, directory: &Path, index: u64, revision: i64) -> Times {
         let mut table = Table::open(disk.clone(), directory, NAME, RECORDS_MAX);
         table.tell(|table| table.trim(index, revision));
@@ -85,7 +86,7 @@ impl Times {
         }
     }
 
-    /// These entries were applied.
+    /// Buffers the record of applied entries.
     pub(super) fn note(&self, batch: Batch) {
         let mut waiting = lock(&self.waiting);
         match waiting.last().and_then(|last| last.joined(batch)) {
@@ -108,14 +109,14 @@ impl Times {
         });
     }
 
-    /// Writes what was noted.
+    /// Writes the buffered records.
     pub(super) fn write(&self) {
         if !lock(&self.waiting).is_empty() {
             drop(self.stored());
         }
     }
 
-    /// The table, with everything noted so far.
+    /// Writes the buffered records, and returns the locked table.
     fn stored(&self) -> MutexGuard<'_, Stored> {
         let mut stored = lock(&self.stored);
         let waiting = std::mem::take(&mut *lock(&self.waiting));
@@ -165,7 +166,7 @@ impl Times {
         Ok(first.map(|first| first.time.second))
     }
 
-    /// The time of a revision, if it is known, and up to which revision it holds.
+    /// The time of a revision, if known, and the last revision with the same result.
     pub(super) fn of(&self, revision: i64) -> io::Result<Until<Option<Reading>>> {
         let table = &self.stored().table;
         let found = table.get(table.place_of(revision)?)?.flatten();
@@ -195,7 +196,7 @@ impl Times {
     pub(crate) fn import(&self, export: &[u8], index: u64, revision: i64) -> io::Result<bool> {
         let batches = export.chunks_exact(<Option<Batch>>::BYTES);
         let batches = batches.filter_map(<Option<Batch>>::decode);
-        // Another member's own times say nothing about this one.
+        // Another member's local times are not valid for this one.
         let mut batches: Vec<Batch> = batches.filter(|batch| !batch.is_local()).collect();
         let Some(last) = batches.pop().filter(|last| last.last_index >= index) else {
             return Ok(false);
@@ -296,7 +297,7 @@ impl Table<Option<Batch>> {
         self.first_place(|batch| batch.is_some_and(|batch| batch.last_revision >= revision))
     }
 
-    /// Drops what the database does not have: those entries are applied again.
+    /// Drops the records of entries that the database lacks; they will be replayed.
     fn trim(&mut self, index: u64, revision: i64) -> io::Result<()> {
         while let Some(last) = self.last()? {
             match last.and_then(|last| last.trimmed(index, revision)) {
@@ -373,7 +374,7 @@ impl Record for Option<Batch> {
     }
 }
 
-/// What a member had applied before it applied entries in a second.
+/// A record of format version 2: the index and revision that a member had applied at the start of a second.
 struct MomentV2 {
     second: u64,
     index: u64,

@@ -44,7 +44,7 @@ pub(super) struct ClientArguments {
     /// Key of the client certificate.
     #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// User name. Without a password here or in --password, it is asked for on a terminal.
+    /// User name. Without a password here or in --password, the password is prompted for on a terminal.
     #[arg(
         long,
         env = "ETCDCTL_USER",
@@ -132,7 +132,7 @@ impl ClientArguments {
         Err(unreachable.unwrap_or_else(|| Failure::of_request("--endpoints is empty")))
     }
 
-    /// The names and values of the flags that make the same connection, for a command that is printed.
+    /// The names and values of the flags that reproduce this connection, for printing a command.
     pub(super) fn flags_without_password(&self) -> Vec<(&'static str, String)> {
         let mut flags = vec![("endpoints", self.endpoints.join(","))];
         for (name, path) in [
@@ -142,7 +142,7 @@ impl ClientArguments {
         ] {
             flags.extend(path.as_ref().map(|path| (name, path.display().to_string())));
         }
-        // The flag would hide the variable, and with it a password in there.
+        // The flag would override the variable, including any password in it.
         let variable = std::env::var("ETCDCTL_USER").ok();
         if let Some(user) = self.user.as_ref().filter(|_| self.user != variable) {
             let name = match (user.split_once(':'), &self.password) {
@@ -196,7 +196,7 @@ impl Connection {
     pub(super) fn refused(&self, action: &str, status: &Status) -> Failure {
         let endpoint = &self.endpoint;
         Failure::of_surroundings(match std::error::Error::source(status) {
-            // The connection failed before the member answered.
+            // The connection failed before the member responded.
             Some(cause) if self.is_tls => format!(
                 "{endpoint} failed to {action}: the connection was lost; if it requires a client certificate, set \
                  --cert and --key ({})",

@@ -24,7 +24,7 @@ impl Failure {
         }
     }
 
-    /// The environment failed: for example, a member does not answer or a file is missing.
+    /// The environment failed: for example, a member does not respond or a file is missing.
     pub(super) fn of_surroundings(text: impl Into<String>) -> Failure {
         Failure {
             text: text.into(),

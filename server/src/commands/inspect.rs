@@ -347,7 +347,7 @@ fn line(text: &mut String, content: std::fmt::Arguments<'_>) {
     writeln!(text, "{content}").expect("writing to a string succeeds");
 }
 
-/// The first [`SHOWN_BYTES`] of `bytes`, escaped.
+/// The first [`DISPLAY_BYTES_MAX`] of `bytes`, escaped.
 fn shown(bytes: &[u8]) -> String {
     let start = bytes.get(..SHOWN_BYTES).unwrap_or(bytes);
     let more = if bytes.len() > SHOWN_BYTES {

@@ -9,14 +9,14 @@ pub(super) const EXAMPLES: &str = "Examples of TIME: 10m, \"an hour ago\", \"14:
     \"2026-12-20 14:03:10 Europe/Berlin\", 1797775390, or a time as date and journalctl print it. The zone may be left \
     out on a host in UTC.";
 
-/// Parses a moment in the past, as seconds since 1970.
+/// Parses a time in the past, as seconds since 1970.
 pub(super) fn parse(flag: &str, text: &str) -> Result<i64, Failure> {
     let second = moment::parse(text, clock::since_unix_epoch().as_secs());
     let second = second.map_err(|what| Failure::of_request(format!("--{flag}={text}: {what}")))?;
     Ok(second.cast_signed())
 }
 
-/// A time for people, in UTC.
+/// A human-readable time in UTC.
 pub(super) fn shown(second: i64) -> String {
     moment::shown(second.cast_unsigned())
 }

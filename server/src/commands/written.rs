@@ -32,7 +32,6 @@ pub(super) struct Column {
     pub(super) json: &'static str,
     /// The name in a line of its own.
     pub(super) field: &'static str,
-    /// The value.
     pub(super) value: Value,
 }
 

@@ -38,17 +38,11 @@ macro_rules! url_type {
 
         impl $name {
             /// Parses a URL to advertise.
-            ///
-            /// # Errors
-            /// What is wrong with `text`, including the text.
             pub fn to_advertise(text: &str) -> Result<$name, AddressError> {
                 Address::parse(text).map($name)
             }
 
             /// Parses a URL to listen on, whose host must be an IP address or `localhost`.
-            ///
-            /// # Errors
-            /// What is wrong with `text`, including the text.
             pub fn to_listen(text: &str) -> Result<$name, AddressError> {
                 let address = Address::parse(text)?;
                 match address.door() {
@@ -104,7 +98,7 @@ pub enum Place {
     File(PathBuf),
 }
 
-/// The socket that a server opens.
+/// The socket address that a server binds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Door {
     /// A TCP port.
@@ -150,9 +144,6 @@ impl Address {
     }
 
     /// Parses a URL to connect to, of a server of any kind.
-    ///
-    /// # Errors
-    /// What is wrong with `text`, including the text.
     pub fn to_dial(text: &str) -> Result<Address, AddressError> {
         Address::parse(text)
     }
@@ -167,7 +158,6 @@ impl Address {
         self.is_secure
     }
 
-    /// Its target.
     pub fn place(&self) -> &Place {
         &self.place
     }
@@ -185,8 +175,8 @@ impl Address {
         }
     }
 
-    /// The socket to open for this URL; `None` if the host is a name other than `localhost`. As in etcd, `localhost` is
-    /// 127.0.0.1 even if the system prefers `::1`: clients try that address first.
+    /// The address to bind for this URL; `None` if the host is a name other than `localhost`. As in etcd, `localhost`
+    /// is 127.0.0.1 even if the system prefers `::1`: clients try that address first.
     pub fn door(&self) -> Option<Door> {
         let (host, port) = match &self.place {
             Place::File(path) => return Some(Door::File(path.clone())),

@@ -22,11 +22,11 @@ use crate::auth::{BCRYPT_COSTS, JwtOptions, TokenSetting};
 
 /// etcd's default quota.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
-/// Above this, etcd warns: such a database takes long to copy and to open.
+/// Above this, etcd warns: such a database is slow to copy and to open.
 const QUOTA_BYTES_RECOMMENDED_MAX: u64 = 8 << 30;
 /// Above this, etcd warns: one such request blocks all others.
 const REQUEST_BYTES_RECOMMENDED_MAX: u64 = 10 << 20;
-/// etcd's limit: a longer silence is an outage, not an election.
+/// etcd's limit: a longer timeout would be an outage, not an election.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 /// With fewer heartbeats per election timeout than this, followers start needless elections.
 const ELECTION_PER_HEARTBEAT_MIN: u64 = 5;
@@ -118,11 +118,11 @@ pub struct Config {
     pub max_concurrent_streams: u32,
     /// Idle time before a keepalive ping to a client; zero disables pings.
     pub grpc_keepalive_interval: Duration,
-    /// How long a ping may stay unanswered.
+    /// Timeout for the response to a ping.
     pub grpc_keepalive_timeout: Duration,
     /// Requests that take longer than this to apply are logged.
     pub warning_apply_duration: Duration,
-    /// Requests that take longer than this to answer are logged.
+    /// Unary requests that take longer than this are logged.
     pub warning_unary_request_duration: Duration,
     /// Whether to checkpoint the remaining time of leases.
     pub lease_checkpoint: bool,
@@ -168,11 +168,11 @@ pub struct Config {
     pub log_outputs: Vec<LogOutput>,
     /// How detailed the metrics are.
     pub metrics: MetricsDetail,
-    /// Whether the metrics name key prefixes even if clients must authenticate.
+    /// Whether the metrics include key prefixes even if clients must authenticate.
     pub metrics_key_prefixes: bool,
     /// Additional addresses for metrics and health checks.
     pub listen_metrics_urls: Vec<MetricsUrl>,
-    /// Notes to log as soon as the log is open.
+    /// Notices to log as soon as logging is initialized.
     pub notes: Vec<Note>,
 }
 
@@ -232,9 +232,9 @@ pub enum LogLevel {
     Debug,
     /// Normal events.
     Info,
-    /// Conditions that the operator should look at.
+    /// Conditions that need the operator's attention.
     Warn,
-    /// Failures. etcd's dpanic, panic and fatal map to this level, as no lines here have them.
+    /// Failures. etcd's dpanic, panic and fatal map to this level, since Holdfast does not log at those levels.
     Error,
 }
 
@@ -491,7 +491,7 @@ fn status_page(settings: &Settings) -> Result<bool, Refusal> {
     Ok(is_on)
 }
 
-/// The parts of a list in which `*` stands for any.
+/// The items of a list in which `*` is a wildcard.
 fn any_of(settings: &Settings, flag: Flag<List>) -> Vec<String> {
     let parts = flag.text(settings).split(',');
     parts.map(|part| part.trim().to_owned()).collect()

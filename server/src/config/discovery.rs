@@ -22,7 +22,7 @@ pub struct Discovery {
     pub request_timeout: Duration,
     /// Idle time before a keepalive ping.
     pub keepalive_time: Duration,
-    /// How long a ping may stay unanswered.
+    /// Timeout for the response to a ping.
     pub keepalive_timeout: Duration,
     /// TLS settings; if set, endpoints without a scheme use TLS, too.
     pub tls: Option<DialTls>,
@@ -44,7 +44,6 @@ pub struct DialTls {
 /// A name and a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
-    /// The name.
     pub name: String,
     /// The password, masked in the log.
     pub password: String,

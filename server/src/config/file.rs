@@ -38,7 +38,7 @@ const DISCOVERY: &str = "discovery-config";
 /// etcd's section for socket options, whose flags have the prefix `socket-`.
 const SOCKET_OPTIONS: &str = "socket-options";
 
-/// Settings of older releases, which etcd ignores in a file. They resemble current ones, but are no typos.
+/// Settings of older releases, which etcd ignores in a file. They resemble current ones, but are not typos.
 const FORMER: [&str; 2] = ["ca-file", "peer-ca-file"];
 
 /// Parses `text`, the content of the file `path`: its settings, and notes for the operator.
@@ -127,12 +127,12 @@ fn in_section(prefix: &str, key: &str) -> String {
     }
 }
 
-/// Collects what a file sets.
+/// Collects the settings of a file.
 #[derive(Default)]
 struct Reader {
     settings: FileSettings,
     notes: Vec<Note>,
-    /// The key of each setting as it is in the file.
+    /// The key of each setting as it is spelled in the file.
     keys: BTreeMap<&'static str, String>,
 }
 
@@ -164,7 +164,7 @@ impl Reader {
         });
     }
 
-    /// Adds the setting `name`, whose key in the file is `typed`.
+    /// Adds the setting `name`, whose key in the file is `raw_key`.
     fn add(
         &mut self,
         typed: &str,
@@ -385,8 +385,7 @@ impl Value {
     }
 }
 
-/// The whole number that a file may write as `4e9`. Go formats numbers from 1e21 with an exponent, and then rejects
-/// them.
+/// Converts a float such as `4e9` to an integer. Go formats numbers from 1e21 with an exponent, and then rejects them.
 fn whole(number: f64) -> Option<i128> {
     let is_whole = number.fract() == 0.0 && number.abs() < 1e21;
     is_whole.then_some(number as i128)

@@ -10,7 +10,7 @@ use super::note::Note;
 use super::refusal::{Refusal, Source};
 use super::typed::{self, Setting, Settings};
 
-/// What the help text and the configuration file need to know of a flag.
+/// The metadata of a flag, for the help text and the configuration file.
 pub(super) struct Row {
     pub(super) name: &'static str,
     /// The section of the help text.
@@ -48,22 +48,22 @@ pub(super) struct Flag<V> {
     pub(super) value: V,
 }
 
-/// A text, which its reader interprets.
+/// A string that the caller interprets.
 #[derive(Clone, Copy)]
 pub(super) struct Text;
-/// Texts between commas.
+/// Comma-separated strings.
 #[derive(Clone, Copy)]
 pub(super) struct List;
-/// A whole number, which its reader interprets.
+/// An integer that the caller interprets.
 #[derive(Clone, Copy)]
 pub(super) struct Whole;
-/// A whole number within bounds.
+/// An integer within bounds.
 #[derive(Clone, Copy)]
 pub(super) struct Number {
     pub(super) min: u64,
     pub(super) max: u64,
 }
-/// A whole number; as in etcd, 0 selects the default.
+/// An integer; as in etcd, 0 selects the default.
 #[derive(Clone, Copy)]
 pub(super) struct Count;
 /// A duration.
@@ -74,7 +74,7 @@ pub(super) struct Time;
 pub(super) struct Pause;
 #[derive(Clone, Copy)]
 pub(super) struct Boolean;
-/// It has no value; the program prints something and exits.
+/// A flag without a value; the server prints something and exits.
 #[derive(Clone, Copy)]
 pub(super) struct Switch;
 
@@ -107,18 +107,18 @@ impl Switch {
 }
 
 impl<V> Flag<V> {
-    /// What is set. An empty value counts as unset, as in etcd's environment.
+    /// The explicit setting, if any. An empty value counts as unset, as in etcd's environment.
     pub(super) fn get<'s>(&self, settings: &'s Settings) -> Option<&'s Setting> {
         settings.get(self.name)
     }
 
-    /// What is set, or else the default.
+    /// The explicit value, or else the default.
     pub(super) fn text<'s>(&self, settings: &'s Settings) -> &'s str {
         self.get(settings)
             .map_or(self.default, |setting| &setting.text)
     }
 
-    /// The error for its value.
+    /// Builds the error for an invalid value of this flag.
     pub(super) fn refuse(&self, settings: &Settings, reason: impl Display) -> Refusal {
         let source = self
             .get(settings)
@@ -144,7 +144,7 @@ impl<V> Flag<V> {
 }
 
 impl Flag<Text> {
-    /// The path that is set.
+    /// The value as a path, if it is set.
     pub(super) fn path(&self, settings: &Settings) -> Option<PathBuf> {
         self.get(settings)
             .map(|setting| PathBuf::from(&setting.text))
@@ -152,7 +152,7 @@ impl Flag<Text> {
 }
 
 impl Flag<List> {
-    /// All parts that are not empty.
+    /// The non-empty items.
     pub(super) fn parts(&self, settings: &Settings) -> Vec<String> {
         let parts = self.text(settings).split(',').map(str::trim);
         parts
@@ -176,7 +176,7 @@ impl Flag<Number> {
         self.number(settings, self.value.min, self.value.max)
     }
 
-    /// For a maximum that etcd does not have: a larger value is lowered to it, with a note.
+    /// For a maximum that etcd does not have: a larger value is clamped to it, with a notice.
     pub(super) fn read_clamped(
         &self,
         settings: &Settings,
@@ -194,7 +194,7 @@ impl Flag<Number> {
         Ok(max)
     }
 
-    /// For a flag whose maximum fits.
+    /// For a flag whose maximum fits into a `u32`.
     pub(super) fn read_small(&self, settings: &Settings) -> Result<u32, Refusal> {
         let number = self.read(settings)?;
         Ok(u32::try_from(number).expect("the maximum is small"))

@@ -1,7 +1,7 @@
 //! The supported flags. Their names are etcd's; the same names are keys of the configuration file and, as `ETCD_…`,
 //! environment variables.
 //!
-//! A flag that nothing reads is a warning of the compiler.
+//! A flag that is never read causes a dead code warning.
 
 use super::flag::{Boolean, Count, Flag, List, Number, Pause, Row, Switch, Text, Time, Whole};
 
@@ -16,8 +16,8 @@ const TOKEN_SECONDS_MAX: u64 = 100 * 366 * 24 * 3600;
 /// A gigabyte of pages in one commit.
 const SPACE_RETURN_PAGES_MAX: u64 = 1 << 18;
 
-/// Makes a constant of each flag, from which its value is read, and a table of all of them, for those who look a name
-/// up. A line is `CONSTANT: Type(min, max) = "name" "PLACEHOLDER" "default", "help"`, below the title of its section.
+/// Defines a constant for each flag, through which its value is read, and a table of all flags for lookup by name. A
+/// line is `CONSTANT: Type(min, max) = "name" "PLACEHOLDER" "default", "help"`, below the title of its section.
 macro_rules! flags {
     ($($topic:literal {
         $($id:ident: $type:ident $(($min:expr, $max:expr))? = $name:literal $placeholder:literal $default:literal,

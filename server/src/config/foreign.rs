@@ -1,4 +1,4 @@
-//! Names of settings that are no flags of ours: etcd's that have no effect here, older names, and slips of the finger.
+//! Settings that are not Holdfast flags: etcd settings without effect here, deprecated names, and typos.
 
 use super::flags::{FLAGS, find};
 
@@ -6,7 +6,7 @@ use super::flags::{FLAGS, find};
 /// rejected in every source.
 const NEEDED: &[&str] = &["discovery", "discovery-config"];
 
-/// The alternatives to the [`NEEDED`] settings, for the error message.
+/// The alternatives to the [`REJECTED`] settings, for the error message.
 pub(super) const NEEDED_ADVICE: &str = "discovery through etcd's v2 API is not supported, as in \
                                         etcd since 3.6; list the members with --initial-cluster or \
                                         --discovery-srv, or use --discovery-token and \
@@ -117,13 +117,13 @@ pub(super) fn renamed(name: &str) -> Option<&str> {
     is_known.then_some(new)
 }
 
-/// Whether this setting asks for etcd 3.5's proxy mode. It must not be ignored: a member in the proxy's place would
-/// create a cluster of its own.
+/// Whether this setting enables etcd 3.5's proxy mode. It must not be ignored: a member started instead of the proxy
+/// would create a cluster of its own.
 pub(super) fn makes_a_proxy(name: &str, value: &str) -> bool {
     name == "proxy" && !["", "off", "false"].contains(&value)
 }
 
-/// The meaning of a name that is not a supported flag.
+/// The classification of a name that is not a supported flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Foreign {
     /// A setting of etcd that would be dangerous to ignore.
@@ -132,11 +132,11 @@ pub(super) enum Foreign {
     Ignored,
     /// A boolean setting of etcd without effect here.
     IgnoredBoolean,
-    /// Neither etcd nor this program has it.
+    /// Unknown to both etcd and Holdfast.
     Unknown,
 }
 
-/// Classifies a name that is no flag of ours.
+/// Classifies a name that is not a supported flag.
 pub(super) fn meaning(name: &str) -> Foreign {
     if NEEDED.contains(&name) {
         Foreign::Needed
@@ -149,12 +149,12 @@ pub(super) fn meaning(name: &str) -> Foreign {
     }
 }
 
-/// The flag whose name is closest to `typed`, if it is close enough to be a typo.
+/// The flag whose name is closest to `input`, if it is close enough to be a typo.
 pub(super) fn nearest(typed: &str) -> Option<&'static str> {
     nearest_of(typed, FLAGS.iter().map(|flag| flag.name))
 }
 
-/// The name that is closest to `typed`, if it is close enough to be a typo.
+/// The name that is closest to `input`, if it is close enough to be a typo.
 pub(super) fn nearest_of(
     typed: &str,
     names: impl Iterator<Item = &'static str>,
@@ -168,7 +168,7 @@ pub(super) fn nearest_of(
         .map(|(_, name)| name)
 }
 
-/// The number of letters to add, remove or change to turn `a` into `b`.
+/// The Levenshtein distance between `a` and `b`.
 fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut previous: Vec<usize> = (0..=b.len()).collect();

@@ -15,7 +15,6 @@ const DNS_NAME_BYTES_MAX: usize = 255;
 /// One member of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its name.
     pub name: String,
     /// Its peer URLs, sorted.
     pub peer_urls: Vec<PeerUrl>,
@@ -24,7 +23,6 @@ pub struct InitialMember {
 /// DNS records `_etcd-server-ssl._tcp.DOMAIN` and `_etcd-server._tcp.DOMAIN` that list all members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiscoverySrv {
-    /// The domain.
     pub domain: String,
     /// Appended to `etcd-server-ssl` and `etcd-server` after a dash.
     pub suffix: Option<String>,
@@ -33,7 +31,7 @@ pub struct DiscoverySrv {
 /// The index of the member `name` in the initial cluster.
 ///
 /// # Errors
-/// Names both settings.
+/// If `name` is not listed; the error names both settings.
 pub fn own_place(name: &str, initial_cluster: &[InitialMember]) -> Result<usize, Refusal> {
     let place = initial_cluster
         .iter()
@@ -125,9 +123,6 @@ pub(super) fn discovery_srv(settings: &Settings) -> Result<Option<DiscoverySrv>,
 
 impl InitialMember {
     /// Parses `NAME=URL,…`; a member with several URLs appears several times. Empty parts are skipped, as in etcd.
-    ///
-    /// # Errors
-    /// What is wrong with `text`.
     pub fn list(text: &str) -> Result<Vec<InitialMember>, String> {
         let mut members: Vec<InitialMember> = Vec::new();
         let mut seen = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Which certificates the listeners use, and whom they let in.
+//! The certificates that the listeners use, and the clients that they accept.
 
 use std::path::PathBuf;
 

@@ -3,14 +3,13 @@ use std::path::PathBuf;
 use super::refusal::Source;
 use super::{flags, foreign};
 
-/// A warning or remark about valid settings. Notes are collected until the log is open.
+/// A warning or remark about valid settings. Notices are collected until logging is initialized.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
     /// An environment variable is in effect.
     VariableUsed {
         /// Its full name.
         name: String,
-        /// Its value.
         value: String,
     },
     /// An unknown variable with our prefix.
@@ -27,21 +26,18 @@ pub enum Note {
     },
     /// All settings come from a file.
     FileLoaded {
-        /// The file.
         path: PathBuf,
     },
     /// A key of the file has no effect.
     KeyIgnored {
-        /// The key.
         key: String,
-        /// Where its value is.
+        /// The location of its value.
         source: Source,
     },
     /// A key is in the file more than once, and this value is overridden.
     KeyRepeated {
-        /// The key.
         key: String,
-        /// Where its value is.
+        /// The location of its value.
         source: Source,
     },
     /// A setting of etcd without effect here.
@@ -60,12 +56,10 @@ pub enum Note {
     },
     /// An unsupported cipher suite.
     CipherSuiteUnknown {
-        /// Its name.
         name: String,
     },
     /// A certificate is configured, but a URL does not use TLS.
     CertificateUnused {
-        /// The URL.
         url: String,
     },
     /// A value out of range was replaced.
@@ -79,14 +73,12 @@ pub enum Note {
     },
     /// An unknown option in `--auth-token`.
     TokenOptionUnknown {
-        /// Its name.
         name: String,
     },
     /// The member has the default name.
     DefaultName,
     /// The data directory is the default one.
     DefaultDataDir {
-        /// The data directory.
         path: PathBuf,
     },
     /// The quota is so large that the database would be slow to copy and to open.
@@ -106,7 +98,7 @@ pub enum Note {
 }
 
 impl Note {
-    /// Names the unknown and misplaced keys of the configuration file, if there are any. They may be why a start fails.
+    /// Lists the unknown and misplaced keys of the configuration file, if any. They may explain a failed startup.
     pub fn unknown_keys(notes: &[Note]) -> Option<String> {
         let (mut file, mut keys) = (None, Vec::new());
         for note in notes {
@@ -130,7 +122,7 @@ impl Note {
         ))
     }
 
-    /// Logs the note, in etcd's words where etcd has the message.
+    /// Logs the notice, with etcd's wording where etcd has the message.
     pub fn log(&self) {
         match self {
             Note::VariableUsed { name, value } => tracing::info!(

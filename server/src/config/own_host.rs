@@ -1,4 +1,4 @@
-//! The advertised URLs of a member that has none configured.
+//! Derives the advertised URLs of a member that has none configured.
 
 use std::net::IpAddr;
 
@@ -45,7 +45,7 @@ impl Config {
         is_told
     }
 
-    /// Whether the initial cluster is this member under its default URL, or does not name that URL.
+    /// Whether the initial cluster has only one member, or does not contain the default URL.
     fn names_default_url_alone_or_not(&self) -> bool {
         let is_local =
             |member: &InitialMember| is_default(&member.peer_urls, flags::LISTEN_PEER_URLS.default);
@@ -53,7 +53,7 @@ impl Config {
     }
 }
 
-/// The URL under which `host` reaches `listen`, if that listens on all IPv4 addresses.
+/// The URL of `listen` with the address `host`, if `listen` binds the IPv4 wildcard address.
 fn own_url(listen: &Address, host: IpAddr) -> Option<String> {
     let Some(Door::Port(address)) = listen.door() else {
         return None;

@@ -28,7 +28,7 @@ impl Source {
 }
 
 /// An invalid configuration: the setting, its value and what is allowed. The binary prints it to standard error and
-/// exits with [`Refusal::EXIT_CODE`].
+/// exits with [`ConfigError::EXIT_CODE`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Refusal(String);

@@ -779,14 +779,14 @@ fn every_flag_has_a_good_and_a_bad_value_in_these_tables() {
         "name",
         "listen-client-urls",
         "client-cert-allowed-cn",
-        // Together in `certificates_are_set_by_flags_or_together_in_the_file`, and by `tests/it/tls.rs`.
+        // Covered by `client_tls_is_set_by_flags_or_file_section` and `tests/it/tls.rs`.
         "cert-file",
         "cipher-suites",
         "client-cert-allowed-hostname",
         "client-cert-auth",
         "client-crl-file",
         "key-file",
-        // Together in `members_certificates_are_set_by_flags_or_together_in_the_file`.
+        // Covered by `peer_tls_is_set_by_flags_or_file_section`.
         "peer-cert-allowed-cn",
         "peer-cert-allowed-hostname",
         "peer-cert-file",
@@ -796,7 +796,7 @@ fn every_flag_has_a_good_and_a_bad_value_in_these_tables() {
         "peer-crl-file",
         "peer-key-file",
         "peer-trusted-ca-file",
-        // Together in `members_that_find_each_other_need_a_token_and_an_etcd`.
+        // Covered by `discovery_requires_token_and_endpoints`.
         "discovery-token",
         "discovery-endpoints",
         "discovery-dial-timeout",
@@ -810,7 +810,7 @@ fn every_flag_has_a_good_and_a_bad_value_in_these_tables() {
         "discovery-cacert",
         "discovery-user",
         "discovery-password",
-        // In `members_are_named_by_a_list_or_by_dns`.
+        // Covered by `discovery_srv_excludes_initial_cluster`.
         "discovery-srv-name",
         "self-signed-cert-validity",
         "tls-max-version",

@@ -19,9 +19,9 @@ pub struct TlsSettings {
     /// Whether the common name of a client certificate is a user name. Client certificates are then required, too;
     /// without `authorities`, the system CA store verifies them.
     pub client_auth: bool,
-    /// Host names of which a client certificate must have one; empty allows any.
+    /// A client certificate must contain one of these host names; empty allows any.
     pub allowed_hostnames: Vec<String>,
-    /// Common names of which a client certificate must have one; empty allows any.
+    /// A client certificate must have one of these common names; empty allows any.
     pub allowed_common_names: Vec<String>,
     /// The client certificate for outgoing connections and its key; `None` is the server's own.
     pub dialing_pair: Option<(PathBuf, PathBuf)>,

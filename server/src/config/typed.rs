@@ -1,4 +1,4 @@
-//! The settings as text: each of them once, with its source.
+//! The raw settings: the unparsed text and the source of each.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -35,7 +35,7 @@ pub(super) enum Typed {
     Serve(Settings),
 }
 
-/// The effective settings by flag name, and notes for the operator about the others.
+/// The effective settings by flag name, and notices for the operator about the others.
 #[derive(Default)]
 pub(super) struct Settings {
     by_name: ByName,
@@ -43,7 +43,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// Like [`Settings::get`], for settings where an empty value has a meaning.
+    /// Like [`RawSettings::get`], for settings where an empty value has a meaning.
     pub(super) fn get_even_if_empty(&self, name: &str) -> Option<&Setting> {
         self.by_name.get(name)
     }
@@ -240,7 +240,7 @@ fn check_texts(settings: &ByName) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The current name of a setting. Adds a note if `name` is an older one; `place` is how the operator wrote it.
+/// The current name of a setting. Adds a notice if `name` is deprecated; `spelling` is how the operator wrote it.
 fn current_name<'n>(name: &'n str, place: &str, notes: &mut Vec<Note>) -> &'n str {
     let Some(new) = foreign::renamed(name) else {
         return name;

@@ -1,16 +1,16 @@
-//! Values of settings that have a type of their own.
+//! Types of individual settings.
 
-/// How much the metrics show.
+/// The level of detail of the metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum MetricsDetail {
-    /// Metrics that cost next to nothing.
+    /// Only metrics with negligible cost.
     #[default]
     Basic,
     /// Durations of calls by method, too.
     Extensive,
 }
 
-/// How much a vacuum pass may do.
+/// Rate limits of a vacuum pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpaceReturnPace {
     /// Whether vacuum passes start automatically.

@@ -1,4 +1,4 @@
-//! Data directories as they are created, and as a power loss or another server leaves them.
+//! Opening data directories: new ones, and those left by a power loss or by another server.
 
 use std::path::Path;
 
@@ -18,8 +18,8 @@ use crate::bootstrap::tests::{Fake, config};
 
 const EXISTING: &str = "--initial-cluster-state=existing";
 const FORCE: &str = "--force-new-cluster";
-/// The member that these directories belong to, and the other two of a new cluster, with the ids from etcd that
-/// `bootstrap::tests` has.
+/// The member that owns these directories, and the other two of a new cluster. The IDs are etcd's, as in
+/// `bootstrap::tests`.
 const OWN: u64 = 8_665_890_131_966_107_680;
 const OTHERS: [u64; 2] = [6_444_467_272_944_729_417, 17_163_953_333_949_424_206];
 
@@ -207,7 +207,7 @@ fn a_stop_while_a_directory_is_made_leaves_one_that_is_begun_again_or_is_whole()
     }
 }
 
-/// What a killed start has created without a sync is durable once the next start is through.
+/// Files that a killed startup created without a sync are durable once the next startup has finished.
 #[test]
 fn a_start_after_one_that_was_killed_leaves_a_directory_that_outlives_a_power_loss() {
     let mut call = 0;
@@ -370,7 +370,7 @@ fn a_forced_new_cluster_is_one_of_this_member_with_what_was_agreed_on() {
     };
     consensus::Node::new(&options, opened.initial.clone()).unwrap();
 
-    // The state machine follows, and the next start finds the same, forced or not.
+    // The state machine applies the removals, and the next startup finds the same state, forced or not.
     let mut opened = opened;
     apply_to(&mut opened, 10);
     let members: Vec<u64> = opened
@@ -533,7 +533,7 @@ fn a_database_that_a_leader_sent_takes_effect_at_a_start_once_the_log_names_it()
     }
 }
 
-/// etcd from 3.8 on writes no files of raft snapshots, only their marks in the log.
+/// From 3.8 on, etcd writes no raft snapshot files, only their markers in the WAL.
 #[test]
 fn a_directory_without_raft_snapshots_begins_at_the_last_mark_of_its_log() {
     let disk = receiving(Received::Renamed);
@@ -603,7 +603,7 @@ fn a_received_database_that_is_not_whole_is_refused_and_the_own_one_stays() {
     let (own, _lock) = storage::read_only(&disk, &paths().db).unwrap();
     assert_eq!(read_position(&own).unwrap().index, 8);
 
-    // Missing, or older than its name says: refused as well.
+    // A database that is missing, or older than its name says, is rejected as well.
     let disk = receiving(Received::Commit);
     disk.remove(&received).unwrap();
     let text = refusal(reopen_on(&disk, &[]));

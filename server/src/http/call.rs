@@ -32,8 +32,8 @@ const CANCELED: u32 = 1;
 const UNKNOWN: u32 = 2;
 /// The flag and the length before each message.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// Timeout for receiving a message that has begun, and for the whole request of a call without client streaming: the
-/// partial data stays in memory meanwhile.
+/// Timeout for receiving the rest of a partial message, and for the whole request of a call without client streaming:
+/// the partial data stays in memory meanwhile.
 pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The body of a gRPC request.
@@ -121,7 +121,7 @@ pub(super) fn begin(
     )
 }
 
-/// A call without a response.
+/// A call that has no response yet.
 pub(super) struct Begun {
     sent: Counted,
     ending: Ending,
@@ -179,7 +179,7 @@ fn status_of(headers: &HeaderMap) -> Option<u32> {
     )
 }
 
-/// How a call ended. If it is dropped without a code, the client canceled the call.
+/// Records the completion of a call on drop. If it has no code by then, the client canceled the call.
 #[derive(Debug)]
 struct Ending {
     counts: Option<Arc<CallMetrics>>,
@@ -214,22 +214,21 @@ impl Ending {
     }
 }
 
-/// Where calls come from, and where they are counted. Each connection has its own: calls keep it, and a reference count
-/// that all connections share would make their threads wait for each other.
+/// The client address and the metrics for the calls of one connection. Each connection has its own: calls hold a
+/// reference, and a reference count shared by all connections would cause contention between their threads.
 pub(crate) struct Origin {
-    /// Has the metrics and limits.
+    /// Provides the metrics and limits.
     pub(crate) pages: Arc<dyn Pages>,
     /// The client's address.
     pub(crate) remote: Option<SocketAddr>,
 }
 
-/// A call whose one message has arrived whole, and whose answer is one message. If it is dropped before its end, the
-/// client canceled it.
+/// A unary call whose request has arrived completely. If it is dropped before it ends, the client canceled it.
 pub(super) struct WholeCall {
     origin: Arc<Origin>,
     call: &'static Call,
     trace: Arc<Trace>,
-    /// The gRPC code, and the bytes of the answer with its prefix.
+    /// The gRPC code, and the size of the response including its prefix.
     ended: Option<(u32, usize)>,
 }
 
@@ -256,12 +255,13 @@ impl WholeCall {
         }
     }
 
-    /// The times of the call.
+    /// The timing trace of the call.
     pub(super) fn trace(&self) -> Arc<Trace> {
         self.trace.clone()
     }
 
-    /// Counts the end with this gRPC code; the answer has `sent` bytes with its prefix, or is none.
+    /// Ends the call with this gRPC code. `sent` is the size of the response including its prefix, or 0 if there is
+    /// none.
     pub(super) fn end(mut self, code: u32, sent: usize) {
         self.ended = Some((code, sent));
     }
@@ -294,7 +294,7 @@ impl Drop for WholeCall {
     }
 }
 
-/// Counts the stages of a call that went through the log, and logs a call that was slow.
+/// Records the stage durations of a call that went through the raft log, and logs a slow call.
 fn note_end(ended: &slow_request::Ended<'_>, metrics: &RequestMetrics, slow: Duration) {
     if ended.trace.is_logged() {
         metrics.observe_stages(ended.trace, ended.at);
@@ -346,7 +346,7 @@ impl Drop for Ending {
     }
 }
 
-/// A call with streams whose messages are counted one by one. If it is dropped before its end, the client canceled it.
+/// A streaming call whose messages are counted individually. If it is dropped before it ends, the client canceled it.
 pub(super) struct StreamCall {
     received_bytes: Counter,
     sent_bytes: Counter,
@@ -374,7 +374,7 @@ impl StreamCall {
         }
     }
 
-    /// Counts a message of this size.
+    /// Counts a request message of this size.
     pub(super) fn received(&self, bytes: usize) {
         self.received_bytes.inc_by(bytes as u64);
         if let Some(counts) = &self.ending.counts {
@@ -382,7 +382,7 @@ impl StreamCall {
         }
     }
 
-    /// Counts an answer of this size.
+    /// Counts a response message of this size.
     pub(super) fn sent(&self, bytes: usize) {
         self.sent_bytes.inc_by(bytes as u64);
         if let Some(counts) = &self.ending.counts {
@@ -390,7 +390,7 @@ impl StreamCall {
         }
     }
 
-    /// Notes the gRPC code of the end.
+    /// Records the final gRPC code.
     pub(super) fn end(&mut self, code: u32) {
         self.ending.code = Some(code);
     }
@@ -406,7 +406,7 @@ struct Counted {
     prefix_len: usize,
     /// Messages whose prefix is complete.
     begun: u64,
-    /// Missing bytes of the current message.
+    /// Bytes of the current message that have not arrived yet.
     missing: usize,
     /// Maximum size of a message in bytes.
     limit: usize,

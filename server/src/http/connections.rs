@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const RESERVED_FILES: u64 = 150;
 /// A connection costs tens of kilobytes; no legitimate use needs more connections than this.
 const CONNECTIONS_MAX: u64 = 65_536;
-/// The peer listeners and the metrics listeners each get one slot in this many.
+/// The peer listeners and the metrics listeners each get this fraction (1/n) of the slots.
 const SHARE_DIVISOR: u64 = 16;
 /// A member needs about ten connections, and more while it forwards calls to the leader.
 const PEER_CONNECTIONS_MIN: u64 = 128;
@@ -38,7 +38,7 @@ pub struct ConnectionBudget {
 }
 
 impl ConnectionBudget {
-    /// Divides what the file descriptor limit of the process allows, without the reserved descriptors.
+    /// Divides the file descriptor limit of the process, minus the reserved descriptors, among the listeners.
     ///
     /// # Errors
     /// If the limit leaves no connection.
@@ -66,7 +66,6 @@ pub struct ConnectionSlots {
 }
 
 impl ConnectionSlots {
-    /// This number of slots.
     pub fn new(slots: usize) -> ConnectionSlots {
         ConnectionSlots {
             free: Arc::new(Semaphore::new(slots)),

@@ -1,5 +1,5 @@
-//! Limits the work for canceled calls. Canceling is cheap for the client and frees its stream at once, so that one
-//! connection could keep the server busy with any number of calls.
+//! Limits the work for canceled calls (the HTTP/2 rapid reset attack). Canceling is cheap for the client and frees its
+//! stream at once, so one connection could keep the server busy with any number of calls.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -41,7 +41,7 @@ impl HalfClose {
         request.extensions_mut().insert(self.clone());
     }
 
-    /// The result of a read of `bytes` bytes as hyper is to see it.
+    /// Maps the result of a read of `bytes` bytes to the result that hyper sees.
     pub(super) fn filter(&self, read: io::Result<()>, bytes: usize) -> Poll<io::Result<()>> {
         let is_end = match &read {
             Ok(()) => bytes == 0,

@@ -15,7 +15,6 @@ use hyper::rt::{Sleep, Timer};
 pub(super) struct Heard(Arc<AtomicU64>);
 
 impl Heard {
-    /// Adds received bytes.
     pub(super) fn add(&self, bytes: usize) {
         self.0.fetch_add(bytes as u64, Ordering::Relaxed);
     }

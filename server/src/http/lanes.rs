@@ -1,8 +1,8 @@
-//! Threads for the connections of HTTP/2 clients.
+//! Worker threads for HTTP/2 client connections.
 //!
-//! Such a connection has many short things to do. In the runtime of all other tasks, each of them would also wake threads
-//! that look for more work, and mostly find none: that can cost more than the work. So a connection stays on one thread,
-//! and whatever takes long is done elsewhere.
+//! Such a connection does many short pieces of work. On the shared work-stealing runtime, each of them would also wake
+//! idle threads, which mostly find nothing to steal: that can cost more than the work itself. So a connection is pinned
+//! to one thread, and long-running work is offloaded.
 
 use std::io;
 use std::num::NonZeroUsize;
@@ -15,34 +15,31 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::listener::{self, Connection};
 
-/// The threads; they end with the last clone of this.
+/// The worker threads; they exit when the last clone is dropped.
 #[derive(Clone)]
 pub struct Lanes {
     lanes: Arc<[Lane]>,
-    /// Runs the requests that may take long.
+    /// The runtime for long-running requests.
     pub(super) calls: Handle,
 }
 
 struct Lane {
     runtime: Handle,
-    /// Has a clone for each connection.
+    /// Cloned for each connection, so the reference count is the load.
     connections: Arc<()>,
     /// The thread ends when this is dropped.
     _end: oneshot::Sender<()>,
 }
 
-/// A place on one of the threads.
+/// The assignment of a connection to a worker thread.
 pub(super) struct Place {
     runtime: Handle,
     counted: Arc<()>,
 }
 
 impl Lanes {
-    /// Starts a thread for every second core: consensus and applying need the others. Requests that may take long run
-    /// on `calls`.
-    ///
-    /// # Errors
-    /// Errors of the system.
+    /// Starts a thread for every second core: consensus and applying need the others. Long-running requests run on
+    /// `calls`.
     pub fn start(calls: Handle) -> io::Result<Lanes> {
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let lanes = (0..cores.div_ceil(2)).map(|_| Lane::start());
@@ -50,10 +47,11 @@ impl Lanes {
         Ok(Lanes { lanes, calls })
     }
 
-    /// A place on the thread with the fewest connections. This connection then wakes that thread.
+    /// Assigns the connection to the thread with the fewest connections, and registers it with that thread's I/O
+    /// driver.
     ///
     /// # Errors
-    /// Errors of the system. The connection is as before.
+    /// On an OS error, the connection is unchanged.
     pub(super) fn take(&self, connection: &mut Connection) -> io::Result<Place> {
         let lanes = self.lanes.iter();
         let lane = lanes.min_by_key(|lane| Arc::strong_count(&lane.connections));
@@ -84,14 +82,14 @@ impl Lane {
 }
 
 impl Place {
-    /// Serves the connection there until it ends or the caller gives up.
+    /// Serves the connection on its worker until it ends or this future is dropped.
     pub(super) async fn run(self, served: impl Future<Output = ()> + Send + 'static) {
         let counted = self.counted;
         let task = self.runtime.spawn(async move {
             served.await;
             drop(counted);
         });
-        // As in every task, a panic ends the connection, and was logged.
+        // As in every task, a panic ends the connection and has already been logged.
         let _ = AbortOnDropHandle::new(task).await;
     }
 }

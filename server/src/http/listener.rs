@@ -37,9 +37,6 @@ pub(crate) type Connection = Either<TcpStream, UnixStream>;
 impl Listener {
     /// Opens a socket. The wildcards `0.0.0.0` and `[::]` accept connections over IPv4 and IPv6. With
     /// `reuse_port`, a TCP address may overlap with those of other such sockets.
-    ///
-    /// # Errors
-    /// System errors, such as an address in use.
     pub async fn open(door: &Door, reuse_port: bool) -> io::Result<Listener> {
         match door {
             Door::Port(address) => listen(*address, reuse_port).map(Listener::Port),
@@ -82,10 +79,10 @@ impl Drop for SocketFile {
     }
 }
 
-/// Registers a connection with the current runtime, which it then wakes.
+/// Registers a connection with the I/O driver of the current runtime.
 ///
 /// # Errors
-/// Errors of the system. The connection is as before.
+/// On an OS error, the connection is unchanged.
 pub(super) fn register_again(connection: &mut Connection) -> io::Result<()> {
     *connection = match connection {
         Either::Left(stream) => {
@@ -101,9 +98,6 @@ pub(super) fn register_again(connection: &mut Connection) -> io::Result<()> {
 }
 
 /// Connects to the target of a URL; over TCP, from the address `local` if it is set.
-///
-/// # Errors
-/// Errors of the system and of name resolution.
 pub(crate) async fn dial(place: &Place, local: Option<IpAddr>) -> io::Result<Connection> {
     match (place, local) {
         (Place::Port(host, port), None) => TcpStream::connect((host.as_str(), *port))
@@ -187,7 +181,7 @@ async fn remove_left_behind(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Sends responses without delay and detects dead clients.
+/// Enables `TCP_NODELAY`, and TCP keepalive to detect dead clients.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     setsockopt(stream, KeepAlive, &true)?;

@@ -17,7 +17,7 @@ use crate::metrics::{HealthEndpoint, Metrics};
 /// The future result of a health check; the error is the reason for the failure.
 pub type Check<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
 
-/// The member's state for the HTTP endpoints.
+/// Provides the member's state to the HTTP endpoints.
 pub trait Pages: Send + Sync + 'static {
     /// All metrics; the endpoints update some of them.
     fn metrics(&self) -> &Metrics;
@@ -25,12 +25,12 @@ pub trait Pages: Send + Sync + 'static {
     /// Updates the metrics that are only computed on demand. Called before each scrape.
     fn refresh_metrics(&self) {}
 
-    /// The metrics that name key prefixes, in the text format, if the callers of this listener may see them now.
+    /// The metrics labeled with key prefixes, in the text format, if clients of this listener may currently see them.
     fn prefix_metrics(&self) -> Option<String> {
         None
     }
 
-    /// The ids of the other members whose messages are arriving.
+    /// The IDs of the peers from which messages are being received.
     fn connected_peers(&self) -> Vec<u64> {
         Vec::new()
     }
@@ -38,7 +38,6 @@ pub trait Pages: Send + Sync + 'static {
     /// Whether the member has a leader.
     fn has_leader(&self) -> bool;
 
-    /// Limits for calls.
     fn call_limits(&self) -> CallLimits;
 
     /// Whether authentication is enabled.
@@ -101,11 +100,11 @@ pub(super) enum Audience {
 
 pub(super) type Page = Response<Bytes>;
 
-/// Distinguishes this program from etcd, whose responses are otherwise the same.
+/// The `Server` header. It distinguishes Holdfast from etcd, whose responses are otherwise the same.
 pub(crate) const PROGRAM: HeaderValue =
     HeaderValue::from_static(concat!("holdfast/", env!("CARGO_PKG_VERSION")));
 
-/// Whether a header is [`PROGRAM`], of any version.
+/// Whether a header is [`SERVER_HEADER`], of any version.
 pub(crate) fn is_program(server: &HeaderValue) -> bool {
     server.as_bytes().starts_with(b"holdfast/")
 }
@@ -139,7 +138,7 @@ pub(super) fn misdirected(host: &str) -> Page {
 }
 
 /// The redirect for a path with empty, `.` or `..` segments, as from Go's `ServeMux`. Clients build such paths from an
-/// endpoint that ends in a slash. etcd has no status page, so a path that leads out of it stays unknown.
+/// endpoint that ends in a slash. etcd has no status page, so paths below `/status/` are never redirected.
 pub(crate) fn redirect(uri: &Uri) -> Option<Response<Bytes>> {
     let path = Some(uri.path()).filter(|path| !path.starts_with("/status/"))?;
     let mut segments = Vec::new();
@@ -205,7 +204,7 @@ pub(super) async fn answer(
     }
 }
 
-/// The response to another method.
+/// The response to a method other than GET.
 pub(super) fn only_get() -> Page {
     let mut page = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     page.headers_mut()

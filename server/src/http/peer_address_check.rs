@@ -17,9 +17,6 @@ struct Named {
 
 /// Checks that the certificate contains `address` or a host name that resolves to it. A certificate without hosts and
 /// addresses is valid from everywhere.
-///
-/// # Errors
-/// Why the certificate is not valid for `address`.
 pub(super) async fn check(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<(), String> {
     let named = Named::by(leaf)?;
     // An IPv6 listener reports IPv4 addresses in IPv6 form.

@@ -33,7 +33,7 @@ impl<S> Greeted<S> {
         &mut self.stream
     }
 
-    /// Whether the client speaks HTTP/2.
+    /// Whether the client uses HTTP/2.
     pub(super) fn speaks_http2(&self) -> bool {
         self.first == PREFACE
     }
@@ -41,9 +41,6 @@ impl<S> Greeted<S> {
 
 impl<S: AsyncRead + Unpin> Greeted<S> {
     /// Reads until the client's HTTP version is known or the client disconnects.
-    ///
-    /// # Errors
-    /// Errors of the connection.
     pub(super) async fn greeted(mut self) -> io::Result<Greeted<S>> {
         while self.first.len() < PREFACE.len() && PREFACE.starts_with(&self.first) {
             if self.read(PREFACE.len() - self.first.len()).await? == 0 {
@@ -54,9 +51,6 @@ impl<S: AsyncRead + Unpin> Greeted<S> {
     }
 
     /// Reads the first byte; returns whether it starts a TLS handshake.
-    ///
-    /// # Errors
-    /// Errors of the connection.
     pub(super) async fn begins_tls(&mut self) -> io::Result<bool> {
         if self.first.is_empty() {
             self.read(1).await?;
@@ -64,7 +58,7 @@ impl<S: AsyncRead + Unpin> Greeted<S> {
         Ok(self.first.first() == Some(&HANDSHAKE))
     }
 
-    /// Whether the client speaks HTTP/2. If so, its greeting is taken away, as it says nothing else.
+    /// Whether the client uses HTTP/2. If so, the connection preface is discarded: it carries no other information.
     pub(super) fn take_http2_greeting(&mut self) -> bool {
         let speaks = self.speaks_http2();
         if speaks {

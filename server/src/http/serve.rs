@@ -50,14 +50,15 @@ use crate::response_memory::{MemoryPermit, reads_too_slowly};
 
 /// Maximum size of the headers of a request; tokens are the largest.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
-/// Timeout for the TLS handshake and the first bytes of a connection, and for the headers of an HTTP/1 request that has
-/// begun.
+/// Timeout for the TLS handshake and the first bytes of a connection, and for the rest of a partial HTTP/1 request
+/// head.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
 /// At shutdown, calls in flight have this time to finish; streams never end on their own.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after a failed accept, usually for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
-/// Refused connections of a listener that are closed gracefully at a time, and for how long; further ones are reset.
+/// How many refused connections of a listener are closed gracefully at a time, and for how long; further ones are
+/// reset.
 const LINGERING_MAX: usize = 4;
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A listener at its limit of connections warns at most this often.
@@ -65,15 +66,13 @@ const LIMIT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A listening socket with its settings.
 pub struct Listening {
-    /// The socket.
     pub listener: Listener,
     /// Whether TLS is used.
     pub encryption: Encryption,
     /// The connection slots, shared by the listeners of one kind.
     pub slots: ConnectionSlots,
-    /// Limits for connections.
     pub limits: ConnectionLimits,
-    /// The threads for connections over HTTP/2; without them, each is served where it is accepted.
+    /// The worker threads for HTTP/2 connections; if `None`, connections are served on the accepting runtime.
     pub lanes: Option<Lanes>,
 }
 
@@ -99,7 +98,7 @@ pub struct ConnectionLimits {
     pub streams: u32,
     /// Idle time before a keepalive ping; zero disables pings.
     pub keepalive_interval: Duration,
-    /// How long a ping may stay unanswered.
+    /// Timeout for the response to a ping.
     pub keepalive_timeout: Duration,
     /// How long the client may read nothing while data is pending; `None` is unlimited.
     pub write_stall_max: Option<Duration>,
@@ -143,7 +142,8 @@ pub struct Policy {
 }
 
 /// Serves clients until `shutdown` completes; calls in flight then have three seconds to finish. HTTP/2 requests of
-/// type `application/grpc` go to `unary` if it takes them, or else to `grpc`; all others to the gateway or to `pages`.
+/// type `application/grpc` go to the fast path `unary` if it accepts them, or else to `grpc`; all others go to the
+/// gateway or the HTTP endpoints.
 pub async fn serve<G, B>(
     listening: Listening,
     grpc: G,
@@ -461,7 +461,7 @@ impl Opening {
         }
     }
 
-    /// A place for this connection, if it belongs on a thread of its kind.
+    /// Assigns an HTTP/2 connection to a worker thread, if there are any.
     fn place(&self, speaks_http2: bool, connection: &mut Connection) -> Option<Place> {
         let lanes = self.lanes.as_ref().filter(|_| speaks_http2)?;
         let place = lanes.take(connection);
@@ -487,14 +487,14 @@ impl Opening {
 struct Accepted {
     stop: watch::Receiver<bool>,
     client: http2::Client,
-    /// Where requests with tasks of their own run.
+    /// The runtime for gRPC calls that have their own task.
     runtime: Handle,
-    /// The same for those that are not gRPC calls.
+    /// The runtime for all other requests.
     pages_runtime: Handle,
 }
 
-/// Serves one connection, with TLS if it is required or if it is optional and the client uses it. What serving needs is
-/// allocated only after the handshake: there may be many connections that never get there.
+/// Serves one connection, with TLS if it is required or if it is optional and the client uses it. The connection state
+/// is allocated only after the handshake, since many connections may never complete it.
 async fn serve_socket<H, R, B>(
     stream: Connection,
     mut opening: Opening,
@@ -557,7 +557,7 @@ async fn serve_socket<H, R, B>(
     run_at(place, Box::pin(served)).await;
 }
 
-/// Serves a connection on a thread for such connections, or here.
+/// Serves a connection on its worker thread, or in the current task if it has none.
 async fn run_at(place: Option<Place>, served: Pin<Box<dyn Future<Output = ()> + Send>>) {
     match place {
         Some(place) => place.run(served).await,
@@ -593,7 +593,7 @@ async fn serve_connection<S, H, R, B>(
         if let Some(from) = from {
             request.extensions_mut().insert(from);
         }
-        // The future has kilobytes, and each one that wraps it would hold and move a copy.
+        // Box the future: it is kilobytes large, and every wrapping future would hold and move a copy.
         let (response, connection) = (Box::pin(handle(request)), connection.clone());
         let given_up = given_up.clone();
         async move {

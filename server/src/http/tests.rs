@@ -742,7 +742,7 @@ async fn a_burst_of_cancelled_calls_leaves_the_connection_open() {
     const GO_AWAY: u8 = 7;
     let server = clients(8).await;
     let path = b"/grpc.health.v1.Health/Check";
-    // POST, http, the path, and the type of the content.
+    // POST, http, the path, and the content type.
     let mut head = vec![0x83, 0x86, 0x04, path.len() as u8];
     head.extend(path);
     head.extend([0x0f, 0x10, 16]);

@@ -55,9 +55,6 @@ type Stamp = Option<(SystemTime, u64, u64)>;
 
 impl Tls {
     /// Loads all files.
-    ///
-    /// # Errors
-    /// Which file is invalid, and why.
     pub fn new(settings: TlsSettings) -> Result<Tls, TlsError> {
         let stamps = settings.stamps();
         let config = settings.load()?;
@@ -78,7 +75,7 @@ impl Tls {
         }
     }
 
-    /// Accepts a certificate only from the hosts that it contains.
+    /// Accepts a certificate only from the hosts in its subject alternative names.
     #[must_use]
     pub fn only_from_named_hosts(self) -> Tls {
         Tls {
@@ -290,9 +287,6 @@ impl TlsSettings {
 }
 
 /// Generates a self-signed certificate for `hosts`, unless there is one: `cert.pem` and `key.pem` in `folder`.
-///
-/// # Errors
-/// What could not be generated or written.
 pub fn self_signed(
     folder: &Path,
     hosts: Vec<String>,

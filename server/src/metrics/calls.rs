@@ -11,9 +11,9 @@ use super::cells::Counter;
 use crate::calls::{self, Call, Streams};
 use crate::config::MetricsDetail;
 
-/// Clients name their version themselves; any beyond this number are counted together.
+/// Clients report their own version, so the label cardinality is capped; further versions are counted together.
 const CLIENT_VERSIONS_MAX: usize = 64;
-/// The label for clients that name no version, or one too many.
+/// The label for clients that report no version, or one beyond the cap.
 const CLIENT_VERSION_UNKNOWN: &str = "unknown";
 const CLIENT_VERSION_BYTES_MAX: usize = 32;
 
@@ -64,11 +64,11 @@ type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 /// The counters of all calls.
 #[derive(Debug)]
 pub struct GrpcMetrics {
-    /// By the number of the call.
+    /// Indexed by the number of the call.
     methods: Vec<Arc<CallMetrics>>,
     clients: Family<Labels, Counter>,
-    /// By "is a stream", in the order of their first calls. Every call looks up its version here: without a lock, which would
-    /// be a number that all threads change.
+    /// Indexed by `is_stream`, then in the order of first use. Every call looks up its version here, so the lookup is
+    /// lock-free: all threads would contend for a lock's cache line.
     client_versions: [[OnceLock<(String, Counter)>; CLIENT_VERSIONS_MAX + 1]; 2],
 }
 

@@ -1,4 +1,4 @@
-//! Every metric by its name.
+//! The definitions of all metrics.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -63,7 +63,7 @@ impl Metrics {
         Metrics::with(MetricsDetail::Basic)
     }
 
-    /// All metrics of this detail, at zero.
+    /// All metrics of this level of detail, at zero.
     pub fn with(detail: MetricsDetail) -> Metrics {
         let mut registry = Registry::default();
         let metrics = Metrics {
@@ -104,7 +104,7 @@ impl Default for Metrics {
 pub struct ServerMetrics {
     /// 1 if a leader is known.
     pub has_leader: Gauge,
-    /// 1 if this member leads.
+    /// 1 if this member is the leader.
     pub is_leader: Gauge,
     /// 1 if this member is a learner.
     pub is_learner: Gauge,
@@ -124,9 +124,9 @@ pub struct ServerMetrics {
     pub heartbeat_send_failures: Counter,
     /// Requests that took longer to apply than they should.
     pub slow_apply: Counter,
-    /// Read index requests answered late.
+    /// Slow ReadIndex requests.
     pub slow_read_indexes: Counter,
-    /// Read index requests that failed.
+    /// Failed ReadIndex requests.
     pub read_indexes_failed: Counter,
     /// The quota in bytes; negative for none.
     pub quota_backend_bytes: Gauge,
@@ -134,7 +134,7 @@ pub struct ServerMetrics {
     pub health_success: Counter,
     /// Unhealthy responses of `/health`.
     pub health_failures: Counter,
-    /// Learners promoted while this member led.
+    /// Learners promoted while this member was the leader.
     pub learner_promote_successes: Counter,
     /// 1 while a leader's snapshot replaces this member's state.
     pub snapshot_apply_in_progress: Gauge,
@@ -598,7 +598,7 @@ impl DiskMetrics {
     }
 }
 
-/// `holdfast_space_return_*`, and the cleared alarms NOSPACE: etcd has no such metrics.
+/// `holdfast_space_return_*`, and cleared NOSPACE alarms; etcd has no such metrics.
 #[derive(Debug)]
 pub struct SpaceMetrics {
     /// Unused bytes of the database file.
@@ -607,7 +607,7 @@ pub struct SpaceMetrics {
     pub moved_pages: Counter,
     /// Bytes truncated from its end.
     pub cut_bytes: Counter,
-    /// Alarms NOSPACE cleared because the database was below its quota again.
+    /// NOSPACE alarms cleared because the database was below its quota again.
     pub alarms_cleared: Counter,
 }
 
@@ -689,7 +689,7 @@ pub(super) fn add<M: Metric + Clone>(
     metric
 }
 
-/// A counter. `name` lacks the ending `_total`, with which it is printed.
+/// Registers a counter. `name` omits the suffix `_total`, which is added on output.
 pub(super) fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
     add(registry, name, help, Counter::default())
 }

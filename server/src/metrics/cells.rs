@@ -1,8 +1,7 @@
-//! Numbers that many threads change at once.
+//! Sharded counters that many threads update concurrently.
 //!
-//! A processor that changes a number takes its cache line from the others, and they wait for it: with a dozen counters for
-//! each call, that took a fifth of a read's time on two processors. So each thread has a cell of its own, and whoever reads
-//! adds them up.
+//! Updating a shared counter bounces its cache line between CPUs: with a dozen counters per call, that took a fifth of
+//! a read's time on two CPUs. So each thread has its own shard, and a reader sums them.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{LazyLock, OnceLock};
@@ -13,25 +12,25 @@ use prometheus_client::metrics::counter::{self, Atomic};
 /// A counter of events.
 pub type Counter = counter::Counter<u64, Cells<AtomicU64>>;
 
-/// More cells than processors, as not only threads that are busy have one.
+/// More shards than CPUs, because idle threads also have one.
 static COUNT: LazyLock<usize> = LazyLock::new(|| {
     let processors = thread::available_parallelism().map_or(1, usize::from);
     (4 * processors).min(64)
 });
 
 thread_local! {
-    /// The cell of this thread. With many threads, some share one.
+    /// The shard of this thread. With many threads, some share one.
     static OWN: usize = {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         NEXT.fetch_add(1, Ordering::Relaxed) % *COUNT
     };
 }
 
-/// Cells of this type, which take memory from the first use on.
+/// Per-thread shards of `T`, allocated on first use.
 #[derive(Debug)]
 pub struct Cells<T>(OnceLock<Box<[Apart<T>]>>);
 
-/// On cache lines of its own. Processors fetch them in pairs.
+/// Padded to avoid false sharing. CPUs prefetch cache lines in pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Apart<T>(T);
@@ -43,16 +42,16 @@ impl<T> Default for Cells<T> {
 }
 
 impl<T: Default> Cells<T> {
-    /// The cell to change.
+    /// The shard of the current thread.
     pub(super) fn own(&self) -> &T {
         let cells = self
             .0
             .get_or_init(|| (0..*COUNT).map(|_| Apart::default()).collect());
-        // A thread that is ending has none any more.
+        // The thread-local is gone while a thread exits.
         &cells[OWN.try_with(|own| *own).unwrap_or(0)].0
     }
 
-    /// All cells that were changed.
+    /// All shards; empty before the first update.
     pub(super) fn all(&self) -> impl Iterator<Item = &T> {
         self.0.get().into_iter().flatten().map(|cell| &cell.0)
     }
@@ -63,7 +62,7 @@ impl Atomic<u64> for Cells<AtomicU64> {
         self.inc_by(1)
     }
 
-    /// Returns what was in this thread's cell.
+    /// Returns the previous value of this thread's shard.
     fn inc_by(&self, more: u64) -> u64 {
         self.own().fetch_add(more, Ordering::Relaxed)
     }

@@ -1,5 +1,5 @@
-//! Histograms of durations for what happens with every call: they take a few instructions and no lock, and threads do not
-//! wait for each other.
+//! Lock-free duration histograms for the hot path: an observation takes a few instructions, without contention between
+//! threads.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use prometheus_client::metrics::{MetricType, TypedMetric};
 
 use super::cells::Cells;
 
-/// A histogram with buckets up to `FIRST` microseconds, twice as much, and so on, and one for everything longer.
+/// A histogram with exponential buckets: up to `FIRST` microseconds, doubling from there, plus an overflow bucket.
 #[derive(Debug)]
 pub struct Durations<const FIRST: u64, const BUCKETS: usize>(Arc<Cells<Counts<BUCKETS>>>);
 
@@ -45,10 +45,9 @@ impl<const FIRST: u64, const BUCKETS: usize> Clone for Durations<FIRST, BUCKETS>
 }
 
 impl<const FIRST: u64, const BUCKETS: usize> Durations<FIRST, BUCKETS> {
-    /// Adds one.
     pub fn observe(&self, took: Duration) {
         let nanoseconds = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        // How often the first bound must be doubled.
+        // The bucket index is the number of doublings of the first bound.
         let times = nanoseconds.saturating_sub(1) / (FIRST * 1000);
         let bucket = (u64::BITS - times.leading_zeros()) as usize;
         let counts = self.0.own();
@@ -96,7 +95,7 @@ mod tests {
     use super::super::exposition;
     use super::*;
 
-    /// At each bound, just above and far behind the last one.
+    /// Tests each bound, just above it, and far beyond the last one.
     #[test]
     fn it_counts_as_the_library_does() {
         let own = Durations::<100, 18>::default();

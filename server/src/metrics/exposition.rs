@@ -1,8 +1,8 @@
-//! Prometheus' text format 0.0.4, which all its versions read.
+//! Prometheus' text format 0.0.4, which all Prometheus versions read.
 //!
-//! The registry writes OpenMetrics, which differs in three points: the family of a counter lacks the ending
-//! `_total` of its samples; the samples of every counter must have that ending, which some of etcd's do not; and
-//! the bounds of buckets are written as `1.0` where 0.0.4 has `1`.
+//! The registry writes OpenMetrics, which differs in three ways: a counter's family name lacks the `_total` suffix of
+//! its samples; every counter sample must have that suffix, which some of etcd's lack; and bucket bounds are written as
+//! `1.0` where 0.0.4 has `1`.
 
 use std::fmt;
 

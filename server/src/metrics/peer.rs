@@ -150,7 +150,7 @@ impl PeerMetrics {
         gauge.set(i64::from(is_known));
     }
 
-    /// Records whether messages of `remote` arrive.
+    /// Records whether messages from `remote` are being received.
     pub(crate) fn set_active(&self, local: NodeId, remote: NodeId, is_active: bool) {
         let labels = between(local, remote);
         let gauge = self.active.get_or_create(&labels);
@@ -218,7 +218,7 @@ impl PeerMetrics {
     }
 }
 
-/// Counts something as in flight until it is dropped.
+/// Increments an in-flight gauge until it is dropped.
 pub(crate) struct InFlight(Gauge);
 
 impl InFlight {

@@ -1,6 +1,6 @@
-//! `holdfast_prefix_*`: what fills the database. etcd has no such metrics.
+//! `holdfast_prefix_*`: space usage by key prefix. etcd has no such metrics.
 //!
-//! They are the only metrics that name keys, so they are not in the registry that every scrape gets.
+//! They are the only metrics that expose keys, so they are not in the registry that every scrape gets.
 
 use std::sync::atomic::AtomicU64;
 

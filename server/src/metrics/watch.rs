@@ -14,11 +14,11 @@ pub struct WatchMetrics {
     pub streams: Gauge,
     /// Watchers on them.
     pub watchers: Gauge,
-    /// Watchers fed from history.
+    /// Unsynced watchers, which are served from history.
     pub slow: Gauge,
     /// Events passed to streams, counted once per watcher.
     pub events: Counter,
-    /// Events that wait for a slow client. Always 0: the queue is bounded, and what exceeds it is fed from
+    /// Events that wait for a slow client. Always 0: the queue is bounded, and a watcher that exceeds it is served from
     /// history.
     pub pending: Gauge,
     /// Seconds to encode and send events.

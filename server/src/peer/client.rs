@@ -82,7 +82,6 @@ pub struct Question {
     pub content_type: &'static str,
     /// The authorization header of the user on whose behalf the request is sent.
     pub authorization: Option<String>,
-    /// The body.
     pub body: Bytes,
 }
 
@@ -111,9 +110,6 @@ impl PeerClient {
     }
 
     /// Sends a POST request. It may arrive twice if a pooled connection breaks.
-    ///
-    /// # Errors
-    /// Why the request failed.
     pub(crate) async fn ask(
         &self,
         url: &str,
@@ -134,10 +130,7 @@ impl PeerClient {
         self.send(pool, url, request, question.body.clone()).await
     }
 
-    /// Sends a GET request with the timeout `patience`.
-    ///
-    /// # Errors
-    /// Why the request failed.
+    /// Sends a GET request with a timeout.
     pub async fn get(
         &self,
         url: &str,
@@ -148,11 +141,8 @@ impl PeerClient {
         self.send_within(url, request, Bytes::new(), patience).await
     }
 
-    /// Sends a GET request with a JSON body and the timeout `patience`. Fails if the peer is in another cluster, which
-    /// may have taken over the URL.
-    ///
-    /// # Errors
-    /// Why the request failed, or the id of the other cluster.
+    /// Sends a GET request with a JSON body and a timeout. Fails if the peer is in another cluster, which may have
+    /// taken over the URL.
     pub async fn get_from_member(
         &self,
         url: &str,

@@ -1,4 +1,4 @@
-//! A member whose clock differs from those of the majority stamps entries with their time.
+//! A member whose clock differs from the majority's stamps entries with the majority's time.
 
 /// Smaller differences are tolerated, in milliseconds. Each change of the correction is a step of the clock.
 const TOLERANCE: u64 = 1_000;

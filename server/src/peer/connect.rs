@@ -82,7 +82,7 @@ impl Dialer {
     }
 }
 
-/// Sends messages without delay and detects dead hosts, even while only waiting for a response.
+/// Enables `TCP_NODELAY`, and detects dead hosts even while only waiting for a response.
 pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     setsockopt(stream, KeepAlive, &true)?;
@@ -125,7 +125,7 @@ impl DialError {
         }
     }
 
-    /// A TLS handshake also fails when the other member stops in the middle of it; that error does not last.
+    /// A TLS handshake also fails when the other member stops in the middle of it; that error is transient.
     fn of_handshake(error: &io::Error) -> DialError {
         DialError {
             is_lasting: is_of_tls(error),
@@ -225,9 +225,6 @@ fn dialing_config(tls: Option<&ListenTls>) -> Result<Arc<ClientConfig>, String> 
 }
 
 /// The TLS configuration of a client.
-///
-/// # Errors
-/// Which file is invalid, and why.
 pub(crate) fn client_config(tls: &DialTls) -> Result<ClientConfig, String> {
     let provider = certificates::provider();
     let builder = ClientConfig::builder_with_provider(provider.clone())

@@ -145,7 +145,7 @@ fn value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Stores the URLs that a sender outside the known members announces: responses to it need them.
+/// Records the URLs announced by a sender that is not a known member: responses to it need them.
 fn remember(transport: &Transport, headers: &HeaderMap) {
     let from = value(headers, SERVER_FROM).and_then(|from| u64::from_str_radix(from, 16).ok());
     let urls = value(headers, PEER_URLS).unwrap_or_default();

@@ -78,7 +78,7 @@ pub trait Handler: Send + Sync + 'static {
     fn gone(&self, id: NodeId);
     /// Reports whether the member `id` received a snapshot.
     fn snapshot_sent(&self, id: NodeId, success: bool);
-    /// Another member reports that this one was removed from the cluster.
+    /// Reports that, according to a peer, this member was removed from the cluster.
     fn removed(&self);
     /// Whether the member `id` was removed.
     fn is_removed(&self, id: NodeId) -> bool;

@@ -1,4 +1,5 @@
-//! POST requests and probes to other members: messages while no stream is open, snapshots, and health probes.
+//! POST requests and probes to other members: messages while no stream is open (etcd's pipeline), snapshots, and health
+//! probes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -34,7 +35,7 @@ const TELL_INTERVAL: Duration = Duration::from_secs(30);
 const PROBE_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of snapshots sent concurrently; etcd's value.
 pub(super) const SNAPSHOTS_MAX: usize = 16;
-/// A snapshot is sent in pieces of this size, and only a few are buffered.
+/// A snapshot is sent in chunks of this size, and only a few are buffered.
 const PIECE_BYTES: usize = 1 << 20;
 const PIECES_WAITING_MAX: usize = 4;
 /// Rate limit for a snapshot in bytes per second, to spare disk and network.
@@ -108,7 +109,7 @@ async fn post_one(
     }
 }
 
-/// This status means in etcd that the sender was removed from the cluster.
+/// In etcd's protocol, 403 means that the sender was removed from the cluster.
 fn note_removal(shared: &Shared, status: StatusCode) {
     if status == StatusCode::FORBIDDEN {
         shared.handler.removed();
@@ -238,7 +239,7 @@ async fn post_snapshot(
     }
 }
 
-/// Returns when there was no progress for `patience`.
+/// Returns when there was no progress for `timeout`.
 async fn standstill(progressed: &mut watch::Receiver<()>, patience: Duration) {
     loop {
         match tokio::time::timeout(patience, progressed.changed()).await {
@@ -250,7 +251,7 @@ async fn standstill(progressed: &mut watch::Receiver<()>, patience: Duration) {
     }
 }
 
-/// Reads the database in pieces with a rate limit that spares the disk, until the end or until the receiver is closed.
+/// Reads the database in chunks with a rate limit that spares the disk, until the end or until the receiver is closed.
 fn read_pieces(database: &Committed, head: Bytes, pieces: &mpsc::Sender<Result<Bytes, BoxError>>) {
     if pieces.blocking_send(Ok(head)).is_err() {
         return;
@@ -290,7 +291,7 @@ pub(super) async fn probe(shared: Arc<Shared>, peer: Arc<Peer>) {
             shared.set_clock_offset(&peer, 0);
             continue;
         };
-        // The measurement is only as precise as the round trip is short.
+        // The error of the measurement grows with the round-trip time.
         if probed.round_trip < CLOCK_DIFFERENCE_MAX {
             shared.set_clock_offset(&peer, probed.clock_offset());
         }
@@ -312,11 +313,10 @@ pub(super) async fn probe(shared: Arc<Shared>, peer: Arc<Peer>) {
 
 /// The result of a probe.
 pub(super) struct Probed {
-    /// The round-trip time.
     pub(super) round_trip: Duration,
     /// The difference between its clock and this member's.
     pub(super) clock_difference: Duration,
-    /// Whether its clock is the later one.
+    /// Whether the peer's clock is ahead.
     is_ahead: bool,
 }
 

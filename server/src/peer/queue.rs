@@ -1,14 +1,14 @@
-//! The messages that wait for a stream.
+//! The queue of outgoing messages of a stream.
 //!
-//! Those of one round of consensus enter together. One by one, the first would wake the writer and leave alone, and its
-//! receiver would sync the log for it alone.
+//! The messages of one raft round are enqueued as a batch. Otherwise the first would wake the writer and be sent alone,
+//! and the peer would sync its log for that one message.
 
 use std::sync::Arc;
 use std::vec;
 
 use tokio::sync::{Semaphore, mpsc};
 
-/// Adds messages.
+/// The sending half.
 #[derive(Clone)]
 pub(super) struct Sender<M> {
     batches: mpsc::UnboundedSender<Vec<M>>,
@@ -16,14 +16,14 @@ pub(super) struct Sender<M> {
     room: Arc<Semaphore>,
 }
 
-/// Takes them in order.
+/// The receiving half.
 pub(super) struct Receiver<M> {
     batches: mpsc::UnboundedReceiver<Vec<M>>,
     begun: vec::IntoIter<M>,
     room: Arc<Semaphore>,
 }
 
-/// A queue for so many messages.
+/// Creates a queue that holds at most `length_max` messages.
 pub(super) fn queue<M>(length_max: usize) -> (Sender<M>, Receiver<M>) {
     let room = Arc::new(Semaphore::new(length_max));
     let (batches, receiver) = mpsc::unbounded_channel();
@@ -36,7 +36,7 @@ pub(super) fn queue<M>(length_max: usize) -> (Sender<M>, Receiver<M>) {
 }
 
 impl<M> Sender<M> {
-    /// Adds as many as fit. Returns how many are lost.
+    /// Enqueues as many messages as fit. Returns the number dropped.
     pub(super) fn send(&self, mut messages: Vec<M>) -> usize {
         let offered = messages.len();
         let taken = self.room.forget_permits(offered);
@@ -54,7 +54,7 @@ impl<M> Sender<M> {
 }
 
 impl<M> Receiver<M> {
-    /// Waits for the next message; `None` when the senders are gone. Whoever stops waiting loses nothing.
+    /// Waits for the next message; `None` when the senders are gone. Cancel safe.
     pub(super) async fn recv(&mut self) -> Option<M> {
         if self.begun.len() == 0 {
             self.begun = self.batches.recv().await?.into_iter();

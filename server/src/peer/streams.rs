@@ -36,8 +36,8 @@ const SIGN_OF_LIFE: Duration = Duration::from_millis(1667);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Interval between connection attempts; etcd's value.
 const REDIAL: Duration = Duration::from_millis(100);
-/// Maximum interval between attempts if one side rejects the other. Each attempt costs both sides a handshake, ten per
-/// second kept a tenth of a core busy, and only an operator can fix the cause.
+/// Maximum backoff if one side rejects the other. Each attempt costs both sides a handshake (ten per second kept a
+/// tenth of a core busy), and only an operator can fix the cause.
 const REDIAL_REJECTED_MAX: Duration = Duration::from_secs(5);
 
 /// The kind of a stream.
@@ -80,8 +80,8 @@ impl Outlet {
         receiver
     }
 
-    /// Waits for the time of the next attempt to reach the member, or until the member opens its stream: then it can
-    /// be reached. Whoever has waited for it to start counts it as connected before it says that it is ready.
+    /// Waits until the next dial attempt is due, or until the peer opens its stream, which shows that it is reachable.
+    /// A member that waited for the peer to start thus counts it as connected before the peer reports readiness.
     pub(super) async fn pause(&self, until: Instant) {
         tokio::select! {
             () = tokio::time::sleep_until(until) => {}
@@ -188,12 +188,12 @@ pub(super) async fn read(shared: Arc<Shared>, peer: Arc<Peer>, kind: Kind) {
             }
             peer.failed_at(&url);
         }
-        // After a stream that lasted, reconnect immediately to detect whether the member is down.
+        // After a long-lived stream, reconnect immediately to detect whether the member is down.
         peer.outlet(kind).pause(begun + pause).await;
     }
 }
 
-/// The pause before the next attempt. `reason` is why the last one failed, `last` the pause before it.
+/// The backoff before the next attempt. `reason` is why the last one failed, `last` the previous backoff.
 pub(super) fn pause_after(reason: Option<Reason>, last: Duration) -> Duration {
     match reason {
         Some(Reason::Rejected) => (last * 2).min(REDIAL_REJECTED_MAX),

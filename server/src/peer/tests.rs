@@ -35,7 +35,7 @@ struct Inbox {
 }
 
 impl Inbox {
-    /// Waits until `is_so` holds.
+    /// Waits until `condition` holds.
     async fn until(&self, what: &str, is_so: impl Fn(&Inbox) -> bool) {
         let waiting = async {
             loop {
@@ -594,7 +594,7 @@ impl Silent {
         Silent { listener, url }
     }
 
-    /// Accepts connections until one starts with `beginning`.
+    /// Accepts connections until one starts with `prefix`.
     async fn until_asked(&self, beginning: &str) -> TcpStream {
         let mut open = Vec::new();
         loop {

@@ -21,7 +21,7 @@ use crate::logging::list;
 
 /// Maximum number of messages queued for POST requests; etcd's value.
 const POSTS_WAITING_MAX: usize = 64;
-/// Maximum number of members that are not in the log yet; more than a cluster has.
+/// Maximum number of remotes (members that are not in the log yet); more than a cluster has.
 const REMOTES_MAX: usize = 64;
 /// Concurrent POST requests to one member; etcd's value.
 const POSTS_AT_ONCE: usize = 4;
@@ -92,7 +92,7 @@ impl Transport {
         let is_answer = |envelope: &Envelope| envelope.kind() == EnvelopeKind::AppendResponse;
         let mut lost = Vec::new();
         let peers = self.shared.peers();
-        // What is left in the end is for removed members.
+        // Messages that remain after the loop are addressed to removed members.
         for peer in peers.values() {
             let mut own: Vec<_> = envelopes.extract_if(.., |it| it.to() == peer.id).collect();
             if let Some(last) = own.iter().rposition(is_answer) {

@@ -130,7 +130,7 @@ pub struct StateMachine {
     store: Store,
     /// Changes of keys since the last [`StateMachine::take_changes`].
     changes: Vec<Changed>,
-    /// Who made them, since the last [`StateMachine::take_authors`].
+    /// The users who made them, since the last [`StateMachine::take_authors`].
     authors: Vec<Authored>,
     auth: Arc<Auth>,
     /// Changes of tokens since the last [`StateMachine::take_auth_changes`].
@@ -141,10 +141,11 @@ pub struct StateMachine {
     members: Arc<Members>,
     alarms: Arc<Alarms>,
     downgrade: Arc<Downgrade>,
-    /// Whether an etcd v2 request was applied since the last [`StateMachine::take_old_requests`].
+    /// Whether an etcd v2 request was applied since the last [`StateMachine::take_v2_request_flag`].
     old_requests: bool,
     applied: Position,
-    /// The last entry whose changes of members are in. It is behind `applied` only after [`StateMachine::begin_at`].
+    /// The last entry whose membership changes are applied. It is behind `applied` only after
+    /// [`StateMachine::start_at`].
     members_applied: u64,
     /// The applied position in the last batch.
     saved: Position,
@@ -227,10 +228,11 @@ impl StateMachine {
         Ok(())
     }
 
-    /// The state belongs to the raft snapshot at `mark`, and the members were recounted from that.
+    /// Ties the state to the raft snapshot at `mark`, from which the members were rebuilt.
     ///
     /// The database may hold later entries: an etcd leader that has just restarted sends its database with the position
-    /// up to which it has replayed its log. Those entries are skipped when they come, except for what they do to members.
+    /// up to which it has replayed its log. Those entries are skipped when they arrive, except for their membership
+    /// changes.
     pub fn begin_at(&mut self, mark: Position) {
         if self.applied.index <= mark.index {
             self.applied = mark;
@@ -238,7 +240,7 @@ impl StateMachine {
         self.members_applied = mark.index;
     }
 
-    /// The last entry whose changes of members are in.
+    /// The last entry whose membership changes are applied.
     pub fn members_applied(&self) -> u64 {
         self.members_applied
     }
@@ -288,7 +290,7 @@ impl StateMachine {
         std::mem::take(&mut self.changes)
     }
 
-    /// The users who changed keys since the last call, by ascending revision. A lease that ends has none.
+    /// The users who changed keys since the last call, by ascending revision. Lease revocations have no author.
     pub fn take_authors(&mut self) -> Vec<Authored> {
         std::mem::take(&mut self.authors)
     }
@@ -343,7 +345,7 @@ impl StateMachine {
         }))
     }
 
-    /// The changes after `before` are of this user.
+    /// Attributes the revisions after `before` to this user.
     fn note_author(&mut self, before: Revision, user: String) {
         let last = self.store.revision();
         if last == before {
@@ -380,7 +382,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Of an entry that the database held already.
+    /// Applies only the member attributes of an entry that the database already contains.
     fn take_attributes(&mut self, data: &Bytes) {
         if let Ok(command) = Command::decode(data)
             && let Request::SetMemberAttributes {
@@ -507,7 +509,7 @@ impl StateMachine {
         }
     }
 
-    /// Runs a write transaction. `act` must check everything before it changes anything.
+    /// Runs a write transaction. `body` must check everything before it changes anything.
     fn change(
         &mut self,
         act: impl FnOnce(&mut Writer<'_>) -> Result<Answer, ApplyError>,

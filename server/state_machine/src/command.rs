@@ -33,7 +33,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Who made a request with this header, if it was anybody.
+    /// The identity in this header, if it has one.
     pub(crate) fn of(header: wire::RequestHeader) -> Option<Identity> {
         // A certificate without a common name results in a user without a name, who has no permissions.
         let has_one = !header.username.is_empty() || header.auth_revision > 0;
@@ -57,7 +57,7 @@ pub struct Command {
     pub request: Request,
 }
 
-/// The request.
+/// The operation that a log entry requests.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {
     /// No operation: a new leader's first entry, or a logged read, whose result only the proposing member needs.
@@ -436,7 +436,7 @@ impl Command {
     }
 }
 
-/// Whether a message may have this field: it has, or cannot be read as far as there.
+/// Whether a message has this field, or is malformed before the field is reached.
 fn has_field(mut message: &[u8], wanted: u32) -> bool {
     while !message.is_empty() {
         let Ok((field, kind)) = decode_key(&mut message) else {
@@ -625,7 +625,7 @@ fn new_password(hashed: &str, plain: String) -> NewPassword {
     if hashed.is_empty() && !plain.is_empty() {
         return NewPassword::Plain(plain);
     }
-    // As Go's decoder has it.
+    // Go's decoder ignores line breaks.
     let hashed = hashed.replace(['\r', '\n'], "");
     match STANDARD.decode(hashed) {
         Ok(hash) => NewPassword::Hash(hash.into()),

@@ -1,6 +1,6 @@
-//! Refusals and faults.
+//! Rejected requests and fatal errors.
 
-/// A request that cannot be fulfilled. Every member refuses it in the same way.
+/// A request that cannot be fulfilled. Every member rejects it in the same way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The revision is older than the last compaction.
@@ -107,7 +107,7 @@ impl From<mvcc::Refusal> for Refusal {
     }
 }
 
-/// A fault after which the member must stop.
+/// A fatal error: the member must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     /// The key space cannot be read.
@@ -160,7 +160,7 @@ impl Fault {
 /// Why a request was not applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// The request was refused.
+    /// The request was rejected.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The member must stop.

@@ -1,7 +1,7 @@
 //! Splits an encoded protobuf message into its fields.
 //!
-//! etcd logs a request together with the unknown fields that its client sent, so this accepts all that Go's decoders
-//! skip: groups of any depth, varints that overflow, and field numbers out of range.
+//! etcd logs a request together with the unknown fields that its client sent, so this accepts everything that Go's
+//! decoders skip: groups of any depth, varints that overflow, and field numbers out of range.
 
 use std::ops::Range;
 

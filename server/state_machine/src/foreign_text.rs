@@ -1,9 +1,8 @@
 //! Text that is not UTF-8.
 //!
-//! etcd 3.5 and 3.6 accept any bytes as the name of a user or role, and log and store them as they come. Here names are
-//! strings: each byte that is not part of valid UTF-8 becomes one character of a range that is reserved for it
-//! ([`escape`]), and the same byte again in the database ([`unescape`]). Both are inverse to each other, so records stay
-//! those of etcd.
+//! etcd 3.5 and 3.6 accept any bytes as the name of a user or role, and log and store them unchanged. Here names are
+//! strings: each byte that is not part of valid UTF-8 becomes one character of a reserved range ([`escape`]), and the
+//! same byte again in the database ([`unescape`]). The two are inverses, so records stay identical to etcd's.
 //!
 //! prost cannot decode messages with such text, nor some of the unknown fields that etcd logs along with a request.
 //! [`decode`] then rewrites the message, guided by its descriptor: text is escaped, and unknown fields are dropped.
@@ -34,7 +33,7 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             match byte_of(character) {
-                // It would be taken for a byte later.
+                // A literal character of the reserved range would later be mistaken for an escaped byte.
                 Some(_) => push_bytes(&mut text, character.encode_utf8(&mut [0; 4]).as_bytes()),
                 None => text.push(character),
             }
@@ -59,7 +58,7 @@ pub(crate) fn unescape(text: &str) -> Cow<'_, [u8]> {
     Cow::Owned(bytes)
 }
 
-/// What Go's JSON has for such a name: a replacement character for each byte.
+/// The name as Go's JSON encoder writes it: a replacement character for each invalid byte.
 pub(crate) fn as_json_text(text: String) -> String {
     let replaced = |character| match byte_of(character) {
         Some(_) => char::REPLACEMENT_CHARACTER,
@@ -85,7 +84,8 @@ pub(crate) fn decode<M: Message + Default>(name: &str, data: &Bytes) -> Result<M
     })
 }
 
-/// The known fields of the encoded message `name`, with its text as [`escape`] has it; `None` if it is no such message.
+/// The known fields of the encoded message `name`, with [`escape`] applied to its strings; `None` if it is not such a
+/// message.
 pub(crate) fn escaped_message(name: &str, data: &[u8]) -> Option<Vec<u8>> {
     let change = |text: &[u8]| escape(text).into_bytes();
     rewritten(name, data, &change)
@@ -93,7 +93,7 @@ pub(crate) fn escaped_message(name: &str, data: &[u8]) -> Option<Vec<u8>> {
 
 /// The encoded message `name` with its text as it was before [`escape`].
 pub(crate) fn unescaped_message(name: &str, data: Vec<u8>) -> Vec<u8> {
-    // The first byte of all characters for bytes.
+    // The first UTF-8 byte of every escape character.
     if !data.contains(&0xF4) {
         return data;
     }
@@ -104,7 +104,7 @@ pub(crate) fn unescaped_message(name: &str, data: Vec<u8>) -> Vec<u8> {
     rewritten(name, &data, &change).unwrap_or(data)
 }
 
-/// What a field holds.
+/// The type of a field's value.
 enum Content {
     Text,
     /// A message of the type with this name.

@@ -30,7 +30,7 @@ impl Writer<'_> {
     }
 }
 
-/// Puts a key. A refusal is returned before anything is changed.
+/// Puts a key. A rejection is returned before anything is changed.
 pub(crate) fn put(writer: &mut Writer<'_>, put: &Put) -> Result<PutAnswer, ApplyError> {
     check_lease(put, |id| writer.leases.get(id).is_some())?;
     let previous = match put.previous || needs_previous(put) {

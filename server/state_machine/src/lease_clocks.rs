@@ -44,7 +44,7 @@ struct Leadership {
     term: u64,
     /// The number of this leadership in [`LeaseClocks::epochs`].
     epoch: u64,
-    /// The time of the leases that existed before runs from here on.
+    /// The time from which the TTLs of pre-existing leases run.
     start: Duration,
     /// When the last round of checkpoints began.
     checkpointed_at: Option<Duration>,
@@ -59,7 +59,7 @@ struct Clock {
     remaining: Option<i64>,
     /// The expiry, and the epoch in which it was set; it means nothing in another.
     expiry: Option<(u64, Duration)>,
-    /// Its time in [`LeaseClocks::looks`].
+    /// Its time in [`LeaseClocks::checks`].
     look: Duration,
 }
 
@@ -465,7 +465,7 @@ mod tests {
             self.clocks[self.leader].lead(self.term, now + ELECTION);
         }
 
-        /// Changes the leader `changes` times, each after `reign`. Returns how long the lease existed.
+        /// Changes the leader `changes` times, each after `tenure`. Returns how long the lease existed.
         fn life(&mut self, reign: Duration, changes: u32, start: Duration) -> Duration {
             let (mut now, mut next, mut left) = (start, start + reign, changes);
             while !self.look(now) {

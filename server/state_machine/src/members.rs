@@ -114,7 +114,7 @@ impl Members {
         self.learners_max = LearnersMax(learners_max);
     }
 
-    /// etcd 3.5 allows one learner whatever is set, so a second one would not exist on such members.
+    /// etcd 3.5 allows one learner regardless of the setting, so a second one would not exist on such members.
     fn learners_max(&self) -> usize {
         let LearnersMax(max) = self.learners_max;
         let is_old = self.version_numbers().is_some_and(|it| it < (3, 6));
@@ -221,8 +221,8 @@ impl Members {
         }
     }
 
-    /// The members after `entries`, which follow a snapshot. `self` has the members in the database, which may be later
-    /// ones. They provide what the snapshot and the entries lack.
+    /// The members after `entries`, which follow a snapshot. `self` has the members in the database, which may be
+    /// newer. They supply the details that the snapshot and the entries lack.
     pub(crate) fn recounted<'e>(
         &self,
         beginning: &LogBeginning<'_>,
@@ -302,7 +302,7 @@ impl Members {
         }
     }
 
-    /// Replaces `others` in the database with these members.
+    /// Replaces the `stored` members in the database with these members.
     pub(crate) fn store_over(&self, others: &Members, batch: &mut Batch) {
         for member in self.iter().filter(|it| others.get(it.id) != Some(it)) {
             let json = go_json(member);

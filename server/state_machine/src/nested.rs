@@ -1,7 +1,7 @@
 //! Decodes the transactions of the log.
 //!
-//! prost stops at a depth of 100 messages, which is 49 nested transactions. etcd 3.5 and 3.6 have no such limit, 3.7 has
-//! that of Go's decoder, and a member must apply whatever the others have logged.
+//! prost stops at a depth of 100 messages, which is 49 nested transactions. etcd 3.5 and 3.6 have no such limit, 3.7
+//! has that of Go's decoder, and a member must apply every entry that the others have logged.
 
 use bytes::{Bytes, BytesMut};
 use proto::etcdserverpb as wire;
@@ -13,7 +13,8 @@ use crate::foreign_text::decode;
 
 /// Maximum nesting of transactions: etcd 3.7's own limit.
 const DEPTH_MAX: usize = 5_000;
-/// Stack of a thread that decodes, applies or drops commands: some 5 KiB for each level. Only what is used takes memory.
+/// Stack size of a thread that decodes, applies or drops commands: about 5 KiB per nesting level. Untouched stack takes
+/// no memory.
 pub const STACK_BYTES: usize = 64 << 20;
 
 /// The field of `InternalRaftRequest`.
@@ -72,7 +73,7 @@ pub(crate) fn txn(data: &Bytes, depth: usize) -> Result<Txn, CommandError> {
     Ok(txn)
 }
 
-/// Most lists have one entry.
+/// Pushes without over-allocating, because most lists have one entry.
 fn push<T>(list: &mut Vec<T>, entry: T) {
     if list.is_empty() {
         list.reserve_exact(1);
@@ -80,9 +81,9 @@ fn push<T>(list: &mut Vec<T>, entry: T) {
     list.push(entry);
 }
 
-/// Decodes a `RequestOp`. No server encodes one with several requests, but logs of Holdfast may hold a client's own bytes,
-/// whose meaning must not change: the last request counts, merged with those of its kind directly before it unless it is a
-/// transaction.
+/// Decodes a `RequestOp`. No server encodes one with several requests, but Holdfast logs may hold a client's raw bytes,
+/// whose meaning must not change: the last request wins, merged with requests of the same kind directly before it,
+/// unless it is a transaction.
 fn request_op(data: &Bytes, depth: usize) -> Result<Operation, CommandError> {
     let (mut kind, mut request) = (0, Bytes::new());
     let mut merged = Vec::new();

@@ -77,7 +77,7 @@ impl Reader for Writer<'_> {
     }
 }
 
-/// A state that a transaction has not reached yet.
+/// The current state, used to check a transaction before it is proposed.
 struct Ahead<'a> {
     view: &'a View,
     leases: &'a Leases,
@@ -105,9 +105,10 @@ impl Reader for Ahead<'_> {
     }
 }
 
-/// Refuses a transaction that members of etcd 3.5 and 3.6 would carry out otherwise than this one, as far as the present
-/// state shows it. They look at reads of old revisions only on the member that took the request: there the transaction
-/// is refused, and all others write. Older patches also let nested puts through while space is exceeded.
+/// Rejects, before proposing, a transaction that etcd 3.5 and 3.6 members would execute differently, as far as the
+/// current state shows. They check reads of old revisions only on the member that received the request: that member
+/// rejects the transaction, and all others write. Older patch releases also allow nested puts while the quota is
+/// exceeded.
 pub fn foresee(view: &View, leases: &Leases, alarms: &Alarms, txn: &Txn) -> Result<(), ApplyError> {
     if alarms.any(AlarmKind::NoSpace) && has_put(txn) {
         return Err(Refusal::NoSpace.into());
@@ -119,7 +120,7 @@ pub fn foresee(view: &View, leases: &Leases, alarms: &Alarms, txn: &Txn) -> Resu
             Err(refusal.into())
         }
         Err(fault @ ApplyError::Fault(_)) => Err(fault),
-        // The state may be another one by then.
+        // The state may have changed by the time the transaction is applied.
         _ => Ok(()),
     }
 }
@@ -155,7 +156,7 @@ pub fn read(view: &View, txn: &Txn) -> Result<TxnAnswer, ApplyError> {
     })
 }
 
-/// Executes a range after others that have returned so many `pairs`.
+/// Executes a range. `pairs` counts the pairs that earlier ranges have returned.
 fn read_range(
     state: &impl Reader,
     range: &TxnRange,

@@ -1,5 +1,6 @@
-//! Reads entries of the usual form: one put, deletion or transaction, and behind it the header and the stamp. Nearly all entries have
-//! it, whichever product wrote them, and the general decoder would prepare for each of the forty other requests.
+//! Fast path for decoding the common entry layout: one put, deletion or transaction, followed by the header and the
+//! stamp. Nearly all entries have it, whether etcd or Holdfast wrote them, and the general decoder would initialize
+//! fields for forty other request types.
 
 use std::ops::Range;
 
@@ -31,7 +32,7 @@ pub fn stamp_of(data: &[u8]) -> Option<&[u8]> {
     last.filter(is_stamp).map(|field| &data[field.value])
 }
 
-/// The command in an entry of the usual form; `None` for any other.
+/// The command in an entry with the common layout; `None` for any other.
 pub(crate) fn command(data: &Bytes) -> Option<Command> {
     let mut at = 0;
     let (field, place) = next_message(data, &mut at)?;
@@ -62,7 +63,7 @@ pub(crate) fn command(data: &Bytes) -> Option<Command> {
     })
 }
 
-/// The field that begins at `at`, if it is a message: its number and the place of its value.
+/// The field that begins at `at`, if it is a message: its number and the byte range of its value.
 fn next_message(data: &[u8], at: &mut usize) -> Option<(u64, Range<usize>)> {
     let field = Field::next(data, at).ok()??;
     field
@@ -95,7 +96,7 @@ mod tests {
         }
     }
 
-    /// Whatever an entry lacks at its end, and whichever byte is wrong, both decoders agree on the rest.
+    /// Both decoders agree on every truncation and every single-byte corruption of an entry.
     #[test]
     fn entries_mean_the_same_to_both_decoders() {
         let delete = wire::DeleteRangeRequest {

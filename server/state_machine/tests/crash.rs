@@ -166,8 +166,8 @@ struct Timing {
     lag: u64,
 }
 
-/// Applies and commits until the end or a fault. Returns the index of the last entry that was reported durable, and
-/// whether the run reached the end.
+/// Applies and commits until the end or a disk error. Returns the index of the last entry that was reported durable,
+/// and whether the run reached the end.
 fn run(disk: &SimulatedDisk, entries: &[Entry], timing: Timing) -> (Option<u64>, bool) {
     let Ok(mut home) = Home::create(disk) else {
         return (None, false);
@@ -211,7 +211,7 @@ impl Made {
     }
 }
 
-/// Simulates a power loss at each disk call, with several timings. Calls `found` for each state after a crash.
+/// Simulates a power loss at each disk call, with several timings. Calls `check_state` for each state after a crash.
 fn crash_at_every_call(entries: &[Entry], keeps_house: bool, found: impl Fn(&Committed, &str)) {
     // Determine the expected state after each entry, committed one by one, and the final state.
     let disk = SimulatedDisk::new();

@@ -30,7 +30,7 @@ impl Batch {
         self.push(bucket, key, Some(value));
     }
 
-    /// Allocates room for this many more changes of a bucket, creating it if it is missing.
+    /// Reserves capacity for this many more changes of a bucket, creating it if it is missing.
     pub fn reserve(&mut self, bucket: &str, changes: usize) {
         self.changes_of(bucket).reserve(changes);
     }

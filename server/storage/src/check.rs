@@ -11,7 +11,7 @@ use crate::page::{
 use crate::reader::{Committed, DEPTH_MAX, Extent, State};
 use crate::recover::{Reachable, walk};
 
-/// What a whole-file check counted.
+/// The counts from a whole-file check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Pages reachable from the root, plus the two meta pages.
@@ -22,7 +22,8 @@ pub struct Summary {
     pub pairs: u64,
 }
 
-/// Checks all pages of a committed state. Returns the first problem as a [`Fault`] that names the page and the element.
+/// Checks all pages of a committed state. Returns the first problem as a [`StorageError`] that names the page and the
+/// element.
 pub fn check(committed: &Committed) -> Result<Summary, Fault> {
     let state = &committed.state;
     let mut reachable = Reachable::new(state.meta.high_water);
@@ -38,7 +39,8 @@ pub fn check(committed: &Committed) -> Result<Summary, Fault> {
     Ok(summary)
 }
 
-/// Checks what opening a file does not read and the next two commits overwrite: the other meta page and the free list.
+/// Checks the other meta page and the free list. Opening a file does not read them, and the next two commits overwrite
+/// them.
 pub fn check_unread(committed: &Committed) -> Result<(), Fault> {
     check_meta_pages(committed)?;
     let mut reachable = Reachable::new(committed.state.meta.high_water);

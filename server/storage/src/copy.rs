@@ -18,7 +18,7 @@ pub struct Copy {
 }
 
 impl Copy {
-    /// Starts a copy. This is immediate if [`Store::tell_free_pages`](crate::Store::tell_free_pages) was called for
+    /// Starts a copy. This is immediate if [`Store::record_free_pages`](crate::Store::record_free_pages) was called for
     /// this state. Otherwise it walks all trees to find the pages in use.
     ///
     /// # Errors
@@ -46,9 +46,6 @@ impl Copy {
     }
 
     /// The next bytes of the copy, at most `limit`, which must be at least one page. Empty only at the end.
-    ///
-    /// # Errors
-    /// If the file cannot be read.
     pub fn read(&mut self, limit: usize) -> Result<Bytes, Fault> {
         let page_size = u64::from(self.committed.meta().page_size);
         let offset = self.offset;

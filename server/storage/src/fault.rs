@@ -1,4 +1,4 @@
-//! Storage faults.
+//! Storage errors.
 
 use std::io;
 use std::path::{Path, PathBuf};

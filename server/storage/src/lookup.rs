@@ -1,4 +1,4 @@
-//! Looks up many keys with less work, and less waiting for memory, than one after the other.
+//! Batched lookups: interpolation search and prefetching make them cheaper than looking up keys one by one.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use crate::page::{
 };
 use crate::reader::{Bucket, DEPTH_MAX, Item, State};
 
-/// So many keys are looked up together, about as many as a processor can load from memory at the same time.
+/// Keys looked up per batch: about as many cache misses as a CPU can have in flight.
 const TOGETHER: usize = 16;
 
-/// A value where the file has it.
+/// A value borrowed from the mapped file.
 #[derive(Clone, Copy)]
 pub struct Value<'b> {
     state: &'b Arc<State>,
@@ -28,7 +28,7 @@ impl<'b> Value<'b> {
         self.bytes
     }
 
-    /// The same bytes, which now keep the state of the file alive.
+    /// The same bytes as a [`Bytes`] that keeps the state of the file alive.
     pub fn share(&self) -> Bytes {
         let extent = self.state.extent_with(self.bytes);
         self.state.share(extent).expect("it is in the file")
@@ -36,9 +36,9 @@ impl<'b> Value<'b> {
 }
 
 impl Bucket {
-    /// Calls `found` with the value of each of many keys, in their order, until it or the file fails.
+    /// Calls `on_value` with the value of each key, in order, until it or the file fails.
     ///
-    /// Ascending keys that begin with numbers take the least time: mostly, the next one is found close to the last.
+    /// Fastest for ascending keys with numeric prefixes: the next key is usually close to the last.
     pub fn get_each<'b, F: From<Fault>>(
         &'b self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -54,8 +54,8 @@ impl Bucket {
             if together.is_empty() {
                 return Ok(());
             }
-            // Each step is taken for all of them before the next one, so that the processor waits for their pages at the
-            // same time, and not for one after the other.
+            // Run each step for the whole batch before the next, so that the cache misses on their pages overlap
+            // (prefetching).
             places.extend(together.iter().map(|key| way.place_of(key.as_ref())));
             let leaves = places.iter().flatten();
             let begun = leaves.map(|place: &Place<'_>| place.leaf.bytes[0]);
@@ -85,19 +85,19 @@ impl Bucket {
     }
 }
 
-/// The way to the leaf of the last key. The next one mostly shares all of it but the last steps.
+/// The path from the root to the leaf of the last key. The next key usually shares all but the last steps.
 ///
-/// It only knows trees with keys that begin with different numbers, and says nothing about all others, or about what is
-/// damaged: there, [`Bucket::value`] finds or reports what is to be found.
+/// Requires keys with distinct 8-byte prefixes. For other trees and for damaged pages it finds nothing, and the slow
+/// path, [`Bucket::value`], finds the value or reports the damage.
 struct Way<'b> {
     bucket: &'b Bucket,
-    /// The branches above each leaf; none if the file is damaged.
+    /// Number of branch levels above the leaves; 0 if the file is damaged.
     depth: usize,
-    /// From the root on.
+    /// The branches on the path, starting at the root.
     branches: Vec<Branch<'b>>,
 }
 
-/// A page on the way to a key.
+/// A page on the path to a key.
 struct Page<'b> {
     number: PageNumber,
     /// Without its overflow pages.
@@ -105,18 +105,18 @@ struct Page<'b> {
     range: Numbers,
 }
 
-/// The numbers that the keys below a page begin with.
+/// The range of 8-byte key prefixes below a page.
 #[derive(Clone, Copy)]
 struct Numbers {
     first: u64,
-    /// The first that is too large; `None` for the last page.
+    /// The exclusive end; `None` for the last page.
     end: Option<u64>,
 }
 
-/// Where a key probably is.
+/// The leaf and element that probably hold a key.
 struct Place<'b> {
     leaf: Page<'b>,
-    /// How far its number is from that of the leaf.
+    /// The key's prefix minus the leaf's first prefix.
     ahead: u64,
     element: usize,
 }
@@ -124,9 +124,9 @@ struct Place<'b> {
 struct Branch<'b> {
     node: Node<'b>,
     range: Numbers,
-    /// How far apart the numbers of the first and the last child are, and more than that by one child.
+    /// The width of the prefix range that the children cover, for interpolation.
     distance: u64,
-    /// The child that was taken last, and its number.
+    /// The child that was visited last, and its prefix.
     child: usize,
     number: u64,
 }
@@ -207,10 +207,10 @@ impl<'b> Branch<'b> {
         })
     }
 
-    /// The child with the keys that begin with `number`.
+    /// The child that holds the keys with the prefix `number`.
     fn page_for(&mut self, number: u64, state: &'b State) -> Option<Page<'b>> {
         let count = self.node.count();
-        // They are mostly equally far apart.
+        // Interpolation search: the prefixes are usually evenly spaced.
         let steps =
             |distance: u64| (distance.saturating_mul(count as u64) / self.distance) as usize;
         let guess = match number.checked_sub(self.number) {
@@ -248,8 +248,8 @@ impl<'b> Branch<'b> {
 }
 
 impl<'b> Place<'b> {
-    /// Chooses the element that probably has the key, and reads the first byte of its key. Their numbers are mostly equally
-    /// far apart, or follow one another.
+    /// Guesses the key's element by interpolation, and prefetches it by reading the first byte of its key. Prefixes are
+    /// usually evenly spaced or consecutive.
     fn begin(&mut self) -> u8 {
         let Numbers { first, end } = self.leaf.range;
         let width = end.map_or(0, |end| end.saturating_sub(first));

@@ -34,7 +34,7 @@ pub struct RaftSnapshot {
     pub data: Bytes,
 }
 
-/// The steps of [`RaftSnapshot::save_telling`].
+/// The steps of [`RaftSnapshot::save_with_progress`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SaveStep {
     /// The snapshot is encoded.
@@ -54,12 +54,12 @@ pub struct RaftSnapshotName {
     pub index: Index,
 }
 
-/// What [`load_newest`] found.
+/// The result of [`load_newest`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
     /// The newest readable snapshot.
     pub snapshot: Option<RaftSnapshot>,
-    /// Newer snapshots that cannot be read, and why. [`set_aside`] renames one.
+    /// Newer snapshots that cannot be read, and why. [`mark_broken`] renames one.
     pub unreadable: Vec<(PathBuf, String)>,
 }
 
@@ -74,7 +74,8 @@ impl RaftSnapshot {
         }
     }
 
-    /// What the newest mark of the log tells, for directories without snapshot files: etcd from 3.8 on writes none.
+    /// Builds a snapshot from the log's newest mark, for directories without snapshot files: etcd writes none from 3.8
+    /// on.
     pub fn of_marks(marks: &[SnapshotMark]) -> Option<RaftSnapshot> {
         let newest = marks.iter().rev().find(|mark| mark.index.0 > 0)?;
         Some(RaftSnapshot {
@@ -101,7 +102,7 @@ impl RaftSnapshot {
         self.save_telling(disk, dir, |_| {})
     }
 
-    /// Like [`RaftSnapshot::save`], but calls `done` after each step so that the caller can measure it.
+    /// Like [`RaftSnapshot::save`], but calls `on_step` after each step so that the caller can measure it.
     ///
     /// # Errors
     /// See [`RaftSnapshot::save`].
@@ -130,7 +131,7 @@ impl RaftSnapshot {
             .map_err(Fault::io("write", &aside));
         done(SaveStep::Written);
         if let Err(fault) = written.and_then(|()| file.sync().map_err(Fault::io("sync", &aside))) {
-            // Report the first fault. A leftover file is removed at the next start.
+            // Report the first error. A leftover file is removed at the next start.
             let _ = disk.remove(&aside);
             return Err(fault);
         }
@@ -223,9 +224,6 @@ impl RaftSnapshotName {
 }
 
 /// The snapshot files in the directory `dir`, oldest first; none if it does not exist.
-///
-/// # Errors
-/// If the directory cannot be read.
 pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftSnapshotName>, Fault> {
     if !disk.exists(dir).map_err(Fault::io("check for", dir))? {
         return Ok(Vec::new());
@@ -296,9 +294,6 @@ pub fn load_newest(disk: &dyn Disk, dir: &Path, marks: &[SnapshotMark]) -> Resul
 }
 
 /// Renames an unreadable file to `<name>.broken`. Only a server that will write to the directory does this.
-///
-/// # Errors
-/// When the disk fails.
 pub fn set_aside(disk: &dyn Disk, path: &Path) -> Result<PathBuf, Fault> {
     let mut broken = path.as_os_str().to_owned();
     broken.push(".broken");
@@ -311,9 +306,6 @@ pub fn set_aside(disk: &dyn Disk, path: &Path) -> Result<PathBuf, Fault> {
 }
 
 /// Removes the oldest files so that `keep` remain; 0 keeps all.
-///
-/// # Errors
-/// When the disk fails.
 pub fn purge(disk: &dyn Disk, dir: &Path, keep: usize) -> Result<Vec<PathBuf>, Fault> {
     let mut removed = Vec::new();
     let names = if keep == 0 {

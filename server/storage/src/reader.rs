@@ -33,7 +33,7 @@ pub(crate) struct State {
     pub(crate) free_pages: u64,
     /// Unused bytes in single-page leaves.
     pub(crate) slack: u64,
-    /// The free pages; set only by [`Store::tell_free_pages`](crate::Store::tell_free_pages).
+    /// The free pages; set only by [`Store::record_free_pages`](crate::Store::record_free_pages).
     pub(crate) gaps: OnceLock<Gaps>,
 }
 
@@ -117,7 +117,7 @@ impl State {
             .ok_or_else(|| self.damaged(format!("offset {} is beyond its end", extent.offset)))
     }
 
-    /// The extent of bytes of this file.
+    /// The extent of a slice of the mapped file.
     pub(crate) fn extent_with(&self, bytes: &[u8]) -> Extent {
         Extent {
             offset: self.map.offset_of(bytes),
@@ -145,7 +145,7 @@ impl State {
         })
     }
 
-    /// The same; `None` if there is no such page.
+    /// Like `page`, but returns `None` if there is no such page.
     #[inline]
     pub(crate) fn page_at(&self, number: PageNumber) -> Option<&[u8]> {
         let page_size = self.meta.page_size;
@@ -275,7 +275,7 @@ impl Bucket {
         Ok(PageNumber(extent.offset / page_size))
     }
 
-    /// All pairs with a key `>= from`, ascending. Ends after the first fault.
+    /// All pairs with a key `>= from`, ascending. Ends after the first error.
     pub fn range(&self, from: &[u8]) -> Result<Range, Fault> {
         let cursor = Cursor::new(&self.committed.state, self.root, from)?;
         Ok(Range {
@@ -333,7 +333,7 @@ impl Bucket {
                 return Ok(found.map(|element| Item::of(state, element)));
             }
             let child = node.child_for(&wanted).map_err(damaged)?;
-            // Numbers mostly follow one another.
+            // Key prefixes are usually consecutive, which gives a guess for the element.
             let first = node.number_at(child);
             guess = first.map(|first| wanted.number.wrapping_sub(first) as usize);
             extent = state.page_extent(node.child(child))?;
@@ -391,7 +391,7 @@ impl Item {
         }
     }
 
-    /// Where the value is, unless it is a bucket.
+    /// The extent of the value, unless it is a bucket.
     pub(crate) fn plain_value(self) -> Option<Extent> {
         (self.flags & BUCKET_FLAG == 0).then_some(self.value)
     }

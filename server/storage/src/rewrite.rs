@@ -1,7 +1,7 @@
 //! Merges a batch of changes into a tree: copy on write, all changes in one pass.
 //!
-//! Only nodes on the path to a change are read into memory ("loose"). All other subtrees stay in place and are only
-//! referenced. A loose node that is too small is merged with a neighbour; one that is too large is split when it is
+//! Only nodes on the path to a change are read into memory ("dirty"). All other subtrees stay in place and are only
+//! referenced. A dirty node that is too small is merged with a neighbour; one that is too large is split when it is
 //! packed into pages. Trees stay balanced because all leaves have the same depth: levels are added and removed at the
 //! root only.
 
@@ -182,7 +182,7 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
         Ok(Loose::Branch(packed))
     }
 
-    /// Merges loose nodes smaller than a quarter of a page with a neighbour if both fit in one page.
+    /// Merges dirty nodes smaller than a quarter of a page with a neighbour if both fit in one page.
     fn join_small(&mut self, slots: Vec<Slot<'a>>) -> Result<Vec<Slot<'a>>, Fault> {
         let page_size = self.state.meta.page_size as usize;
         let mut joined: Vec<Slot<'a>> = Vec::with_capacity(slots.len());

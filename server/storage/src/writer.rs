@@ -53,7 +53,7 @@ impl Default for SizeSteps {
 
 /// The database file, open for writing. It has one owner and commits one batch at a time.
 ///
-/// After a [`Fault`] the store must not be used: only reopening the file shows what is on disk.
+/// After a [`StorageError`] the store must not be used: only reopening the file shows what is on disk.
 pub struct Store {
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -70,9 +70,6 @@ pub struct Store {
 impl Store {
     /// Whether there is a file at `path` that has been initialised. bbolt creates its file in place, so a power loss
     /// during etcd's first start can leave it empty, or with zeros instead of its first pages.
-    ///
-    /// # Errors
-    /// If the disk fails.
     pub fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, Fault> {
         if !disk.exists(path).map_err(Fault::io("check for", path))? {
             return Ok(false);
@@ -208,8 +205,8 @@ impl Store {
         &self.committed
     }
 
-    /// Stores the free pages in the newest state, so that a [`Copy`](crate::Copy) of it can start without walking all
-    /// trees.
+    /// Stores the free pages in the newest state, so that a [`BackupReader`](crate::BackupReader) of it can start
+    /// without walking all trees.
     pub fn tell_free_pages(&self) {
         assert!(!self.failed, "a commit failed half-way");
         let gaps = &self.committed.state.gaps;

@@ -73,11 +73,11 @@ struct Run {
     /// How often the file grew and shrank, except by a rewrite.
     grown: usize,
     cut: usize,
-    /// The fault that ended the run early.
+    /// The error that ended the run early.
     fault: Option<String>,
 }
 
-/// Commits until the end or the first fault. Rewrites the file half-way and vacuums it now and then.
+/// Commits until the end or the first error. Rewrites the file half-way and vacuums it now and then.
 fn run(disk: &SimulatedDisk, seed: u64) -> Run {
     let mut run = Run {
         states: vec![Model::new()],

@@ -594,7 +594,7 @@ fn a_copy_begins_without_a_look_at_all_pages_and_is_the_same() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// Keys that begin with numbers, as those of revisions do: close together or far apart, and some with the same one.
+    /// Keys with numeric prefixes, like revision keys: dense or sparse, and some with equal prefixes.
     #[test]
     fn many_keys_are_found_like_one_after_the_other(
         steps in prop::collection::vec((0..4u32, 0..3u64, 0..900usize), 1..2500),
@@ -613,7 +613,7 @@ proptest! {
             };
             let key = |sub: u64| [&number.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat();
             batch.put("key", key(sub).into(), vec![size as u8; size].into());
-            // Nobody has put the second one, at least not yet.
+            // The second key has not been put, at least not yet.
             keys.extend([key(sub), key(sub + 1)]);
         }
         keys.extend([0, last, u64::MAX].map(|number| number.to_be_bytes().to_vec()));
@@ -636,7 +636,7 @@ proptest! {
 }
 
 proptest! {
-    /// Damage may be found or not. In a file that is still valid, all keys together are found like one after the other.
+    /// Damage may go undetected. If the file is still valid, a batch lookup matches single lookups.
     #[test]
     fn many_keys_are_looked_up_in_a_damaged_file(
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),

@@ -1,9 +1,9 @@
-//! Random choices that depend on a seed, and the changes that they make to valid inputs.
+//! A seeded random generator, and the mutations that it applies to valid inputs.
 
-/// Maximum size of a changed input; what is read from files may be larger.
+/// Maximum size of a mutated input; inputs read from files may be larger.
 pub(crate) const INPUT_BYTES_MAX: usize = 64 << 10;
 
-/// Random choices that depend on a seed (splitmix64).
+/// A seeded random generator (splitmix64).
 pub(crate) struct Dice(pub(crate) u64);
 
 impl Dice {
@@ -19,10 +19,10 @@ impl Dice {
     }
 }
 
-/// One of the valid inputs, with a few changes.
+/// A corpus input with a few mutations.
 pub(crate) fn changed(sound: &[Vec<u8>], dice: &mut Dice) -> Vec<u8> {
     let mut bytes = sound[dice.below(sound.len())].clone();
-    // Inputs with few changes get far into a decoder, those with many take rare paths.
+    // Inputs with few mutations get deep into a decoder; those with many reach rare paths.
     let most = 1 + dice.below(6);
     for _ in 0..=dice.below(most) {
         change(&mut bytes, sound, dice);
@@ -45,7 +45,7 @@ fn change(bytes: &mut Vec<u8>, sound: &[Vec<u8>], dice: &mut Dice) {
             bytes[at] = [0, 1, 0x7f, 0x80, 0xff][dice.below(5)];
         }
         5 => {
-            // A number of eight bytes, as lengths and offsets are.
+            // An eight-byte integer, like lengths and offsets.
             let word = [0, 1, u64::MAX, 1 << 63, 1 << 31, dice.word()][dice.below(6)];
             for (byte, new) in bytes.iter_mut().skip(at).zip(word.to_le_bytes()) {
                 *byte = new;
@@ -61,7 +61,7 @@ fn change(bytes: &mut Vec<u8>, sound: &[Vec<u8>], dice: &mut Dice) {
             let length = dice.below(64).min(bytes.len() - at);
             repeat(bytes, at, length, 1);
         }
-        // Enough copies to expose a decoder that allocates much for each of them.
+        // Enough copies to expose a decoder that allocates a lot for each of them.
         8 if at < bytes.len() && dice.below(8) == 0 => {
             let length = (1 + dice.below(8)).min(bytes.len() - at);
             repeat(bytes, at, length, dice.below(20_000));

@@ -1,5 +1,5 @@
-//! Wraps changed content in valid frames, with correct lengths and checksums, so that it reaches the decoder
-//! behind them; packs several files into one input.
+//! Wraps mutated content in valid frames, with correct lengths and checksums, so that it reaches the decoder behind
+//! them; packs several files into one input.
 
 use std::ffi::OsStr;
 use std::fs;

@@ -1,6 +1,6 @@
-//! Monitors the reading of an input: how much memory it allocates, and how long it takes.
+//! Monitors the decoding of an input: how much memory it allocates, and how long it takes.
 //!
-//! Both know the current input, so that its seed is reported even if the process ends.
+//! Both monitors know the current input, so that its seed is reported even if the process aborts.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::io::Write;
@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// An input that takes longer hangs. The slowest known one takes a few milliseconds.
+/// An input that takes longer counts as a hang. The slowest known one takes a few milliseconds.
 const HANG: Duration = Duration::from_secs(60);
 /// An allocation that would exceed the memory in use at the start by this much is refused, which ends the process:
 /// the machine must survive the test.
 const REFUSED_BYTES: usize = 1 << 30;
 
-/// The system's allocator, counting.
+/// The system allocator, with usage counters.
 pub(crate) struct Counting;
 
 #[global_allocator]
@@ -34,7 +34,7 @@ struct AtHand {
     begun: Instant,
 }
 
-/// Reads one input under supervision; returns the result of `read`, and how many bytes it held at once.
+/// Decodes one input under monitoring; returns the result of `read` and its peak memory in bytes.
 #[expect(
     clippy::disallowed_methods,
     reason = "it only detects hangs; no result depends on the time"
@@ -81,7 +81,7 @@ impl AtHand {
     }
 }
 
-/// Records an allocation of `more` bytes; false if it exceeds the limit.
+/// Records an allocation; false if it exceeds the limit.
 fn ask(more: usize) -> bool {
     let live = LIVE.fetch_add(more, Ordering::Relaxed).saturating_add(more);
     PEAK.fetch_max(live, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Feeds random input to every decoder: valid inputs that were truncated, changed and mixed. A decoder may reject
+//! Feeds random input to every decoder: valid inputs that were truncated, mutated and spliced. A decoder may reject
 //! them; it must not panic, hang, or allocate memory without bound.
 //!
 //! Formats with a checksum are tested twice: as they are, and with a corrected checksum, so that the decoder
@@ -29,7 +29,7 @@ const INPUTS_MIN: u64 = 50;
 /// have been tested with this many, and the slow ones with twenty times as many as a run gives them, so a failure
 /// should come from a change of the code.
 const INPUTS_MAX: u64 = 100_000;
-/// Memory that an empty input may take: files are read in pieces of 1 MiB.
+/// Memory that an empty input may take: files are read in chunks of 1 MiB.
 const MEMORY_BYTES_BASE: usize = (1 << 20) + (64 << 10);
 
 /// [X7]
@@ -98,7 +98,7 @@ fn attempt(target: &Target, seed: u64) -> bool {
     taken
 }
 
-/// Checks that the monitoring sees what it must see.
+/// Checks that the memory monitor counts allocations correctly.
 fn check_instruments() {
     let (bytes, held) = watched("the test itself", 0, || {
         let mut bytes = vec![1u8; 3 << 20];

@@ -1,4 +1,4 @@
-//! Valid inputs, from which the changed ones are made.
+//! The seed corpus: valid inputs from which the mutated ones are derived.
 
 use std::fs;
 use std::path::Path;
@@ -84,7 +84,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
     requests.iter().map(Message::encode_to_vec).collect()
 }
 
-/// A change of the members.
+/// A membership change.
 pub(crate) fn change() -> ConfigurationChange {
     ConfigurationChange {
         id: 7,

@@ -1,4 +1,4 @@
-//! The decoders that read input from outside.
+//! The fuzz targets: decoders that read untrusted input.
 
 use std::ffi::OsString;
 use std::fs;
@@ -121,7 +121,7 @@ fn messages() -> Vec<Target> {
     ]
 }
 
-/// What a client sends over HTTP/2, after its greeting.
+/// The HTTP/2 frames of a client, after the connection preface.
 fn http2_frames() -> Target {
     let settings = [&[0, 0, 6, 4, 0, 0, 0, 0, 0][..], &[0, 4, 0, 0, 255, 255]].concat();
     // POST, http, a path in a literal field that is added to the table, and the same by its index.
@@ -347,7 +347,7 @@ fn raft_snapshots(place: &Place) -> Vec<Target> {
     ]
 }
 
-/// Reads what a start reads, sets unreadable files aside, and reads again.
+/// Loads snapshots as startup does, quarantines unreadable files, and loads again.
 fn read_snapshots(folder: &Path, has_folders: bool) -> bool {
     let marks: Vec<_> = (0..3)
         .flat_map(|term| (0..20).map(move |index| (term, index)))
@@ -381,8 +381,8 @@ fn read_snapshots(folder: &Path, has_folders: bool) -> bool {
     true
 }
 
-/// The result, if there is one. A folder with the name of an expected file is a fault of the disk; there must be
-/// no other fault.
+/// Unwraps the result. A directory with the name of an expected file causes an I/O error, which gives `None`; no other
+/// error is allowed.
 fn unless_folder<T>(result: Result<T, Fault>, has_folders: bool) -> Option<T> {
     match result {
         Err(Fault::Io { .. }) if has_folders => None,
@@ -436,8 +436,8 @@ fn logs(place: &Place) -> Vec<Target> {
 /// The log refuses larger indexes.
 const LAST_INDEX: wal::Index = wal::Index(u64::MAX >> 1);
 
-/// Reads a log as the tools and a start do, from its beginning and from its newest mark. A log that can be opened
-/// must accept further entries, and return them when it is opened again.
+/// Reads a log as the tools and startup do, from its beginning and from its newest snapshot marker. A log that can be
+/// opened must accept further entries, and return them when it is opened again.
 fn read_log(folder: &Path, has_folders: bool) -> bool {
     if let Ok(records) = wal::Records::open(&RealDisk, folder) {
         records.for_each(drop);

@@ -1,4 +1,4 @@
-//! One client's connection: takes frames apart, keeps the rules of the protocol, and puts responses into frames.
+//! One client's connection: parses frames, enforces the protocol, and encodes responses as frames.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,15 +17,17 @@ use crate::output::{Output, SHARED_FROM_BYTES};
 use crate::ring::{Ended, Ring};
 use crate::stream::{Piece, Stream};
 
-/// The window of a connection or stream until somebody changes it.
+/// The initial flow control window of a connection or stream.
 const WINDOW_BYTES: u32 = 65_535;
-/// Output that waits for the socket, about as much as one write takes. Further data waits in the queue of its stream.
+/// Maximum output buffered for the socket, about one write's worth. Further data waits in the queue of its stream.
 pub const OUTPUT_BYTES_MAX: usize = 512 << 10;
-/// A head of up to this many times the limit is decoded and refused alone; a larger one ends the connection.
+/// A header block of up to this many times the limit is decoded and only its stream is rejected; a larger one is a
+/// connection error.
 const HEAD_EXCESS_MAX: usize = 16;
-/// Frames that one head may be spread over.
+/// Maximum number of frames per header block.
 const HEAD_FRAMES_MAX: u32 = 128;
-/// The ping that follows the announcement of the end: what the client sent before it knew has arrived with the answer.
+/// The ping after the first GOAWAY of a graceful shutdown: once it is acknowledged, all requests in flight have
+/// arrived.
 const LAST_PING: [u8; 8] = *b"the end.";
 
 const HEADER_TABLE_SIZE: u16 = 1;
@@ -35,56 +37,55 @@ const INITIAL_WINDOW_SIZE: u16 = 4;
 const MAX_FRAME_SIZE: u16 = 5;
 const MAX_HEADER_LIST_SIZE: u16 = 6;
 
-/// What a client may use.
+/// Limits for a client.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Requests at the same time.
+    /// Maximum number of concurrent streams.
     pub streams: u32,
-    /// Bytes of a request that nobody has taken yet.
+    /// The receive window of a stream, in bytes.
     pub stream_window: u32,
-    /// The same, of all requests.
+    /// The receive window of the connection, in bytes.
     pub connection_window: u32,
-    /// Bytes of the head of a request.
+    /// Maximum size of a request's header list, in bytes.
     pub head_bytes: u32,
 }
 
-/// What a client has done.
+/// An event caused by the client.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
-    /// It has begun a request.
+    /// The client opened a stream.
     Request {
         /// The stream of the request and its response.
         stream: StreamId,
-        /// Its head. Requests that repeat the one before share theirs.
+        /// The request head. Consecutive identical requests share it.
         head: Arc<Head>,
         /// Whether there is no body.
         ends: bool,
     },
-    /// It has sent a part of a body. Call [`Connection::release`] once that is taken.
+    /// The client sent a chunk of a body. Call [`Connection::release`] once it is consumed.
     Data {
         /// The stream of the request.
         stream: StreamId,
-        /// The part.
         bytes: Bytes,
-        /// Whether the request ends with it.
+        /// Whether this is the last chunk.
         ends: bool,
     },
-    /// A request has ended without a response: the client no longer wants one, or has broken the rules.
+    /// The stream was reset before its response: the client canceled it or caused a stream error.
     Gone(StreamId),
-    /// It has answered a ping.
+    /// The client acknowledged a ping.
     Pong,
 }
 
-/// Why the connection must be closed. The client is told in [`Connection::output`].
+/// A connection error. [`Connection::output`] contains the GOAWAY frame for the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Failure {
-    /// The kind of the reason.
+    /// The HTTP/2 error code.
     pub code: Code,
-    /// What the client did.
+    /// A description of the violation.
     pub what: &'static str,
 }
 
-/// The head of a request that is spread over several frames.
+/// A header block, which may span several frames.
 struct Block {
     stream: StreamId,
     ends: bool,
@@ -93,7 +94,7 @@ struct Block {
     frames: u32,
 }
 
-/// The last head that only refers to fields which the client has sent before. Clients repeat such heads.
+/// The last header block that consisted only of indexed fields, with its decoded head. Clients repeat such blocks.
 struct LastHead {
     bytes: Bytes,
     /// The state of the decoder's table.
@@ -102,12 +103,12 @@ struct LastHead {
     length: Option<u64>,
 }
 
-/// The head of an answer to a gRPC call, and the trailers of a success.
+/// The headers of a gRPC response, and the trailers of a successful call.
 const ANSWER_HEAD: [(&[u8], &[u8]); 2] =
     [(b":status", b"200"), (b"content-type", b"application/grpc")];
 const ANSWER_SUCCESS: [(&[u8], &[u8]); 1] = [(b"grpc-status", b"0")];
 
-/// A block of fields that the client's table has. It is the same in each answer until the table changes.
+/// An encoded block of indexed fields. It is reused for every response until the dynamic table changes.
 #[derive(Default)]
 struct Repeated {
     bytes: BytesMut,
@@ -128,7 +129,7 @@ impl Repeated {
     }
 }
 
-/// A connection.
+/// The server side of an HTTP/2 connection.
 pub struct Connection {
     limits: Limits,
     decoder: Decoder,
@@ -143,19 +144,19 @@ pub struct Connection {
     ended: Ring,
     block: Option<Block>,
     has_settings: bool,
-    /// Bytes that the client may still send, in all.
+    /// The connection's receive window.
     receive_window: i64,
-    /// Received bytes that the client may send again, but does not know yet.
+    /// Consumed bytes that have not been returned to the client in a `WINDOW_UPDATE` yet.
     owed: u32,
-    /// Bytes of responses that the client takes, in all.
+    /// The connection's send window.
     send_window: i64,
-    /// The same for a new stream.
+    /// The send window of a new stream.
     send_window_first: i64,
     /// Streams that have something to send and a window for it.
     ready: VecDeque<StreamId>,
-    /// Later streams are ignored: this side has announced its end.
+    /// The last stream ID in the GOAWAY that this side sent; later streams are ignored.
     last_served: Option<StreamId>,
-    /// The client has announced its end.
+    /// The client has sent GOAWAY.
     is_client_leaving: bool,
 }
 
@@ -164,7 +165,7 @@ fn fail<T>(code: Code, what: &'static str) -> Result<T, Failure> {
 }
 
 impl Connection {
-    /// A connection whose client has sent the first 24 bytes, which are the same for all.
+    /// Creates a connection whose 24-byte client preface has already been read.
     #[must_use]
     pub fn new(limits: Limits) -> Connection {
         let mut connection = Connection {
@@ -205,10 +206,10 @@ impl Connection {
         connection
     }
 
-    /// Takes all complete frames from `input`.
+    /// Processes all complete frames in `input`.
     ///
     /// # Errors
-    /// When the client breaks a rule that concerns the whole connection. Write the output, and close it.
+    /// On a connection error. The caller must write the output and close the connection.
     pub fn receive(
         &mut self,
         input: &mut BytesMut,
@@ -277,7 +278,7 @@ impl Connection {
             }
             PRIORITY => self.priority_frame(head.stream, payload, events),
             PUSH_PROMISE => fail(Code::Protocol, "a client cannot push"),
-            // Frames of unknown types have no meaning.
+            // Frames of unknown types are ignored.
             _ => Ok(()),
         }
     }
@@ -511,7 +512,7 @@ impl Connection {
         });
     }
 
-    /// Ends a stream before anybody knows it.
+    /// Sends `RST_STREAM` and records the stream as closed, without an event.
     fn refuse(&mut self, id: StreamId, code: Code) {
         put_number(self.out.end(), RST_STREAM, id, code as u32);
         self.ended.add(id, Ended::ResetHere);
@@ -536,7 +537,7 @@ impl Connection {
                     return fail(Code::Protocol, "a setting is neither 0 nor 1");
                 }
                 INITIAL_WINDOW_SIZE => self.change_windows(value)?,
-                // Frames of the smallest size that may be set are large enough.
+                // The value is only validated: frames of the minimum size are large enough.
                 MAX_FRAME_SIZE if !(16_384..1 << 24).contains(&value) => {
                     return fail(Code::Protocol, "a size of frames is not allowed");
                 }
@@ -604,7 +605,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether the client has ever opened this stream.
+    /// Fails if the client has never opened this stream.
     fn known(&self, id: StreamId) -> Result<(), Failure> {
         match id <= self.newest {
             true => Ok(()),
@@ -670,13 +671,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends a stream because of what the client did.
+    /// Resets a stream because of a client error, and emits the event.
     fn break_off(&mut self, id: StreamId, code: Code, events: &mut Vec<Event>) {
         self.reset(id, code);
         events.push(Event::Gone(id));
     }
 
-    /// The owner has taken this many bytes of a request: the client may send as many more.
+    /// Returns flow control window for this many consumed bytes of a request.
     pub fn release(&mut self, id: StreamId, bytes: usize) {
         let bytes = u32::try_from(bytes).expect("no more than the window");
         self.owed += bytes;
@@ -706,8 +707,8 @@ impl Connection {
         self.streams.contains_key(&id)
     }
 
-    /// Sends the status and the fields of a response, which `ends` with them or has a body. Like everything else that
-    /// is sent, it is dropped if the request is gone.
+    /// Sends the status and headers of a response; `end_stream` means that it has no body. Like all other output, it is
+    /// dropped if the stream is closed.
     pub fn head<'f>(
         &mut self,
         id: StreamId,
@@ -729,8 +730,8 @@ impl Connection {
         }
     }
 
-    /// Sends the whole answer to a gRPC call that is a success: its message, with the five bytes before it, is `first` and
-    /// then `rest`.
+    /// Sends the complete response to a successful gRPC call. Its message, including the five-byte prefix, is `first`
+    /// followed by `rest`.
     pub fn answer(&mut self, id: StreamId, first: Bytes, rest: Option<&Bytes>) {
         let rest = rest.map_or(&[][..], std::slice::from_ref);
         let rest_size = rest.iter().map(Bytes::len).sum::<usize>();
@@ -739,7 +740,7 @@ impl Connection {
         if !is_small || !self.take_window(id, size) {
             self.head(id, 200, ANSWER_HEAD.into_iter().skip(1), false);
             match rest {
-                // Past the limit of the output, too: the owner then stops reading requests.
+                // This may exceed the output limit: the owner then stops reading requests.
                 [] if self.take_window(id, size) => self.out.data(id, first, false),
                 [] => self.data(id, first, false),
                 _ => _ = self.data_of(id, &first, rest),
@@ -764,7 +765,7 @@ impl Connection {
         self.finish(id);
     }
 
-    /// Sends a part of the body of a response.
+    /// Sends a chunk of a response body.
     pub fn data(&mut self, id: StreamId, bytes: Bytes, ends: bool) {
         if !self.is_open(id) {
             return;
@@ -779,7 +780,7 @@ impl Connection {
         }
     }
 
-    /// Sends a part of the body of a response that goes on: `first`, and then `rest`. Returns [`Connection::waiting`].
+    /// Sends `first` and then `rest` as a non-final chunk of a response body. Returns [`Connection::queued_bytes`].
     pub fn data_of(&mut self, id: StreamId, first: &[u8], rest: &[Bytes]) -> usize {
         let mut sizes = rest.iter().map(Bytes::len);
         let size = first.len() + sizes.clone().sum::<usize>();
@@ -790,7 +791,7 @@ impl Connection {
         }
         self.data(id, Bytes::copy_from_slice(first), false);
         for part in rest {
-            // What waits must not keep more than itself in memory.
+            // Copy small parts, so that queued data does not keep larger buffers alive.
             let part = match part.len() < SHARED_FROM_BYTES {
                 true => Bytes::copy_from_slice(part),
                 false => part.clone(),
@@ -804,15 +805,15 @@ impl Connection {
         self.out.remaining() >= OUTPUT_BYTES_MAX
     }
 
-    /// Whether this many bytes of a response can go to the output at once: they fit into a frame and the windows, and no
-    /// stream waits for its turn.
+    /// Whether this many bytes of a response can be output immediately: they fit into one frame and both windows, and
+    /// no other stream is waiting to send.
     #[must_use]
     pub fn has_window(&self, id: StreamId, size: usize) -> bool {
         let stream = self.streams.get(&id);
         self.ready.is_empty() && stream.is_some_and(|stream| stream.fits(size, self.send_window))
     }
 
-    /// Uses the windows of a response for this many bytes, if [`Connection::has_window`].
+    /// Consumes this many bytes of both send windows, if [`Connection::has_window`].
     fn take_window(&mut self, id: StreamId, size: usize) -> bool {
         let Some(stream) = self.streams.get_mut(&id) else {
             return false;
@@ -825,7 +826,7 @@ impl Connection {
         true
     }
 
-    /// Bytes of a response that wait for their turn, or for the client's windows.
+    /// Bytes of a response that are queued until their turn or until the client opens its window.
     #[must_use]
     pub fn waiting(&self, id: StreamId) -> usize {
         self.streams.get(&id).map_or(0, |stream| stream.waiting)
@@ -921,20 +922,20 @@ impl Connection {
         }
     }
 
-    /// The response is complete.
+    /// Closes a stream whose response is complete.
     fn finish(&mut self, id: StreamId) {
         let Some(stream) = self.streams.remove(&id) else {
             return;
         };
         match stream.is_received {
             true => self.ended.add(id, Ended::Finished),
-            // The rest of the request is not wanted.
+            // The rest of the request is not needed.
             false => self.refuse(id, Code::NoError),
         }
     }
 
-    /// Puts waiting responses into the output until that has this size. Streams take turns of one frame's worth of bytes,
-    /// however small their messages are.
+    /// Moves queued response data to the output until it has `output_max` bytes. Streams are served round-robin, one
+    /// frame's worth of bytes each, however small their messages are.
     pub fn fill(&mut self, output_max: usize) {
         let (mut without_window, mut in_turn) = (0, 0);
         while self.out.remaining() < output_max && without_window < self.ready.len() {
@@ -997,18 +998,18 @@ impl Connection {
         }
     }
 
-    /// What the socket should send. The owner takes from it what was written.
+    /// The bytes to send. The owner advances it by the number written.
     pub fn output(&mut self) -> &mut Output {
         &mut self.out
     }
 
-    /// Asks the client for a sign of life, which comes as [`Event::Pong`].
+    /// Sends a keepalive ping; the acknowledgement arrives as [`Event::Pong`].
     pub fn ping(&mut self) {
         put_head(self.out.end(), LAST_PING.len(), PING, 0, 0);
         self.out.end().put_slice(b"are you?");
     }
 
-    /// Announces that no more requests are taken. Those that the client sends before it knows are still served.
+    /// Starts a graceful shutdown. Requests that the client sends before it receives the GOAWAY are still served.
     pub fn leave(&mut self) {
         if self.last_served.is_none() {
             self.put_goaway(MAX_31_BITS, Code::NoError);
@@ -1017,7 +1018,7 @@ impl Connection {
         }
     }
 
-    /// Takes no more requests from now on.
+    /// Sends the final GOAWAY; no further requests are accepted.
     pub fn go_away(&mut self, code: Code) {
         self.last_served = Some(self.newest);
         self.put_goaway(self.newest, code);
@@ -1029,7 +1030,7 @@ impl Connection {
         self.out.end().put_u32(code as u32);
     }
 
-    /// Whether one side has announced its end, and all requests are answered.
+    /// Whether either side has sent GOAWAY and all streams are closed.
     #[must_use]
     pub fn is_done(&self) -> bool {
         (self.last_served.is_some() || self.is_client_leaving) && self.streams.is_empty()

@@ -1,13 +1,13 @@
-//! Frames: their nine leading bytes, types, flags and error codes.
+//! Frames: the nine-byte header, types, flags and error codes.
 
 use bytes::{BufMut, BytesMut};
 
 /// Identifies a stream, which carries one request and its response.
 pub type StreamId = u32;
 
-/// The length of what precedes the payload of each frame.
+/// The size of a frame header.
 pub(crate) const HEAD_BYTES: usize = 9;
-/// The largest payload that every receiver accepts; this server asks for no more.
+/// The largest payload that every receiver must accept; this server does not advertise a larger one.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 16_384;
 /// Stream ids and window sizes have 31 bits.
 pub(crate) const MAX_31_BITS: u32 = u32::MAX >> 1;
@@ -29,7 +29,7 @@ pub(crate) const END_HEADERS: u8 = 0x4;
 pub(crate) const PADDED: u8 = 0x8;
 pub(crate) const HAS_PRIORITY: u8 = 0x20;
 
-/// Why a stream or connection ends.
+/// An HTTP/2 error code (RFC 9113, section 7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Code {
@@ -49,13 +49,13 @@ pub enum Code {
     Refused = 7,
     /// The stream is no longer needed.
     Cancel = 8,
-    /// The compressed headers cannot be read.
+    /// The header block cannot be decompressed.
     Compression = 9,
-    /// Too much of something.
+    /// The peer causes excessive load.
     Calm = 11,
 }
 
-/// What precedes the payload.
+/// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FrameHead {
     pub(crate) length: usize,
@@ -65,7 +65,7 @@ pub(crate) struct FrameHead {
 }
 
 impl FrameHead {
-    /// `None` if bytes are missing.
+    /// Parses a header; `None` if it is incomplete.
     pub(crate) fn read(bytes: &[u8]) -> Option<FrameHead> {
         let head = bytes.first_chunk::<HEAD_BYTES>()?;
         let [a, b, c, kind, flags, stream @ ..] = *head;
@@ -82,7 +82,7 @@ impl FrameHead {
     }
 }
 
-/// Appends what precedes a payload of `length` bytes.
+/// Appends the header of a frame with a payload of `length` bytes.
 pub(crate) fn put_head(out: &mut BytesMut, length: usize, kind: u8, flags: u8, stream: StreamId) {
     let [_, length @ ..] = u32::try_from(length)
         .expect("payloads are short")
@@ -92,7 +92,7 @@ pub(crate) fn put_head(out: &mut BytesMut, length: usize, kind: u8, flags: u8, s
     out.put_slice(&[x, y, z, kind, flags, a, b, c, d]);
 }
 
-/// Appends a frame whose payload is one number.
+/// Appends a frame whose payload is one `u32`.
 pub(crate) fn put_number(out: &mut BytesMut, kind: u8, stream: StreamId, number: u32) {
     put_head(out, 4, kind, 0, stream);
     out.put_u32(number);

@@ -1,17 +1,17 @@
-//! The head of a request: which header fields a request may have.
+//! The head of a request, and the validation of its header fields.
 
 use bytes::Bytes;
 
 use crate::hpack::Field;
 
-/// What a request begins with.
+/// The pseudo-headers and header fields of a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Head {
     /// The method, such as `POST`.
     pub method: Bytes,
-    /// `http` or `https`, as the client says.
+    /// `http` or `https`, as sent by the client.
     pub scheme: Bytes,
-    /// The host that the client asks.
+    /// The requested host.
     pub authority: Option<Bytes>,
     /// The path and query.
     pub path: Bytes,
@@ -19,19 +19,20 @@ pub struct Head {
     pub fields: Vec<Field>,
 }
 
-/// Why a request has no head.
+/// Why a request head is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoHead {
-    /// A field breaks the rules, or one is missing.
+    /// A field is invalid, or a required one is missing.
     Malformed,
     /// All fields together are larger than allowed.
     TooLarge,
 }
 
-/// Collects the fields of a request. All of them must be read, even if the request is refused: later ones refer to them.
+/// Collects the fields of a request. All must be decoded even if the request is rejected, to keep the HPACK table in
+/// sync.
 pub(crate) struct Building {
     head: Head,
-    /// What the client says about the length of the body.
+    /// The value of `content-length`.
     length: Option<u64>,
     is_wrong: bool,
     size_left: usize,
@@ -63,7 +64,7 @@ impl Building {
         }
     }
 
-    /// Fields that begin with a colon stand before all others, each once.
+    /// Pseudo-headers must precede all other fields and appear only once.
     fn add_leading(&mut self, field: &Field) -> bool {
         let value = field.value.clone();
         let place = match &field.name[..] {
@@ -116,7 +117,7 @@ impl Building {
         }
     }
 
-    /// Whether these may follow a body.
+    /// Whether the fields are valid as trailers.
     pub(crate) fn are_trailers(&self) -> bool {
         let Head {
             method,
@@ -131,7 +132,7 @@ impl Building {
     }
 }
 
-/// Names are in lower case.
+/// Field names must be lower-case tokens.
 fn is_name(name: &[u8]) -> bool {
     let is_allowed = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'!' | b'#'..=b'\'' | b'*' | b'+' | b'^' | b'`' | b'|' | b'~');
     !name.is_empty() && name.iter().all(is_allowed)

@@ -1,13 +1,14 @@
-//! The server's side of HTTP/2 (RFC 9113) without sockets, tasks or clocks: bytes go in, requests come out; responses
-//! go in, bytes come out.
+//! The server side of HTTP/2 (RFC 9113), sans-I/O: no sockets, tasks or clocks. Bytes go in and requests come out;
+//! responses go in and bytes come out.
 //!
 //! A [`Connection`] belongs to one client. Its owner, `http/http2` of the server,
 //!
-//! 1. reads what the socket has, and passes it to [`Connection::receive`], which adds [`Event`]s;
-//! 2. answers with [`Connection::head`], [`Connection::data`] and [`Connection::trailers`];
-//! 3. calls [`Connection::fill`], and writes [`Connection::output`] to the socket at once.
+//! 1. reads from the socket and passes the bytes to [`Connection::receive`], which adds [`Event`]s;
+//! 2. responds with [`Connection::send_headers`], [`Connection::send_data`] and [`Connection::send_trailers`];
+//! 3. calls [`Connection::fill`], and writes [`Connection::output`] to the socket in one write.
 //!
-//! The owner must not read while much output waits: that alone bounds what floods of any frame can cost.
+//! The owner must stop reading while much output is pending: this backpressure is the only bound on the cost of frame
+//! floods.
 
 mod connection;
 mod frame;

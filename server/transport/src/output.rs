@@ -1,4 +1,5 @@
-//! What the socket should send. Small parts are copied together; large ones leave the server from where they are.
+//! The output buffer for the socket. Small parts are coalesced by copying; large ones are sent zero-copy with vectored
+//! writes.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -7,29 +8,29 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::frame::{DATA, END_STREAM, HEAD_BYTES, PAYLOAD_BYTES_MAX, StreamId, put_head};
 
-/// A payload of this size or more is not copied: another entry in the list for the kernel costs less.
+/// A payload of this size or more is not copied: an additional iovec costs less.
 pub(crate) const SHARED_FROM_BYTES: usize = 4 << 10;
-/// The smallest and the largest buffer: some answers with their heads, and as many as one read mostly brings.
+/// The minimum and maximum buffer size: a few responses with their headers, and the responses to a typical read.
 const BUFFER_BYTES_MIN: usize = 1 << 10;
 const BUFFER_BYTES_MAX: usize = 32 << 10;
-/// Room for a frame that is not data.
+/// Space to reserve for a frame other than DATA.
 const SMALL_FRAME_BYTES: usize = 64;
 
-/// Where the flags stand in the head of a frame.
+/// The offset of the flags in a frame header.
 const FLAGS_AT: usize = 4;
 
-/// Bytes on their way to the socket, in order. Whoever sends them reads them as a [`Buf`].
+/// Bytes waiting to be written to the socket, in order. The writer consumes them as a [`Buf`].
 #[derive(Debug, Default)]
 pub struct Output {
-    /// What precedes `end`.
+    /// The sealed parts that precede `tail`.
     parts: VecDeque<Bytes>,
     /// Bytes in `parts`.
     parts_bytes: usize,
     end: BytesMut,
-    /// The last frame of data, which takes more of the same response as long as nothing follows it and all of it is
-    /// here: a frame costs the client more than the bytes in it.
+    /// The last DATA frame. It is extended with more data of the same stream while nothing follows it and none of it
+    /// has been sent: a frame costs the client more than the bytes in it.
     last_data: Option<LastData>,
-    /// Bytes sent since the memory was given back, and before that: as many will probably follow.
+    /// Bytes sent since the buffer was last freed, and in the period before that, which predicts the next buffer size.
     sent: usize,
     expected: usize,
 }
@@ -37,7 +38,7 @@ pub struct Output {
 #[derive(Debug)]
 struct LastData {
     stream: StreamId,
-    /// Where it begins and ends in `end`.
+    /// Its start and end offsets in `tail`.
     start: usize,
     end: usize,
 }
@@ -51,7 +52,7 @@ impl Output {
         self.put(payload);
     }
 
-    /// Appends a part of a response that is copied together from `first` and `rest`, which have `size` bytes.
+    /// Appends a part of a response by copying `first` and `rest`, which have `size` bytes in total.
     pub(crate) fn data_of(&mut self, stream: StreamId, size: usize, first: &[u8], rest: &[Bytes]) {
         self.begin_data(stream, (size, size), false);
         self.end.extend_from_slice(first);
@@ -60,7 +61,8 @@ impl Output {
         }
     }
 
-    /// Begins with `size` bytes of a response, which follow at once. `copied` of them need room here.
+    /// Starts or extends a DATA frame for `size` bytes, which must be appended next. `copied` of them need space in
+    /// `tail`.
     fn begin_data(&mut self, stream: StreamId, (size, copied): (usize, usize), ends: bool) {
         let flags = if ends { END_STREAM } else { 0 };
         self.make_room(HEAD_BYTES + copied);
@@ -85,18 +87,18 @@ impl Output {
         });
     }
 
-    /// Where frames are appended.
+    /// The buffer to which frames are appended.
     pub(crate) fn end(&mut self) -> &mut BytesMut {
         self.end_for(SMALL_FRAME_BYTES)
     }
 
-    /// Where frames of so many bytes are appended.
+    /// The buffer to which frames are appended, with capacity for `bytes` more.
     pub(crate) fn end_for(&mut self, bytes: usize) -> &mut BytesMut {
         self.make_room(bytes);
         &mut self.end
     }
 
-    /// Makes room for this many bytes. A large buffer that is full leaves as it is, because growing would copy it.
+    /// Reserves capacity for this many bytes. A large full buffer is sealed instead, because growing would copy it.
     fn make_room(&mut self, bytes: usize) {
         if self.end.capacity() - self.end.len() >= bytes {
             return;
@@ -135,7 +137,7 @@ impl Output {
         self.parts.push_back(part);
     }
 
-    /// Gives the memory back if nothing waits.
+    /// Frees the memory if no output is pending.
     pub fn free(&mut self) {
         if self.has_remaining() {
             return;
@@ -193,7 +195,7 @@ mod tests {
     use super::*;
     use crate::frame::FrameHead;
 
-    /// Whatever the socket takes at once, the client receives the same bytes.
+    /// The client receives the same bytes however many the socket accepts per write.
     #[test]
     fn parts_leave_in_order_and_whole() {
         for taken in [1, 9, 4096, 5000, 20_000] {
@@ -256,7 +258,7 @@ mod tests {
         assert_eq!(frames(output.chunk()), expected);
     }
 
-    /// A client must find whole frames, whatever has left before more is added.
+    /// Frames must stay intact however much was sent before more data is added.
     #[test]
     fn a_frame_that_is_leaving_or_full_takes_no_more() {
         let mut output = Output::default();

@@ -1,20 +1,20 @@
-//! Remembers which streams have ended last: frames for them may still arrive.
+//! Tracks recently closed streams: frames for them may still arrive.
 
 use crate::frame::StreamId;
 
-/// Frames for streams that ended before so many others have had their time.
+/// Once this many newer streams have closed, no more frames are expected for a stream.
 const REMEMBERED: usize = 128;
 
-/// How a stream has ended.
+/// How a stream was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ended {
-    /// Both sides had said everything, or the client has reset it: it must not send any more.
+    /// Both sides ended the stream, or the client reset it: the client must not send more.
     Finished,
     /// This side has reset it; the client may not know yet.
     ResetHere,
 }
 
-/// The streams that have ended last.
+/// A ring buffer of the most recently closed streams.
 pub(crate) struct Ring {
     ended: [(StreamId, Ended); REMEMBERED],
     next: usize,
@@ -35,7 +35,7 @@ impl Ring {
         self.next = (self.next + 1) % REMEMBERED;
     }
 
-    /// The client has reset a stream that has ended here: now it knows.
+    /// Records the client's reset of a closed stream: it must not send more.
     pub(crate) fn finish(&mut self, stream: StreamId) {
         let found = self.ended.iter_mut().find(|(ended, _)| *ended == stream);
         if let Some((_, how)) = found {

@@ -1,4 +1,4 @@
-//! One stream: the windows of both sides, and the response that waits for the client's.
+//! One stream: its flow control windows, and the response data queued for the send window.
 
 use std::collections::VecDeque;
 
@@ -11,11 +11,11 @@ use crate::hpack::Field;
 pub(crate) struct Stream {
     /// Bytes that the client may still send.
     pub(crate) receive_window: i64,
-    /// Received bytes that the client may send again, but does not know yet.
+    /// Consumed bytes that have not been returned to the client in a `WINDOW_UPDATE` yet.
     pub(crate) owed: u32,
-    /// Bytes of the response that the client takes; negative after it has reduced its window.
+    /// The send window; negative after the client has reduced its initial window size.
     pub(crate) send_window: i64,
-    /// Bytes of the request that are announced and missing.
+    /// Bytes of the announced `content-length` that have not arrived.
     pub(crate) missing: Option<u64>,
     /// The client has sent the whole request.
     pub(crate) is_received: bool,
@@ -23,9 +23,9 @@ pub(crate) struct Stream {
     pub(crate) has_head: bool,
     /// The rest of the response.
     pub(crate) queue: VecDeque<Piece>,
-    /// Bytes of data in it.
+    /// Bytes of data in `queue`.
     pub(crate) waiting: usize,
-    /// Whether it stands in the queue of streams that may send.
+    /// Whether the stream is in the connection's ready queue.
     pub(crate) is_ready: bool,
 }
 
@@ -56,7 +56,7 @@ impl Stream {
         self.queue.is_empty() && size <= PAYLOAD_BYTES_MAX && size as i64 <= window
     }
 
-    /// Whether the next piece needs no window, or there is one.
+    /// Whether the next queued item needs no window, or window is available.
     pub(crate) fn can_send(&self) -> bool {
         match self.queue.front() {
             None => false,
@@ -65,7 +65,7 @@ impl Stream {
         }
     }
 
-    /// Counts a part of the request; false if it is longer, or in the end shorter, than announced.
+    /// Counts a chunk of the request body; false if the body does not match its `content-length`.
     pub(crate) fn receive(&mut self, bytes: usize, ends: bool) -> bool {
         self.is_received = ends;
         let Some(missing) = &mut self.missing else {

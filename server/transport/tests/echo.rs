@@ -1,4 +1,4 @@
-//! The connection against the client of another implementation, and with input that is cut anywhere.
+//! Tests the connection against the `h2` client, and with input that is split at arbitrary points.
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::Request;
@@ -19,7 +19,7 @@ fn all(output: &mut Output) -> Bytes {
     output.copy_to_bytes(output.remaining())
 }
 
-/// Answers each request with its own body, and the trailer `after: all`.
+/// Responds to each request with its own body, and the trailer `after: all`.
 async fn serve(mut socket: DuplexStream, output_max: usize) -> Connection {
     let mut connection = Connection::new(LIMITS);
     let (mut input, mut events) = (BytesMut::new(), Vec::new());
@@ -74,7 +74,7 @@ fn echo(connection: &mut Connection, event: Event) {
     }
 }
 
-/// Sends a body, and returns what comes back.
+/// Sends a body, and returns the response body.
 async fn ask(mut client: h2::client::SendRequest<Bytes>, number: usize, body: Vec<u8>) -> Vec<u8> {
     let path = format!("/{number}/{}", "x".repeat(number * 100));
     let request = Request::post(format!("http://test{path}"))
@@ -126,7 +126,7 @@ fn bodies() -> impl Strategy<Value = Vec<Vec<u8>>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// Whatever the windows are, and however large or many the bodies.
+    /// For any window size, and any size and number of bodies.
     #[test]
     fn another_implementation_gets_back_what_it_sends(
         bodies in bodies(),
@@ -158,7 +158,7 @@ proptest! {
         prop_assert_eq!(answers, bodies);
     }
 
-    /// No bytes make it panic, or answer without end.
+    /// No input causes a panic or unbounded output.
     #[test]
     fn no_frames_bring_the_connection_down(
         frames in prop::collection::vec(
@@ -168,7 +168,7 @@ proptest! {
         seeds in prop::collection::vec(any::<bool>(), 60),
     ) {
         let mut input = frame(4, 0, 0, &[]);
-        // POST, http and /, which makes a request of every other head.
+        // POST, http and /, which turns about half of the HEADERS frames into valid requests.
         for ((kind, flags, stream, mut payload), is_head) in frames.into_iter().zip(seeds) {
             let is_good = kind == 1 && is_head;
             if is_good {
@@ -190,7 +190,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&head, payload].concat()
 }
 
-/// The events of an input that arrives in pieces, and what is sent in return.
+/// The events and the output for an input that arrives in chunks.
 fn heard(input: &[u8], piece: usize) -> (Vec<Event>, Vec<u8>, bool) {
     let mut connection = Connection::new(LIMITS);
     let (mut left, mut events) = (BytesMut::new(), Vec::new());
@@ -205,7 +205,7 @@ fn heard(input: &[u8], piece: usize) -> (Vec<Event>, Vec<u8>, bool) {
     (events, all(connection.output()).into(), has_failed)
 }
 
-/// An answer need not wait for the whole request. Its client may not know of the end, but must keep the rules.
+/// A response may precede the end of the request. The client may not have seen it yet, but must follow the protocol.
 #[test]
 fn streams_that_were_answered_early_still_have_rules() {
     const POST: [u8; 3] = [0x83, 0x86, 0x84];
@@ -240,7 +240,7 @@ fn streams_that_were_answered_early_still_have_rules() {
     assert_eq!(say(DATA, 0, b"more"), reset(5));
 }
 
-/// Also while the client changes its table, and when its windows are smaller than an answer.
+/// Also while the client resizes its table, and when its windows are smaller than a response.
 #[test]
 fn an_answer_as_a_whole_is_the_same_as_its_parts() {
     const CALL: (&[u8], &[u8]) = (b"content-type", b"application/grpc");

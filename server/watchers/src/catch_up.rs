@@ -1,7 +1,7 @@
-//! Reads from history the events that watchers have missed.
+//! Catches up unsynced watchers by reading their missed events from history.
 //!
-//! A step reads twice: [`CatchUp::plan`] measures the events, and [`Plan::read`] encodes them. In between, the caller
-//! acquires the memory.
+//! A step has two passes: [`CatchUp::plan`] measures the events, and [`CatchUpPlan::read`] encodes them. In between,
+//! the caller acquires the memory.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(crate) struct Behind {
     pub(crate) next: Revision,
 }
 
-/// The watchers of a stream that miss events.
+/// The unsynced watchers of a stream.
 pub struct CatchUp {
     pub(crate) behind: Vec<Behind>,
     pub(crate) limits: Limits,
@@ -32,19 +32,19 @@ pub struct CatchUp {
 /// A step whose size is known, and whose events are not in memory yet.
 pub struct Plan<'a> {
     view: &'a View,
-    /// The step, without its `told`.
+    /// The step, without its `deliveries`.
     step: Step,
     interested: Interested,
-    /// The first revision with an event that a watcher wants.
+    /// The first revision with an event that matches a watcher.
     first: Option<Revision>,
     bytes: usize,
 }
 
-/// The events that [`Plan::read`] has found.
+/// The events that [`CatchUpPlan::read`] has found.
 pub struct Step {
     /// Watchers whose next revision has been compacted.
     pub(crate) compacted: VecDeque<Behind>,
-    /// The oldest revision that is left.
+    /// The oldest revision that has not been compacted.
     pub(crate) compact_revision: Revision,
     /// The other watchers, each with its events.
     pub(crate) told: VecDeque<(Behind, Encoded)>,
@@ -64,12 +64,9 @@ impl Step {
 }
 
 impl CatchUp {
-    /// Chooses the next revisions for the watchers that are furthest behind, and for all others that miss these
-    /// revisions, too. Their events take at most `bytes_max`, unless they are of a single revision. It reads from disk,
-    /// so it belongs on a thread that may block.
-    ///
-    /// # Errors
-    /// When history cannot be read.
+    /// Chooses the next revisions for the watchers that are furthest behind, and for all others that also need these
+    /// revisions. Their events take at most `bytes_max`, unless they belong to a single revision. Reads from disk, so
+    /// it must run on a thread that may block.
     pub fn plan<'a>(&self, view: &'a View, bytes_max: usize) -> Result<Plan<'a>, Fault> {
         let revision = view.revision();
         let compact_revision = view.compact_revision().unwrap_or(Revision(0));
@@ -140,10 +137,8 @@ impl Plan<'_> {
         self.bytes
     }
 
-    /// Reads and encodes the events. Every buffer passes through `keep`, which can attach a permit to it.
-    ///
-    /// # Errors
-    /// When history cannot be read.
+    /// Reads and encodes the events. Every buffer passes through `attach_permit`, which can attach a memory permit to
+    /// it.
     pub fn read(self, keep: impl Fn(Bytes) -> Bytes) -> Result<Step, Fault> {
         let (mut encoder, mut recipients) = (Encoder::default(), Vec::new());
         let mut step = self.step;
@@ -179,7 +174,7 @@ fn history(
     }
 }
 
-/// Watchers by their keys.
+/// Watchers indexed by their key ranges.
 #[derive(Default)]
 struct Interested {
     index: KeyIndex,
@@ -204,7 +199,7 @@ impl Interested {
         interested
     }
 
-    /// Replaces `recipients` with the cohorts that want an event.
+    /// Replaces `recipients` with the cohorts that match an event.
     fn find(&self, event: &Event, recipients: &mut Vec<Recipient>) {
         recipients.clear();
         self.index.find(&event.pair.key_bytes(), |number| {

@@ -35,7 +35,7 @@ const SLICED_FROM_BYTES: usize = 4 << 10;
 /// The events of one response in order.
 #[derive(Debug, Clone, Default)]
 pub struct Encoded {
-    /// The events as fields of the response. No event spans two pieces.
+    /// The events as fields of the response. No event spans two chunks.
     pub pieces: Arc<[Bytes]>,
     /// The number of events.
     pub events: usize,
@@ -89,7 +89,7 @@ pub(crate) struct Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// Reads the previous pair from `view`, if that is requested and exists.
+    /// Reads the previous key-value pair from `view`, if it is requested and exists.
     pub(crate) fn read(event: &'a Event, previous: bool, view: &View) -> Result<Field<'a>, Fault> {
         let previous = if previous {
             view.previous(event)?
@@ -145,9 +145,9 @@ impl<'a> Field<'a> {
 /// Watchers that receive the same events.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Recipient {
-    /// Identifies them to the caller.
+    /// Identifies the group to the caller.
     pub(crate) number: usize,
-    /// Whether they want previous pairs.
+    /// Whether the watchers requested previous key-value pairs.
     pub(crate) previous: bool,
 }
 
@@ -223,7 +223,7 @@ impl Encoder {
         self.bytes
     }
 
-    /// The events of each recipient that has any, by its number. Every buffer passes through `keep`.
+    /// The events of each recipient that has any, by group ID. Every buffer passes through `keep`.
     pub(crate) fn finish(
         self,
         keep: impl Fn(Bytes) -> Bytes,

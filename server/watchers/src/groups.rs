@@ -1,5 +1,4 @@
-//! Groups the watchers with the same interest, whatever stream they belong to, so that an event is matched and
-//! encoded once for all of them.
+//! Groups watchers with the same filter across streams, so that an event is matched and encoded once for all of them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -35,7 +34,7 @@ pub(crate) enum Command {
     Mark(Revision, Mark),
 }
 
-/// Watchers with the same interest.
+/// Watchers with the same filter.
 struct Group {
     interest: Arc<Interest>,
     /// The watchers of each stream, by the revision at which they start; 0 for those that have started.
@@ -73,7 +72,8 @@ pub(crate) struct Groups {
     limits: Limits,
     /// Bytes of encoded events that queues or connections still hold.
     unsent: Arc<AtomicUsize>,
-    /// Who reads the queues that were filled. They are woken together, so that a connection with many streams runs once.
+    /// Wakers of the queues that were filled. They are woken together, so that a connection with many streams runs
+    /// once.
     readers: Vec<Waker>,
 }
 
@@ -93,8 +93,8 @@ impl Groups {
         }
     }
 
-    /// Executes commands that were sent when `revision` was the last one taken. Later revisions than those delivered
-    /// here had no stream.
+    /// Executes commands that were sent when `revision` was the last one taken. Any revisions between the last
+    /// delivered one and `revision` were published while no stream was open.
     pub(crate) fn execute(&mut self, revision: Revision, commands: Vec<(StreamId, Command)>) {
         self.revision = revision;
         for (stream, command) in commands {
@@ -186,7 +186,7 @@ impl Groups {
             Ok(Some(encoder)) => told.events += self.push(changed.revision, encoder),
             Ok(None) => self.defer_to_history(changed),
             Err(fault) => {
-                // The streams meet the same fault in history, and end with it.
+                // The streams hit the same error when they read history, and end with it.
                 told.fault = Some(fault);
                 self.defer_to_history(changed);
             }
@@ -254,7 +254,7 @@ impl Groups {
         }
     }
 
-    /// Wakes who has something to read since the last call.
+    /// Wakes the readers whose queues were filled since the last call.
     pub(crate) fn wake_readers(&mut self) {
         self.readers.drain(..).for_each(Waker::wake);
     }

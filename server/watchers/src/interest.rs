@@ -1,24 +1,24 @@
-//! What a watcher wants to know.
+//! The keys and event types that a watcher subscribes to.
 
 use mvcc::{Event, EventKind, KeyRange};
 
-/// The events that a watcher wants.
+/// Selects the events that a watcher receives.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Interest {
     /// The keys to watch, at least one.
     pub keys: KeyRange,
-    /// Whether it wants puts.
+    /// Whether to send puts.
     pub puts: bool,
-    /// Whether it wants deletions.
+    /// Whether to send deletions.
     pub deletes: bool,
-    /// Whether it wants the pair before each change.
+    /// Whether to include the previous key-value pair.
     pub previous: bool,
     /// Whether a response that is too large may be split.
     pub fragment: bool,
 }
 
 impl Interest {
-    /// Whether it wants an event of its keys.
+    /// Whether the event's type passes the filter. The key is not checked.
     pub(crate) fn wants(&self, event: &Event) -> bool {
         match event.kind {
             EventKind::Put => self.puts,

@@ -1,4 +1,4 @@
-//! Finds the interests that cover a key.
+//! Finds the watch filters that cover a key.
 
 use std::collections::HashMap;
 
@@ -7,12 +7,11 @@ use mvcc::KeyRange;
 use patricia_tree::PatriciaMap;
 use rb_interval_map::{Interval, IntervalMap};
 
-/// Numbers by the range of keys that they stand for. A search takes about the same time however many ranges there are
-/// for other keys.
+/// Maps key ranges to group IDs. Lookup time is nearly independent of the number of ranges that do not match.
 #[derive(Debug, Default)]
 pub(crate) struct KeyIndex {
     singles: HashMap<Bytes, Vec<usize>>,
-    /// What nearly all clients watch: the keys that begin with some bytes.
+    /// Prefix watches, which nearly all clients use.
     prefixes: PatriciaMap<Vec<usize>>,
     ranges: IntervalMap<Edge, Vec<usize>>,
 }
@@ -36,7 +35,7 @@ impl Edge {
 }
 
 impl KeyIndex {
-    /// Adds a number under a range, which must not be empty.
+    /// Adds an ID under a range, which must not be empty.
     pub(crate) fn insert(&mut self, keys: &KeyRange, number: usize) {
         if let KeyRange::Single(key) = keys {
             self.singles.entry(key.clone()).or_default().push(number);
@@ -51,7 +50,7 @@ impl KeyIndex {
         }
     }
 
-    /// Removes a number that was added under this range.
+    /// Removes an ID that was added under this range.
     pub(crate) fn remove(&mut self, keys: &KeyRange, number: usize) {
         let leave = |numbers: Option<&mut Vec<usize>>| {
             let numbers = numbers.expect("it was added");
@@ -74,7 +73,7 @@ impl KeyIndex {
         }
     }
 
-    /// Finds every number whose range contains `key`.
+    /// Finds every ID whose range contains `key`.
     pub(crate) fn find(&self, key: &Bytes, mut found: impl FnMut(usize)) {
         let singles = self.singles.get(key).into_iter();
         let of_key = singles.chain(self.prefixes.common_prefix_values(key));
@@ -88,12 +87,12 @@ impl KeyIndex {
     }
 }
 
-/// The bytes that all keys of a range begin with, if it has all keys that do.
+/// The prefix, if the range is exactly the set of keys with that prefix.
 fn prefix(keys: &KeyRange) -> Option<&Bytes> {
     let KeyRange::Range { from, to } = keys else {
         return None;
     };
-    // The end is the next sequence of bytes that does not begin so: `a/` ends at `a0`, and `a` followed by 255 at `b`.
+    // The range end is the first byte string without the prefix: `a/` ends at `a0`, and `a` followed by 255 at `b`.
     let (last, before) = to.split_last()?;
     let rest = from.strip_prefix(before)?;
     let (first, rest) = rest.split_first()?;

@@ -1,4 +1,4 @@
-//! What each watcher of a member is told, and when.
+//! Dispatches events to the watchers of a member.
 //!
 //! ```text
 //! changes ──publish──> Watchers ──deliver──> a queue per stream ──> Stream ──> Client
@@ -7,9 +7,9 @@
 //! ```
 //!
 //! [`Watchers`] finds the watchers of each event, encodes it once for all of them, and puts it into the queues of their
-//! streams. No step waits for a slower one after it: a full queue drops what comes next, and remembers the revision from
-//! which deliveries are missing. Its [`Stream`] then reads them from history ([`CatchUp`]) and joins again. So the cost of
-//! a slow client is bounded, and no event is lost or sent twice.
+//! streams. No stage blocks on a slower one: a full queue drops further deliveries and records the first missing
+//! revision. Its [`WatcherStream`] then reads them from history ([`CatchUp`]) and rejoins. So the cost of a slow client
+//! is bounded, and no event is lost or sent twice.
 //!
 //! The server runs this code in a thread and in the tasks of its connections; the simulation runs it step by step.
 

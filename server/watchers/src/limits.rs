@@ -1,15 +1,15 @@
-//! How much may wait for a watcher, and how much is read for it at once.
+//! Limits on queued events and on catch-up reads.
 
 /// The limits of a member's watchers.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Bytes of changes that may wait for their delivery. They exceed it only when very many streams get very many
-    /// events; the streams then read the rest from history. They also read a revision from history, under the limit
-    /// on response memory, if its encoded events are larger than this.
+    /// Bytes of changes awaiting delivery. Exceeded only when very many streams get very many events; the streams then
+    /// read the rest from history. They also read a revision from history, under the limit on response memory, if its
+    /// encoded events are larger than this.
     pub waiting_bytes: usize,
     /// Deliveries queued for one stream: how far a client may lag before it is fed from history.
     pub queued: usize,
-    /// Their bytes, although they are shared with other streams.
+    /// Bytes queued for one stream, including bytes shared with other streams.
     pub queued_bytes: usize,
     /// Bytes of new events that are queued or being sent, on all streams together. Beyond this, a stream may lag by only a
     /// few small events, and reads all others from history, under the limit on response memory.

@@ -9,15 +9,15 @@ use mvcc::Revision;
 use crate::event::Encoded;
 use crate::limits::Limits;
 
-/// What a stream may queue when [`Limits::unsent_bytes`] is reached.
+/// Bytes that a stream may queue once [`Limits::unsent_bytes`] is reached.
 const SHORT_BYTES_MAX: usize = 16 << 10;
 
-/// A task for a stream.
+/// An item in a stream's queue.
 #[derive(Debug)]
 pub enum Delivery {
     /// Events of one revision for some of its watchers.
     Events {
-        /// When they happened.
+        /// The revision of the events.
         revision: Revision,
         /// The events, the same for all of them.
         encoded: Encoded,
@@ -43,7 +43,7 @@ pub enum Mark {
     Tick,
 }
 
-/// The queue between those who deliver and a stream.
+/// The queue between the delivering thread and a stream.
 #[derive(Debug)]
 pub(crate) struct Queue {
     waiting: Mutex<Waiting>,
@@ -62,7 +62,7 @@ struct Waiting {
     is_suspended: bool,
     /// The revision of that delivery, until the stream has been notified.
     lost: Option<Revision>,
-    /// Wakes whoever has found it empty.
+    /// The waker of the reader that found the queue empty.
     reader: Option<Waker>,
 }
 
@@ -143,7 +143,7 @@ impl Queue {
         waiting.reader.take()
     }
 
-    /// Whether events of this size keep the queue short, or belong to a revision that it has begun.
+    /// Whether events of this size fit the low-memory limit, or belong to a partly queued revision.
     pub(crate) fn stays_short(&self, revision: Revision, bytes: usize) -> bool {
         let waiting = self.lock();
         waiting.begun == revision || waiting.bytes + bytes <= SHORT_BYTES_MAX

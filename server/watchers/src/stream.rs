@@ -13,19 +13,19 @@ use crate::interest::Interest;
 use crate::queue::{Delivery, Mark, Queue};
 use crate::watchers::Watchers;
 
-/// What a stream tells its client.
+/// Receives the responses that a stream sends to its client.
 pub trait Client {
-    /// The same events, to each of these watchers. It sends to the first, and takes further ids only while it is not
-    /// full.
+    /// Sends the same events to each of these watchers. Always sends to the first, and takes further IDs only while the
+    /// sink is not full.
     fn events(&mut self, events: Events<'_>, ids: impl Iterator<Item = i64>);
 
-    /// Whether further responses should wait.
+    /// Whether further responses should wait (backpressure).
     fn is_full(&self) -> bool;
 
     /// A watcher has received everything up to this revision; without an id, all of them have.
     fn progress(&mut self, id: Option<i64>, revision: Revision);
 
-    /// A watcher misses events that were compacted, and gets no more. This is the oldest revision that is left.
+    /// Events that a watcher needs were compacted, so it gets no more. `oldest` is the oldest remaining revision.
     fn compacted(&mut self, id: i64, oldest: Revision);
 }
 
@@ -40,13 +40,13 @@ pub struct Events<'a> {
     pub fragment: bool,
 }
 
-/// What a client asks for.
+/// The parameters of a watch create request.
 pub struct NewWatcher {
-    /// The events that it wants.
+    /// Selects the events to send.
     pub interest: Interest,
     /// Its first revision; 0 for the next one.
     pub start: Revision,
-    /// Whether it wants to hear of its progress while nothing happens.
+    /// Whether to send progress notifications while the watcher is idle.
     pub progress_notify: bool,
 }
 
@@ -56,8 +56,9 @@ pub struct Stopped;
 
 /// The watchers of one client.
 ///
-/// Whoever runs it passes on what [`Stream::poll_next`] returns, and reads history for it while [`Stream::behind`] is not 0.
-/// Both pause while it [has unsent responses](Stream::has_unsent).
+/// The caller passes the results of [`WatcherStream::poll_next`] to `deliver`, and reads history while
+/// [`WatcherStream::unsynced_count`] is not 0. Both pause while the stream [has unsent
+/// responses](WatcherStream::has_unsent).
 pub struct Stream {
     all: Arc<Watchers>,
     id: StreamId,
@@ -204,7 +205,7 @@ impl Stream {
         true
     }
 
-    /// Asks for a mark after everything up to `revision`.
+    /// Requests a progress mark after all events up to `revision`.
     pub fn mark(&self, revision: Revision, mark: Mark) {
         self.all.mark(self.id, revision, mark);
     }
@@ -220,7 +221,7 @@ impl Stream {
         self.queue.try_next()
     }
 
-    /// Tells the client about a delivery.
+    /// Sends a delivery to the client.
     ///
     /// # Errors
     /// When the member stops.
@@ -339,7 +340,7 @@ impl Stream {
         }
     }
 
-    /// What must be read from history next.
+    /// The next catch-up read from history.
     #[must_use]
     pub fn catch_up(&self) -> CatchUp {
         let behind = |(id, watcher): (&i64, &Watcher)| match watcher.phase {
@@ -356,7 +357,7 @@ impl Stream {
         }
     }
 
-    /// Tells the client what was read, and joins the watchers that are no longer behind.
+    /// Sends the events read from history, and joins the watchers that have caught up.
     ///
     /// # Panics
     /// If there are unsent responses.

@@ -153,7 +153,7 @@ impl Fixture {
     }
 }
 
-/// With a lock in common, this test would deadlock.
+/// With a shared lock, this test would deadlock.
 #[test]
 fn streams_do_not_wait_for_a_delivery() {
     let mut fixture = Fixture::new(Limits::default());

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
-/// Bytes that are part of a total until they are dropped.
+/// Bytes that count towards a shared total until they are dropped.
 pub(crate) struct Unsent {
     bytes: Bytes,
     total: Arc<AtomicUsize>,

@@ -1,4 +1,4 @@
-//! The watchers of a member, and the changes on their way to them.
+//! The watchers of a member, and the changes awaiting delivery.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,12 +14,12 @@ use crate::queue::{Mark, Queue};
 
 /// The size of an event in addition to its record.
 const EVENT_BYTES: usize = 64;
-/// Readers are woken after so many events. To wake one costs more than to deliver a few events, and what comes together
-/// is sent together.
+/// Readers are woken after this many events. A wakeup costs more than delivering a few events, and events that arrive
+/// together are sent in one batch.
 const WAKE_AFTER: usize = 256;
 
 /// The watchers of a member. One thread publishes changes, one delivers them, and any number of streams receive them.
-/// They meet only in the inbox and in the queues, whose locks are held for constant time.
+/// They share only the inbox and the queues, whose locks are held for constant time.
 pub struct Watchers {
     inbox: Mutex<Inbox>,
     /// Locked for a whole delivery, so only the delivering thread may take it. Streams send it a [`Command`].
@@ -46,7 +46,7 @@ struct Inbox {
     idle: Option<Waker>,
 }
 
-/// What is delivered next.
+/// The commands and changes taken from the inbox for the next delivery.
 pub struct Taken {
     /// The revision before these changes.
     after: Revision,
@@ -61,12 +61,12 @@ struct Batch {
     changes: Vec<Changed>,
 }
 
-/// What a delivery has come to.
+/// The result of a delivery.
 #[derive(Debug, Default)]
 pub struct Told {
     /// The events, counted once per watcher.
     pub events: usize,
-    /// Why the pair before some event could not be read. Its watchers read it from history.
+    /// The error from reading an event's previous key-value pair. Its watchers read the event from history.
     pub fault: Option<Fault>,
 }
 
@@ -109,7 +109,7 @@ impl Watchers {
         unlock_and_wake(inbox);
     }
 
-    /// Without a stream, nothing need be delivered: the next stream begins after `last`.
+    /// Skips delivery if no stream is open: the next stream starts after `last`.
     fn is_unheard(&self, last: Revision) -> bool {
         let mut inbox = self.lock_inbox();
         let is_unheard = inbox.streams == 0 && inbox.batches.is_empty() && inbox.lost.is_none();
@@ -128,8 +128,8 @@ impl Watchers {
         }
     }
 
-    /// Takes what has arrived since the last call, which must have been delivered. If there is nothing, `waker` is
-    /// woken when there is.
+    /// Drains the inbox. The result of the previous call must have been delivered. If the inbox is empty, registers
+    /// `waker` for the next arrival.
     pub fn take(&self, waker: &Waker) -> Option<Taken> {
         let mut inbox = self.lock_inbox();
         if inbox.commands.is_empty() && inbox.batches.is_empty() && inbox.lost.is_none() {
@@ -215,8 +215,8 @@ impl Watchers {
         send(inbox, stream, Command::Close);
     }
 
-    /// Has events from revision `from` on delivered to watcher `id` of a stream. Returns false if the delivery of some
-    /// of them has already begun: the watcher must first read those from history.
+    /// Subscribes watcher `id` of a stream to events from revision `from` on. Returns false if delivery of some of them
+    /// has already started: the watcher must first read those from history.
     pub(crate) fn join(
         &self,
         stream: StreamId,
@@ -313,7 +313,7 @@ mod tests {
         watchers.take(Waker::noop())
     }
 
-    /// A watcher that joins is told nothing twice, and misses nothing.
+    /// A watcher that joins receives no event twice, and misses none.
     #[test]
     fn a_stream_may_come_while_changes_for_the_last_one_are_delivered() {
         let (view, [second, third, fourth]) = changes();

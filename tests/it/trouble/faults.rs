@@ -23,7 +23,7 @@ const FAR: Quality = Quality {
     is_cut: false,
 };
 
-/// A fault of a member, or work of an operator.
+/// A member failure or an operator action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     /// The process is killed.
@@ -51,7 +51,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    /// Faults of single members, without work of an operator.
+    /// Failures of single members, without operator actions.
     pub(super) const PLAIN: [Fault; 6] = [
         Fault::Kill,
         Fault::Kill,
@@ -70,7 +70,7 @@ impl Fault {
     }
 }
 
-/// A cluster with faults.
+/// Injects faults into the cluster that it owns.
 pub(super) struct Site<'n> {
     cluster: Cluster,
     surroundings: Surroundings<'n>,
@@ -107,7 +107,7 @@ impl<'n> Site<'n> {
         self.happens(fault).await
     }
 
-    /// Like [`Site::go_wrong`], with a given fault.
+    /// Like [`FaultInjector::inject_random`], with a given fault.
     pub(super) async fn happens(&mut self, fault: Fault) -> usize {
         let victim = self.victim().await;
         let faults = match fault.is_work_of_an_operator() {
@@ -216,7 +216,7 @@ impl<'n> Site<'n> {
         quality
     }
 
-    /// Does the work of an operator while clients continue.
+    /// Executes an operator action while clients continue.
     async fn work(&mut self, fault: Fault, victim: usize) {
         match fault {
             Fault::Replace => self.cluster.replace(victim, self.surroundings).await,

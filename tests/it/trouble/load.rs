@@ -1,4 +1,4 @@
-//! The load: users that call the cluster during all faults.
+//! The workload: clients that keep sending requests during all faults.
 
 use std::collections::HashMap;
 use std::sync::Arc;

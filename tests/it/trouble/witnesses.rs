@@ -42,7 +42,7 @@ pub(super) struct Witness {
 }
 
 impl Witness {
-    /// The first witness sees all changes.
+    /// Creates all checkers. The first one sees all changes.
     pub(super) fn all(urls: &[String], token: &str, seed: u64, start: Instant) -> Vec<Witness> {
         let clients: Vec<Client> = urls.iter().map(|url| Client::new(url)).collect();
         let compacted = Arc::new(AtomicI64::new(0));
@@ -170,9 +170,6 @@ impl Witness {
     }
 
     /// Checks the received events.
-    ///
-    /// # Errors
-    /// If they differ from the history.
     pub(super) fn check(&self, history: &History<'_>, compacted: i64) -> Result<(), String> {
         history.check_watched(&self.parts, &self.keys, self.asks_before, compacted)
     }

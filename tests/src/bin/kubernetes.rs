@@ -4,7 +4,8 @@
 //!     make test-kubernetes
 //!     make bench-kubernetes
 //!
-//! With `--compare` nothing fails: the same writes go to holdfast and to etcd in turn, and it prints what each needed.
+//! With `--compare` no faults are injected: the same writes go to holdfast and to etcd in turn, and their CPU times are
+//! printed.
 //!
 //! `tests/tools/build-kubernetes` builds kube-apiserver and `tests/kubernetes/load.go`, which writes the objects and
 //! checks that nothing was lost and that each event was seen once.
@@ -40,10 +41,10 @@ struct Options {
     /// How long objects are written in each cluster
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Random choices
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Print the processor time that holdfast and etcd need for the same writes, so many times in turn
+    /// Print the CPU time that holdfast and etcd need for the same writes, over this many rounds
     #[arg(long, value_name = "ROUNDS")]
     compare: Option<usize>,
 }
@@ -118,7 +119,7 @@ async fn compare(release: &str, rounds: usize, options: &Options) {
     println!("kube-apiserver {release}: processor time of the store for each write of an object");
     for round in 0..rounds {
         let mut products = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
-        // What else the machine does should not always hit the same one.
+        // Alternate the order, so that background load does not always affect the same product.
         products.rotate_left(round % 2);
         for product in products {
             let member = Member::start(product).await;
@@ -203,12 +204,12 @@ fn start_server(programs: &Path, folder: &Path, etcd: &str, port: u16) -> Child 
     let log = File::create(folder.join("log")).expect("a log");
     let flags = [
         ("etcd-servers", etcd.to_owned()),
-        // Whatever is older than two of these is compacted.
+        // Revisions older than two intervals are compacted.
         ("etcd-compaction-interval", "5s".to_owned()),
         ("secure-port", port.to_string()),
         ("bind-address", "127.0.0.1".to_owned()),
         ("advertise-address", "127.0.0.1".to_owned()),
-        // It would refuse that address.
+        // The default reconciler rejects a loopback address.
         ("endpoint-reconciler-type", "none".to_owned()),
         ("cert-dir", path("certificates")),
         ("token-auth-file", path("tokens")),
@@ -235,11 +236,11 @@ fn free_port() -> u16 {
     listener.local_addr().expect("an address").port()
 }
 
-/// A process that ends with this value.
+/// A child process that is killed on drop.
 struct Ended(Child);
 
 impl Ended {
-    /// Waits for its end, and returns what it has printed.
+    /// Waits until it exits, and returns its standard output.
     fn output(mut self) -> Vec<u8> {
         let mut printed = Vec::new();
         let mut output = self.0.stdout.take().expect("a pipe");
@@ -252,7 +253,7 @@ impl Ended {
 
 impl Drop for Ended {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

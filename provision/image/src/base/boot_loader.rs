@@ -1,6 +1,5 @@
-//! GRUB. For BIOS, `grub-mkimage` puts it together; `grub-install` would want loop devices. For UEFI,
-//! it is Debian's, signed for Secure Boot: the firmware starts the shim, which starts GRUB, which
-//! starts Debian's signed kernel.
+//! GRUB. For BIOS it is built with `grub-mkimage`, because `grub-install` needs loop devices. For UEFI it is Debian's
+//! build, signed for Secure Boot: the firmware starts the shim, which starts GRUB, which starts Debian's signed kernel.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,15 +11,15 @@ use super::layout::{SECTOR_BYTES, Span};
 
 /// Boot code that fits before the MBR's disk signature and partition entries.
 pub(super) const BOOT_CODE_BYTES: usize = 440;
-/// Where `boot.img` keeps the sector of the core image (LE64).
+/// Offset in `boot.img` of the core image's sector number (LE64).
 const CORE_SECTOR_FIELD: usize = 0x5c;
 /// Where `boot.img` jumps over a workaround for broken BIOSes; two no-ops let it use the drive it
 /// was booted from.
 const DRIVE_CHECK_FIELD: usize = 0x66;
-/// Where the core image's first sector keeps the sector of the rest (LE64).
+/// Offset in the core image's first sector of the sector number of the remainder (LE64).
 const REST_SECTOR_FIELD: usize = 0x1f4;
 
-/// Where the packages of the signed programs lie in the tree until the disk is made.
+/// Staging directory in the tree for the signed EFI binaries, until the disk is assembled.
 const SIGNED_FOLDER: &str = "boot/signed";
 
 const MODULES: [&str; 15] = [
@@ -41,18 +40,18 @@ const MODULES: [&str; 15] = [
     "minicmd",
 ];
 
-/// Finds the root file system by its label and goes on with the configuration in it, which can
-/// change with no new boot loader.
+/// Finds the root file system by label and loads the configuration from it, which can thus change without rebuilding
+/// the boot loader.
 const EMBEDDED_CONFIGURATION: &str =
     "search --no-floppy --label root --set=root\nconfigfile ($root)/boot/grub/grub.cfg\n";
 
-/// What the BIOS loads.
+/// The two stages of the BIOS boot loader.
 pub(super) struct BiosLoader {
     pub(super) boot_code: [u8; BOOT_CODE_BYTES],
     pub(super) core: Vec<u8>,
 }
 
-/// Makes the two parts that a BIOS loads, patched for their places on the disk.
+/// Builds both BIOS stages, patched with their positions on the disk.
 pub(super) fn bios(work: &Path, place: Span) -> Result<BiosLoader, ImageError> {
     let boot_image = Path::new("/usr/lib/grub/i386-pc/boot.img");
     let core_image = work.join("core.img");
@@ -63,8 +62,8 @@ pub(super) fn bios(work: &Path, place: Span) -> Result<BiosLoader, ImageError> {
         .map_err(|message| ImageError::description(boot_image.display().to_string(), message))
 }
 
-/// Commands of a shell that put the signed programs into the tree `$1`, as mmdebstrap runs them. Of the
-/// packages only these files are wanted: their scripts would look for a boot loader to install.
+/// An mmdebstrap hook that extracts the signed EFI binaries into the tree `$1`. The packages are not installed, because
+/// their scripts would try to install a boot loader.
 pub(super) fn fetch_signed() -> String {
     let grub = format!("grub-efi-{}-signed", Architecture::HOST.debian());
     format!(
@@ -74,7 +73,7 @@ pub(super) fn fetch_signed() -> String {
     )
 }
 
-/// Takes the files of the EFI system partition out of the tree: where each belongs, and where it is.
+/// Moves the files of the EFI system partition out of the tree. Returns (target, source) pairs.
 pub(super) fn uefi(tree: &Path, work: &Path) -> Result<Vec<(String, PathBuf)>, ImageError> {
     let signed = work.join("signed");
     let folder = tree.join(SIGNED_FOLDER);
@@ -84,7 +83,7 @@ pub(super) fn uefi(tree: &Path, work: &Path) -> Result<Vec<(String, PathBuf)>, I
     let (name, grub) = (Architecture::HOST.uefi(), Architecture::HOST.grub_uefi());
     let program = |path: String| signed.join("usr/lib").join(path);
     Ok(vec![
-        // What firmware starts from a disk that it knows nothing about.
+        // The fallback path that firmware boots when it has no boot entry for the disk.
         (
             format!("EFI/BOOT/BOOT{}.EFI", name.to_uppercase()),
             program(format!("shim/shim{name}.efi.signed")),

@@ -9,21 +9,21 @@ use super::super::remove::remove;
 use super::super::tool::Tool;
 use super::{disk, tree};
 
-/// Raised when the way of assembling a disk changes.
+/// Increment when the disk assembly changes.
 const RECIPE_VERSION: &str = "3";
 
-/// What a base build leaves in its folder.
+/// The output files of a base build.
 pub(in super::super) struct BaseFiles {
     /// Bootable disk, qcow2.
     pub(in super::super) disk: PathBuf,
-    /// The kernel alone, for the probe of KVM.
+    /// The kernel alone, for the KVM probe.
     pub(in super::super) kernel: PathBuf,
-    /// Digest of what the disk was made of.
+    /// Digest of the disk's inputs.
     pub(in super::super) stamp: PathBuf,
 }
 
 impl BaseFiles {
-    /// Names in the folder for a system.
+    /// The output paths for `system` in `dir`.
     pub(in super::super) fn of(system: &System, folder: &Path) -> Self {
         let named = |ending: &str| folder.join(format!("{}-base.{ending}", system.name));
         Self {
@@ -34,10 +34,9 @@ impl BaseFiles {
     }
 }
 
-/// Makes the base disk in `folder`, or finds it made of the same parts. Trees are cached in
-/// `cache`.
+/// Builds the base disk in `dir`, unless its inputs are unchanged. Trees are cached in `cache`.
 ///
-/// Owners inside the image are right only for root, so this asks sudo when it is somebody else.
+/// Only root can set the file owners inside the image, so other users re-execute through sudo.
 pub(in super::super) fn build(
     system: &System,
     folder: &Path,
@@ -90,7 +89,7 @@ fn assemble(
     fs::copy(&kernel, &files.kernel).map_err(file("copy", &kernel))?;
     let made = work.join("disk.qcow2");
     disk::assemble(&root, system.disk_bytes, &work, &made)?;
-    // It tells of the disk that was there.
+    // The stamp describes the previous disk.
     remove(&files.stamp)?;
     fs::rename(&made, &files.disk).map_err(file("rename", &made))?;
     remove(&work)
@@ -121,7 +120,7 @@ fn build_by_sudo(system: &System, folder: &Path, cache: &Path) -> Result<(), Ima
     })
 }
 
-/// Gives the files to whoever called sudo.
+/// Changes the files' owner to the user who ran sudo.
 fn hand_over(folder: &Path, cache: &Path) -> Result<(), ImageError> {
     let number = |name: &str| {
         std::env::var(name)

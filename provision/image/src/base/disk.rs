@@ -11,10 +11,10 @@ use super::super::tool::Tool;
 use super::boot_loader::{self, BiosLoader};
 use super::layout::Layout;
 
-/// Copied at a time; a run of zeros of this length becomes a hole.
+/// Copy granularity; an all-zero chunk becomes a hole.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Makes a qcow2 disk of a tree. `work` takes the intermediate files and needs room for the tree.
+/// Builds a qcow2 disk from a tree. `work` holds the intermediate files and needs space for the tree.
 pub(super) fn assemble(
     tree: &Path,
     disk_bytes: u64,
@@ -34,7 +34,7 @@ pub(super) fn assemble(
         .input(layout.sfdisk_script())
         .run()?;
     copy_sparse(&esp, &disk, &raw, layout.esp.offset_bytes())?;
-    // Without a BIOS its partition stays empty, so that all disks are laid out alike.
+    // Without a BIOS the partition stays empty, so that all disks have the same layout.
     if Architecture::HOST.has_bios() {
         let BiosLoader { boot_code, core } = boot_loader::bios(work, layout.bios_boot)?;
         disk.write_all_at(&boot_code, 0)
@@ -52,8 +52,8 @@ pub(super) fn assemble(
     Ok(())
 }
 
-/// Makes the root file system in its place on the disk. Journal and inode tables are written now,
-/// so that no kernel thread does it while the server starts.
+/// Creates the root file system at its offset in the disk. Journal and inode tables are initialised now, so that no
+/// kernel thread does it while the server starts.
 fn make_root(tree: &Path, layout: &Layout, disk: &Path) -> Result<(), ImageError> {
     let offset = layout.root.offset_bytes();
     Tool::new("mke2fs")
@@ -100,8 +100,7 @@ fn sparse_file(path: &Path, bytes: u64) -> Result<File, ImageError> {
     Ok(made)
 }
 
-/// Copies a part to its place and leaves holes where it has only zeros. The target must be zero
-/// there.
+/// Copies a partition image to `offset`, leaving holes for all-zero chunks. The target range must be zeroed.
 fn copy_sparse(part: &Path, disk: &File, disk_path: &Path, offset: u64) -> Result<(), ImageError> {
     let mut source = File::open(part).map_err(file("open", part))?;
     let mut chunk = vec![0; CHUNK_BYTES];

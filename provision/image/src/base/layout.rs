@@ -1,4 +1,4 @@
-//! Where the partitions lie.
+//! The partition layout.
 //!
 //! ```text
 //! sector 0          protective MBR with GRUB's boot code
@@ -9,25 +9,24 @@
 //!        last 33    backup GPT
 //! ```
 //!
-//! The BIOS boot partition could start at sector 34, right after the table. But systemd-repart
-//! (seen with 252) rounds the first usable sector up to 4 KiB, overlooks a partition that starts
-//! before that, takes its place for a gap and discards it: the guest's first boot grows its root
-//! partition and erases its boot loader.
+//! The BIOS boot partition could start at sector 34, right after the table. But systemd-repart (seen with 252) rounds
+//! the first usable sector up to 4 KiB, overlooks a partition that starts before that, treats it as free space and
+//! discards it: the guest's first boot grows its root partition and erases its boot loader.
 
 use std::fmt::Write;
 
-/// Bytes of a sector, as the partition table counts.
+/// The sector size that the partition table uses.
 pub(in super::super) const SECTOR_BYTES: u64 = 512;
 /// Partitions start at whole MiB, so that no page of a flash disk is shared.
 const ALIGNMENT_SECTORS: u64 = 2048;
 /// GRUB's core image has a few hundred sectors.
 const BIOS_BOOT_SECTORS: u64 = ALIGNMENT_SECTORS;
-/// FAT32 needs at least 33 MiB; the boot loader takes a quarter of one.
+/// FAT32 needs at least 33 MiB; the boot loader takes a quarter of a MiB.
 const ESP_SECTORS: u64 = 64 * ALIGNMENT_SECTORS;
 /// Header and entries of the backup table at the end.
 const BACKUP_TABLE_SECTORS: u64 = 33;
 
-/// Sectors from `start` on.
+/// A range of `count` sectors from `start`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(in super::super) struct Span {
     pub(in super::super) start: u64,
@@ -35,7 +34,6 @@ pub(in super::super) struct Span {
 }
 
 impl Span {
-    /// Bytes before it on the disk.
     pub(in super::super) fn offset_bytes(self) -> u64 {
         self.start * SECTOR_BYTES
     }
@@ -59,7 +57,7 @@ pub(in super::super) struct Layout {
 }
 
 impl Layout {
-    /// Partitions of a disk of that many bytes, at least a GiB.
+    /// The layout of a disk of `disk_bytes`, which must be at least 1 GiB.
     pub(in super::super) fn of_disk(disk_bytes: u64) -> Self {
         let total = disk_bytes / SECTOR_BYTES;
         let bios_boot = Span {
@@ -87,8 +85,7 @@ impl Layout {
         }
     }
 
-    /// What `sfdisk` reads. Types are written as GUIDs, because its short names differ between
-    /// versions.
+    /// The input for `sfdisk`. Types are written as GUIDs, because its short names differ between versions.
     pub(super) fn sfdisk_script(&self) -> String {
         let mut script = String::from("label: gpt\nunit: sectors\n");
         for (span, kind, name) in [

@@ -1,5 +1,4 @@
-//! The base system: a bootable disk with Debian and nothing of ours, made without loop devices or a
-//! running guest.
+//! The base system: a bootable Debian disk without Holdfast, built without loop devices or a running guest.
 
 mod boot_loader;
 mod build;

@@ -1,6 +1,5 @@
-//! Where packages come from while the base system is made: the host's own mirror where it has one
-//! for the suite, else Debian's. The image itself always names Debian's
-//! (`files/etc/apt/sources.list.d`).
+//! The apt sources for building the base system: the host's mirror if it has one for the suite, otherwise Debian's. The
+//! image itself always uses Debian's (`files/etc/apt/sources.list.d`).
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +15,7 @@ const DEBIAN_SECURITY_MIRROR: &str = "http://deb.debian.org/debian-security";
 pub(super) struct Sources {
     mirror: String,
     security_mirror: String,
-    /// Settings of the host's apt without which its mirror cannot be reached.
+    /// The host's apt settings that are needed to reach its mirror.
     pub(super) apt_options: Vec<String>,
 }
 
@@ -30,7 +29,7 @@ impl Sources {
         }
         files.sort();
         for path in files {
-            // What cannot be read names no mirror; Debian's own remains.
+            // Unreadable files are ignored; Debian's mirror is the fallback.
             let text = fs::read_to_string(&path).unwrap_or_default();
             match path.extension().and_then(|extension| extension.to_str()) {
                 Some("sources") => entries.extend(deb822_entries(&text)),
@@ -65,7 +64,7 @@ impl Sources {
         ]
     }
 
-    /// Host name of the mirror, for people.
+    /// Host name of the mirror, for display.
     pub(super) fn host(&self) -> &str {
         self.mirror.split('/').nth(2).unwrap_or(&self.mirror)
     }
@@ -134,7 +133,7 @@ fn trimmed(uri: &str) -> String {
     uri.trim_end_matches('/').to_owned()
 }
 
-/// Proxies and the checks of a mirror's age, out of `apt-config dump`.
+/// Extracts the proxy and mirror validity settings from `apt-config dump`.
 fn needed_options(dump: &str) -> Vec<String> {
     let needed = |line: &&str| {
         let Some(key) = line.split_whitespace().next() else {

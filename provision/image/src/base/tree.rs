@@ -1,5 +1,5 @@
-//! The base system as a tree of files: Debian's packages, kept as a tar file, and the image's own
-//! files over them.
+//! The root file system tree of the base system: Debian's packages, cached as a tar file, overlaid with the image's own
+//! files.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -18,18 +18,17 @@ use ground::clock;
 
 /// From the package debian-archive-keyring.
 const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
-/// Ten times what it takes on a quiet host.
+/// Ten times the duration on an idle host.
 const INSTALL_LIMIT: Duration = Duration::from_secs(600);
 /// Cached trees that are kept; older ones are removed.
 const CACHED_TREES_MAX: usize = 3;
-/// Part of the cache's key: raised when the way of making a tree changes.
+/// Part of the cache key: increment when the way the tree is built changes.
 const RECIPE_VERSION: &str = "3";
-/// The date (that of Debian 12's release) for whatever writes today's into files: the initial RAM
-/// disk, passwords' ages. Made on another day, the tree is the same.
+/// A fixed date (Debian 12's release) for tools that write timestamps into files (initramfs, password ages), so that
+/// the tree is reproducible.
 const SOURCE_DATE_EPOCH: &str = "1686355200";
 
-/// A tar file of the installed packages, from the cache when there is one of today with the same
-/// inputs.
+/// Returns a tar file of the installed packages. Reuses a cached one that was built today from the same inputs.
 pub(super) fn packages(system: &System, cache: &Path) -> Result<PathBuf, ImageError> {
     let sources = Sources::of_host(&system.suite)?;
     let tar = cache.join(format!("tree-{}.tar", &key(system, &sources)?[..16]));
@@ -56,7 +55,7 @@ pub(super) fn packages(system: &System, cache: &Path) -> Result<PathBuf, ImageEr
     Ok(tar)
 }
 
-/// Unpacks the packages and lays the image's files over them.
+/// Unpacks the packages and applies the image's overlay.
 pub(super) fn unpack(system: &System, tar: &Path, tree: &Path) -> Result<(), ImageError> {
     fs::create_dir_all(tree).map_err(file("create", tree))?;
     Tool::new("tar")
@@ -109,8 +108,8 @@ fn installer(system: &System, sources: &Sources, output: &Path) -> Tool {
         .arg("--hook-dir=/usr/share/mmdebstrap/hooks/eatmydata")
         .arg("--aptopt=APT::Install-Recommends \"false\"")
         .arg("--aptopt=Acquire::Languages \"none\"");
-    // Ubuntu has Debian's keys, but does not trust them for its own packages. The file takes the place of this one,
-    // in which people kept keys of their own; those in trusted.gpg.d count beside it.
+    // Ubuntu ships Debian's keys but does not trust them. `--keyring` replaces /etc/apt/trusted.gpg, which may hold
+    // custom keys; those in trusted.gpg.d still apply.
     if Path::new(DEBIAN_KEYS).exists() && !Path::new("/etc/apt/trusted.gpg").exists() {
         tool = tool.arg(format!("--keyring={DEBIAN_KEYS}"));
     }
@@ -149,7 +148,7 @@ fn lay_over(system: &System, tree: &Path) -> Result<(), ImageError> {
     for (target, overlay) in system.overlay()? {
         let path = tree.join(&target);
         make_folders(tree, &target)?;
-        // A packaged link must not lead the write astray.
+        // Do not write through a symlink installed by a package.
         if path.is_symlink() {
             fs::remove_file(&path).map_err(file("remove", &path))?;
         }
@@ -195,10 +194,10 @@ fn settle_units(system: &System, tree: &Path) -> Result<(), ImageError> {
     Ok(())
 }
 
-/// Takes out what belongs to the host that made the tree.
+/// Removes files specific to the build host.
 fn clean(tree: &Path) -> Result<(), ImageError> {
-    // Empty, not missing: a missing one means "first boot", and presets would undo what was
-    // settled.
+    // Empty, not missing: a missing machine-id means "first boot", and presets would override the configured unit
+    // states.
     let machine_id = tree.join("etc/machine-id");
     fs::write(&machine_id, "").map_err(file("write", &machine_id))?;
     let resolver = tree.join("etc/resolv.conf");

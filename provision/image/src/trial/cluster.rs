@@ -1,6 +1,6 @@
-//! Guests of an image on a network of their own: what only a machine with firmware and disks can show of an image for
-//! clusters. Each way in which a host can be told who it is makes a member; one loses its disk for a while, then all but
-//! its disk. What hosts of a cluster do besides is tried in containers, which are many times faster.
+//! Boots a cluster of guests on a private network, to test the parts of a cluster image that need real firmware and
+//! disks. Each way of passing a host its identity configures one member. One member loses its data disk temporarily,
+//! then is rebuilt from that disk alone. All other cluster behaviour is tested in containers, which are much faster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,42 +18,42 @@ use ground::clock;
 use ground::paths;
 
 const PART: &str = "cluster";
-/// As many hosts as a description may ask for.
+/// Enough names for the largest cluster that a description allows.
 const NAMES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
-/// What the console of a host says that nobody has told who it is.
+/// Console message of an unconfigured host.
 const UNCONFIGURED: &str = "This host has no configuration yet";
 const KEY: &str = "image-trial/cluster";
 const DATA_DISK_BYTES: u64 = 4 << 30;
-/// The same disk, made larger while its host was off.
+/// The size of the data disk after it is enlarged while its host is off.
 const GROWN_DISK_BYTES: u64 = 5 << 30;
 const SEED_BYTES: u64 = 4 << 20;
-/// Of a card that the guest does not have.
+/// Network configuration for an interface that the guest does not have.
 const OTHER_NETWORK: &str = "version: 2\nethernets:\n  id0:\n    match: {macaddress: '52:54:00:99:99:99'}\n    addresses: [192.0.2.7/24]\n";
-/// Between two looks at a cluster whose members share a few processors.
+/// Long, because the members share a few CPUs.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What all guests have in common.
+/// Settings shared by all guests.
 struct Ground {
     port: u16,
     kernel: PathBuf,
     configuration: String,
-    /// On which the second guest has its data.
+    /// The data disk of the second guest.
     data: PathBuf,
 }
 
-/// Which way a guest learns who it is.
+/// How a guest receives its identity.
 enum Told {
-    /// Nobody says anything before somebody logs in.
+    /// The guest boots unconfigured and is configured over SSH.
     Nothing,
-    /// Its hypervisor has a file with the configuration and a string with the token for it, and the kernel's command
-    /// line its name.
+    /// The hypervisor passes the configuration as a file and the token as a string; the name is on the kernel command
+    /// line.
     Firmware { token: String },
     /// A disk called `cidata` is attached.
     Seed { token: String },
 }
 
 impl Trial<'_> {
-    /// A step without which the next ones make no sense.
+    /// Runs a step that all later steps depend on.
     fn step<T>(
         &mut self,
         name: &str,
@@ -75,7 +75,7 @@ impl Trial<'_> {
         }
     }
 
-    /// All of it, up to the first thing that fails.
+    /// Runs the cluster test; stops at the first failed step.
     pub(super) fn of_cluster(&mut self) -> Option<()> {
         let ground = self.ground()?;
         let first = self.without_identity(&ground)?;
@@ -100,7 +100,7 @@ impl Trial<'_> {
             drop(member);
             let more = plan.disks.iter().map(|disk| &disk.file);
             for disk in more.chain([&plan.disk]) {
-                // The logs stay; disks were only for this.
+                // Keep the logs, but not the temporary disks.
                 let _ = fs::remove_file(disk);
             }
         }
@@ -137,7 +137,7 @@ impl Trial<'_> {
         })
     }
 
-    /// The first guest boots by its own boot loader, and nobody has told it anything.
+    /// Boots the first guest with its own boot loader and no configuration.
     fn without_identity(&mut self, ground: &Ground) -> Option<Started> {
         let started = self.start_member(ground, 0, Told::Nothing);
         let mut started = self.started(PART, started)?;
@@ -277,7 +277,7 @@ impl Trial<'_> {
         }
         let root = self.fresh_disk(name)?;
         self.boot(name, root, firmware, |plan| {
-            // Guests that are emulated wait for each other's processors otherwise.
+            // With more, the CPUs of emulated guests stall waiting for each other.
             plan.processors = 1;
             plan.network = Some(PrivateNetwork {
                 port: ground.port,
@@ -289,7 +289,7 @@ impl Trial<'_> {
         })
     }
 
-    /// Waits until all answer, with the certificates of the first.
+    /// Waits until all members respond, using the first member's client certificate.
     fn serving(&mut self, members: &mut [Started]) -> Option<()> {
         let folder = self.work.join("certificates");
         let first = members[0].guest.clone();
@@ -306,7 +306,7 @@ impl Trial<'_> {
         self.first_boot_ends(&mut members[1])
     }
 
-    /// A member answers before its host has noted that it is one, and until then `provision` is busy there.
+    /// A member serves before its host has recorded the membership; until then `provision` is still running there.
     fn first_boot_ends(&mut self, member: &mut Started) -> Option<()> {
         let limit = self.accelerator.boot_limit() * 2;
         let guest = member.guest.clone();
@@ -348,7 +348,7 @@ impl Trial<'_> {
         })
     }
 
-    /// Its disk is pulled out and put back while the guest runs.
+    /// Detaches and reattaches the data disk while the guest runs.
     fn without_its_disk(&mut self, member: &mut Started) -> Option<()> {
         const PULL: &str = "set -e
             systemctl stop holdfast var-lib-holdfast.mount
@@ -386,7 +386,7 @@ impl Trial<'_> {
         })
     }
 
-    /// The host is gone, its disk is not: the member goes on as the one that it was.
+    /// Rebuilds a host from its data disk alone; the member must keep its identity.
     fn made_anew_around_its_data(
         &mut self,
         ground: &Ground,
@@ -397,7 +397,7 @@ impl Trial<'_> {
         let limit = self.accelerator.boot_limit();
         let id = self.step("a host loses all but its data disk", || {
             let id = lost.client.member()?;
-            // Its power is cut.
+            // Simulates a power failure.
             drop(lost);
             let grown = fs::File::options().write(true).open(&ground.data);
             grown
@@ -434,7 +434,7 @@ impl Trial<'_> {
                 let found = guest.run(&size)?.text();
                 let numbers: Vec<u64> = found.split(' ').filter_map(|n| n.parse().ok()).collect();
                 match numbers[..] {
-                    // Its own tables take some of it.
+                    // File system metadata takes some of the space.
                     [blocks, size] if blocks * size > (DATA_DISK_BYTES + GROWN_DISK_BYTES) / 2 => {
                         Ok(((), found))
                     }
@@ -450,7 +450,7 @@ impl Trial<'_> {
     }
 }
 
-/// What a client of the cluster needs, from one of its hosts.
+/// Copies the client's certificates and key from a host.
 fn take_certificates(guest: &Guest, folder: &Path) -> Result<(), ImageError> {
     fs::create_dir_all(folder).map_err(file("create", folder))?;
     for name in ["ca.crt", "client.crt", "client.key"] {
@@ -465,7 +465,7 @@ fn address(index: usize) -> String {
     format!("10.77.0.{}", 11 + index)
 }
 
-/// The same for every host of the cluster.
+/// The configuration shared by all hosts of the cluster.
 fn configuration(members: usize) -> String {
     let members: String = (0..members)
         .map(|index| {
@@ -476,7 +476,7 @@ fn configuration(members: usize) -> String {
             )
         })
         .collect();
-    // The checks of a production host measure this one's neighbours, and nobody has to settle.
+    // The production checks would only measure the load of neighbouring guests, and no settling time is needed.
     format!(
         "profile = \"dev\"\n[defrag]\nsettle = \"1s\"\n\
          [cluster]\nmode = \"static\"\nmembers = [\n{members}]\n"
@@ -491,7 +491,7 @@ fn write(guest: &Guest, path: &str, text: &str) -> Result<(), ImageError> {
         .map(drop)
 }
 
-/// A disk as tools for virtual machines make it, but for its FAT: ISO images need one more program.
+/// Creates a NoCloud seed disk. It uses FAT, because an ISO image would need another tool.
 fn make_seed(seed: &Path, files: &[(&str, &str)]) -> Result<(), ImageError> {
     fs::File::create(seed)
         .and_then(|file| file.set_len(SEED_BYTES))

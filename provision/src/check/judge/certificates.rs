@@ -96,7 +96,7 @@ fn days(spec: &Spec) -> i64 {
     i64::try_from(seconds).unwrap_or(i64::MAX) / DAY
 }
 
-/// The trouble with a valid certificate that expires soon.
+/// The verdict for a valid certificate that expires soon.
 fn ends_soon(spec: &Spec, row: &Row, now: i64) -> Option<(Verdict, String)> {
     let leaf = row.leaf.as_ref()?;
     let left = leaf.not_after.saturating_sub(now);
@@ -198,7 +198,7 @@ mod tests {
     use crate::pki::{self, Folder, Keeper, Trouble};
     use crate::spec::{Profile, parse};
 
-    /// The time of the good host.
+    /// The clock of the test host.
     const NOW: u64 = 1_800_000_000;
     const OWN: &str = "[tls]\nmode = \"cluster-ca\"\n";
     const FILES: &str = "[tls]\nmode = \"files\"\n";

@@ -98,7 +98,7 @@ fn waive(finding: &mut Finding, spec: &Spec, now: u64) {
     let answers = spec.skipped_checks.iter();
     let mut answers = answers.filter(|skip| bad && skip.id == finding.id);
     let holds = |until: Option<&Day>| until.is_none_or(|until| !until.is_over(now));
-    // The last one counts: the command line overrides the configuration.
+    // The last entry wins: the command line overrides the configuration.
     let Some(skip) = answers.next_back() else {
         weaken(finding, spec);
         return;
@@ -134,7 +134,7 @@ fn unknown(id: CheckId, threshold: &str, why: &str) -> Finding {
 /// The storage of a path, or why it is unknown.
 type Placed = Result<Place, String>;
 
-/// If the log has its own folder there are two places, and the worse one counts.
+/// If the log has its own directory, evaluates both locations and returns the worse finding.
 fn worse_place(measured: &Measurements, judge: impl Fn(&Placed) -> Finding) -> Finding {
     let rank = |finding: &Finding| match finding.verdict {
         Verdict::Ok | Verdict::Skip => 0,
@@ -992,7 +992,7 @@ pub(in crate::check) mod tests {
         });
         let stricter = "[preflight]\nfsync_p99_warn = \"1ms\"\nfsync_p99_fail = \"5ms\"\n";
         check_with(stricter, Profile::Prod, id, Verdict::Fail, with([6, 6, 6]));
-        // A sync that takes no time is not a sync.
+        // An instant sync suggests a volatile write cache.
         check(id, Verdict::Warn, with([0, 0, 0]));
     }
 

@@ -1,4 +1,4 @@
-//! Archives the log for as long as that is this host's task.
+//! Archives the log for as long as this host is the active archiver.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use crate::output::StepStatus;
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Unstored entries are held in memory up to this size.
 const WAITING_BYTES_MAX: usize = 4 << 20;
-/// After this long without entries, one segment in this time records that there were none.
+/// After this long without entries, only one empty segment is written per such interval.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the last run waits for a quorum to confirm that it has everything.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,11 +29,11 @@ const UPKEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const REMOVALS_MAX: usize = 5;
 /// The pause after a backup has failed: each attempt reads the whole database.
 const BACKUP_RETRY: Duration = Duration::from_secs(1800);
-/// An entry is stamped before it is committed; this covers that time, in seconds.
+/// An entry is stamped before it is committed; this is the margin for that delay, in seconds.
 const COMMIT_TIME: u64 = 2;
 /// After a change of the leader, the previous archiver stops within two checks.
 const CONTESTED_CHECKS: u32 = 3;
-/// Of the messages of a member that stamps no incarnation.
+/// The incarnation in messages from a member that does not stamp one.
 const NO_INCARNATION: u64 = 0;
 
 struct Session<'a, 'c> {
@@ -43,7 +43,7 @@ struct Session<'a, 'c> {
     role: Role,
     position: &'a LogPosition,
     storage: &'a Storage<'c>,
-    /// Segments to remove, the oldest last, each with the incarnation that it is filed under.
+    /// Segments to remove, oldest last, each with the id of its incarnation.
     obsolete: Vec<(String, Segment)>,
     upkeep_due: Instant,
     /// Consecutive checks that have found new segments of another host.
@@ -93,8 +93,9 @@ pub(super) fn run(
 }
 
 impl<'a, 'c: 'a> Session<'a, 'c> {
-    /// Begins a new chain: at the oldest backup from after the second `end` that the member's log continues, or else now.
-    /// Then its first segment precedes the new backup, so that no snapshot is taken for a storage that accepts nothing.
+    /// Starts a new chain: at the oldest backup taken after the second `end` that the member's log continues, or else
+    /// now. In that case the first segment is written before the new backup, so that no snapshot is taken for a storage
+    /// that rejects writes.
     fn begin(&mut self, end: u64) -> Result<Writer<'a>, MaintenanceError> {
         let position = self.member.position()?;
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
@@ -129,7 +130,8 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
             let Some(index @ 1..) = meta.log_index.filter(|_| is_candidate) else {
                 continue;
             };
-            // If the data directory was rolled back since, the backup's last entry here is younger than the backup.
+            // If the data directory was rolled back since, the entry at the backup's last index is newer than the
+            // backup.
             let is_younger = |it: &PastMoment| {
                 it.after_index < index && it.second.cast_unsigned() >= meta.usable_from()
             };
@@ -156,7 +158,8 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
         Err(MaintenanceError::Refused(text))
     }
 
-    /// Archives from another member, as far as this host's member has got. Returns whether one had the entries.
+    /// Archives from another member, up to the applied index of this host's member. Returns whether one had the
+    /// entries.
     fn fill_from_others(&mut self, writer: &mut Writer<'_>) -> Result<bool, MaintenanceError> {
         let spec = &self.archiver.configuration.spec;
         let (own, applied) = (
@@ -230,7 +233,7 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
             } else {
                 interval
             };
-            // Messages come once a second, not exactly.
+            // Allow for jitter: messages arrive about once a second.
             if now - stored + Duration::from_millis(500) >= due
                 || writer.waiting_bytes() >= WAITING_BYTES_MAX
             {
@@ -345,7 +348,7 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
 
         self.obsolete.clear();
         for incarnation in &lineage.incarnations {
-            // A predecessor that still runs, as the origin of a copy does, prunes its own archive.
+            // A predecessor that is still running, such as the source of a cloned cluster, prunes its own archive.
             if incarnation
                 .replaced_at
                 .is_none_or(|at| incarnation.has_ended_by(at))
@@ -372,7 +375,7 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
             *failed =
                 match base_for_archive(configuration, &arguments.place, &arguments.means, output) {
                     Ok(()) => None,
-                    // That says nothing about the next attempt.
+                    // A member error may be transient, so do not delay the next attempt.
                     Err(error @ CommandError::Member(MemberError::Unreachable { .. })) => {
                         return Err(error);
                     }

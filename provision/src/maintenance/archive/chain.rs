@@ -161,7 +161,7 @@ impl Chain {
             .spans(self.segments[self.segments.len() - 1].until)
     }
 
-    /// The position of the segment that decides which entries were committed when a second began.
+    /// The position of the segment that determines which entries were committed at the start of `second`.
     pub(crate) fn locate(&self, second: u64) -> Option<usize> {
         let last = self.segments.len() - 1;
         let period = self

@@ -31,7 +31,7 @@ pub(crate) struct Segment {
     pub(crate) to: u64,
     /// No further entry was committed before this second; 0 if that is unknown.
     pub(crate) until: u64,
-    /// Of the entry `last`, for the member to compare with its log; 0 if it is unknown.
+    /// Checksum of the entry `last`, for the member to compare with its log; 0 if unknown.
     pub(crate) entry_checksum: u32,
     /// The checksum of the segment before it; 0 where the archive begins.
     pub(crate) previous: u64,
@@ -119,7 +119,7 @@ impl Segment {
         (segment.to_string() == name).then_some(segment)
     }
 
-    /// This segment with the checksum that it has with this content, in the directory `cluster`.
+    /// Returns this segment with its checksum, computed over `content` and the directory name `cluster`.
     pub(crate) fn sealed(self, cluster: &str, content: &[u8]) -> Segment {
         let unsealed = Segment {
             checksum: 0,
@@ -133,7 +133,7 @@ impl Segment {
         }
     }
 
-    /// The last second that it says something about.
+    /// The last second that it covers.
     pub(crate) fn end(&self) -> u64 {
         self.to.max(self.until)
     }

@@ -1,4 +1,4 @@
-//! Where the segments are: in the bucket of the backups, or without one in their directory.
+//! Segment storage: the backup bucket if one is configured, otherwise the backup directory.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -38,7 +38,7 @@ struct Bucket<'s> {
     prefix: String,
 }
 
-/// The segments that are filed under `cluster`. `directory` is that of the backups.
+/// Opens the segments with the storage key `cluster`. `directory` is the backup directory.
 ///
 /// # Errors
 /// When the credentials of the remote cannot be read.

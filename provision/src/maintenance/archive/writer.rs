@@ -1,4 +1,4 @@
-//! Collects what a member sends of its log, and stores it in segments.
+//! Buffers the log entries that a member streams, and stores them as segments.
 
 use std::io::Write;
 
@@ -11,7 +11,7 @@ use proto::holdfastpb::{PastLogResponse, PastMoment};
 use super::super::MaintenanceError;
 use super::{Segment, Storage};
 
-/// Continues a chain.
+/// Appends segments to a chain.
 pub(crate) struct Writer<'s> {
     storage: &'s Storage<'s>,
     /// The last segment that was stored.
@@ -70,10 +70,10 @@ impl<'s> Writer<'s> {
         std::mem::take(&mut self.stored)
     }
 
-    /// Takes a message of the member. A change of the clock ends a segment, which is stored then.
+    /// Buffers a message from the member. A clock change ends the current segment, which is then stored.
     ///
     /// # Errors
-    /// When a segment cannot be stored. The writer is of no more use then.
+    /// When a segment cannot be stored. The writer must then be discarded.
     pub(crate) fn take(&mut self, mut message: PastLogResponse) -> Result<(), MaintenanceError> {
         for moment in std::mem::take(&mut message.moments) {
             let time = reading(&moment);
@@ -113,20 +113,19 @@ impl<'s> Writer<'s> {
             .extend(message.encode_length_delimited_to_vec());
     }
 
-    /// Whether entries wait to be stored.
+    /// Whether any entries are buffered.
     pub(crate) fn has_entries(&self) -> bool {
         self.open.last > self.head.last
     }
 
-    /// Bytes that wait to be stored.
     pub(crate) fn waiting_bytes(&self) -> usize {
         self.content.len()
     }
 
-    /// Stores what was taken, if it is new.
+    /// Stores the buffered data, if there is anything new.
     ///
     /// # Errors
-    /// When the segment cannot be stored. The writer is of no more use then.
+    /// When the segment cannot be stored. The writer must then be discarded.
     pub(crate) fn store(&mut self) -> Result<(), MaintenanceError> {
         if self.has_entries() || self.open.until != self.head.until {
             self.seal()?;

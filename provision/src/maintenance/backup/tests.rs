@@ -21,7 +21,7 @@ use crate::member::Address;
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// A member whose snapshot consists of these pieces; with `breaks_off`, an error replaces the last one.
+/// A member whose snapshot consists of these chunks; with `aborts`, an error replaces the last one.
 #[derive(Clone)]
 struct Member {
     pieces: Vec<Bytes>,
@@ -128,7 +128,7 @@ fn serve(member: Member) -> Client {
     Client::connect(&Address { url, tls: None }).expect("connect")
 }
 
-/// A database of one page in three pieces, with the hash split between the last two.
+/// A database of one page in three chunks, with the hash split between the last two.
 fn whole() -> Vec<Bytes> {
     let page = vec![7; 4096];
     let mut all = page.clone();

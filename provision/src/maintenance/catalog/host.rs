@@ -15,7 +15,7 @@ const RECORDED_MAX: usize = 16;
 /// What a host knows about its cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostIdentity {
-    /// What the backups of the running member are filed under.
+    /// The storage key of the running member's backups.
     pub(crate) running: Option<String>,
     /// The incarnation of the member, running or not.
     pub(crate) incarnation: Option<u64>,
@@ -49,9 +49,6 @@ pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
 }
 
 /// Adds to [`recorded_incarnations`].
-///
-/// # Errors
-/// When the record cannot be written.
 pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), MaintenanceError> {
     let mut ids = recorded_incarnations(state);
     if ids.iter().any(|known| known == id) {

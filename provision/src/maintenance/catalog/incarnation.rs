@@ -20,10 +20,10 @@ pub(crate) struct Base {
     pub(crate) remote: Option<RemoteInfo>,
 }
 
-/// One life of a cluster.
+/// A cluster from one bootstrap, restore or forced new cluster to the next.
 #[derive(Debug)]
 pub(crate) struct Incarnation {
-    /// What it is filed under.
+    /// Its storage key.
     pub(crate) id: String,
     /// The oldest first, after those from the future; of two copies, the local one last.
     pub(crate) bases: Vec<Base>,
@@ -174,7 +174,7 @@ impl Incarnation {
         self.chains.iter().any(is_later)
     }
 
-    /// The route through as many changes between two times as one chain has; the newest such chain.
+    /// The plan that covers as many changes between two times as a single chain has, using the newest such chain.
     pub(crate) fn route_between(&self, since: u64, until: u64) -> Option<Route<'_>> {
         self.chains.iter().rev().find_map(|chain| {
             let bases = self.bases_of(chain);
@@ -244,7 +244,7 @@ impl Incarnation {
         bases.map(|(base, _)| base.meta.name.clone()).collect()
     }
 
-    /// Those of `all` its segments that no second from `since` on needs, oldest first.
+    /// The segments in `all` that are not needed to restore any second from `since` on, oldest first.
     pub(crate) fn obsolete_segments(&self, all: &[Segment], since: u64) -> Vec<Segment> {
         let mut needed = HashSet::new();
         for chain in &self.chains {

@@ -1,8 +1,8 @@
-//! What can be restored. `backup list`, `restore`, retention, `status`, the drill and the archiver all ask here.
+//! Determines what can be restored, for `backup list`, `restore`, retention, `status`, the drill and the archiver.
 //!
-//! Backups and log are filed by incarnation, as `CLUSTER-INCARNATION`, or as `CLUSTER` if the member had none. A host's
-//! *lineage* is its present incarnation and those that it has replaced. Others in the same bucket are never chosen
-//! unasked, except on a host without data when there is only one.
+//! Backups and log are stored per incarnation, under the *storage key* `CLUSTER-INCARNATION`, or `CLUSTER` if the
+//! member had none. A host's *lineage* is its current incarnation and its predecessors. Other incarnations in the same
+//! bucket are never selected automatically, except on a host without data when there is only one.
 
 mod host;
 mod incarnation;
@@ -24,7 +24,7 @@ use crate::spec::Backup;
 /// How long an incarnation may seem to outlive the start of its successor, in seconds: clocks differ.
 const OVERLAP_MAX: u64 = 60;
 
-/// The places of backups and log: a directory, and perhaps a bucket.
+/// Where backups and log are stored: a directory, and optionally a bucket.
 pub(crate) struct Repository<'a> {
     settings: &'a Backup,
     pub(crate) directory: &'a Path,
@@ -169,7 +169,7 @@ fn not_replaced(mut all: Vec<Incarnation>) -> Vec<Incarnation> {
 }
 
 impl Lineage {
-    /// `began` is the start of the host's present incarnation, which may have no files yet.
+    /// `started_at` is the start of the host's current incarnation, which may have no files yet.
     fn of(
         mut incarnations: Vec<Incarnation>,
         current: Option<&str>,
@@ -191,7 +191,7 @@ impl Lineage {
         self.incarnations.iter().find(|it| it.id == id)
     }
 
-    /// Leaves out backups.
+    /// Keeps only the backups for which `keep` returns true.
     pub(crate) fn retain_bases(&mut self, keep: impl Fn(&Base) -> bool) {
         for incarnation in &mut self.incarnations {
             incarnation.bases.retain(&keep);
@@ -209,7 +209,7 @@ impl Lineage {
         moment::timeline::merge(self.incarnations.iter().flat_map(Incarnation::spans))
     }
 
-    /// How to restore a second. There is a route for each second of [`Lineage::spans`].
+    /// How to restore a second. There is a plan for each second of [`Lineage::spans`].
     pub(crate) fn route(&self, second: u64) -> Option<Route<'_>> {
         self.incarnations
             .iter()

@@ -29,7 +29,7 @@ pub(crate) struct LogPosition {
 }
 
 impl LogPosition {
-    /// The name of the directory for the backups of this log, and of that for its archive.
+    /// The name of the directory for this log's backups, and of its archive directory.
     pub(crate) fn filed_under(&self) -> String {
         match self.incarnation {
             Some(incarnation) => format!("{:x}-{incarnation:016x}", self.cluster_id),
@@ -40,9 +40,6 @@ impl LogPosition {
 
 impl Client {
     /// Requests the position of the member's log.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn position(&mut self) -> Result<LogPosition, MemberError> {
         let mut past = PastClient::new(self.channel.clone());
         let request = async move { past.position(PastPositionRequest {}).await };
@@ -77,7 +74,7 @@ impl Client {
     /// Follows the log after an entry with this index and checksum; 0 if that is unknown.
     ///
     /// # Errors
-    /// When the member does not have the next entry any more, or is not a Holdfast.
+    /// When the member no longer has the next entry, or is not a Holdfast server.
     pub(crate) fn log(&mut self, index: u64, checksum: u32) -> Result<LogStream<'_>, MemberError> {
         let mut past = PastClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         let request = PastLogRequest {
@@ -98,7 +95,7 @@ impl LogStream<'_> {
     /// The next message, which may have no entries.
     ///
     /// # Errors
-    /// When none comes within `limit`, or the member ends the stream.
+    /// When none arrives within `timeout`, or the member ends the stream.
     pub(crate) fn next(&mut self, limit: Duration) -> Result<PastLogResponse, MemberError> {
         let url = &self.client.url;
         let next = self

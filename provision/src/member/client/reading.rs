@@ -9,10 +9,7 @@ use crate::member::PeerMember;
 use crate::spec::MEMBERS_MAX;
 
 impl Client {
-    /// The list of members as known to this one, which needs no leader for that.
-    ///
-    /// # Errors
-    /// When the call fails.
+    /// This member's local view of the member list; needs no leader.
     pub(crate) fn members(&mut self) -> Result<Vec<PeerMember>, MemberError> {
         let mut cluster = ClusterClient::new(self.channel.clone());
         let request = MemberListRequest {
@@ -47,9 +44,6 @@ impl Client {
     }
 
     /// The number of keys; `None` if authentication is enabled and this client has no user.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub(crate) fn count_keys(&mut self) -> Result<Option<u64>, MemberError> {
         let mut kv = KvClient::new(self.channel.clone());
         let request = RangeRequest {

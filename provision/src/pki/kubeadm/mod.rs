@@ -92,7 +92,7 @@ fn update_copies(
 
 /// One of kubeadm's certificates, with its key.
 struct Pair {
-    /// Of the certificate.
+    /// Path of the certificate.
     path: PathBuf,
     role: LeafRole,
     certificate: String,
@@ -162,9 +162,6 @@ impl Pair {
 }
 
 /// Reads one of kubeadm's certificates.
-///
-/// # Errors
-/// When it is missing or damaged.
 pub(super) fn read_leaf(path: &Path) -> Result<Leaf, PkiError> {
     Leaf::read(&read(path)?).map_err(invalid(path))
 }

@@ -1,6 +1,5 @@
 //! Validates systemd's calendar notation as `systemd-analyze calendar` does: optional weekdays, date, time and time
-//! zone.
-//! This only checks whether an expression is valid.
+//! zone. It does not evaluate expressions.
 
 /// Keywords for whole expressions.
 const WORDS: [&str; 13] = [
@@ -44,8 +43,7 @@ struct Part {
 
 impl Part {
     /// The same range, shortened to its last value: `1..9/5` ends at 6, and `1..4/5` is only 1. systemd checks the
-    /// limits
-    /// after this step.
+    /// limits after this step.
     fn shortened(self) -> Part {
         match self.end {
             Some(end) if end > self.start && self.every > 0 && end - self.start >= self.every => {
@@ -133,8 +131,7 @@ fn weekdays(text: &str) -> Option<&str> {
 }
 
 /// Skips the date, `YEAR-MONTH-DAY ` or `MONTH-DAY `, with `~` before days counted from the end of the month, and
-/// returns
-/// the remaining text.
+/// returns the remaining text.
 fn date(text: &str) -> Option<&str> {
     if text.is_empty() {
         return Some(text);

@@ -271,8 +271,8 @@ fn check_view(view: &View, model: &Model) {
     check_versions(view, model, oldest);
 }
 
-/// The versions of all keys are the changes after the compaction and what was current at it. Those of one key, which
-/// the index lists, are the same.
+/// The versions of all keys are the changes after the compaction plus the values that were current at it. The
+/// single-key path, which uses the index, returns the same.
 fn check_versions(view: &View, model: &Model, oldest: i64) {
     let versions = |keys: &KeyRange| -> Vec<_> {
         let events = view.versions(keys, Position::first(Revision(0))).unwrap();

@@ -29,9 +29,10 @@ const WATCH_ID: u8 = 2 << 3;
 const FRAGMENT: u8 = 7 << 3;
 /// Bytes of gRPC's prefix before each message.
 pub(super) const PREFIX_BYTES: usize = 5;
-/// What precedes the events of a response: the prefix, the header with its four numbers, the id and the fragment flag.
+/// Maximum size of the part before the events: the prefix, the header with its four numbers, the id and the fragment
+/// flag.
 const HEAD_BYTES_MAX: usize = PREFIX_BYTES + 2 + 4 * 11 + 11 + 2;
-/// Buffered bytes that make a piece of their own: two HTTP/2 frames.
+/// The buffer is emitted as a chunk at this size: two HTTP/2 frames.
 pub(super) const PIECE_BYTES: usize = 32 << 10;
 /// Events of this size or more are passed on without a copy; copying less is cheaper.
 const SHARED_FROM_BYTES: usize = 16 << 10;
@@ -55,7 +56,7 @@ fn put_prefix(length: usize, into: &mut impl BufMut) {
 
 /// The header of all responses of a member. Most of it never changes, and is encoded once.
 pub(super) struct Header<'a> {
-    /// The fields with the ids.
+    /// The encoded cluster and member id fields.
     pub(super) ids: &'a [u8],
     /// The revision of the store.
     pub(super) revision: i64,
@@ -64,7 +65,7 @@ pub(super) struct Header<'a> {
 }
 
 impl Header<'_> {
-    /// The fields that are never the same for long.
+    /// The fields that change between responses.
     fn rest(&self) -> impl Iterator<Item = (u8, u64)> {
         let fields = [(REVISION, self.revision.cast_unsigned()), (TERM, self.term)];
         fields.into_iter().filter(|(_, value)| *value != 0)
@@ -84,7 +85,7 @@ impl Header<'_> {
     }
 }
 
-/// The fields with the ids of a member in the headers of its responses.
+/// Encodes the cluster and member id fields of a response header.
 pub(super) fn ids(cluster_id: u64, member_id: u64) -> Vec<u8> {
     let header = ResponseHeader {
         cluster_id,
@@ -100,7 +101,7 @@ pub(super) struct Events<'a> {
     pub(super) header: Header<'a>,
     /// The events.
     pub(super) encoded: &'a Encoded,
-    /// A response that is not smaller is split between events.
+    /// A response of this size or more is fragmented between events.
     pub(super) part_bytes_max: Option<usize>,
 }
 
@@ -149,12 +150,12 @@ impl Events<'_> {
     }
 }
 
-/// Collects messages into pieces.
+/// Collects messages into chunks.
 #[derive(Default)]
 pub(super) struct Frames {
     buffer: BytesMut,
     pieces: Vec<Bytes>,
-    /// Bytes in `pieces`.
+    /// Bytes in `chunks`.
     bytes: usize,
     late: Arc<Notify>,
     is_gzip: bool,
@@ -203,7 +204,7 @@ fn gzip(first: &[u8], rest: &[Bytes]) -> std::io::Result<Vec<u8>> {
 }
 
 impl Frames {
-    /// Frames that compress their messages, if `is_gzip`.
+    /// A buffer that compresses its messages if `is_gzip`.
     pub(super) fn new(is_gzip: bool) -> Frames {
         Frames {
             is_gzip,
@@ -219,12 +220,11 @@ impl Frames {
         }
     }
 
-    /// Whether there is nothing to send.
     pub(super) fn are_empty(&self) -> bool {
         self.pieces.is_empty() && self.buffer.is_empty()
     }
 
-    /// Returns the collected pieces.
+    /// Returns the collected chunks.
     pub(super) fn take(&mut self) -> Vec<Bytes> {
         self.cut_piece();
         self.bytes = 0;

@@ -1,7 +1,7 @@
-//! Reads a step through history under the limit on response memory.
+//! Reads the next batch of history for unsynced watchers, within the limit on response memory.
 //!
-//! A step is as large as the free memory allows. Without free memory it is too small to be counted, so watchers keep
-//! catching up; they wait only for a revision that is larger than that.
+//! A step is as large as the free memory allows. Without free memory it stays below the accounting threshold, so
+//! watchers keep catching up; they wait only for a single revision that exceeds the threshold.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;

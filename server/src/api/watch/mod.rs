@@ -1,8 +1,8 @@
 //! The watch service.
 //!
-//! A [`Session`] is one stream. The task of an HTTP/2 connection runs it among all others ([`Watching`]); what comes by
-//! another way, from the gateway or this member's own services, runs in a task of its own ([`run`]). [`frames`] writes the
-//! responses as bytes, without the generated messages: each event is encoded once and shared by all its watchers.
+//! A [`WatchSession`] is one stream. On HTTP/2 it runs in its connection's task ([`InlineWatch`]); streams from the
+//! gateway or from this member's own services run in a task of their own ([`run`]). [`frames`] writes the responses as
+//! bytes, without the generated messages: each event is encoded once and shared by all its watchers.
 
 mod frames;
 mod history;
@@ -39,9 +39,9 @@ use frames::{Frames, PIECE_BYTES};
 pub(super) use in_process::InProcess;
 use session::Session;
 
-/// Pieces of the response queued for the connection; each has tens of kilobytes.
+/// Response chunks queued for the connection; each has tens of kilobytes.
 const PIECES_WAITING_MAX: usize = 8;
-/// Requests of a stream that are taken before the first is handled.
+/// Maximum queued requests per stream.
 const REQUESTS_WAITING_MAX: usize = 64;
 
 /// A stream that the task of its connection runs.
@@ -66,13 +66,13 @@ impl Dialogue for Watching {
 
     fn receive(&mut self, message: Result<Bytes, Status>) {
         self.requests.push_back(message.and_then(|message| {
-            // A watcher keeps its keys, and must not keep all that was read with them.
+            // Copy the message: a watcher retains its keys, and must not pin the whole read buffer.
             let request = WatchRequest::decode(Bytes::copy_from_slice(&message));
             request.map_err(|error| Status::internal(error.to_string()))
         }));
     }
 
-    /// A client that asks for nothing more still wants its events.
+    /// A client that has closed its request stream still receives events.
     fn all_received(&mut self) {}
 
     fn poll(&mut self, context: &mut Context<'_>, answers: &mut dyn Answers) -> Poll<Status> {
@@ -88,7 +88,7 @@ impl Dialogue for Watching {
     }
 }
 
-/// A piece of the response.
+/// A chunk of the response.
 enum Piece {
     /// Complete or partial messages, with gRPC's prefixes.
     Data(Bytes),

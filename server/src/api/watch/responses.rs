@@ -1,4 +1,4 @@
-//! Writes what a stream tells its client as responses.
+//! Encodes the notifications of a watch stream as responses.
 
 use mvcc::Revision;
 use proto::etcdserverpb::WatchResponse;
@@ -11,10 +11,10 @@ use crate::this_member::{MESSAGE_OVERHEAD, Member};
 /// The watch id in responses about the stream as a whole, or about a watcher that was not created.
 pub(super) const NO_WATCHER: i64 = -1;
 
-/// The responses of one stream.
+/// Writes the responses of one stream.
 pub(super) struct Responses<'a> {
     member: &'a Member,
-    /// This member in their headers.
+    /// The encoded cluster and member ids for the headers.
     ids: &'a [u8],
     to: &'a mut dyn Answers,
     /// The events sent, counted once per watcher.

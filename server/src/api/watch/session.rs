@@ -1,7 +1,7 @@
-//! One watch stream: what its client asks for, and the responses.
+//! One watch stream: handles its client's requests and sends the responses.
 //!
-//! What each watcher is told is decided by [`watchers::Stream`]. It does not wait for anything itself: whoever has the
-//! connection polls it ([`super`]).
+//! [`watchers::Stream`] decides which events each watcher gets. A session never blocks: the owner of the connection
+//! polls it (see [`super`]).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,12 +33,12 @@ pub(super) struct Session {
     member: Arc<Member>,
     /// Metadata and certificate of the call.
     head: Request<()>,
-    /// This member in the headers of its responses.
+    /// The encoded cluster and member ids for response headers.
     ids: Vec<u8>,
     stream: Stream,
-    /// How many of its watchers the metrics count as fed from history.
+    /// Its contribution to the metric of slow (unsynced) watchers.
     slow: usize,
-    /// Reads history for those that are behind.
+    /// The task that reads history for unsynced watchers.
     step: Option<AbortOnDropHandle<Result<history::Read, Status>>>,
     /// The memory of the last step, until all its responses are sent and the stream is no longer full.
     permit: MemoryPermit,
@@ -64,8 +64,7 @@ impl Session {
         }
     }
 
-    /// Sends what there is to say, until there is nothing more for now or `to` is full. Ready with the error that ends
-    /// the stream.
+    /// Sends pending responses until there are none left or `sink` is full. Ready with the error that ends the stream.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, to: &mut dyn Answers) -> Poll<Status> {
         if let Err(status) = self.go_on(context, to) {
             return Poll::Ready(status);
@@ -76,7 +75,7 @@ impl Session {
     fn go_on(&mut self, context: &mut Context<'_>, to: &mut dyn Answers) -> Result<(), Status> {
         while !to.are_full() {
             if self.stream.has_unsent() {
-                // The client has taken the responses so far: its time for the next ones starts now.
+                // The client has read the earlier responses, so restart its read deadline.
                 self.permit.sent_by(to.late());
                 let mut responses = Responses::new(&self.member, &self.ids, to);
                 self.stream.send_unsent(&mut responses);
@@ -94,7 +93,7 @@ impl Session {
         Ok(())
     }
 
-    /// Delivers what is queued; returns whether something was.
+    /// Delivers queued events; returns whether there were any.
     fn deliver_waiting(
         &mut self,
         context: &mut Context<'_>,
@@ -132,7 +131,7 @@ impl Session {
         Ok(true)
     }
 
-    /// Sends what a step through history has found, if it has ended; returns whether one has.
+    /// Sends the events of a finished history read; returns whether one had finished.
     fn catch_up(
         &mut self,
         context: &mut Context<'_>,
@@ -160,7 +159,7 @@ impl Session {
         Ok(true)
     }
 
-    /// Asks for the next progress notifications when they are due; returns whether they are.
+    /// Requests progress notifications when they are due; returns whether they were.
     fn tick(&mut self, context: &mut Context<'_>) -> bool {
         let is_due = self.stream.is_notified() && self.ticks.poll_tick(context).is_ready();
         if is_due {
@@ -174,7 +173,7 @@ impl Session {
         self.stream.mark(revision, mark);
     }
 
-    /// Carries out a request of the client.
+    /// Executes a request of the client.
     pub(super) fn handle(&mut self, request: WatchRequest, to: &mut dyn Answers) {
         let started = clock::monotonic();
         match request.request_union {
@@ -189,7 +188,7 @@ impl Session {
         metrics.send_control.observe(took.as_secs_f64());
     }
 
-    /// The status for a stream whose next request cannot be read.
+    /// Counts a failure to read the stream's next request, and returns the status.
     pub(super) fn cannot_receive(&self, status: Status) -> Status {
         let network = &self.member.metrics().network;
         network.count_stream_failure("receive", "watch");
@@ -287,7 +286,7 @@ impl Session {
         frames::send(&response, to);
     }
 
-    /// Corrects the metric after the stream may have changed.
+    /// Updates the metric of slow watchers.
     fn count_slow(&mut self) {
         let now = self.stream.behind();
         let before = std::mem::replace(&mut self.slow, now);
@@ -311,8 +310,7 @@ fn to_gauge(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 
-/// Ticks up to a tenth slower than asked, by a random part for each stream, so that streams do not all tick at
-/// once.
+/// An interval with up to 10 % of random jitter per stream, so that streams do not all tick at once.
 fn ticks(interval: Duration) -> Interval {
     let tenths = random::seed() % 1000;
     let period = interval + interval / 10 * u32::try_from(tenths).unwrap_or(0) / 1000;

@@ -168,8 +168,8 @@ struct Counts {
     live_keys: u64,
     /// Existing keys with a lease.
     leased_keys: u64,
-    /// Whether this is a restored backup whose revision was raised. The record that raises it has no key; the index
-    /// counts it as one more key, like etcd's.
+    /// Whether this is a restored backup whose revision was bumped. The bump record has no key; the index counts it as
+    /// one more key, like etcd's.
     was_raised: bool,
 }
 
@@ -202,9 +202,9 @@ fn check_history(
     }
 }
 
-/// The state of one part of the keys after the records read so far.
+/// The state of one hash partition of the keys, after the records read so far.
 struct History {
-    /// The number of the part, and the number of parts.
+    /// The index of the partition, and the number of partitions.
     part: (u64, u64),
     keys: HashMap<Box<[u8]>, Life>,
     /// Records of all keys.
@@ -371,7 +371,7 @@ fn check_record(at: RecordKey, pair: &KeyValue, before: Option<&Life>) -> Result
     }
 }
 
-/// The first [`SHOWN_BYTES`] of a key, escaped.
+/// The first [`DISPLAY_BYTES_MAX`] of a key, escaped.
 fn shown(key: &[u8]) -> String {
     let start = key.get(..SHOWN_BYTES).unwrap_or(key);
     let more = if start.len() < key.len() { "..." } else { "" };

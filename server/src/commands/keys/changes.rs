@@ -1,4 +1,4 @@
-//! The changes of keys, with what only Holdfast knows of them: when and by whom they were made.
+//! Fetches the changes of keys with their times and authors, which only Holdfast records.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -14,7 +14,7 @@ use super::Keys;
 use crate::commands::client::Connection;
 use crate::commands::{Failure, moment};
 
-/// What a member knows of the past.
+/// The history of some keys, as returned by a member.
 pub(super) struct Found {
     /// The oldest first.
     pub(super) changes: Vec<PastChange>,
@@ -23,7 +23,7 @@ pub(super) struct Found {
     pub(super) newest: i64,
 }
 
-/// All changes from a revision on that can still be read; `None` if the server cannot tell, like etcd.
+/// All changes from a revision on that can still be read; `None` if the server lacks this API, like etcd.
 pub(super) async fn find(
     connection: &Connection,
     keys: &Keys,
@@ -80,7 +80,7 @@ pub(in crate::commands) async fn last_in(
     Ok(last.collect())
 }
 
-/// Whether the history has any of these keys; false if the server does not say.
+/// Whether the history has any of these keys; false if the request fails.
 pub(super) async fn exist(connection: &Connection, keys: &Keys) -> bool {
     let request = PastChangesRequest {
         key: keys.key.clone().into(),
@@ -97,7 +97,7 @@ pub(super) fn pair(change: &PastChange) -> Option<&KeyValue> {
     change.event.as_ref()?.kv.as_ref()
 }
 
-/// When and by whom a change was made, as far as that is known, each after a gap.
+/// The time and author of a change, where known, each preceded by `separator`.
 pub(in crate::commands) fn about(change: &PastChange, gap: &str) -> String {
     let mut text = String::new();
     // Writing to a String cannot fail.

@@ -21,7 +21,7 @@ use crate::commands::{Ended, Failure, moment, parse};
 #[derive(Parser)]
 #[command(name = "holdfast diff", disable_version_flag = true, after_help = moment::EXAMPLES)]
 struct Arguments {
-    /// The beginning of the keys; without it, all keys.
+    /// Key prefix; defaults to all keys.
     #[arg(value_name = "PREFIX", default_value = "")]
     name: String,
     /// Has no effect; accepted because `history` and `undo` need it.

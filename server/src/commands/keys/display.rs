@@ -1,4 +1,4 @@
-//! Keys and values on one line of a terminal.
+//! Formats keys and values for one line of a terminal.
 
 use std::fmt::Write as _;
 

@@ -20,7 +20,7 @@ use crate::commands::written::{TextOrJson, counted};
 use crate::commands::{Ended, Failure, moment, parse};
 use crate::console::complain;
 
-/// Show the versions of a key, the newest first, as far as they have not been compacted. Works with etcd, too.
+/// Show the versions of a key that have not been compacted, newest first. Works with etcd, too.
 #[derive(Parser)]
 #[command(name = "holdfast history", disable_version_flag = true, after_help = moment::EXAMPLES)]
 struct Arguments {
@@ -155,7 +155,7 @@ fn in_json(found: &Found, left_out: usize) -> String {
     format!("{answer}\n")
 }
 
-/// The changes as objects of JSON, the newest first.
+/// The changes as JSON objects, the newest first.
 pub(in crate::commands) fn objects(changes: &[PastChange]) -> Vec<serde_json::Value> {
     let objects = changes.iter().rev().filter_map(|change| {
         let pair = changes::pair(change)?;

@@ -27,10 +27,10 @@ use crate::prefix::keys_with;
 const PAGE_KEYS: i64 = 100;
 const PAGE_KEYS_MAX: i64 = 5_000;
 const PAGE_BYTES: usize = 4 << 20;
-/// What etcd says about a revision that a compaction has removed.
+/// etcd's error text for a compacted revision.
 const COMPACTED: &str = "required revision has been compacted";
 
-/// Keys as a command names them.
+/// The key or key range given on the command line.
 #[derive(Debug, Clone)]
 pub(super) struct Keys {
     key: Vec<u8>,
@@ -105,7 +105,7 @@ pub(super) async fn read(
     Ok((pairs, revision))
 }
 
-/// Passes each pair at a revision, 0 for the newest, in the order of their keys. Returns that revision.
+/// Visits each pair at a revision, 0 for the newest, in key order. Returns that revision.
 async fn for_each(
     connection: &Connection,
     keys: &Keys,

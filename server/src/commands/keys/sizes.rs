@@ -18,12 +18,12 @@ use crate::commands::written::{TextOrJson, binary_size};
 use crate::commands::{Ended, Failure, parse};
 use crate::usage::{Folders, Sum, total};
 
-/// Users that are shown.
+/// Maximum number of users to show.
 const WRITERS_MAX: usize = 10;
 
-/// Show how many keys and bytes there are below each prefix, the largest first, with the bytes of past versions, and how
-/// often these keys were written. Prefixes end at a slash. Works with etcd, too: there, it reads all keys, and knows
-/// neither past versions nor the writes of the last minute.
+/// Show the number of keys and bytes below each prefix, largest first, with the bytes of past versions and the number
+/// of writes. Prefixes end at a slash. Works with etcd too, by reading all keys, but then shows neither past versions
+/// nor the writes of the last minute.
 #[derive(Parser)]
 #[command(name = "holdfast du", disable_version_flag = true)]
 struct Arguments {
@@ -40,23 +40,23 @@ struct Arguments {
     write_out: TextOrJson,
 }
 
-/// The answer of a member.
+/// The space usage reported by a member.
 struct Usage {
     /// The largest first.
     rows: Vec<(Vec<u8>, Sum)>,
     /// Number of further rows.
     more: u64,
     all: Sum,
-    /// Who wrote how often in the last minute, as far as that is known.
+    /// Writes per user in the last minute, where known.
     writers: Vec<SpaceWriter>,
     /// Whether past versions and the last minute are known.
     is_full: bool,
 }
 
-/// The database of the member that was asked, past versions included.
+/// The database size of the queried member, past versions included.
 struct Database {
     used: i64,
-    /// 0 if the member does not tell it.
+    /// 0 if the member does not report it.
     quota: i64,
 }
 
@@ -87,7 +87,7 @@ async fn ask(arguments: &Arguments) -> Result<(Usage, Database), Failure> {
     Ok((usage, database))
 }
 
-/// What a member of ours knows; none if the member is an etcd.
+/// Queries Holdfast's `Space` service; `None` if the member runs etcd.
 async fn ask_holdfast(
     connection: &Connection,
     arguments: &Arguments,
@@ -153,7 +153,7 @@ async fn count(connection: &Connection, arguments: &Arguments) -> Result<Usage, 
 }
 
 impl Usage {
-    /// What the rows that are not listed have together.
+    /// The combined usage of the rows that are not listed.
     fn rest(&self) -> Sum {
         let listed = total(&self.rows);
         Sum {

@@ -1,4 +1,4 @@
-//! The revisions of times, which only Holdfast knows.
+//! Maps a time to a revision, which only Holdfast supports.
 
 use proto::holdfastpb::past_client::PastClient;
 use proto::holdfastpb::{PastRevisionRequest, PastRevisionResponse, PastUnknown};
@@ -11,7 +11,7 @@ use crate::commands::{Failure, moment};
 /// Seconds by which the clocks of this host and of the cluster may differ.
 const CLOCK_DIFFERENCE_MAX: i64 = 2;
 
-/// The revision that the store had at a time. A member that does not know it asks the others.
+/// The revision that the store had at a time. A member that does not know it queries the others.
 pub(super) async fn revision_at(client: &ClientArguments, second: i64) -> Result<i64, Failure> {
     let mut last = Failure::of_request("--endpoints is empty");
     for endpoint in client.endpoints() {
@@ -32,7 +32,7 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, Failure> {
         let sent = own_clock();
         let response = past.revision(connection.request(PastRevisionRequest { second }));
         match response.await.map(tonic::Response::into_inner) {
-            // The second has begun here, and is about to begin there.
+            // Clock skew: the second has begun on this host, but not yet in the cluster.
             Ok(response) if (1..=CLOCK_DIFFERENCE_MAX).contains(&(second - response.now)) => {
                 tokio::time::sleep(std::time::Duration::from_secs(1)).await;
             }

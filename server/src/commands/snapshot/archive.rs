@@ -23,7 +23,7 @@ const NORMAL: u32 = 0;
 pub(super) struct Archive {
     files: Vec<PathBuf>,
     backup: Position,
-    /// Of each entry after the backup. Segments may overlap, but never differ.
+    /// The checksum of each entry after the backup. Segments may overlap, but never differ.
     checksums: Vec<u32>,
     timeline: Timeline,
     /// The readings of the timeline, each with the entry before it.
@@ -94,7 +94,7 @@ impl Archive {
         self.backup.index + self.checksums.len() as u64
     }
 
-    /// Gives the backup a time, unless the archive had that of its last entry.
+    /// Sets the backup's time, unless the archive already supplied the time of its last entry.
     fn begin_with(&mut self, time: Reading) {
         if self.readings.is_empty() {
             self.push(time, self.backup.index);
@@ -139,7 +139,7 @@ impl Archive {
             return Ok(());
         }
         self.complete_until = 0;
-        // A file that was copied seems younger than it is.
+        // A copied backup file has a later modification time than the backup itself.
         if time.is_none_or(|time| taken.second <= time.second) {
             self.begin_with(taken);
         }
@@ -162,7 +162,7 @@ impl Archive {
         }
     }
 
-    /// What was committed when a second began.
+    /// The last entry that was committed when a second began.
     pub(super) fn cut_at(&self, second: u64) -> Result<Cut, Failure> {
         let why = match self.timeline.locate(second, self.complete_until) {
             Ok(period) => {
@@ -202,7 +202,7 @@ impl Archive {
         ))
     }
 
-    /// Passes each entry after the backup once, up to the cut, with its time.
+    /// Visits each entry after the backup once, up to `end`, with its time.
     pub(super) fn for_each_entry(
         &self,
         cut: Cut,

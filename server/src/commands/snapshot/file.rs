@@ -98,7 +98,7 @@ impl SnapshotFile {
         }
     }
 
-    /// Passes the bytes before the hash to `take`, in pieces with their offsets.
+    /// Passes the bytes before the hash to `visit`, in chunks with their offsets.
     pub(super) fn read(
         &self,
         mut take: impl FnMut(u64, &[u8]) -> Result<(), Fault>,
@@ -324,7 +324,7 @@ mod tests {
         assert_eq!(fs::read(&target).unwrap(), b"the one before");
         assert_eq!(names(), 1, "no temporary file is left");
 
-        // The pieces may have any size.
+        // The chunks may have any size.
         save(
             &target,
             &[&database[..1], &database[1..], &hash[..5], &hash[5..]],

@@ -15,7 +15,7 @@ use crate::commands::written::TextOrJson;
 use crate::commands::{Failure, moment};
 use crate::wire;
 
-/// Show the changes of a key since a backup, the newest first: also those that were compacted later.
+/// Show the changes of a key since a backup, newest first, including those that were compacted later.
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
@@ -73,7 +73,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     })
 }
 
-/// What an entry has changed in these keys.
+/// The changes that an entry made to these keys.
 fn wanted(changes: Changes, second: Option<i64>, keys: &KeyRange) -> Vec<PastChange> {
     let user = changes
         .authors

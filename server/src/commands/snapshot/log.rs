@@ -17,7 +17,7 @@ use super::file::SnapshotFile;
 use super::rebuild::copy_database;
 use crate::commands::{Failure, moment};
 
-/// Changes of a commit.
+/// Operations per commit.
 const COMMIT_OPERATIONS: u64 = 100_000;
 /// The shortest time to live of a lease with the default timeouts.
 const LEASE_TTL_MIN: i64 = 2;
@@ -93,7 +93,7 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Copies the backup to `working`, and reads the log after it.
+    /// Copies the backup to `scratch`, and reads the log after it.
     pub(super) fn open(
         disk: &Arc<dyn Disk>,
         sources: &Sources,
@@ -108,7 +108,7 @@ impl Replay {
         Ok((replay, archive))
     }
 
-    /// Applies the entries up to the cut. `follow` sees what each has changed, and its time.
+    /// Applies the entries up to `cut`. `on_applied` receives the changes and the time of each.
     pub(super) fn run(
         &mut self,
         archive: &Archive,

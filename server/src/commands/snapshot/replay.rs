@@ -1,4 +1,4 @@
-//! `holdfast snapshot replay`: brings a backup to a later moment with the log archive.
+//! `holdfast snapshot replay`: rolls a backup forward to a later time using the log archive.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::commands::{Failure, moment};
 pub(super) struct Arguments {
     #[command(flatten)]
     sources: Sources,
-    /// The time, such as "2 hours ago" or "2026-12-20 14:03:10 UTC": what was done before this second is included. Or
-    /// "latest" for the whole log.
+    /// Target time, such as "2 hours ago" or "2026-12-20 14:03:10 UTC"; changes made before this second are included.
+    /// Use "latest" for the whole log.
     #[arg(long, value_name = "TIME")]
     until: String,
     /// The new backup.

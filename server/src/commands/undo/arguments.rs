@@ -102,7 +102,7 @@ fn flag(name: &str, value: &str) -> String {
     format!("--{name}{separator}{}", quoted(value))
 }
 
-/// One word of a POSIX shell.
+/// Quotes `word` for a POSIX shell.
 fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/.,:_-@+".contains(letter);
     if !word.is_empty() && word.chars().all(is_plain) {

@@ -1,7 +1,7 @@
 //! Executes a plan in transactions that compare each key's `mod_revision` with the plan's. That makes them idempotent.
 //!
-//! A batch that fails is halved until the key that causes it is alone. The same finds the server's limits, which no call
-//! reports.
+//! A failed batch is bisected until the offending key is isolated. Bisection also discovers the server's limits, which
+//! no RPC reports.
 
 use bytes::Bytes;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -18,7 +18,7 @@ use crate::commands::client::Connection;
 use crate::commands::keys::{self, Keys, display};
 use crate::console::complain;
 
-/// Keys and bytes of one transaction: less than etcd allows by default. The quota needs room for one batch more.
+/// Keys and bytes per transaction, below etcd's default limits. The quota must have capacity for one extra batch.
 pub(super) const BATCH_KEYS_MAX: usize = 100;
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Progress is reported after each twentieth of the keys, but not more often than this.
@@ -86,7 +86,7 @@ fn fitting(steps: &[&mut Step], keys_max: usize, bytes_max: usize) -> usize {
 #[derive(Clone, Copy, PartialEq)]
 enum Outcome {
     Applied,
-    /// A key is not as the plan saw it.
+    /// A key has changed since the plan was made.
     Conflict,
     LeaseNotFound,
     TooLarge,
@@ -119,8 +119,8 @@ async fn commit(session: &mut Session<'_>, txn: TxnRequest) -> Result<Outcome, S
     }
 }
 
-/// Writes a value that fits into a put, but not into a transaction. A put has no condition, so the key is read before
-/// and after; a write of another client in between is put back.
+/// Writes a value that fits into a put, but not into a transaction. A put is unconditional, so the key is read before
+/// and after; a concurrent write by another client is restored.
 async fn put_large(session: &mut Session<'_>, step: &Step) -> Result<State, Failure> {
     let Some(wanted) = &step.wanted else {
         return Ok(State::TooLarge);

@@ -1,4 +1,4 @@
-//! The plan of an undo: which key gets which value, and what has become of each step. No I/O.
+//! The plan of an undo: the target value of each key, and the state of each step. No I/O.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -35,7 +35,7 @@ pub(super) struct Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Pending,
-    /// The key is as in the target, whoever wrote it.
+    /// The key matches the target, regardless of which client wrote it.
     Done,
     /// Skipped by the plan: the key had or has a lease.
     Leased,
@@ -78,7 +78,7 @@ fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
 }
 
 impl Plan {
-    /// The steps from the keys that were `seen` at `revision` to the `wanted` ones.
+    /// Computes the steps from the keys `observed` at `revision` to the `desired` ones.
     pub(super) fn new(
         wanted: Vec<KeyValue>,
         seen: Vec<KeyValue>,
@@ -144,8 +144,8 @@ impl Plan {
         }
     }
 
-    /// Settles the steps whose keys were written after the plan revision, as the `current` keys show, or the history
-    /// (`written`).
+    /// Resolves the steps whose keys were written after the plan revision, according to the `current` keys or the
+    /// history (`written`).
     pub(super) fn recheck(
         &mut self,
         current: Vec<KeyValue>,

@@ -17,7 +17,7 @@ use crate::commands::client::ClientArguments;
 use crate::commands::written::binary_size;
 use crate::console::complain;
 
-/// A member that is down must not hold up the undo.
+/// A member that is down must not block the undo.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const PAGE_BYTES: usize = 4096;
 /// Pages are filled to 90 %.
@@ -99,7 +99,7 @@ async fn statuses(
     let mut found = query(client, client.endpoints()).await;
     let missing = members.iter().filter(|it| !found.contains_key(&it.id));
     let urls = missing.flat_map(|member| member.client_urls.iter().map(String::as_str));
-    // A password that was given for TLS is not sent without it.
+    // A password meant for a TLS connection is never sent in plaintext.
     let urls = urls.filter(|url| !session.connection.is_tls || url.starts_with("https://"));
     let advertised = query(client, urls).await;
     found.extend(advertised);

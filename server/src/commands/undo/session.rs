@@ -1,4 +1,4 @@
-//! A connection that outlasts a leader change, the restart of a member and the expiry of its token.
+//! A connection that survives a leader change, the restart of a member and the expiry of its token.
 
 use std::error::Error as _;
 use std::time::Duration;

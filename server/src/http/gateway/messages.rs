@@ -23,7 +23,7 @@ pub(super) fn method(service: &str, method: &str) -> MethodDescriptor {
 }
 
 /// Converts the first JSON value in `json` to a framed message; also returns the number of bytes consumed. Returns
-/// `None` if the value is incomplete. If `is_all` is set, no more data follows, and an empty text is an empty message.
+/// `None` if the value is incomplete. If `is_eof` is set, no more data follows, and empty input is an empty message.
 pub(super) fn to_frame(
     json: &[u8],
     is_all: bool,
@@ -102,7 +102,7 @@ fn normalize_integers(value: &mut Value, kind: &Kind) {
     }
 }
 
-/// The value of a JSON number if it is whole. It is exact: ids of leases and members do not fit an `f64`.
+/// The value of a JSON number if it is an integer. It is exact: lease and member IDs do not fit an `f64`.
 fn whole_number(text: &str) -> Option<i128> {
     text.parse::<serde_json::Number>().ok()?;
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));

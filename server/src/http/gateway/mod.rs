@@ -36,7 +36,7 @@ use messages::Frames;
 const JSON_BYTES_PER_BYTE: usize = 2;
 /// Maximum number of buffered requests of a stream.
 const MESSAGES_WAITING_MAX: usize = 16;
-/// The same for responses, each of which may have megabytes and holds no memory permit.
+/// Maximum number of buffered responses of a stream; each may be megabytes large and holds no memory permit.
 const LINES_WAITING_MAX: usize = 1;
 /// Standard HTTP headers, which are passed to the service with the prefix `grpcgateway-`.
 const STANDARD: [&str; 30] = [
@@ -97,7 +97,6 @@ fn call_of(request: &Request<RequestBody>) -> Option<&'static calls::Call> {
     calls::at_gateway(&path.replacen("/v3beta/", "/v3/", 1))
 }
 
-/// Handles a request.
 pub(super) async fn serve<G, B>(
     grpc: G,
     pages: &dyn Pages,
@@ -203,9 +202,6 @@ fn permitted(
 
 /// Parses the first JSON value of a request to `service/method` as the gateway does. Returns its gRPC frame and the
 /// number of bytes consumed, or `None` if the value is incomplete.
-///
-/// # Errors
-/// Why the request is invalid.
 pub fn gateway_frame(
     service: &str,
     method: &str,

@@ -1,4 +1,4 @@
-//! Limits the memory for unread responses that have no permit of their own, because each of them is small.
+//! Limits the memory for unread responses that are too small to have a memory permit of their own.
 //!
 //! They never wait for memory, so that other clients' large responses cannot delay them. Instead, a connection has a fixed
 //! allowance for them. Beyond that they count against the member's limit, and if that is reached too, they are replaced
@@ -13,7 +13,7 @@ use tonic::Status;
 use super::unary::Unary;
 use crate::response_memory::UNCOUNTED_BYTES_MAX;
 
-/// About as much as a connection's other buffers take.
+/// About the size of a connection's other buffers.
 const ALLOWANCE_BYTES: usize = 1 << 20;
 /// Smaller responses, such as those to most writes, take less memory than their stream.
 pub(super) const COUNTED_FROM_BYTES: usize = 256;
@@ -49,7 +49,7 @@ impl Backlog {
         }
     }
 
-    /// The same bytes, which are counted until they are dropped.
+    /// Returns the same bytes, counted against the backlog until they are dropped.
     pub(super) fn add(&self, bytes: Bytes) -> Result<Bytes, Status> {
         if bytes.len() < COUNTED_FROM_BYTES {
             return Ok(bytes);

@@ -9,13 +9,14 @@ use transport::Head;
 use crate::calls::Call;
 use crate::http::call::PREFIX_BYTES;
 
-/// An incomplete message of up to this size waits in the task of the connection. A larger one goes to a task of its own as
-/// it arrives.
+/// A partial message of up to this size is buffered in the connection task. A larger one is streamed to a task of its
+/// own.
 const KEPT_BYTES_MAX: usize = 64 << 10;
-/// The same for the number of waiting calls. Their bytes count against the window of the connection, and must never fill it.
+/// Maximum number of buffered calls. Their bytes count against the connection's flow control window and must never fill
+/// it.
 pub(super) const KEPT_CALLS_MAX: usize = 64;
 
-/// A call, and what has arrived of its message.
+/// A call with the part of its message that has arrived.
 pub(super) struct Begun {
     pub(super) head: Arc<Head>,
     pub(super) call: &'static Call,
@@ -24,7 +25,6 @@ pub(super) struct Begun {
 }
 
 impl Begun {
-    /// Adds the next part.
     pub(super) fn add(&mut self, part: Bytes) {
         if self.body.is_empty() {
             self.body = part;
@@ -36,7 +36,7 @@ impl Begun {
         }
     }
 
-    /// Whether the message is incomplete, and small enough to wait for.
+    /// Whether the message is incomplete and small enough to be buffered.
     pub(super) fn awaits_more(&self) -> bool {
         let Some(([_, length @ ..], message)) = self.body.split_first_chunk::<PREFIX_BYTES>()
         else {
@@ -45,7 +45,7 @@ impl Begun {
         (message.len() + 1..=KEPT_BYTES_MAX).contains(&(u32::from_be_bytes(*length) as usize))
     }
 
-    /// A few bytes would otherwise keep the memory of the whole read.
+    /// Copies the body: a few bytes would otherwise keep the whole read buffer alive.
     pub(super) fn let_go_of_input(&mut self) {
         if !self.body.is_empty() {
             self.body = Bytes::copy_from_slice(&self.body);

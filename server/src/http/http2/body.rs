@@ -1,4 +1,4 @@
-//! The body of a request on its way from the task of the connection to that of the request.
+//! A channel for a request body, from the connection task to the request's task.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -36,7 +36,7 @@ struct Shared(Mutex<Waiting>);
 struct Waiting {
     pieces: VecDeque<Bytes>,
     end: Option<End>,
-    /// Nobody reads any more.
+    /// The receiver has been dropped.
     is_dropped: bool,
     reader: Option<Waker>,
 }
@@ -44,7 +44,7 @@ struct Waiting {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
     Complete,
-    /// The client has given up, or is gone.
+    /// The client canceled the request or disconnected.
     Broken,
 }
 
@@ -55,7 +55,7 @@ impl Shared {
     }
 }
 
-/// A body and its sender. `length` is what the client has announced.
+/// Creates a body and its sender. `length` is the client's `content-length`.
 pub(super) fn body(
     stream: StreamId,
     length: Option<u64>,
@@ -77,7 +77,7 @@ pub(super) fn body(
 }
 
 impl BodySender {
-    /// Passes on the next bytes.
+    /// Forwards the next chunk.
     pub(super) fn send(&self, bytes: Bytes, ends: bool) {
         let mut waiting = self.shared.lock();
         if waiting.is_dropped {

@@ -1,7 +1,6 @@
-//! Streams of messages that are answered within the task of the connection: watches and the renewals of leases.
+//! Streaming calls that are handled inline, in the connection task: watches and lease keepalives.
 //!
-//! Each has a waker of its own, so that a connection with thousands of them looks only at those that have something to
-//! say.
+//! Each has its own waker, so that a connection with thousands of streams polls only the ready ones.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,61 +18,62 @@ use super::fields;
 use super::mailbox::{Command, Mailbox};
 use crate::http::call::{MESSAGE_TIMEOUT, PREFIX_BYTES, StreamCall};
 
-/// Bytes in a stream's own queue at which it stops producing responses. What other streams have queued does not count, so
-/// a large response cannot hold up renewals and events.
+/// Queued bytes at which a stream stops producing responses (backpressure). Other streams' queues do not count, so a
+/// large response cannot delay keepalives and events.
 const WAITING_BYTES_MAX: usize = 64 << 10;
 
 /// The service's side of a stream.
 pub trait Dialogue: Send {
-    /// Whether it takes another message now. If not, the client's next ones stay in its window.
+    /// Whether the handler accepts another message now. If not, further messages keep occupying the flow control
+    /// window.
     fn has_room(&self) -> bool;
 
-    /// Takes the next message, or the reason why there is none. The bytes share the memory of all that was read with them.
+    /// Receives the next message or an error. The bytes are a slice of the connection's read buffer and keep all of it
+    /// alive.
     fn receive(&mut self, message: Result<Bytes, Status>);
 
-    /// The client sends no more messages.
+    /// Signals that the client has half-closed the stream.
     fn all_received(&mut self);
 
-    /// Answers as far as possible now, or until `answers` are full. Ready with the status that ends the stream.
+    /// Writes the available responses until `sink` is full. Returns `Ready` with the status that ends the stream.
     fn poll(&mut self, context: &mut Context<'_>, answers: &mut dyn Answers) -> Poll<Status>;
 }
 
-/// Where the answers of a stream go.
+/// The destination of a stream's responses.
 pub trait Answers {
-    /// Adds a message: `first`, which begins with the five bytes that stand before each message, and then `rest`.
+    /// Queues a message: `first`, which starts with the five-byte gRPC prefix, followed by `rest`.
     fn send(&mut self, first: &[u8], rest: &[Bytes]);
 
-    /// Whether the next answers should wait. Their stream is polled again when there is room.
+    /// Whether further responses should wait. The stream is polled again when there is capacity.
     fn are_full(&self) -> bool;
 
     /// Disconnects the client when notified: the argument for `MemoryPermit::sent_by`.
     fn late(&self) -> &Arc<Notify>;
 }
 
-/// How a service answers a stream.
+/// The handler and the limits with which a service serves a stream.
 pub struct Conversing {
-    /// The service's side.
     pub dialogue: Box<dyn Dialogue>,
-    /// Ends the stream with a status, whatever the client does.
+    /// Ends the stream with a status, regardless of the client.
     pub end: Option<Pin<Box<dyn Future<Output = Status> + Send>>>,
     /// The largest message that the client may send.
     pub message_bytes_max: usize,
 }
 
-/// A stream that is being answered.
+/// A streaming call that is handled in the connection task.
 pub(super) struct Conversation {
     conversing: Conversing,
     stream: StreamId,
-    /// What has arrived now and is not taken yet, where the connection has read it. Empty between two reads.
+    /// Undelivered bytes of the current read, still in the read buffer (zero-copy). Empty between reads.
     fresh: Bytes,
-    /// What has arrived before that.
+    /// Undelivered bytes of earlier reads.
     input: BytesMut,
     is_received: bool,
-    /// The service knows that there is no more.
+    /// The handler has been notified of the end of input.
     has_told_end: bool,
-    /// Its last answers have filled what may wait.
+    /// The send queue was full after the last poll.
     was_full: bool,
-    /// When the message that has begun must be complete.
+    /// The deadline for the rest of a partial message.
     deadline: Option<Pin<Box<Sleep>>>,
     call: StreamCall,
     bell: Arc<Bell>,
@@ -83,13 +83,13 @@ pub(super) struct Conversation {
     late: Arc<Notify>,
 }
 
-/// Tells the task of the connection that a stream has something to do.
+/// Notifies the connection task that a stream is ready.
 struct Bell {
     stream: StreamId,
     mailbox: Arc<Mailbox>,
-    /// The task has been told.
+    /// The task has already been notified.
     has_rung: AtomicBool,
-    /// The stream may have to end.
+    /// The future that ends the stream must be polled.
     is_end_due: AtomicBool,
 }
 
@@ -105,7 +105,7 @@ impl Wake for Bell {
     }
 }
 
-/// Wakes for the future that ends the stream. The others are polled for each event, and this one is slow.
+/// The waker of the future that ends the stream. That future is slow to poll, so it is not polled for every event.
 struct EndBell(Arc<Bell>);
 
 impl Wake for EndBell {
@@ -116,7 +116,7 @@ impl Wake for EndBell {
 }
 
 impl Conversation {
-    /// Begins a conversation. The client is told at once that its stream is open.
+    /// Opens the stream and sends the response headers immediately.
     pub(super) fn begin(
         conversing: Conversing,
         call: StreamCall,
@@ -149,7 +149,7 @@ impl Conversation {
         }
     }
 
-    /// Receives a part of the messages, which [`Conversation::go_on`] passes on.
+    /// Buffers request bytes, which [`InlineStream::drive`] delivers.
     pub(super) fn receive(&mut self, bytes: Bytes, ends: bool) {
         match self.has_input() {
             false => self.fresh = bytes,
@@ -162,16 +162,16 @@ impl Conversation {
         !self.fresh.is_empty() || !self.input.is_empty()
     }
 
-    /// Lets the client use the window again that messages have taken which nobody wants.
+    /// Discards the buffered input and releases its flow control window.
     pub(super) fn forget_input(&mut self, connection: &mut Connection) {
         connection.release(self.stream, self.fresh.len() + self.input.len());
         self.fresh = Bytes::new();
         self.input.clear();
     }
 
-    /// Answers as far as possible; returns whether the stream has ended.
+    /// Makes as much progress as possible; returns whether the stream has ended.
     pub(super) fn go_on(&mut self, connection: &mut Connection) -> bool {
-        // What happens from now on rings again.
+        // From here on, a wakeup schedules the stream again.
         self.bell.has_rung.store(false, Ordering::Release);
         let waker = self.waker.clone();
         let mut context = Context::from_waker(&waker);
@@ -190,12 +190,12 @@ impl Conversation {
             if let Poll::Ready(status) = polled {
                 return self.end(connection, &status);
             }
-            // An answer may have made room for the next message.
+            // A response may have freed capacity for the next message.
             if !self.has_more() || !self.take_messages(connection) {
                 break;
             }
         }
-        // What is left must not keep all that was read with it.
+        // Copy the remainder, so that it does not keep the whole read buffer alive.
         let left = std::mem::take(&mut self.fresh);
         self.input.extend_from_slice(&left);
         if self.bell.is_end_due.swap(false, Ordering::AcqRel)
@@ -212,12 +212,13 @@ impl Conversation {
         false
     }
 
-    /// Whether the client has said something that is not passed on yet.
+    /// Whether there is input, or its end, that has not been delivered to the handler.
     fn has_more(&self) -> bool {
         self.has_input() || self.is_received && !self.has_told_end
     }
 
-    /// Passes on the messages that are complete, as far as there is room, and their end; returns whether there was any.
+    /// Delivers complete messages while there is capacity, and the end of input; returns whether anything was
+    /// delivered.
     fn take_messages(&mut self, connection: &mut Connection) -> bool {
         let mut has_received = false;
         while self.has_input() && self.has_room(connection) {
@@ -279,7 +280,7 @@ impl Conversation {
         Ok(Some(self.input.split_to(length).freeze()))
     }
 
-    /// Whether the next message would be taken.
+    /// Whether the next message would be accepted.
     fn has_room(&self, connection: &Connection) -> bool {
         self.conversing.dialogue.has_room() && !self.is_full(connection)
     }
@@ -295,17 +296,17 @@ impl Conversation {
         deadline.as_mut().poll(context).is_ready()
     }
 
-    /// Whether it has said so much that it waits for the client.
+    /// Whether the send queue is full, so that the stream waits for the client to read.
     pub(super) fn is_full(&self, connection: &Connection) -> bool {
         connection.waiting(self.stream) >= WAITING_BYTES_MAX
     }
 
-    /// Whether it was full when it went on the last time.
+    /// Whether the send queue was full after the last poll.
     pub(super) fn was_full(&self) -> bool {
         self.was_full
     }
 
-    /// Has the connection go on with it soon.
+    /// Schedules the stream on the connection task.
     pub(super) fn wake(&self) {
         self.waker.wake_by_ref();
     }
@@ -325,10 +326,10 @@ impl Conversation {
     }
 }
 
-/// The way of the answers to the client.
+/// Writes a stream's responses to the connection.
 struct Sending<'c> {
     stream: StreamId,
-    /// Bytes that wait to be sent.
+    /// Bytes queued for sending.
     waiting: usize,
     connection: &'c mut Connection,
     call: &'c StreamCall,
@@ -359,7 +360,7 @@ mod tests {
     use crate::http::call::Origin;
     use crate::http::tests::Member;
 
-    /// Answers one message after the other, each only when it is asked a second time.
+    /// Echoes one message at a time, each only on the second poll.
     #[derive(Default)]
     struct Slow {
         message: Option<Bytes>,
@@ -401,7 +402,7 @@ mod tests {
         [&head, payload].concat()
     }
 
-    /// A connection on which the client has begun a stream.
+    /// A connection on which the client has opened a stream.
     fn connection() -> Connection {
         let mut connection = Connection::new(Limits {
             streams: 10,

@@ -34,7 +34,7 @@ pub(super) fn timeout(head: &Head) -> Result<Option<Duration>, Status> {
     parse_timeout(value).map(Some).ok_or_else(malformed)
 }
 
-/// The request in the form that services know; `None` if it has no such form.
+/// Converts the head to an `http::Request`; `None` if it is invalid.
 pub(super) fn request_of(head: Head) -> Option<Request<()>> {
     let mut uri = http::uri::Parts::default();
     uri.path_and_query = Some(PathAndQuery::from_maybe_shared(head.path).ok()?);

@@ -1,4 +1,4 @@
-//! What other tasks ask of the task that owns a connection.
+//! Commands from other tasks to the task that owns a connection.
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -8,23 +8,23 @@ use transport::{Code, StreamId};
 
 use crate::inbox::Inbox;
 
-/// A request to the owner of a connection.
+/// A command for the connection task.
 pub(super) enum Command {
-    /// The body of a request was taken so far.
+    /// This many bytes of a request body were consumed.
     Taken(StreamId, usize),
-    /// Send the head of a response, which ends with it or not.
+    /// Send the response head; the flag is `END_STREAM`.
     Head(StreamId, Box<Parts>, bool),
-    /// Send a part of its body, which ends with it or not.
+    /// Send a chunk of the response body; the flag is `END_STREAM`.
     Data(StreamId, Bytes, bool),
-    /// End it with these fields.
+    /// End the response with these trailers.
     Trailers(StreamId, HeaderMap),
     /// End the gRPC call at once with this status.
     Abort(StreamId, Status),
-    /// It cannot be completed.
+    /// Reset the stream: the response cannot be completed.
     Reset(StreamId, Code),
-    /// A stream that is answered within the task of the connection has something to do.
+    /// An inline stream is ready to be polled.
     GoOn(StreamId),
 }
 
-/// The requests, in order.
+/// The queue of commands.
 pub(super) type Mailbox = Inbox<Command>;

@@ -1,8 +1,8 @@
 //! Serves a client over HTTP/2: one task drives [`transport::Connection`] with the socket.
 //!
-//! What one read brings is handled together, and all that is ready then leaves with one write. Calls with one request
-//! and one response are answered here ([`unary`]), and so are watches and the renewals of leases ([`conversation`]); every
-//! other request has a task, which is a client of this one.
+//! The requests of one read are handled as a batch, and all ready responses are sent with one write. Unary calls are
+//! handled inline ([`unary`]), and so are watches and lease keepalives ([`inline_stream`]). Every other request gets
+//! its own task, which sends commands to this one.
 
 mod backlog;
 mod begun;
@@ -58,17 +58,19 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Upper limit for concurrent calls on one connection, whatever is configured: each costs a task and its buffers.
 const CONCURRENT_STREAMS_MAX: u32 = 65_536;
-/// What is read at once. An idle connection has no buffer.
+/// Bytes per read. An idle connection has no buffer.
 const READ_BYTES: usize = 16 << 10;
-/// Above this nothing more is read: whatever a client sends, its answers take no more memory than this and one read's.
-/// A large answer alone does not get here, so that its client is heard meanwhile.
+/// Reading pauses above this much pending output (backpressure), so a client's responses take no more memory than this
+/// plus the responses to one read. A single large response stays below the limit, so its client is still read
+/// meanwhile.
 const OUTPUT_BYTES_HEARD: usize = OUTPUT_BYTES_MAX + (64 << 10);
-/// Reads before other tasks have their turn.
+/// Reads before yielding to other tasks.
 const READS_MAX: u32 = 16;
-/// Requests that a client may begin and give up within one read, without an answer in between, before its connection
-/// ends. Clients cancel in bulk when their timeouts fire together, but not more and more.
+/// Requests that a client may open and reset within one read, with no response in between, before its connection is
+/// closed (rapid reset). Clients cancel in bulk when their timeouts fire together, but not indefinitely.
 const GIVEN_UP_MAX: usize = 8_192;
-/// How long the message of a call may take before the call gets a task of its own, which ends it when it is late.
+/// How long a partial message is buffered before its call moves to a task of its own, which enforces the message
+/// timeout.
 const MESSAGE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Settings of a connection.
@@ -79,7 +81,7 @@ pub(super) struct Settings {
     pub(super) head_bytes: u32,
     /// Idle time before a keepalive ping; zero disables pings.
     pub(super) keepalive_interval: Duration,
-    /// How long a ping may stay unanswered.
+    /// Timeout for the response to a ping.
     pub(super) keepalive_timeout: Duration,
     /// Runs gRPC calls with tasks of their own.
     pub(super) runtime: Handle,
@@ -87,12 +89,12 @@ pub(super) struct Settings {
     pub(super) pages_runtime: Handle,
 }
 
-/// Who is at the other end.
+/// The identity of the client.
 #[derive(Clone, Default)]
 pub(super) struct Client {
     /// Its address; none for Unix sockets.
     pub(super) remote: Option<SocketAddr>,
-    /// Its certificate, if the name in it counts.
+    /// Its certificate, if the common name is used for authentication.
     pub(super) certificate: Option<ClientCertificate>,
 }
 
@@ -100,7 +102,7 @@ pub(super) struct Client {
 #[derive(Clone)]
 pub(crate) struct Disconnect(pub(crate) Arc<Notify>);
 
-/// The connection of one client, after the first 24 bytes.
+/// The connection of one client, after the 24-byte preface.
 pub(super) struct Http2<S, H> {
     stream: S,
     connection: Connection,
@@ -109,9 +111,9 @@ pub(super) struct Http2<S, H> {
     mailbox: Arc<Mailbox>,
     /// Always empty between two polls.
     commands: Vec<Command>,
-    /// What is in the mailbox has waited for more.
+    /// The task has already yielded once to let more commands accumulate in the mailbox.
     has_waited: bool,
-    /// Begins to answer a request.
+    /// Creates the response future for a request.
     handle: H,
     runtime: Handle,
     pages_runtime: Handle,
@@ -120,12 +122,12 @@ pub(super) struct Http2<S, H> {
     client: Client,
     /// Calls whose message has not arrived yet.
     begun: HashMap<StreamId, Begun, RandomState>,
-    /// The last one of a read, whose message mostly follows at once. None between two reads.
+    /// The last partial call of a read, whose message usually follows immediately. `None` between reads.
     newest: Option<(StreamId, Begun)>,
-    /// The method of the last head that was looked at. The next one is mostly the same.
+    /// Cache of the method of the last request head; the next one is usually the same.
     last_call: Option<(Arc<Head>, &'static Call)>,
     desk: Option<Box<dyn Desk>>,
-    /// Calls that the log answers.
+    /// Calls that wait for their proposal to be applied.
     logged: HashMap<StreamId, WholeCall, RandomState>,
     /// Always empty between two polls.
     replies: Vec<(StreamId, Reply)>,
@@ -133,13 +135,13 @@ pub(super) struct Http2<S, H> {
     waiting: Vec<Waiting>,
     /// Always empty between two polls.
     polled: Vec<Waiting>,
-    /// Streams that are answered here.
+    /// Streaming calls that are handled inline.
     conversations: HashMap<StreamId, Conversation, RandomState>,
-    /// Those of them that wait until the client has taken more.
+    /// The inline streams that wait for the client to read.
     full: HashSet<StreamId, RandomState>,
-    /// Requests that were given up at once since the last answer.
+    /// Requests that were reset immediately, since the last response.
     given_up: usize,
-    /// Is told when the client reads a large answer too slowly.
+    /// Notified when the client reads a large response too slowly.
     late: Arc<Notify>,
     /// None on listeners without the API.
     backlog: Option<Backlog>,
@@ -147,11 +149,11 @@ pub(super) struct Http2<S, H> {
     /// Bytes written to the socket since this task was last woken.
     written: usize,
     keepalive: Keepalive,
-    /// The client has broken a rule; the rest of the output says which.
+    /// The client caused a protocol error; the remaining output reports it.
     has_failed: bool,
 }
 
-/// A request with a task.
+/// A request that runs in its own task.
 struct Served {
     body: BodySender,
     task: AbortHandle,
@@ -168,7 +170,7 @@ struct Keepalive {
     interval: Duration,
     timeout: Duration,
     heard: Instant,
-    /// When the client was asked for a sign of life.
+    /// When the outstanding ping was sent.
     asked: Option<Instant>,
     alarm: Pin<Box<Sleep>>,
 }
@@ -236,19 +238,20 @@ where
         }
     }
 
-    /// Takes no more requests; [`Http2::run`] ends when those that the client has sent are answered.
+    /// Starts a graceful shutdown; [`Http2Server::run`] ends when the requests already sent have their responses.
     pub(super) fn leave(&mut self) {
         self.connection.leave();
     }
 
     /// Serves the client until one side ends the connection.
     pub(super) async fn run(&mut self) -> io::Result<()> {
-        // Each poll ends by itself, after `READS_MAX` reads.
+        // Each poll yields on its own, after `READS_MAX` reads.
         tokio::task::unconstrained(poll_fn(|context| self.poll(context))).await
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // An event for many streams wakes many tasks: those in the queue now add their parts to the same write.
+        // An event for many streams wakes many tasks. Yield once, so that those already scheduled add their output to
+        // the same write.
         self.has_waited = !self.has_waited && self.mailbox.has_some();
         if self.has_waited {
             context.waker().wake_by_ref();
@@ -258,7 +261,7 @@ where
         for _ in 0..READS_MAX {
             self.obey(context);
             self.go_on(context);
-            // Whoever does not read its answers is not heard.
+            // Backpressure: stop reading from a client that does not read its responses.
             let is_heard = self.connection.output().remaining() <= OUTPUT_BYTES_HEARD;
             let has_read = match self.read(is_heard, context) {
                 Poll::Pending => false,
@@ -277,7 +280,7 @@ where
                 }
                 return Pin::new(&mut self.stream).poll_shutdown(context);
             }
-            // When the socket has taken everything after all, only a read lets it wake this task.
+            // If the socket accepted all output after all, only a read registers this task for a wakeup.
             let must_read = !is_heard && written.is_ready();
             if !has_read && !must_read {
                 self.free_buffers();
@@ -289,7 +292,7 @@ where
         self.watch(context)
     }
 
-    /// Carries out what the tasks of requests ask for.
+    /// Executes the commands from request tasks.
     fn obey(&mut self, context: &Context<'_>) {
         let mut commands = std::mem::take(&mut self.commands);
         self.mailbox.take(&mut commands, context.waker());
@@ -330,7 +333,7 @@ where
         }
     }
 
-    /// Goes on with a stream that is answered here, maybe with more from the client; returns whether it is.
+    /// Drives an inline stream, optionally with new input; returns whether `stream` is an inline stream.
     fn go_on_with(&mut self, stream: StreamId, received: Option<(&Bytes, bool)>) -> bool {
         let Some(conversation) = self.conversations.get_mut(&stream) else {
             return false;
@@ -346,7 +349,7 @@ where
         true
     }
 
-    /// Wakes the streams that may say more, now that the client has taken some of their answers.
+    /// Wakes the blocked streams that have capacity again because the client has read responses.
     fn wake_full(&mut self) {
         self.full.retain(|stream| {
             let Some(conversation) = self.conversations.get(stream) else {
@@ -360,7 +363,7 @@ where
         });
     }
 
-    /// Goes on with the calls that are answered here.
+    /// Makes progress on the unary calls that are handled inline.
     fn go_on(&mut self, context: &mut Context<'_>) {
         if let Some(desk) = &mut self.desk
             && !self.logged.is_empty()
@@ -467,14 +470,14 @@ where
         })
     }
 
-    /// Responds to a call with nothing but an error.
+    /// Responds to a call with only an error status.
     fn reject(&mut self, stream: StreamId, http_status: u16, status: Status) {
         let response = status.into_http::<()>();
         self.connection
             .head(stream, http_status, fields(response.headers()), true);
     }
 
-    /// Ends a call with an error, whatever it is doing.
+    /// Ends a call with an error, in any state.
     fn abort(&mut self, stream: StreamId, status: Status) {
         self.cancel(stream);
         let response = status.into_http::<()>();
@@ -504,7 +507,7 @@ where
             return Poll::Pending;
         }
         if self.input.capacity() - self.input.len() < READ_BYTES {
-            // What is left is a part of one frame. Growing the buffer would also copy the frames before it.
+            // The remainder is part of one frame. Growing the buffer would also copy the frames before it.
             let mut input = BytesMut::with_capacity(self.input.len() + READ_BYTES);
             input.extend_from_slice(&self.input);
             self.input = input;
@@ -539,7 +542,7 @@ where
         }
     }
 
-    /// Its message comes later.
+    /// Moves `newest` to `partial_calls`: its message arrives later.
     fn put_newest_aside(&mut self) {
         if let Some((stream, mut begun)) = self.newest.take() {
             begun.let_go_of_input();
@@ -586,7 +589,7 @@ where
                 if let Some((_, begun)) = newest {
                     self.begin(stream, begun, bytes, ends, context);
                 } else if self.go_on_with(stream, Some((&bytes, ends))) {
-                    // It has taken the message.
+                    // The inline stream has consumed the data.
                 } else if let Some(begun) = self.begun.remove(&stream) {
                     self.begin(stream, begun, bytes, ends, context);
                 } else if let Some(served) = self.served.get(&stream) {
@@ -600,7 +603,7 @@ where
         }
     }
 
-    /// The method of a request, if it may be answered here.
+    /// The method of a request, if it is eligible for the fast path.
     fn call_of(&mut self, head: &Arc<Head>) -> Option<&'static Call> {
         let unary = self.unary.as_ref()?;
         if self.waiting.len() >= unary::WAITING_MAX {
@@ -616,7 +619,7 @@ where
         Some(call)
     }
 
-    /// Answers a stream here, or serves it like any other request.
+    /// Handles a streaming call inline, or falls back to a task.
     fn converse(&mut self, stream: StreamId, head: Arc<Head>, call: &'static Call) {
         let from = self.client.certificate.as_ref();
         let unary = self.unary.as_ref();
@@ -632,7 +635,7 @@ where
         self.go_on_with(stream, None);
     }
 
-    /// Answers a call here, if its message is complete, or serves it like any other request.
+    /// Adds data to a unary call. Handles the call inline once its message is complete, or falls back to a task.
     fn begin(
         &mut self,
         stream: StreamId,
@@ -667,7 +670,7 @@ where
         }
     }
 
-    /// Gives a request to the service, in a task of its own.
+    /// Passes a request to the service, in a task of its own.
     fn serve(&mut self, stream: StreamId, head: Arc<Head>, bytes: Bytes, ends: bool) {
         let runtime = if head::is_grpc(&head) {
             &self.runtime
@@ -702,8 +705,8 @@ where
         self.served.insert(stream, served);
     }
 
-    /// Writes what is ready; pending if the socket takes no more now, or if the other connections of the thread have their
-    /// turn first.
+    /// Writes the pending output. Pending if the socket is full, or if this task yields to the other connections of the
+    /// thread.
     fn write(&mut self, context: &mut Context<'_>) -> io::Result<Poll<()>> {
         loop {
             self.connection.fill(OUTPUT_BYTES_MAX);
@@ -735,14 +738,14 @@ where
         self.connection.output().free();
     }
 
-    /// Looks for clients that are gone, and for calls whose message is late or whose deadline has passed.
+    /// Detects dead clients, overdue messages and expired call deadlines.
     fn watch(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let Some(due) = self.next_alarm() else {
                 return Poll::Pending;
             };
             let alarm = &mut self.keepalive.alarm;
-            // One that comes too early costs less than setting it after each read.
+            // A timer that fires early costs less than resetting it after each read.
             if alarm.is_elapsed() || alarm.deadline() > due {
                 alarm.as_mut().reset(due);
             }
@@ -806,7 +809,7 @@ where
     }
 }
 
-/// Removes requests that the client has given up within one read: they cost nothing more. Returns how many.
+/// Removes requests that the client reset within the same read, so that they cause no work. Returns their number.
 fn drop_gone(events: &mut Vec<Event>) -> usize {
     let gone: Vec<StreamId> = events
         .iter()
@@ -832,8 +835,8 @@ fn fields(headers: &http::HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
     pairs.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()))
 }
 
-/// Has this task polled again after the runtime has looked at the sockets of the others. Waking it directly would put that
-/// off for dozens of polls.
+/// Reschedules this task after the runtime has polled the other sockets. Waking it directly would defer that for dozens
+/// of polls.
 fn yield_to_others(context: &mut Context<'_>) {
     let _pending = pin!(tokio::task::yield_now()).poll(context);
 }

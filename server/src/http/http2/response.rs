@@ -1,4 +1,4 @@
-//! Sends the response of a service: one task for each, which waits when the client is slower.
+//! Sends the response of a service, with one task per response and backpressure from the client.
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -17,10 +17,10 @@ use super::mailbox::{Command, Mailbox};
 use crate::clock;
 use crate::response_memory::MemoryPermit;
 
-/// Bytes of a response that wait for the client to read them.
+/// Maximum bytes of a response that are queued for the client to read.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
-/// Sends a response, piece by piece. Unless it has a memory permit, its bytes are added to `backlog`.
+/// Sends a response in chunks. Unless it has a memory permit, its bytes are added to `backlog`.
 pub(super) async fn send<B>(
     stream: StreamId,
     mailbox: Arc<Mailbox>,
@@ -31,7 +31,7 @@ pub(super) async fn send<B>(
 {
     let sending = AssertUnwindSafe(forward(stream, &mailbox, backlog, response));
     if sending.catch_unwind().await.is_err() {
-        // The panic hook has logged it; the client must not wait for ever.
+        // The panic hook has logged it; the client must not wait forever.
         mailbox.send(Command::Reset(stream, Code::Internal));
     }
 }

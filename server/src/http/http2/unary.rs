@@ -1,5 +1,5 @@
-//! Calls with one request and one response, which most are. They are answered within the task of the connection: no
-//! task, body or channel is made for them, and those that arrive together go to the log together and come back together.
+//! The fast path for unary calls, which are the majority. They are handled in the connection task, without allocating a
+//! task, body or channel. Calls that arrive together are proposed as one batch and complete together.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -21,56 +21,56 @@ use crate::http::client_certificate::ClientCertificate;
 use crate::response_memory::MemoryPermit;
 use crate::trace::{self, Trace};
 
-/// More calls than this that wait for something other than the log get a task of their own, and so do those whose message
-/// takes long to arrive.
+/// Maximum number of calls that wait inline for something other than the raft log. Further ones get a task of their
+/// own, as do calls whose message is slow to arrive.
 pub(super) const WAITING_MAX: usize = 512;
 
-/// A service that can answer some calls directly.
+/// A service that can handle some calls on the fast path.
 pub trait Unary: Send + Sync {
-    /// Whether it may answer this one.
+    /// Whether this method is eligible for the fast path.
     fn takes(&self, call: &'static Call) -> bool;
 
-    /// Answers the calls of a new connection.
+    /// Creates the handler for a new connection.
     fn desk(&self) -> Box<dyn Desk>;
 
-    /// Begins to answer a stream of messages; `None` if it must go the way of all others. The request has no message yet.
+    /// Opens a streaming call; `None` falls back to tonic. The request has no message yet.
     fn converse(&self, call: &CallHead<'_>) -> Option<Conversing>;
 
-    /// Calls `work`. What those who wait submit in it goes to the log together.
+    /// Calls `work`. Proposals submitted during `work` form one batch.
     fn together(&self, work: &mut dyn FnMut());
 
-    /// Memory for a response of this size, if it is free now.
+    /// Reserves memory for a response of this size, if it is available now.
     fn try_reserve(&self, bytes: u64) -> Option<MemoryPermit>;
 }
 
-/// Answers the calls of one connection.
+/// Handles the unary calls of one connection.
 pub trait Desk: Send {
-    /// Begins to answer a request; `None` if it must go the way of all others.
+    /// Starts a request; `None` falls back to tonic.
     fn begin(&mut self, stream: StreamId, request: UnaryRequest<'_>) -> Option<Reply>;
 
-    /// Sends what was begun since the last time to the log.
+    /// Proposes the requests that were started since the last flush.
     fn send(&mut self);
 
-    /// Adds what the log has answered to the empty list `replies`, and wakes the task when there is more.
+    /// Adds the replies to completed proposals to the empty list `replies`, and wakes the task when there are more.
     fn take(&mut self, replies: &mut Vec<(StreamId, Reply)>, context: &mut Context<'_>);
 
-    /// The client no longer wants this answer.
+    /// Cancels a call whose response the client no longer wants.
     fn forget(&mut self, stream: StreamId);
 
-    /// Until when the log must have answered; none if nothing waits for it.
+    /// The earliest deadline of the pending proposals; `None` if there are none.
     fn due(&self) -> Option<Instant>;
 
-    /// Gives up what is overdue. [`Desk::take`] has the errors.
+    /// Expires overdue proposals. [`UnaryHandler::poll_replies`] returns the errors.
     fn give_up(&mut self, now: Instant);
 }
 
-/// How the answer to a request comes.
+/// How the response to a request is delivered.
 pub enum Reply {
-    /// It is here.
+    /// The response is available now.
     Ready(Result<UnaryAnswer, Status>),
-    /// The log has it: [`Desk::take`] returns the answer.
+    /// The request was proposed: [`UnaryHandler::poll_replies`] returns the response.
     Logged,
-    /// Somebody has to wait for it.
+    /// The caller must poll this future.
     Waits(Answering),
 }
 
@@ -80,35 +80,34 @@ pub struct CallHead<'r> {
     pub call: &'static Call,
     /// The metadata.
     pub fields: &'r [Field],
-    /// The client's certificate, if its name counts.
+    /// The client's certificate, if its common name is used for authentication.
     pub client: Option<&'r ClientCertificate>,
 }
 
 /// A complete request.
 pub struct UnaryRequest<'r> {
-    /// The method and who calls it.
+    /// The method and the caller.
     pub head: CallHead<'r>,
-    /// The message.
     pub message: Bytes,
-    /// The times of the call.
+    /// The timing trace of the call.
     pub trace: &'r Arc<Trace>,
 }
 
-/// An answer that is not ready yet.
+/// A response that is not ready yet.
 pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<UnaryAnswer, Status>> + Send>>;
 
-/// The answer to a call.
+/// The response to a unary call.
 pub struct UnaryAnswer {
-    /// The message, with the five bytes that stand before it.
+    /// The message, with its five-byte gRPC prefix.
     pub message: Bytes,
-    /// The rest of a message that needs no memory of its own, because it is small.
+    /// The rest of the message, if it is small enough to need no memory permit.
     pub rest: Option<Bytes>,
-    /// The memory that it holds.
+    /// The memory permit of the response.
     pub room: MemoryPermit,
 }
 
 impl UnaryAnswer {
-    /// The whole message, with the five bytes before it. It does not hold the permit.
+    /// The whole message, with its gRPC prefix. The bytes do not hold the permit.
     pub fn into_bytes(self) -> Bytes {
         match self.rest {
             None => self.message,
@@ -116,7 +115,7 @@ impl UnaryAnswer {
         }
     }
 
-    /// A buffer with what stands before a message of `length` bytes, and with room for `here` of them.
+    /// A buffer with the gRPC prefix for a message of `length` bytes, and space for `capacity` of them.
     pub fn begin(length: usize, here: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + here);
         bytes.put_u8(0);
@@ -129,21 +128,21 @@ impl UnaryAnswer {
     }
 }
 
-/// Answers the calls of one connection.
+/// The fast path of one connection.
 #[derive(Clone)]
 pub(crate) struct UnaryCalls {
     pub(crate) service: Arc<dyn Unary>,
     pub(crate) origin: Arc<Origin>,
 }
 
-/// A call that waits for its answer.
+/// A call that waits for its response.
 pub(super) struct Waiting {
     pub(super) stream: StreamId,
     pub(super) answering: Answering,
     pub(super) call: WholeCall,
 }
 
-/// What a call has come to.
+/// A call with its result.
 pub(super) struct Answered {
     pub(super) stream: StreamId,
     pub(super) result: Result<UnaryAnswer, Status>,
@@ -151,7 +150,7 @@ pub(super) struct Answered {
 }
 
 impl UnaryCalls {
-    /// The same for a connection of its own.
+    /// A copy for a new connection, with its own `CallOrigin`.
     pub(super) fn from(&self, remote: Option<SocketAddr>) -> UnaryCalls {
         UnaryCalls {
             service: self.service.clone(),
@@ -162,15 +161,15 @@ impl UnaryCalls {
         }
     }
 
-    /// The method of a request, if it may be answered here.
+    /// The method of a request, if it is eligible for the fast path.
     pub(super) fn find(&self, head: &Head) -> Option<&'static Call> {
         let path = std::str::from_utf8(&head.path).ok()?;
         let call = crate::calls::find(path).filter(|_| is_grpc(head))?;
         self.service.takes(call).then_some(call)
     }
 
-    /// Begins a call whose whole body is `body`, read at `since`; `None` if that is not one plain message of an allowed
-    /// size, or if the service does not want it here.
+    /// Starts a call whose whole body is `body`, read at `since`. `None` if that is not one uncompressed message of an
+    /// allowed size, or if the service declines the fast path.
     pub(super) fn begin(
         &self,
         (desk, stream): (&mut dyn Desk, StreamId),
@@ -205,7 +204,7 @@ impl UnaryCalls {
 }
 
 impl UnaryCalls {
-    /// Begins to answer a stream; `None` if the service does not want it here.
+    /// Opens a streaming call; `None` if the service declines the fast path.
     pub(super) fn converse(
         &self,
         call: &'static Call,
@@ -223,13 +222,13 @@ impl UnaryCalls {
     }
 }
 
-/// The version that a client says it has.
+/// The API version that the client reports.
 fn version(head: &Head) -> Option<&str> {
     std::str::from_utf8(field(head, "client-api-version")?).ok()
 }
 
 impl Waiting {
-    /// Goes on with the call, or returns it if it has to wait.
+    /// Polls the call; returns it if it is still pending.
     pub(super) fn poll(mut self, context: &mut Context<'_>) -> ControlFlow<Answered, Waiting> {
         let (answering, trace) = (&mut self.answering, self.call.trace());
         let polled = trace::CURRENT.sync_scope(trace, || answering.as_mut().poll(context));

@@ -1,6 +1,6 @@
-//! The status page: three files for browsers. What they show comes from the JSON gateway, with the rights of the user
-//! who signs in; they only read. `/status/peers` adds which members are connected, which `/metrics` shows to everybody
-//! as well.
+//! The status page: three static files for browsers. They read their data from the JSON gateway, with the permissions
+//! of the user who signs in, and never write. `/status/peers` lists the connected members, which `/metrics` exposes
+//! publicly as well.
 
 use bytes::Bytes;
 use http::header::{
@@ -10,16 +10,15 @@ use http::{HeaderValue, Method, Response};
 
 use super::pages::{self, Page, Pages};
 
-/// Where the page is.
 const PATH: &str = "/status";
 
-/// Other members are asked from the browser, so it may connect to any address. It loads nothing from elsewhere.
+/// The browser queries other members directly, so it may connect to any address. It loads no resources from elsewhere.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src *; base-uri 'none'; \
      form-action 'none'; frame-ancestors 'none'",
 );
 
-/// The answer for a path of the page; `None` if it is another's.
+/// The response for a path of the status page; `None` for other paths.
 pub(super) fn answer(member: &dyn Pages, method: &Method, path: &str) -> Option<Page> {
     let (kind, body): (_, Bytes) = match path.strip_prefix(PATH)? {
         "" | "/" => ("text/html; charset=utf-8", include_str!("page.html").into()),

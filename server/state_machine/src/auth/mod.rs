@@ -692,12 +692,12 @@ fn name_of(key: &[u8]) -> String {
     foreign_text::escape(key)
 }
 
-/// A name as the database has it.
+/// A name as stored in the database.
 fn stored_name(name: &str) -> Bytes {
     Bytes::copy_from_slice(&foreign_text::unescape(name))
 }
 
-/// Its roles may have names that are not UTF-8. The result does not refer to `record`.
+/// Decodes a user record, whose role names may not be UTF-8. The result does not borrow from `record`.
 fn decode_user(record: &[u8]) -> Result<authpb::User, prost::DecodeError> {
     authpb::User::decode(record).or_else(|error| {
         let escaped = foreign_text::escaped_message(USER, record).ok_or(error)?;

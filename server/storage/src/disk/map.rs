@@ -68,7 +68,7 @@ impl Map {
         Some(unsafe { slice::from_raw_parts(self.raw.as_ptr().add(offset), length) })
     }
 
-    /// Where `bytes` begin, which [`Map::bytes`] has returned.
+    /// The offset of `bytes`, which must have been returned by [`Map::bytes`].
     pub(crate) fn offset_of(&self, bytes: &[u8]) -> u64 {
         (bytes.as_ptr().addr() - self.raw.as_ptr().addr()) as u64
     }

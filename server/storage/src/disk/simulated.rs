@@ -150,7 +150,7 @@ impl SimulatedDisk {
         }
     }
 
-    /// Number of calls so far that change something. The first is number 1.
+    /// Number of mutating calls so far. The first is number 1.
     pub fn calls(&self) -> u64 {
         self.world().calls
     }
@@ -216,7 +216,7 @@ fn unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether the caller receives the result of a call that changes something.
+/// Whether a mutating call completes or is interrupted by the power loss.
 #[derive(PartialEq)]
 enum Outcome {
     Done,
@@ -251,7 +251,7 @@ impl World {
         }
     }
 
-    /// Counts a call that changes something. Fails if power was lost before it.
+    /// Counts a mutating call. Fails if power was lost before it.
     fn begin_change(&mut self) -> io::Result<Outcome> {
         self.powered()?;
         self.calls += 1;
@@ -374,7 +374,7 @@ impl NameChange {
             .any(|place| place.folder.id == folder.id)
     }
 
-    /// Applies the change. `change` is called for each place with its new node, or `None` for a removal.
+    /// Applies the change. `change` is called for each location with its new node, or `None` for a removal.
     fn apply(&self, mut change: impl FnMut(&Place, Option<Node>)) {
         if let Some(place) = &self.removed {
             change(place, None);
@@ -384,7 +384,7 @@ impl NameChange {
         }
     }
 
-    /// Changes `names`, the names in the directory of `place`. Does not remove a name that meanwhile refers to another
+    /// Updates `names`, the entries of the directory of `location`. Does not remove a name that now refers to another
     /// node.
     fn change(&self, names: &mut BTreeMap<String, Node>, place: &Place, node: Option<Node>) {
         match node {

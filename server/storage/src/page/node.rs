@@ -17,10 +17,9 @@ use super::{
     u64_at,
 };
 
-/// With fewer elements, a guess saves nothing.
+/// Interpolation search saves nothing below this number of elements.
 const GUESSED_MIN: usize = 16;
 
-/// What the elements of a node lead to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Content {
     Leaf,
@@ -39,7 +38,8 @@ pub(crate) struct Node<'a> {
 /// Flags, key and value.
 pub(crate) type LeafElement<'a> = (u32, &'a [u8], &'a [u8]);
 
-/// The number that a key begins with; shorter keys are filled up with zeros. If these differ, the keys differ alike.
+/// The first 8 bytes of a key as a big-endian number, zero-padded. Unequal prefixes sort in the same order as their
+/// keys.
 pub fn beginning(key: &[u8]) -> u64 {
     if let Some(bytes) = key.first_chunk() {
         return u64::from_be_bytes(*bytes);
@@ -49,10 +49,10 @@ pub fn beginning(key: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// A key that is looked for.
+/// A key to search for, with its prefix precomputed.
 pub(crate) struct Wanted<'k> {
     key: &'k [u8],
-    /// What it [begins](beginning) with.
+    /// See [`key_prefix`].
     pub(crate) number: u64,
 }
 
@@ -166,7 +166,7 @@ impl<'a> Node<'a> {
         Ok((u32_at(element, 0), key, value))
     }
 
-    /// Flags, key and value of the leaf element with this key. If it is the one at `guess`, no other key is looked at.
+    /// Flags, key and value of the leaf element with this key. Fast path: the element at `guess` is tried first.
     #[inline]
     pub(crate) fn find(
         &self,
@@ -229,7 +229,7 @@ impl<'a> Node<'a> {
         Ok(after.saturating_sub(1))
     }
 
-    /// How the key of element `index` compares to the wanted one.
+    /// Compares the key of element `index` with the search key.
     #[inline]
     fn compare_at(&self, index: usize, wanted: &Wanted<'_>) -> Result<Ordering, String> {
         match self.number_at(index) {
@@ -238,7 +238,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The number that the key of element `index` begins with; `None` if it is shorter, or not inside the page.
+    /// The 8-byte prefix of the key of element `index`; `None` if the key is shorter, or not inside the page.
     #[inline]
     pub(crate) fn number_at(&self, index: usize) -> Option<u64> {
         let at = HEADER_SIZE + index * ELEMENT_SIZE;
@@ -252,7 +252,7 @@ impl<'a> Node<'a> {
         (size as usize >= size_of::<u64>()).then_some(number)
     }
 
-    /// Where the key probably is. Keys that begin with a revision are about equally far apart.
+    /// Estimates the key's index by interpolation. Keys that start with a revision are about evenly spaced.
     fn guess(&self, wanted: &Wanted<'_>) -> usize {
         let middle = self.count / 2;
         if self.count < GUESSED_MIN {
@@ -269,8 +269,8 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// The first element for which `is_before` is false, or the count. It must be true for those before that one. The
-    /// search starts at `guess`, and its steps grow.
+    /// The first element for which `is_before` is false, or the count. It must be true for all earlier elements. Uses
+    /// exponential (galloping) search from `guess`.
     #[inline]
     pub(crate) fn first_not<E>(
         &self,
@@ -321,7 +321,7 @@ mod tests {
     use crate::page::encode::{LeafItem, encode_leaf, leaf_size};
 
     proptest! {
-        /// Keys as far apart as they like, in numbers that share bytes or not.
+        /// Mixes arbitrary byte keys with numeric keys, with and without shared prefixes.
         #[test]
         fn the_lower_bound_is_that_of_a_sorted_list(
             mut keys in prop::collection::btree_set(prop::collection::vec(0u8..4, 1..12), 1..90),

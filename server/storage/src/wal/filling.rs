@@ -5,7 +5,8 @@
 //! syncs have little of it to wait for. It also creates the next segment before it is needed. All this affects speed
 //! only: the log is correct no matter how far the thread has got.
 //!
-//! Before each write the log reserves the range ([`Filling::reserve`]), and waits if the thread is writing zeros there.
+//! Before each write the log reserves the range ([`ZeroFiller::reserve`]), and waits if the thread is writing zeros
+//! there.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -329,7 +330,7 @@ impl Shared {
                 let mut state = self.lock();
                 state.next = match prepared {
                     Ok(prepared) => Next::Ready(prepared),
-                    // This is tried again when the segment is needed. Only then is a fault reported.
+                    // Retried when the segment is needed. Only then is an error reported.
                     Err(_) => Next::Failed,
                 };
             }

@@ -1,4 +1,4 @@
-//! Reads a log while its member writes it.
+//! Tails a WAL while a running member appends to it.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -17,35 +17,35 @@ pub struct Follower {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     scan: Scan,
-    /// The last entry that was returned. At first the one to begin after; its term is 0 if unknown.
+    /// The last entry returned. Initially the start entry, whose term is 0 if unknown.
     last: SnapshotPoint,
-    /// The term that the log has for the entry to begin after.
+    /// The term that the log has for the start entry.
     found_term: Option<Term>,
-    /// The checksum of that entry.
+    /// The checksum of the start entry.
     start_checksum: Option<u32>,
-    /// The entries after that, which a later leader may still replace.
+    /// Uncommitted entries after `last`, which a later leader may still replace.
     pending: VecDeque<Entry>,
     /// The commit index in the log, which may lag behind.
     commit: Index,
 }
 
-/// Why a log cannot be followed.
+/// Why a log cannot be tailed.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
-    /// The disk, or the data on it.
+    /// An I/O error or corrupt data.
     #[error(transparent)]
     Storage(#[from] Fault),
-    /// The log lacks entries: they were removed, or the member received a leader's state instead of them.
+    /// The log lacks entries: they were purged, or the member received a leader's snapshot instead.
     #[error("the log no longer has entry {}", .0.0)]
     Gone(Index),
-    /// The log has another entry in the place of the one to begin after.
+    /// The log has a different entry at the start index.
     #[error("entry {} has term {} here, not {}", .index.0, .found.0, .expected.0)]
     Differs {
-        /// The index of both.
+        /// The start index.
         index: Index,
         /// The term in the log.
         found: Term,
-        /// The term that the caller has.
+        /// The term that the caller expected.
         expected: Term,
     },
 }
@@ -58,7 +58,7 @@ impl Entry {
 }
 
 impl Follower {
-    /// Begins after an entry; index 0 stands for the beginning of the log.
+    /// Starts after the entry `after`; index 0 means the beginning of the log.
     ///
     /// # Errors
     /// When the log lacks the next entry or cannot be read.
@@ -90,16 +90,16 @@ impl Follower {
         self.last
     }
 
-    /// The checksum of the entry to begin after, once it was read; the log may begin later.
+    /// The checksum of the start entry, once it has been read; the log may begin after it.
     pub fn start_checksum(&self) -> Option<u32> {
         self.start_checksum
     }
 
-    /// The next entries, up to about this many bytes. `committed` is an entry that was committed before this call, and
-    /// so was written to the log: what the log has there is final.
+    /// Returns the next entries, up to about `bytes_max` bytes. `committed` is an index that was committed before this
+    /// call, so it is already in the log and cannot be replaced.
     ///
     /// # Errors
-    /// See [`Follower::open`]. The follower is of no more use then.
+    /// See [`WalTailer::open`]. The tailer is unusable afterwards.
     pub fn read(&mut self, committed: Index, bytes_max: usize) -> Result<Vec<Entry>, FollowError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
         self.scan.look_again()?;
@@ -136,7 +136,7 @@ impl Follower {
             }
             Record::Entry(entry) => {
                 let place = entry.index.0 - self.last.index.0 - 1;
-                // It replaces what an earlier leader had there.
+                // Overwrites an earlier leader's entries from this index on.
                 self.pending.truncate(place as usize);
                 self.pending.push_back(entry);
             }
@@ -149,7 +149,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Moves the committed entries out.
+    /// Moves the committed entries from `pending` to `entries`.
     fn release(&mut self, entries: &mut Vec<Entry>, bytes: &mut usize) -> Result<(), FollowError> {
         while let Some(entry) = self
             .pending
@@ -176,7 +176,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Opens the segment after the newest one, if the member has begun it. The one before is complete then.
+    /// Opens the next segment if the member has created it, which means that the previous one is complete.
     fn go_on_to_next_segment(&mut self) -> Result<bool, FollowError> {
         let Some(next) = self.scan.newest().segment.name.sequence.checked_add(1) else {
             return Ok(false);

@@ -25,7 +25,7 @@ pub struct Options {
     pub segment_size: u64,
     /// Number of zero bytes to keep ahead of the log.
     pub zeros_ahead: u64,
-    /// Where they are written.
+    /// Whether zeros are written inline or by a background thread.
     pub preparation: Preparation,
 }
 
@@ -41,7 +41,7 @@ impl Default for Options {
     }
 }
 
-/// A log open for appending. After a fault it refuses all further operations: the state on disk is unknown then, and
+/// A log open for appending. After an error it refuses all further operations: the state on disk is unknown then, and
 /// the member must stop.
 pub struct Log {
     disk: Arc<dyn Disk>,
@@ -85,9 +85,6 @@ impl ReadLog {
     }
 
     /// Makes the log ready for appending. A torn write at its end is truncated after the segment was copied.
-    ///
-    /// # Errors
-    /// When the disk fails.
     pub fn open(self, options: Options) -> Result<(Log, Recovered), Fault> {
         let ReadLog {
             disk,
@@ -172,9 +169,6 @@ impl Log {
     }
 
     /// Like [`Log::create`], but does not open the log.
-    ///
-    /// # Errors
-    /// See [`Log::create`].
     pub fn make(
         disk: &dyn Disk,
         dir: &Path,
@@ -185,10 +179,8 @@ impl Log {
         Made::make(disk, dir, &metadata, first, options.segment_size).map(drop)
     }
 
-    /// Opens the log in `dir` for appending and reads the entries after `start`: [`Log::read`], then [`ReadLog::open`].
-    ///
-    /// # Errors
-    /// As both.
+    /// Opens the log in `dir` for appending and reads the entries after `start`: [`Log::read`], then
+    /// [`LockedLog::open`].
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,

@@ -115,9 +115,6 @@ pub fn valid_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<SnapshotMark>,
 }
 
 /// Like [`valid_snapshots`], but skips segments that end before `oldest`. Older marks may be missing.
-///
-/// # Errors
-/// See [`valid_snapshots`].
 pub fn valid_snapshots_from(
     disk: &dyn Disk,
     dir: &Path,
@@ -175,7 +172,7 @@ pub(crate) struct Scan {
     frame: FrameHead,
     kind: RecordKind,
     in_segment: u64,
-    /// The member may be in the middle of a write, so that what looks like damage at the end may be a part of it.
+    /// The member may be in the middle of a write, so apparent damage at the end may be an incomplete write.
     is_running: bool,
 }
 
@@ -226,7 +223,7 @@ impl Scan {
         self
     }
 
-    /// Notices what the member has written to the newest segment since the last look.
+    /// Picks up data appended to the newest segment since the last refresh.
     pub(crate) fn look_again(&mut self) -> Result<(), Fault> {
         self.newest().look_again()
     }
@@ -237,7 +234,7 @@ impl Scan {
         Ok(())
     }
 
-    /// Closes the files before the current one, so that the disk gets their space back once they are removed.
+    /// Closes the files before the current one, so that their disk space is freed once they are removed.
     pub(crate) fn close_read_segments(&mut self) {
         self.readers.drain(..self.current);
         self.current = 0;
@@ -318,7 +315,7 @@ impl Scan {
         self.current
     }
 
-    /// A fault at the last record.
+    /// A corruption error located at the last record.
     pub(crate) fn damaged(&self, what: &str) -> Fault {
         self.readers[self.current].damaged(self.offset.saturating_sub(self.frame.size()), what)
     }

@@ -226,7 +226,7 @@ impl SegmentReader {
         Ok(&self.window[start..start + length as usize])
     }
 
-    /// Forgets what was read, and notices a new size: a member may be writing the segment.
+    /// Drops the buffer and rereads the file size: a member may be writing the segment.
     pub(crate) fn look_again(&mut self) -> Result<(), Fault> {
         self.forget_window();
         let size = self.segment.file.size();
@@ -244,7 +244,7 @@ impl SegmentReader {
     }
 }
 
-/// Whether one of the sectors that `bytes`, at `offset` of the file, cover in whole or in part is zero there. etcd uses
+/// Whether `bytes`, located at file offset `offset`, are all zero within any one sector that they overlap. etcd uses
 /// the same test to distinguish a torn write from damage.
 pub(crate) fn has_zero_sector(mut bytes: &[u8], mut offset: u64) -> bool {
     while !bytes.is_empty() {

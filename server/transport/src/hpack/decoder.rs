@@ -3,7 +3,7 @@ use bytes::Bytes;
 use super::table::{Field, Table};
 use super::{TABLE_BYTES, huffman};
 
-/// The block cannot be read. As later blocks refer to it, the connection is lost.
+/// A header block cannot be decoded. Later blocks depend on it, so this is a connection error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -66,18 +66,18 @@ impl Decoder {
 }
 
 impl Decoder {
-    /// Changes whenever the same block may mean something else.
+    /// The version of the dynamic table. It changes whenever the same block may decode differently.
     pub(crate) fn table_state(&self) -> u64 {
         self.table.changes()
     }
 
-    /// Whether a block only refers to fields in the tables, each in one byte.
+    /// Whether a block consists only of one-byte indexed fields.
     pub(crate) fn only_refers(block: &[u8]) -> bool {
         block.iter().all(|byte| (0x81..0xff).contains(byte))
     }
 }
 
-/// A number that begins in the last bits of a byte.
+/// Decodes a prefix integer (RFC 7541, section 5.1).
 fn number(block: &mut &[u8], prefix_bits: u32) -> Result<usize, Malformed> {
     let mut next = || {
         let (first, rest) = block.split_first().ok_or(Malformed)?;
@@ -89,7 +89,7 @@ fn number(block: &mut &[u8], prefix_bits: u32) -> Result<usize, Malformed> {
     if value < prefix_max {
         return Ok(value);
     }
-    // More than four more bytes would be a size that no block has.
+    // More than four continuation bytes would exceed the size of any block.
     for shift in [0, 7, 14, 21] {
         let byte = next()?;
         value += (byte & 0x7f) << shift;

@@ -10,7 +10,7 @@ const REPEATED: [&[u8]; 3] = [b"content-type", b"grpc-status", b"server"];
 pub(crate) struct Encoder {
     table: Table,
     size_max: usize,
-    /// The smallest and the last size that the client has asked for since the last block.
+    /// The smallest and the final table size that the client has set since the last block.
     changed: Option<(usize, usize)>,
 }
 
@@ -25,7 +25,7 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// The client keeps a table of at most this size.
+    /// Applies the client's `SETTINGS_HEADER_TABLE_SIZE`.
     pub(crate) fn limit(&mut self, size: u32) {
         let size = (size as usize).min(TABLE_BYTES);
         if size == self.size_max && self.changed.is_none() {
@@ -40,8 +40,8 @@ impl Encoder {
         self.table.limit(size);
     }
 
-    /// Changes with the client's table; `None` while the client must be told of a new size. Until it changes, a block that
-    /// has added nothing stays valid.
+    /// The version of the dynamic table; `None` while a size update is pending. An encoded block that added no entries
+    /// stays valid until the version changes.
     pub(crate) fn table_state(&self) -> Option<u64> {
         match self.changed {
             None => Some(self.table.changes()),

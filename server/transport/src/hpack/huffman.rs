@@ -1,6 +1,6 @@
 //! The Huffman code of header strings (RFC 7541, appendix B).
 
-/// The code of each byte and its length in bits; the last one ends a string and is never sent.
+/// The code of each byte and its length in bits; the last one is EOS and is never sent.
 #[rustfmt::skip]
 const CODES: [(u32, u8); 257] = [
     (0x1ff8, 13), (0x7fffd8, 23), (0xfffffe2, 28), (0xfffffe3, 28), (0xfffffe4, 28), (0xfffffe5, 28), (0xfffffe6, 28),
@@ -42,11 +42,11 @@ const CODES: [(u32, u8); 257] = [
 
 /// Marks a leaf of the tree; the rest is the byte.
 const LEAF: u16 = 0x8000;
-/// The symbol that ends a string.
+/// The end-of-string symbol.
 const END: u16 = 256;
 /// The number of inner nodes of a tree with 257 leaves.
 const NODES: usize = 256;
-/// The largest number of ones that may fill the last byte.
+/// The maximum number of padding bits (ones) in the last byte.
 const FILL_BITS_MAX: usize = 7;
 
 /// The tree: from each inner node to the next, for a zero and a one.
@@ -73,11 +73,11 @@ const TREE: [[u16; 2]; NODES] = {
     tree
 };
 
-/// What four more bits do. As every code has at least five, they end at most one.
+/// A state transition for four input bits. Every code has at least five bits, so it emits at most one symbol.
 #[derive(Clone, Copy)]
 struct Step {
     next: u8,
-    /// The byte that ends here.
+    /// The decoded byte, if a code ends here.
     symbol: Option<u8>,
     is_valid: bool,
 }
@@ -119,7 +119,7 @@ const STEPS: [[Step; 16]; NODES] = {
     steps
 };
 
-/// Where a string may end: after ones that only fill the last byte.
+/// The accepting states: those reached from the root by valid padding.
 const MAY_END: [bool; NODES] = {
     let mut may_end = [false; NODES];
     let mut node = 0;
@@ -132,7 +132,7 @@ const MAY_END: [bool; NODES] = {
     may_end
 };
 
-/// Appends what `coded` says; `None` if it is not valid.
+/// Appends the decoded bytes of `coded`; `None` if it is invalid.
 pub(super) fn decode(coded: &[u8], into: &mut Vec<u8>) -> Option<()> {
     let mut node = 0;
     for byte in coded {
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn wrong_endings_are_refused() {
-        // Eight ones, zeros that fill, and the symbol that ends a string.
+        // Eight bits of padding, padding with zeros, and EOS.
         for wrong in [&[0x07, 0xff][..], &[0x00], &[0xff, 0xff, 0xff, 0xff]] {
             assert_eq!(decode(wrong, &mut Vec::new()), None, "{wrong:x?}");
         }

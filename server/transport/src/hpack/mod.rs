@@ -9,7 +9,7 @@ pub(crate) use decoder::Decoder;
 pub(crate) use encoder::Encoder;
 pub use table::Field;
 
-/// The size of both tables, unless a client wants less.
+/// The size of both dynamic tables, unless the client sets a smaller one.
 const TABLE_BYTES: usize = 4096;
 
 #[cfg(test)]
@@ -71,8 +71,8 @@ mod tests {
     #[test]
     fn what_refers_to_nothing_is_refused() {
         for wrong in [
-            // Index 0, an index beyond the table, a string that is cut off, a number without end, a table that is too
-            // large, and a change of the table after a field.
+            // Index 0, an index beyond the table, a truncated string, an unterminated integer, an oversized table, and
+            // a table size update after a field.
             &[0x80][..],
             &[0xbe],
             &[0x00, 0x05, b'a'],
@@ -107,7 +107,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
-        /// Whatever the client makes of the table in between.
+        /// Also when the client resizes the table between blocks.
         #[test]
         fn what_is_written_is_read(
             blocks in prop::collection::vec(

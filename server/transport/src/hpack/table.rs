@@ -1,4 +1,4 @@
-//! The tables of known header fields (RFC 7541): one that never changes, and one that both sides fill alike.
+//! The static and the dynamic table of HPACK (RFC 7541).
 
 use std::collections::VecDeque;
 
@@ -9,15 +9,14 @@ use bytes::Bytes;
 pub struct Field {
     /// Its name, in lower case.
     pub name: Bytes,
-    /// Its value.
     pub value: Bytes,
 }
 
-/// What a field costs in a table in addition to its bytes.
+/// The overhead of a table entry in addition to its name and value.
 const FIELD_OVERHEAD: usize = 32;
 
 impl Field {
-    /// Its size as the protocol counts it.
+    /// Its size as defined in RFC 7541, section 4.1.
     pub(crate) fn size(&self) -> usize {
         self.name.len() + self.value.len() + FIELD_OVERHEAD
     }
@@ -106,7 +105,7 @@ impl Table {
         }
     }
 
-    /// The field with this index in both tables.
+    /// The field with this index in the combined index space of both tables.
     pub(super) fn get(&self, index: usize) -> Option<Field> {
         let before = index.checked_sub(1)?;
         if let Some((name, value)) = KNOWN.get(before) {
@@ -125,7 +124,7 @@ impl Table {
         Some(KNOWN.len() + 1 + position)
     }
 
-    /// How often it has changed.
+    /// The number of changes so far.
     pub(super) fn changes(&self) -> u64 {
         self.changes
     }

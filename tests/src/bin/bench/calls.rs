@@ -24,7 +24,7 @@ const READ_BYTES: usize = 100;
 const KEYS_LISTED: u64 = 10_000;
 /// Bytes of each listed value: a small Kubernetes object.
 const LISTED_BYTES: usize = 512;
-/// Pods are created in one namespace after the other, so that those of a list do not lie together.
+/// Pods are created round-robin across namespaces, so that the pods of one list are not adjacent in the database.
 const NAMESPACES: u64 = 20;
 const PODS_EACH: u64 = 500;
 const POD_BYTES: usize = 1024;
@@ -92,8 +92,8 @@ impl Call {
         }
     }
 
-    /// Repeats it with so many callers until `end`. Returns how long each operation took, and adds the acknowledged writes
-    /// with their revisions to `written`.
+    /// Repeats the operation with `in_flight` callers until `end`. Returns the latency of each operation, and adds the
+    /// acknowledged writes with their revisions to `written`.
     pub(crate) fn repeat(
         self,
         addresses: &[Address],
@@ -150,7 +150,7 @@ impl Call {
     }
 }
 
-/// One caller, and how far its operation has come.
+/// One caller and the current step of its operation.
 struct Repeated {
     call: Call,
     step: Step,
@@ -165,7 +165,7 @@ enum Step {
         number: u64,
         serializable: bool,
     },
-    /// Reads a range of keys, whose values have `bytes` in all.
+    /// Reads a range of keys whose values total `bytes`.
     List {
         prefix: &'static str,
         numbers: (u64, u64),
@@ -185,7 +185,7 @@ enum Step {
 }
 
 impl Repeated {
-    /// Checks an answer. Returns the step that follows it, unless a new operation begins.
+    /// Checks a response. Returns the next step, or `None` if the operation is complete.
     fn take(&mut self, answer: &[u8]) -> Option<Step> {
         match self.step {
             Step::Put(write) => {
@@ -193,7 +193,7 @@ impl Repeated {
                 self.written
                     .push((header.expect("a header").revision, write));
             }
-            // Looking into each would cost more than the calls.
+            // Decoding each response would cost more than the calls.
             Step::Get { .. } => assert!(answer.len() > READ_BYTES, "the key exists"),
             Step::List { bytes, .. } => assert!(answer.len() > bytes, "all keys exist"),
             Step::Look(write) => {

@@ -18,7 +18,7 @@ use crate::{CONNECTIONS_MAX, Options, connections, written};
 const FAILOVERS: usize = 20;
 /// Bytes of each value that a new member must receive.
 const VALUE_BYTES: usize = 64 << 10;
-/// With the short ones of the tests, a full load causes elections.
+/// etcd's default timing. With the short timeouts of the tests, a full load causes elections.
 pub(crate) const DEFAULT_TIMES: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
 
 /// The members that callers connect to.
@@ -115,7 +115,7 @@ pub(crate) async fn run(options: &Options) {
     }
 }
 
-/// Measures the traffic between members, failovers, and a new member that needs so many MiB.
+/// Measures the traffic between members, failovers, and the catch-up of a new member on `mebibytes` MiB.
 pub(crate) async fn changes(mebibytes: u64) {
     for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
         let mut cluster = start(product, &[]).await;

@@ -1,5 +1,5 @@
-//! A client that costs less than the server: it writes the frames of HTTP/2 itself. What one read brings is handled
-//! together, and the next calls leave with one write.
+//! A minimal HTTP/2 client that uses less CPU than the server. It handles all frames of one read as a batch, and sends
+//! the next calls in one write.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -13,13 +13,13 @@ use crate::tls;
 
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
-/// What stands before each message.
+/// The gRPC message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
 const PAYLOAD_BYTES_MAX: usize = 16_384;
 const WINDOW_MAX: u32 = u32::MAX >> 1;
-/// Received bytes after which the server may send as many more.
+/// A WINDOW_UPDATE is sent after this many received bytes.
 const WINDOW_STEP: u32 = 1 << 24;
-/// What is read at once.
+/// Size of the read buffer.
 const READ_BYTES: usize = 256 << 10;
 
 const DATA: u8 = 0;
@@ -38,10 +38,10 @@ pub(crate) trait Caller: Send {
     /// The next call: path and message.
     fn next(&mut self) -> (&'static str, Vec<u8>);
 
-    /// Takes the answer to the last call. Returns whether that completes an operation.
+    /// Handles the response to the last call. Returns whether it completes an operation.
     fn answered(&mut self, answer: &[u8]) -> bool;
 
-    /// Whether the last call is a message of a stream, which takes the next ones too.
+    /// Whether the last call was a message on a stream that the next calls reuse.
     fn goes_on(&self) -> bool {
         false
     }
@@ -58,7 +58,7 @@ trait Socket: Read + Write {}
 
 impl<S: Read + Write> Socket for S {}
 
-/// Lets all callers call over one connection until `end`; returns how long each operation took.
+/// Runs all callers over one connection until `end`; returns the latency of each operation.
 ///
 /// # Panics
 /// If a call fails.
@@ -101,7 +101,8 @@ pub(crate) fn run<C: Caller>(address: &Address, callers: &mut [C], end: Instant)
     latencies
 }
 
-/// Opens so many streams, spreads these messages over them, and gives `hear` each answer until it returns false.
+/// Opens `streams` streams, spreads `messages` over them, and passes each response to `on_message` until it returns
+/// false.
 pub(crate) fn listen(
     address: &Address,
     (path, streams): (&'static str, usize),
@@ -157,7 +158,7 @@ pub(crate) fn run_all<C: Caller>(
     })
 }
 
-/// The length of the first message, with the bytes before it, if all of it is there.
+/// The length of the first message including its prefix, if it is complete.
 fn whole_message(bytes: &[u8]) -> Option<usize> {
     let [_, length @ ..] = bytes.first_chunk::<PREFIX_BYTES>()?;
     let length = PREFIX_BYTES + u32::from_be_bytes(*length) as usize;
@@ -171,14 +172,14 @@ struct Call<'c, C> {
     caller: &'c mut C,
     begun: Instant,
     answer: Vec<u8>,
-    /// The stream that takes the next call too.
+    /// The stream to reuse for the next call.
     stream: Option<u32>,
 }
 
 struct Connection {
     socket: Box<dyn Socket>,
     input: Vec<u8>,
-    /// Bytes at the beginning of `input` that are no whole frame yet.
+    /// Bytes at the start of `input` that belong to an incomplete frame.
     left: usize,
     output: Vec<u8>,
     next_stream: u32,
@@ -225,7 +226,7 @@ impl Connection {
     fn begin_stream(&mut self, path: &'static str) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
-        // POST, http, the path as it is, and three fields that the first request adds to the table.
+        // HPACK: POST, http, the path as a literal, and three fields that the first request adds to the dynamic table.
         let length = u8::try_from(path.len()).expect("a short path");
         let mut block = Vec::with_capacity(128);
         block.extend([0x83, 0x86, 0x04, length]);
@@ -252,7 +253,7 @@ impl Connection {
         }
     }
 
-    /// Sends what is ready, and receives until calls have ended.
+    /// Flushes the output, and receives until at least one call has ended.
     fn exchange<'c, C>(&mut self, open: &mut Calls<'c, C>, ended: &mut Vec<Call<'c, C>>) {
         while ended.is_empty() {
             self.receive(|frame| {
@@ -266,7 +267,7 @@ impl Connection {
                         }
                     }
                     HEADERS => {}
-                    // etcd may close a call again that it has answered.
+                    // etcd may reset a stream after it has responded.
                     RESET if !open.contains_key(&frame.stream) => return,
                     _ => panic!("the server ends a call: {:?}", frame.payload),
                 }
@@ -277,7 +278,7 @@ impl Connection {
         }
     }
 
-    /// Sends what is ready, and gives `take` the frames of calls that one read brings.
+    /// Flushes the output, reads once, and passes each stream frame to `on_frame`.
     fn receive(&mut self, mut take: impl FnMut(&Frame<'_>)) {
         self.socket
             .write_all(&self.output)
@@ -345,7 +346,7 @@ fn put_frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]
     out.extend_from_slice(payload);
 }
 
-/// A header field that the server adds to its table.
+/// Writes a literal header field with incremental indexing.
 fn put_field(block: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     block.push(0x40);
     for text in [name, value] {

@@ -23,7 +23,7 @@ const FILLED_AT_ONCE: usize = 256;
 const CALLERS: usize = 8;
 /// The pause of such a caller between two calls: the load measures latency and must not saturate the host.
 const CALLER_PAUSE: Duration = Duration::from_millis(5);
-/// The duration of the load alone.
+/// How long the load runs alone, as a baseline.
 pub(crate) const ALONE: Duration = Duration::from_secs(10);
 
 /// Latencies of the load during a phase.

@@ -205,7 +205,7 @@ async fn rehearse(seconds: u64) {
     for load in &LOADS {
         run(load, &subject, seconds, &mut Measured::default()).await;
     }
-    // A server that counts writes its counts when it ends in good order.
+    // An instrumented server writes its PGO profile only on a clean exit.
     subject.0.stop();
 }
 
@@ -251,7 +251,7 @@ async fn run(
     }
 }
 
-/// The addresses of the connections to one member that share so many calls.
+/// One address for each connection over which `in_flight` calls to a member are spread.
 fn connections(member: &Member, in_flight: usize) -> Vec<Address> {
     vec![Address::Plain(member.endpoint()); in_flight.min(CONNECTIONS_MAX)]
 }

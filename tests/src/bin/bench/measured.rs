@@ -14,7 +14,7 @@ pub(crate) struct Measured {
     time: Duration,
     /// The processor time that the server used during the load.
     server_time: Duration,
-    /// That of this program.
+    /// The CPU time that this client used.
     client_time: Duration,
     /// The server's resident memory at the end, in bytes.
     resident: u64,

@@ -1,7 +1,7 @@
 //! The latency of gets and lease renewals in a cluster of three while another client lists and deletes very many keys.
 //!
-//! The quiet client sends at a fixed rate, and a latency counts from when its request was due. A client that waited for
-//! each response would record a stall of seconds as one slow request.
+//! The quiet client is open-loop: it sends at a fixed rate, and latency counts from when a request was due. This avoids
+//! coordinated omission, where a stall of seconds is recorded as one slow request.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ const LEASE_SECONDS: i64 = 5;
 /// The pause before a failed request is repeated, and between two checks for the end of the delete.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What the quiet client saw, over all rounds.
+/// The quiet client's measurements, over all rounds.
 #[derive(Default)]
 struct Observed {
     gets: Vec<Duration>,

@@ -14,18 +14,18 @@ const WATCHES: usize = 200;
 const PUT: &str = "/etcdserverpb.KV/Put";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// How the watches are spread, and what they hear.
+/// How the watches are spread, and the size of the values that they receive.
 #[derive(Clone, Copy)]
 pub(crate) struct Watched {
-    /// Each has as many of the watches.
+    /// The watches are divided evenly among this many prefixes.
     pub(crate) prefixes: usize,
     /// Streams on each connection.
     pub(crate) streams: usize,
     pub(crate) value_bytes: usize,
 }
 
-/// Puts with so many callers until `end`, while the watches are spread over a connection for each address. Returns how long
-/// it took from the beginning of each put to each of its events.
+/// Puts with `in_flight` callers until `end`, while the watches are spread over one connection per address. Returns the
+/// latency from the start of each put to each of its events.
 ///
 /// # Panics
 /// If a watch misses an event.
@@ -68,7 +68,7 @@ pub(crate) fn run(
     })
 }
 
-/// Creates the watches, and hears their events up to the last of each. Returns how long they took.
+/// Creates the watches and receives events until each has seen its end marker. Returns the event latencies.
 fn listen(
     address: &Address,
     streams: usize,
@@ -116,7 +116,8 @@ fn create(prefix: usize) -> Vec<u8> {
 struct Writer {
     watched: Watched,
     next: usize,
-    /// A value begins with the time since then. Without it, the time is 0, which tells the watches that nothing follows.
+    /// Each value starts with the time elapsed since this instant. With `None` the time is 0, the end marker for the
+    /// watches.
     zero: Option<Instant>,
 }
 

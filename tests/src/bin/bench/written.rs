@@ -1,4 +1,4 @@
-//! Checks after a load that the server has what it acknowledged.
+//! Checks after a load that the server has every acknowledged write.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const PAGE: i64 = 5_000;
 pub(crate) struct Write {
     /// A prefix, and a number below it.
     pub(crate) key: (&'static str, u64),
-    /// What the value begins with.
+    /// A unique number at the start of the value.
     pub(crate) number: u64,
     pub(crate) bytes: usize,
 }
@@ -69,7 +69,8 @@ impl Unseen {
         })
     }
 
-    /// Takes the answer to [`Unseen::next_page`]. A key that is missing further on is the first of a later page.
+    /// Checks the response to [`UnverifiedWrites::next_page`]. A key missing from the middle of a page is detected
+    /// later, as the first key of a page.
     fn find_in(&mut self, page: &[KeyValue]) {
         let first = page.first().map(|pair| &pair.key);
         assert_eq!(first, self.0.keys().next(), "an acknowledged key is lost");

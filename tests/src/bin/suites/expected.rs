@@ -49,7 +49,7 @@ impl Expected {
         Ok(Expected { file, tests })
     }
 
-    /// What is said of this test, if it is expected to fail.
+    /// The entry for this test, if it is expected to fail.
     pub(crate) fn of(&self, test: &Test) -> Option<&Listed> {
         let mut tests = self.tests.iter();
         tests.find(|listed| listed.test.package == test.package && listed.test.name == test.name)

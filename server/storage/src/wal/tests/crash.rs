@@ -72,7 +72,7 @@ impl Chance {
     }
 }
 
-/// Appends random batches until the end or a fault, with new segments, unsynced hard states, replaced entries,
+/// Appends random batches until the end or an error, with new segments, unsynced hard states, replaced entries,
 /// snapshots and purges.
 fn work(disk: &SimulatedDisk, seed: u64, told: &mut Told) -> Result<(), Fault> {
     let mut chance = Chance(seed);

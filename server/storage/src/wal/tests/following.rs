@@ -1,21 +1,21 @@
-//! A follower returns each committed entry once, while the log is written, replaced and cut.
+//! A tailer returns each committed entry once, while the log is appended to, overwritten and rotated.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// What the member and its follower do next.
+/// The next step of the member or the tailer.
 #[derive(Debug, Clone)]
 enum Act {
-    /// Appends so many entries. A new leader begins so many entries before the end, but after the committed ones.
+    /// Appends `entries` entries. A new leader first overwrites the last `replaced` entries, but never committed ones.
     Append { entries: u64, replaced: u64 },
-    /// Commits a part of the rest, and writes that to the log if `told`.
+    /// Commits a fraction of the uncommitted entries, and writes the commit index to the log if `persisted`.
     Commit { of_rest: u64, told: bool },
-    /// Saves a snapshot of what is committed, and removes the segments before it.
+    /// Saves a snapshot at the commit index, and removes the segments before it.
     Snapshot,
-    /// Reads so many bytes.
+    /// Reads up to `bytes` bytes.
     Read { bytes: usize },
-    /// Begins anew where the last one ended.
+    /// Opens a new tailer where the previous one stopped.
     Reopen,
 }
 
@@ -72,7 +72,7 @@ proptest! {
                         log.append(&[], Some(&state(term, commit))).unwrap();
                     }
                 }
-                // What has not been read yet must stay.
+                // Unread entries must not be purged.
                 Act::Snapshot if commit > 0 && read.len() as u64 >= commit => {
                     log.append(&[], Some(&state(term, commit))).unwrap();
                     let at = written[commit as usize - 1].term.0;
@@ -111,7 +111,7 @@ fn entries_that_are_gone_or_different_are_told() {
         follow(&disk, point(5, 1)),
         Err(FollowError::Gone(Index(6)))
     ));
-    // A leader's state, of which the log has no entries.
+    // A leader's snapshot, for which the log has no entries.
     let mut last = follow(&disk, point(30, 1)).unwrap();
     assert_eq!(last.read(Index(30), 1).unwrap(), []);
     log.save_snapshot(&mark(2, 50)).unwrap();
