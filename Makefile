@@ -256,9 +256,9 @@ soak: etcd ## Run the power loss, fault injection and random request tests for S
 	    cargo test --release -p holdfast-tests --test sim -- --nocapture promises_hold
 	cargo test --workspace --no-run
 	TROUBLE_SECONDS=$${SOAK_SECONDS:-3600} TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test -p holdfast-tests --test it -- --nocapture tell_the_truth_in_trouble
+	    cargo test -p holdfast-tests --test it -- --nocapture _consistent_under_
 	TEST_WORLDS=$$(($${SOAK_SECONDS:-3600} / 10 + 1)) TEST_SEED=$${SOAK_SEED:-$$RANDOM} \
-	    cargo test -p holdfast-tests --test it -- --nocapture random_requests_are_answered
+	    cargo test -p holdfast-tests --test it -- --nocapture random_requests_match_etcd
 
 .PHONY: bench-all
 bench-all: bench ## Also benchmark failovers, large histories and startup with many keys; takes hours

@@ -2,7 +2,7 @@
 //! them otherwise.
 
 fn main() {
-    for folder in ["../images", "../packer"] {
-        println!("cargo::rerun-if-changed={folder}");
+    for dir in ["../images", "../packer"] {
+        println!("cargo::rerun-if-changed={dir}");
     }
 }

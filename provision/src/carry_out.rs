@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::clock;
 use crate::facts::{FactsError, recorded_state};
-use crate::host::{Entry, Held, Host, HostError, UnitAction};
+use crate::host::{Entry, FileAttributes, Host, HostError, UnitAction};
 use crate::paths;
-use crate::plan::{Phase, Plan, Reason, Step};
-use crate::render::{Access, Account, Desired};
+use crate::plan::{Phase, Plan, Step, WriteReason};
+use crate::render::{Access, Account, DesiredState};
 use crate::state::{ClusterRecord, Sha256Hex, State, UnfinishedRun};
 
 /// Only root can read the state file.
@@ -19,7 +19,7 @@ const STATE_ACCESS: Access = Access {
 
 /// The outcome of one step.
 #[derive(Debug)]
-pub(crate) struct Carried<'a> {
+pub(crate) struct ExecutedStep<'a> {
     pub(crate) step: &'a Step,
     pub(crate) failed: bool,
     pub(crate) elapsed: Duration,
@@ -29,8 +29,8 @@ pub(crate) struct Carried<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApplyError {
     /// All changes of the run were rolled back.
-    #[error("cannot {step}: {cause}\nThe earlier changes of this run were rolled back{}; correct the cause and run the command again", but_kept(.kept))]
-    TakenBack {
+    #[error("cannot {step}: {cause}\nThe earlier changes of this run were rolled back{}; correct the cause and run the command again", kept_suffix(.kept))]
+    RolledBack {
         step: Box<Step>,
         cause: HostError,
         kept: Vec<String>,
@@ -45,7 +45,7 @@ pub(crate) enum ApplyError {
 
 /// The completed and the missing steps of a run that stopped.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {step}: {cause}\nDone and kept:\n{}\nNot done:\n{}\n{hint}", listed(.done), listed(.not_done))]
+#[error("cannot {step}: {cause}\nDone and kept:\n{}\nNot done:\n{}\n{hint}", bullet_list(.done), bullet_list(.not_done))]
 pub(crate) struct PartlyDone {
     step: Step,
     cause: HostError,
@@ -54,7 +54,7 @@ pub(crate) struct PartlyDone {
     hint: &'static str,
 }
 
-fn but_kept(kept: &[String]) -> String {
+fn kept_suffix(kept: &[String]) -> String {
     if kept.is_empty() {
         String::new()
     } else {
@@ -62,7 +62,7 @@ fn but_kept(kept: &[String]) -> String {
     }
 }
 
-fn listed(items: &[String]) -> String {
+fn bullet_list(items: &[String]) -> String {
     if items.is_empty() {
         return "  (nothing)".to_owned();
     }
@@ -76,10 +76,21 @@ fn listed(items: &[String]) -> String {
 /// How to undo a step.
 #[derive(Debug)]
 enum Undo {
-    RestoreFile { path: String, before: Entry },
-    RestoreHeld { path: String, held: Held },
-    RemoveFolder { path: String },
-    ActOnUnit { unit: String, action: UnitAction },
+    RestoreFile {
+        path: String,
+        before: Entry,
+    },
+    RestoreAttributes {
+        path: String,
+        attributes: FileAttributes,
+    },
+    RemoveDir {
+        path: String,
+    },
+    ActOnUnit {
+        unit: String,
+        action: UnitAction,
+    },
     ReloadManager,
 }
 
@@ -89,11 +100,11 @@ enum Undo {
 ///
 /// # Errors
 /// When a step fails: [`ApplyError`] describes what remains.
-pub(crate) fn carry_out(
+pub(crate) fn execute(
     host: &mut dyn Host,
-    desired: &Desired,
+    desired: &DesiredState,
     plan: &Plan,
-    report: &mut dyn FnMut(&Carried<'_>),
+    report: &mut dyn FnMut(&ExecutedStep<'_>),
 ) -> Result<(), ApplyError> {
     assert!(
         plan.conflicts.is_empty(),
@@ -101,20 +112,20 @@ pub(crate) fn carry_out(
     );
     let before = recorded_state(host)?;
     if !plan.steps.is_empty() {
-        begin(host, &before, plan)?;
+        record_intent(host, &before, plan)?;
     }
     let mut undos = Vec::new();
     for (index, step) in plan.steps.iter().enumerate() {
-        let began = clock::now();
-        let taken = take(host, step, &mut undos);
-        report(&Carried {
+        let start_time = clock::now();
+        let result = execute_step(host, step, &mut undos);
+        report(&ExecutedStep {
             step,
-            failed: taken.is_err(),
-            elapsed: began.elapsed(),
+            failed: result.is_err(),
+            elapsed: start_time.elapsed(),
         });
-        if let Err(cause) = taken {
-            let failure = Failure { step, cause, index };
-            return Err(stop(host, desired, plan, &before, undos, failure));
+        if let Err(cause) = result {
+            let failure = StepFailure { step, cause, index };
+            return Err(handle_failure(host, desired, plan, &before, undos, failure));
         }
     }
     let inputs = Some(plan.server_inputs.clone());
@@ -123,14 +134,14 @@ pub(crate) fn carry_out(
         if !has_started {
             undo_all(host, undos);
             // If this fails, too, the recorded unfinished run identifies our files.
-            let _ = forget(host, &before);
+            let _ = restore_state(host, &before);
         }
         error.into()
     })
 }
 
 /// Records the files to be written, so that the next run recognises them after an interruption.
-fn begin(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(), FactsError> {
+fn record_intent(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(), FactsError> {
     let mut files = before
         .unfinished
         .as_ref()
@@ -146,7 +157,7 @@ fn begin(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(), FactsEr
         ..before.clone()
     };
     let mut undos = Vec::new();
-    let written = make_state_folder(host, &mut undos).and_then(|()| write_state(host, &state));
+    let written = make_state_dir(host, &mut undos).and_then(|()| write_state(host, &state));
     written.map_err(|error| {
         // Nothing else was changed; a remaining empty folder does no harm.
         undo_all(host, undos);
@@ -154,14 +165,14 @@ fn begin(host: &mut dyn Host, before: &State, plan: &Plan) -> Result<(), FactsEr
     })
 }
 
-fn make_state_folder(host: &mut dyn Host, undos: &mut Vec<Undo>) -> Result<(), HostError> {
+fn make_state_dir(host: &mut dyn Host, undos: &mut Vec<Undo>) -> Result<(), HostError> {
     if host.entry(paths::PROVISION_DIR)? == Entry::Missing {
         // The service group does not exist yet; the plan's own step sets the final access.
         make_parents(host, paths::PROVISION_DIR, undos)?;
-        undos.push(Undo::RemoveFolder {
+        undos.push(Undo::RemoveDir {
             path: paths::PROVISION_DIR.to_owned(),
         });
-        host.make_folder(
+        host.make_dir(
             paths::PROVISION_DIR,
             Access {
                 mode: 0o750,
@@ -173,29 +184,29 @@ fn make_state_folder(host: &mut dyn Host, undos: &mut Vec<Undo>) -> Result<(), H
 }
 
 /// Records this host's cluster membership in the state file.
-pub(crate) fn remember_cluster(
+pub(crate) fn record_cluster(
     host: &mut dyn Host,
     cluster: Option<ClusterRecord>,
 ) -> Result<(), FactsError> {
     let before = recorded_state(host)?;
-    make_state_folder(host, &mut Vec::new())?;
+    make_state_dir(host, &mut Vec::new())?;
     write_state(host, &State { cluster, ..before })?;
     Ok(())
 }
 
 /// Restores the state file from before [`record_intent`].
-fn forget(host: &mut dyn Host, before: &State) -> Result<(), HostError> {
+fn restore_state(host: &mut dyn Host, before: &State) -> Result<(), HostError> {
     if *before != State::default() {
         return write_state(host, before);
     }
     host.remove_file(paths::STATE_FILE)?;
-    host.remove_empty_folder(paths::PROVISION_DIR)
+    host.remove_empty_dir(paths::PROVISION_DIR)
 }
 
 /// Records the written files.
 fn finish(
     host: &mut dyn Host,
-    desired: &Desired,
+    desired: &DesiredState,
     plan: &Plan,
     before: &State,
     server_started_with: Option<Sha256Hex>,
@@ -221,19 +232,19 @@ fn write_state(host: &mut dyn Host, state: &State) -> Result<(), HostError> {
     host.replace_file(paths::STATE_FILE, &state.to_bytes(), STATE_ACCESS)
 }
 
-fn take(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Result<(), HostError> {
+fn execute_step(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Result<(), HostError> {
     match step {
         Step::VerifyUnits { units } => host.verify_units(units),
         Step::CreateAccounts => host.create_accounts(paths::SYSUSERS_FILE),
-        Step::MakeFolder { path, access } => {
+        Step::MakeDir { path, access } => {
             make_parents(host, path, undos)?;
-            undos.push(Undo::RemoveFolder { path: path.clone() });
-            host.make_folder(path, *access)
+            undos.push(Undo::RemoveDir { path: path.clone() });
+            host.make_dir(path, *access)
         }
         Step::WriteFile { file, reason } => {
             make_parents(host, &file.path, undos)?;
             let before = host.entry(&file.path)?;
-            if *reason == Reason::Overwrite
+            if *reason == WriteReason::Overwrite
                 && let Entry::File { content, .. } = &before
             {
                 let kept = format!("{}.orig-{}", file.path, clock::unix_seconds());
@@ -250,18 +261,18 @@ fn take(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Result<(), H
             host.replace_file(&file.path, file.content.as_bytes(), file.access)
         }
         Step::SetAccess { path, access, .. } => {
-            if let Entry::File { held, .. } | Entry::Folder { held } = host.entry(path)? {
-                undos.push(Undo::RestoreHeld {
+            if let Entry::File { attributes, .. } | Entry::Dir { attributes } = host.entry(path)? {
+                undos.push(Undo::RestoreAttributes {
                     path: path.clone(),
-                    held,
+                    attributes,
                 });
             }
             host.set_access(path, *access)
         }
         // A rollback keeps them: nothing uses them before the server starts.
         Step::MakeCertificates(wanted) => {
-            let folder = wanted.spec.tls.authorities().to_string();
-            host.make_certificates(&folder, &|| Ok(wanted.make()?))
+            let dir = wanted.spec.tls.ca_file().to_string();
+            host.make_certificates(&dir, &|| Ok(wanted.issue()?))
         }
         Step::SetKernelSettings => host.set_kernel_settings(paths::SYSCTL_FILE),
         Step::RemoveFile { path } => {
@@ -275,7 +286,7 @@ fn take(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Result<(), H
             undos.push(Undo::ReloadManager);
             host.reload_manager()
         }
-        Step::ActOnUnit { unit, action, .. } => {
+        Step::UnitCommand { unit, action, .. } => {
             host.act_on_unit(unit, *action)?;
             if let Some(action) = inverse(*action) {
                 undos.push(Undo::ActOnUnit {
@@ -285,7 +296,10 @@ fn take(host: &mut dyn Host, step: &Step, undos: &mut Vec<Undo>) -> Result<(), H
             }
             Ok(())
         }
-        Step::WaitUntilServing { client, limit } => host.wait_until_serving(client, *limit),
+        Step::WaitUntilServing {
+            client,
+            timeout: limit,
+        } => host.wait_until_serving(client, *limit),
     }
 }
 
@@ -298,10 +312,10 @@ fn make_parents(host: &mut dyn Host, path: &str, undos: &mut Vec<Undo>) -> Resul
     };
     for (end, _) in path.match_indices('/').filter(|(index, _)| *index > 0) {
         if host.entry(&path[..end])? == Entry::Missing {
-            undos.push(Undo::RemoveFolder {
+            undos.push(Undo::RemoveDir {
                 path: path[..end].to_owned(),
             });
-            host.make_folder(&path[..end], parent)?;
+            host.make_dir(&path[..end], parent)?;
         }
     }
     Ok(())
@@ -317,25 +331,25 @@ fn inverse(action: UnitAction) -> Option<UnitAction> {
     }
 }
 
-struct Failure<'a> {
+struct StepFailure<'a> {
     step: &'a Step,
     cause: HostError,
     index: usize,
 }
 
-fn stop(
+fn handle_failure(
     host: &mut dyn Host,
-    desired: &Desired,
+    desired: &DesiredState,
     plan: &Plan,
     before: &State,
     undos: Vec<Undo>,
-    failure: Failure<'_>,
+    failure: StepFailure<'_>,
 ) -> ApplyError {
-    let Failure { step, cause, index } = failure;
+    let StepFailure { step, cause, index } = failure;
     if step.phase() < Phase::Start {
         let failed = undo_all(host, undos);
         // If the state cannot be written, its unfinished run still identifies our files.
-        let state_kept = forget(host, before).is_err();
+        let state_kept = restore_state(host, before).is_err();
         if failed.is_empty() && !state_kept {
             let made_user = plan.steps[..index].contains(&Step::CreateAccounts);
             let kept = made_user.then(|| format!("the user {}", paths::SERVICE_ACCOUNT));
@@ -346,7 +360,7 @@ fn stop(
                 _ => None,
             });
             let kept = kept.into_iter().chain(certificates).collect();
-            return ApplyError::TakenBack {
+            return ApplyError::RolledBack {
                 step: Box::new(step.clone()),
                 cause,
                 kept,
@@ -390,12 +404,12 @@ fn undo_all(host: &mut dyn Host, undos: Vec<Undo>) -> Vec<String> {
                 let result = restore(host, &path, &before);
                 (format!("{path} has new content"), result)
             }
-            Undo::RestoreHeld { path, held } => {
-                let result = host.restore_held(&path, held);
+            Undo::RestoreAttributes { path, attributes } => {
+                let result = host.restore_attributes(&path, attributes);
                 (format!("{path} has another owner or mode"), result)
             }
-            Undo::RemoveFolder { path } => {
-                let result = host.remove_empty_folder(&path);
+            Undo::RemoveDir { path } => {
+                let result = host.remove_empty_dir(&path);
                 (format!("the folder {path}"), result)
             }
             Undo::ActOnUnit { unit, action } => {
@@ -420,13 +434,16 @@ fn restore(host: &mut dyn Host, path: &str, before: &Entry) -> Result<(), HostEr
         return Ok(());
     }
     match before {
-        Entry::File { content, held } => {
+        Entry::File {
+            content,
+            attributes,
+        } => {
             let access = Access {
-                mode: held.mode,
+                mode: attributes.mode,
                 ..STATE_ACCESS
             };
             host.replace_file(path, content, access)?;
-            host.restore_held(path, *held)
+            host.restore_attributes(path, *attributes)
         }
         _ => host.remove_file(path),
     }

@@ -6,11 +6,11 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands;
 use crate::commands::arguments::{
-    ApplyArguments, BootstrapArguments, Global, JoinArguments, MembersArguments, PlanArguments,
-    RenderArguments, ReplaceArguments,
+    ApplyArguments, BootstrapArguments, GlobalArguments, JoinArguments, MembersArguments,
+    PlanArguments, RenderArguments, ReplaceArguments,
 };
 use crate::exit_code::Exit;
-use crate::output::{Output, refuse};
+use crate::output::{Output, print_clap_error};
 
 /// Appended to the help.
 const EXIT_CODES: &str = "\
@@ -26,7 +26,7 @@ Exit codes:
 #[command(name = "provision", version, after_help = EXIT_CODES, max_term_width = 100)]
 struct CommandLine {
     #[command(flatten)]
-    global: Global,
+    global: GlobalArguments,
     #[command(subcommand)]
     command: Command,
 }
@@ -110,11 +110,11 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let line = match CommandLine::try_parse_from(&arguments) {
         Ok(line) => line,
-        Err(error) => return refuse(&error),
+        Err(error) => return print_clap_error(&error),
     };
     let output = Output::from_process(line.global.json);
     let global = &line.global;
-    let ended = match &line.command {
+    let result = match &line.command {
         Command::InitConfig => commands::init_config::run(global, &output),
         Command::Render(arguments) => commands::render::run(global, arguments, &output),
         Command::Plan(arguments) => commands::plan::run(global, arguments, &output),
@@ -150,9 +150,9 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         }
         Command::Man(arguments) => commands::manual::man(arguments, &definition(), &output),
     };
-    let exit = ended.unwrap_or_else(|error| {
+    let exit = result.unwrap_or_else(|error| {
         output.error(&error.to_string());
         error.exit()
     });
-    output.ended(exit)
+    output.final_exit(exit)
 }

@@ -13,11 +13,11 @@ use age::{Decryptor, Encryptor, IdentityFile};
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EncryptionError {
     #[error("backup.remote.identity is not an age identity: {0}; create one with age-keygen")]
-    NoIdentity(String),
+    InvalidIdentity(String),
     #[error("the backup cannot be decrypted with backup.remote.identity: {0}")]
-    NotDecrypted(String),
+    DecryptFailed(String),
     #[error("cannot encrypt for backup.remote.encrypt_to: {0}")]
-    NotEncrypted(String),
+    EncryptFailed(String),
     #[error(
         "the backup is encrypted, and this host has no identity; set backup.remote.identity, or decrypt it on a host that has the identity: age --decrypt --identity FILE"
     )]
@@ -57,12 +57,12 @@ pub(crate) fn decrypt<R: Read>(
     identities: &str,
 ) -> Result<StreamReader<R>, EncryptionError> {
     let no_identity =
-        |error: &dyn std::fmt::Display| EncryptionError::NoIdentity(error.to_string());
+        |error: &dyn std::fmt::Display| EncryptionError::InvalidIdentity(error.to_string());
     let identities = IdentityFile::from_buffer(identities.as_bytes())
         .map_err(|error| no_identity(&error))?
         .into_identities()
         .map_err(|error| no_identity(&error))?;
-    let failed = |error: age::DecryptError| EncryptionError::NotDecrypted(error.to_string());
+    let failed = |error: age::DecryptError| EncryptionError::DecryptFailed(error.to_string());
     let decryptor = Decryptor::new(input).map_err(failed)?;
     decryptor
         .decrypt(identities.iter().map(|one| &**one as &dyn age::Identity))
@@ -75,7 +75,7 @@ mod tests {
     use age::secrecy::ExposeSecret;
 
     #[test]
-    fn only_the_identity_reads_it_and_damage_is_noticed() {
+    fn decryption_needs_the_identity_and_detects_corruption() {
         let pair = age::x25519::Identity::generate();
         let other = age::x25519::Identity::generate();
         let content = vec![7; 200_000];

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::host::{Entry, Host, HostError, ServiceIds, Target, UnitFacts};
 use crate::paths;
-use crate::render::Desired;
+use crate::render::DesiredState;
 use crate::state::{Stage, State, StateError};
 
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct Facts {
     /// The state recorded by earlier runs.
     pub(crate) state: State,
     /// The folder that still has the member's data, if the server is about to start in another one that is empty.
-    pub(crate) data_left_in: Option<String>,
+    pub(crate) abandoned_data_dir: Option<String>,
 }
 
 /// Why the facts could not be gathered.
@@ -35,26 +35,31 @@ impl Facts {
     ///
     /// # Errors
     /// When the target cannot be read, or the recorded state is damaged.
-    pub(crate) fn gather(host: &dyn Host, desired: &Desired) -> Result<Facts, FactsError> {
+    pub(crate) fn gather(host: &dyn Host, desired: &DesiredState) -> Result<Facts, FactsError> {
         let state = recorded_state(host)?;
         let mut paths: BTreeSet<&str> = state.files.keys().map(String::as_str).collect();
         paths.extend(desired.files.iter().map(|file| file.path.as_str()));
-        let folders = desired.folders.iter().chain(&desired.pieces);
-        paths.extend(folders.map(|folder| folder.path.as_str()));
+        let dirs = desired.folders.iter().chain(&desired.drop_ins);
+        paths.extend(dirs.map(|dir| dir.path.as_str()));
         let mut entries = BTreeMap::new();
         for path in paths {
             entries.insert(path.to_owned(), host.entry(path)?);
         }
         let mut units = BTreeMap::new();
-        let forgotten = state.files.keys().filter_map(|path| unit_name(path));
-        for name in desired.units.iter().map(|unit| unit.name).chain(forgotten) {
+        let recorded_units = state.files.keys().filter_map(|path| unit_name(path));
+        for name in desired
+            .units
+            .iter()
+            .map(|unit| unit.name)
+            .chain(recorded_units)
+        {
             units.insert(name.to_owned(), host.unit(name)?);
         }
         // A host that joins as a new member does not take its old data along.
         let record = state.cluster.as_ref();
-        let data_left_in = match record.is_some_and(|record| record.stage == Stage::Joining) {
+        let abandoned_data_dir = match record.is_some_and(|record| record.stage == Stage::Joining) {
             true => None,
-            false => data_left(host, desired, &entries),
+            false => find_abandoned_data(host, desired, &entries),
         };
         Ok(Facts {
             target: host.target().clone(),
@@ -63,7 +68,7 @@ impl Facts {
             service_ids: host.service_ids()?,
             units,
             state,
-            data_left_in,
+            abandoned_data_dir,
         })
     }
 
@@ -72,7 +77,7 @@ impl Facts {
     }
 
     /// Whether the file's content differs from the desired content.
-    pub(crate) fn is_pending(&self, desired: &Desired, path: &str) -> bool {
+    pub(crate) fn is_pending(&self, desired: &DesiredState, path: &str) -> bool {
         let wanted = desired.files.iter().find(|file| file.path == path);
         let Some(Entry::File { content, .. }) = self.entries.get(path) else {
             return wanted.is_some();
@@ -88,9 +93,9 @@ impl Facts {
 
 /// Finds data that the server would leave behind. A server that starts in an empty folder creates a new, empty
 /// cluster and reports itself healthy.
-fn data_left(
+fn find_abandoned_data(
     host: &dyn Host,
-    desired: &Desired,
+    desired: &DesiredState,
     entries: &BTreeMap<String, Entry>,
 ) -> Option<String> {
     let new = &desired.data_dir;
@@ -99,9 +104,9 @@ fn data_left(
     };
     let old = data_dir(&String::from_utf8_lossy(content)).filter(|old| old != new)?;
     // Data on a dead disk, which cannot be read, does not count.
-    let has_member = |folder: &str| {
-        let member = host.entry(&format!("{folder}/member"));
-        matches!(member, Ok(Entry::Folder { .. }))
+    let has_member = |dir: &str| {
+        let member = host.entry(&format!("{dir}/member"));
+        matches!(member, Ok(Entry::Dir { .. }))
     };
     (has_member(&old) && !has_member(new)).then_some(old)
 }

@@ -59,12 +59,12 @@ mod tests {
     use crate::cli::definition;
 
     #[test]
-    fn the_command_line_holds_its_own_rules() {
+    fn clap_definition_is_valid() {
         definition().debug_assert();
     }
 
     #[test]
-    fn every_command_has_a_page_that_names_it() {
+    fn every_command_has_a_man_page() {
         let pages = pages(&definition());
         let names: Vec<&str> = pages.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(names[0], "provision.8");
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shell_gets_the_words_of_the_command_line() {
+    fn completions_include_commands_and_flags() {
         for shell in [
             CompletionShell::Bash,
             CompletionShell::Zsh,

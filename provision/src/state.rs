@@ -140,7 +140,7 @@ impl State {
     }
 
     /// Whether we ever wrote to this path.
-    pub(crate) fn knows(&self, path: &str) -> bool {
+    pub(crate) fn manages(&self, path: &str) -> bool {
         self.files.contains_key(path)
     }
 }
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_reads_back_and_a_later_one_is_refused() {
+    fn state_round_trips_and_newer_schema_is_rejected() {
         let mut state = State::default();
         state.files.insert("/etc/x".to_owned(), Sha256Hex::of(b"x"));
         let read = State::from_bytes("s", &state.to_bytes()).expect("own state");

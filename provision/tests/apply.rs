@@ -17,13 +17,13 @@ const ACCOUNTS: [&str; 5] = [
 /// The minimum of a Debian tree that systemd's tools need.
 fn tree() -> tempfile::TempDir {
     let tree = tempfile::tempdir().expect("temporary folder");
-    for folder in [
+    for dir in [
         "etc/systemd/system",
         "usr/lib/systemd/system",
         "usr/bin",
         "var/lib",
     ] {
-        std::fs::create_dir_all(tree.path().join(folder)).expect("folder");
+        std::fs::create_dir_all(tree.path().join(dir)).expect("folder");
     }
     let target = tree.path().join("usr/lib/systemd/system/multi-user.target");
     std::fs::write(target, "[Unit]\nDescription=x\n").expect("target");
@@ -34,9 +34,9 @@ fn tree() -> tempfile::TempDir {
 /// accounts, as the message says.
 fn content(tree: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
     let mut found = BTreeMap::new();
-    let mut folders = vec![tree.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).expect("folder") {
+    let mut dirs = vec![tree.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(&dir).expect("folder") {
             let path = entry.expect("entry").path();
             let name = path.strip_prefix(tree).expect("below").display();
             let name = name.to_string();
@@ -45,7 +45,7 @@ fn content(tree: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
             }
             let metadata = std::fs::symlink_metadata(&path).expect("metadata");
             let held = if metadata.is_dir() {
-                folders.push(path.clone());
+                dirs.push(path.clone());
                 Vec::new()
             } else if metadata.is_symlink() {
                 let to = std::fs::read_link(&path).expect("link");
@@ -63,46 +63,46 @@ fn content(tree: &Path) -> BTreeMap<String, (u32, Vec<u8>)> {
 fn apply(wrapper: &[&str], tree: &Path) -> (i32, String) {
     let provision = env!("CARGO_BIN_EXE_provision");
     let command = [wrapper, &[provision, "apply", "--root"]].concat();
-    let ran = Command::new(command[0])
+    let result = Command::new(command[0])
         .args(&command[1..])
         .arg(tree)
         .output()
         .expect("run");
-    let said = [ran.stdout, ran.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
-    (ran.status.code().expect("an exit code"), said)
+    let output = [result.stdout, result.stderr].concat();
+    let output = String::from_utf8_lossy(&output).into_owned();
+    (result.status.code().expect("an exit code"), output)
 }
 
 /// Expects exit code 1, `words` in the output, and an unchanged tree.
 #[track_caller]
-fn check_refused(wrapper: &[&str], tree: &Path, words: &str) {
+fn check_fails_cleanly(wrapper: &[&str], tree: &Path, words: &str) {
     let before = content(tree);
-    let (code, said) = apply(wrapper, tree);
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains(words), "{said}");
-    assert_eq!(content(tree), before, "{said}");
+    let (code, output) = apply(wrapper, tree);
+    assert_eq!(code, 1, "{output}");
+    assert!(output.contains(words), "{output}");
+    assert_eq!(content(tree), before, "{output}");
 }
 
 #[test]
-fn without_the_right_to_write_nothing_is_changed() {
-    const SOMEBODY: u32 = 12_345;
+fn permission_denied_changes_nothing() {
+    const OTHER_UID: u32 = 12_345;
     // Without these capabilities root is subject to file permissions like any user.
     let wrapper = [
         "setpriv",
         "--inh-caps=-all",
         "--bounding-set=-dac_override,-dac_read_search",
     ];
-    for folder in ["etc", "etc/systemd/system", "var/lib"] {
+    for dir in ["etc", "etc/systemd/system", "var/lib"] {
         let tree = tree();
-        let place = tree.path().join(folder);
-        chown(&place, Some(SOMEBODY), Some(SOMEBODY)).expect("owner");
-        std::fs::set_permissions(&place, PermissionsExt::from_mode(0o755)).expect("mode");
-        check_refused(&wrapper, tree.path(), "Permission denied");
+        let location = tree.path().join(dir);
+        chown(&location, Some(OTHER_UID), Some(OTHER_UID)).expect("owner");
+        std::fs::set_permissions(&location, PermissionsExt::from_mode(0o755)).expect("mode");
+        check_fails_cleanly(&wrapper, tree.path(), "Permission denied");
     }
 }
 
 #[test]
-fn on_a_file_system_that_is_read_only_nothing_is_changed() {
+fn read_only_file_system_changes_nothing() {
     let tree = tree();
     let script =
         "mount --bind \"$TREE\" \"$TREE\" && mount -o remount,bind,ro \"$TREE\" && exec \"$@\"";
@@ -110,53 +110,53 @@ fn on_a_file_system_that_is_read_only_nothing_is_changed() {
     let wrapper = [
         "env", &variable, "unshare", "--mount", "sh", "-c", script, "sh",
     ];
-    check_refused(&wrapper, tree.path(), "Read-only file system");
+    check_fails_cleanly(&wrapper, tree.path(), "Read-only file system");
 }
 
 #[test]
-fn a_link_in_the_way_is_not_followed() {
+fn symlinks_at_target_paths_are_not_followed() {
     let outside = tempfile::tempdir().expect("temporary folder");
     let file = outside.path().join("file");
     std::fs::write(&file, "somebody's").expect("file");
-    for (place, to) in [
+    for (location, to) in [
         ("etc/holdfast", outside.path()),
         ("var/lib/provision", outside.path()),
         ("etc/holdfast/holdfast.env", &file),
         ("etc/systemd/system/holdfast.service", &file),
     ] {
         let tree = tree();
-        let link = tree.path().join(place);
+        let link = tree.path().join(location);
         std::fs::create_dir_all(link.parent().expect("a folder")).expect("folder");
         symlink(to, &link).expect("link");
         let before = content(tree.path());
-        let (code, said) = apply(&[], tree.path());
-        assert_ne!(code, 0, "{place}: {said}");
-        assert!(said.contains(place), "{place}: {said}");
-        assert_eq!(content(tree.path()), before, "{place}: {said}");
+        let (code, output) = apply(&[], tree.path());
+        assert_ne!(code, 0, "{location}: {output}");
+        assert!(output.contains(location), "{location}: {output}");
+        assert_eq!(content(tree.path()), before, "{location}: {output}");
         let names = content(outside.path());
-        assert_eq!(names.len(), 1, "{place}: {said}");
-        assert_eq!(names["file"].1, b"somebody's", "{place}: {said}");
+        assert_eq!(names.len(), 1, "{location}: {output}");
+        assert_eq!(names["file"].1, b"somebody's", "{location}: {output}");
     }
 }
 
 #[test]
-fn a_disk_that_fills_up_at_any_file_leaves_the_tree_as_it_was_and_the_next_run_ends_the_work() {
+fn full_disk_rolls_back_and_rerun_succeeds() {
     let whole = tree();
-    let (code, said) = apply(&[], whole.path());
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = apply(&[], whole.path());
+    assert_eq!(code, 0, "{output}");
     let script =
         "mount -t tmpfs -o size=$SIZE apply-test \"$TREE\" && cp -a \"$FROM\"/. \"$TREE\" && \"$@\"
         code=$?; cp -a \"$TREE\"/. \"$TO\"; exit $code";
     let mut failures = 0;
     for pages in (1..).step_by(5) {
-        let [from, place, to] = [tree(), tree(), tempfile::tempdir().expect("folder")];
+        let [from, location, to] = [tree(), tree(), tempfile::tempdir().expect("folder")];
         let before = content(from.path());
-        let shown = |name: &str, path: &Path| format!("{name}={}", path.display());
+        let env_assignment = |name: &str, path: &Path| format!("{name}={}", path.display());
         let wrapper = [
             "env",
-            &shown("FROM", from.path()),
-            &shown("TREE", place.path()),
-            &shown("TO", to.path()),
+            &env_assignment("FROM", from.path()),
+            &env_assignment("TREE", location.path()),
+            &env_assignment("TO", to.path()),
             &format!("SIZE={}k", pages * 4),
             "unshare",
             "--mount",
@@ -165,18 +165,18 @@ fn a_disk_that_fills_up_at_any_file_leaves_the_tree_as_it_was_and_the_next_run_e
             script,
             "sh",
         ];
-        let (code, said) = apply(&wrapper, place.path());
+        let (code, output) = apply(&wrapper, location.path());
         if code == 0 {
             break;
         }
         failures += 1;
-        assert_eq!(code, 1, "{pages} pages: {said}");
+        assert_eq!(code, 1, "{pages} pages: {output}");
         // systemd-sysusers does not report the cause.
-        let is_told = said.contains("No space left") || said.contains("systemd-sysusers");
-        assert!(is_told, "{pages} pages: {said}");
-        assert_eq!(content(to.path()), before, "{pages} pages: {said}");
-        let (code, said) = apply(&[], to.path());
-        assert_eq!(code, 0, "{pages} pages: {said}");
+        let names_cause = output.contains("No space left") || output.contains("systemd-sysusers");
+        assert!(names_cause, "{pages} pages: {output}");
+        assert_eq!(content(to.path()), before, "{pages} pages: {output}");
+        let (code, output) = apply(&[], to.path());
+        assert_eq!(code, 0, "{pages} pages: {output}");
         let names = |tree: &Path| content(tree).into_keys().collect::<Vec<_>>();
         assert_eq!(names(to.path()), names(whole.path()));
     }

@@ -16,27 +16,27 @@ exit 9
 "#;
 
 /// The binary, installed alone in a temporary directory.
-struct Installed {
-    folder: tempfile::TempDir,
+struct Installation {
+    dir: tempfile::TempDir,
 }
 
-impl Installed {
-    fn new() -> Installed {
+impl Installation {
+    fn new() -> Installation {
         // On the same file system as the binary, so that a hard link works.
-        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
-        let program = folder.path().join("provision");
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
+        let program = dir.path().join("provision");
         std::fs::hard_link(env!("CARGO_BIN_EXE_provision"), program).expect("a link");
-        Installed { folder }
+        Installation { dir }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Installs the stub builder.
-    fn builder_in(&self, folder: &Path) -> PathBuf {
-        std::fs::create_dir_all(folder).expect("a folder");
-        let path = folder.join("provision-image");
+    fn builder_in(&self, dir: &Path) -> PathBuf {
+        std::fs::create_dir_all(dir).expect("a folder");
+        let path = dir.join("provision-image");
         std::fs::write(&path, BUILDER).expect("a script");
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).expect("it is ours");
         path
@@ -63,51 +63,51 @@ impl Installed {
 }
 
 #[test]
-fn the_builder_takes_over_arguments_streams_signals_and_exit_code() {
-    let installed = Installed::new();
-    let in_path = installed.builder_in(&installed.path("in-path"));
+fn builder_inherits_arguments_streams_and_exit_status() {
+    let installation = Installation::new();
+    let in_path = installation.builder_in(&installation.path("in-path"));
     let arguments = ["--json", "image", "build", "--raw", "--image", "two words"];
     let check = |builder: &Path| {
-        let (id, ended) = installed.run(&arguments, "hello\n");
-        let said = String::from_utf8_lossy(&ended.stdout);
+        let (id, output) = installation.run(&arguments, "hello\n");
+        let printed = String::from_utf8_lossy(&output.stdout);
         let expected = format!(
             "{} as {id} for {}: {} (hello)\n",
             builder.display(),
-            installed.path("provision").display(),
+            installation.path("provision").display(),
             arguments.join(" ")
         );
-        assert_eq!(said, expected);
-        assert_eq!(ended.stderr, b"progress\n");
-        assert_eq!(ended.status.code(), Some(9));
+        assert_eq!(printed, expected);
+        assert_eq!(output.stderr, b"progress\n");
+        assert_eq!(output.status.code(), Some(9));
     };
     check(&in_path);
     // A builder next to the binary takes precedence over `PATH`.
-    check(&installed.builder_in(installed.folder.path()));
-    let (_, ended) = installed.run(&["image", "stop"], "die\n");
-    assert_eq!(ended.status.signal(), Some(15));
+    check(&installation.builder_in(installation.dir.path()));
+    let (_, output) = installation.run(&["image", "stop"], "die\n");
+    assert_eq!(output.status.signal(), Some(15));
 }
 
 #[test]
-fn a_host_without_the_builder_says_what_to_install() {
-    let installed = Installed::new();
-    let (_, ended) = installed.run(&["image", "build"], "");
-    let said = String::from_utf8_lossy(&ended.stderr);
-    assert_eq!(ended.status.code(), Some(1), "{said}");
+fn missing_builder_error_names_the_package() {
+    let installation = Installation::new();
+    let (_, output) = installation.run(&["image", "build"], "");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{printed}");
     for part in ["package holdfast-image", "cargo build -p provision-image"] {
-        assert!(said.contains(part), "{said}");
+        assert!(printed.contains(part), "{printed}");
     }
-    let (_, ended) = installed.run(&["image", "build", "--json"], "");
-    let event: serde_json::Value = serde_json::from_slice(&ended.stdout).expect("one event");
+    let (_, output) = installation.run(&["image", "build", "--json"], "");
+    let event: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one event");
     assert!(event["error"].is_string(), "{event}");
     // Argument parsing and the commands that run in a guest do not need the builder.
-    let (_, ended) = installed.run(&["image", "build", "--nonsense"], "");
-    assert_eq!(ended.status.code(), Some(3));
+    let (_, output) = installation.run(&["image", "build", "--nonsense"], "");
+    assert_eq!(output.status.code(), Some(3));
     let checks = "[[booted]]\nfolder = '/proc'\n[[booted]]\nabsent = '/proc'\n";
-    let (_, ended) = installed.run(&["image", "check", "--json", "-"], checks);
-    assert_eq!(ended.status.code(), Some(9), "{ended:?}");
-    let said = String::from_utf8_lossy(&ended.stdout);
+    let (_, output) = installation.run(&["image", "check", "--json", "-"], checks);
+    assert_eq!(output.status.code(), Some(9), "{output:?}");
+    let printed = String::from_utf8_lossy(&output.stdout);
     let result: serde_json::Value =
-        serde_json::from_str(said.lines().next().unwrap_or_default()).expect("the result");
-    assert_eq!(result["result"][0]["passed"], true, "{said}");
-    assert_eq!(result["result"][1]["found"], "is there", "{said}");
+        serde_json::from_str(printed.lines().next().unwrap_or_default()).expect("the result");
+    assert_eq!(result["result"][0]["passed"], true, "{printed}");
+    assert_eq!(result["result"][1]["found"], "is there", "{printed}");
 }

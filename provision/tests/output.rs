@@ -5,15 +5,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 /// The exit code and errors of `provision ARGUMENTS` with this `stdout`.
-fn ended(arguments: &[&str], stdout: impl Into<Stdio>) -> (Option<i32>, String) {
-    let ran = Command::new(env!("CARGO_BIN_EXE_provision"))
+fn run_with_stdout(arguments: &[&str], stdout: impl Into<Stdio>) -> (Option<i32>, String) {
+    let output = Command::new(env!("CARGO_BIN_EXE_provision"))
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(stdout)
         .output()
         .expect("it runs");
-    let said = String::from_utf8_lossy(&ran.stderr).into_owned();
-    (ran.status.code(), said)
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    (output.status.code(), stderr)
 }
 
 fn full_disk() -> File {
@@ -29,7 +29,7 @@ fn closed_pipe() -> std::io::PipeWriter {
 }
 
 #[test]
-fn a_full_disk_is_told_and_a_closed_pipe_changes_nothing() {
+fn full_disk_fails_but_closed_pipe_does_not() {
     let tree = tempfile::tempdir().expect("temporary folder");
     let root = tree.path().to_str().expect("UTF-8");
     let config = format!("{root}/provision.toml");
@@ -61,22 +61,22 @@ fn a_full_disk_is_told_and_a_closed_pipe_changes_nothing() {
         &["--json", "--config", "/nowhere", "plan"],
     ];
     for arguments in commands {
-        let (usual, _) = ended(arguments, Stdio::null());
+        let (usual, _) = run_with_stdout(arguments, Stdio::null());
         let usual = usual.expect("it exits normally");
-        let (full, said) = ended(arguments, full_disk());
-        assert_eq!(full, Some(usual.max(1)), "{arguments:?}: {said}");
-        let (closed, said) = ended(arguments, closed_pipe());
-        assert_eq!(closed, Some(usual), "{arguments:?}: {said}");
-        assert!(!said.contains("panicked"), "{said}");
+        let (full, stderr) = run_with_stdout(arguments, full_disk());
+        assert_eq!(full, Some(usual.max(1)), "{arguments:?}: {stderr}");
+        let (closed, stderr) = run_with_stdout(arguments, closed_pipe());
+        assert_eq!(closed, Some(usual), "{arguments:?}: {stderr}");
+        assert!(!stderr.contains("panicked"), "{stderr}");
     }
-    let (_, said) = ended(&["init-config"], full_disk());
-    assert!(said.contains("No space left"), "{said}");
+    let (_, stderr) = run_with_stdout(&["init-config"], full_disk());
+    assert!(stderr.contains("No space left"), "{stderr}");
 }
 
 #[test]
-fn a_report_is_made_even_where_nothing_works() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let path = folder.path().join("report");
+fn report_is_written_on_a_broken_host() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let path = dir.path().join("report");
     let path = path.to_str().expect("UTF-8");
     let arguments = [
         "report",
@@ -86,15 +86,15 @@ fn a_report_is_made_even_where_nothing_works() {
         "--config",
         "/nowhere",
     ];
-    let (code, said) = ended(&arguments, Stdio::null());
-    assert_eq!(code, Some(0), "{said}");
+    let (code, stderr) = run_with_stdout(&arguments, Stdio::null());
+    assert_eq!(code, Some(0), "{stderr}");
     let text = std::fs::read_to_string(path).expect("a report");
     assert!(text.contains("\n  status: exit code 3\n"), "{text}");
     assert!(text.contains("\n=== status\nerror: "), "{text}");
     assert!(text.contains("\n=== memory\nMemTotal:"), "{text}");
     let mode = std::fs::metadata(path).expect("readable").permissions();
     assert_eq!(mode.mode() & 0o777, 0o600);
-    let (code, said) = ended(&arguments, Stdio::null());
+    let (code, stderr) = run_with_stdout(&arguments, Stdio::null());
     assert_eq!(code, Some(1), "an existing file stays");
-    assert!(said.contains(path), "{said}");
+    assert!(stderr.contains(path), "{stderr}");
 }

@@ -23,7 +23,7 @@ const FILES: [&str; 12] = [
 ];
 
 /// Server and client code requires tonic. Messages do not.
-const GATE: &str = "#[cfg(feature = \"grpc\")]";
+const FEATURE_GATE: &str = "#[cfg(feature = \"grpc\")]";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=.");
@@ -31,30 +31,33 @@ fn main() -> Result<(), Box<dyn Error>> {
     compiler.include_source_info(true).include_imports(true);
     let descriptors = compiler.open_files(FILES)?.file_descriptor_set();
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out.join("rules.rs"), rules(&compiler.descriptor_pool())?)?;
+    std::fs::write(
+        out.join("rules.rs"),
+        generate_rules(&compiler.descriptor_pool())?,
+    )?;
     std::fs::write(
         out.join("descriptors"),
-        published(descriptors.clone()).encode_to_vec(),
+        with_etcd_field_names(descriptors.clone()).encode_to_vec(),
     )?;
     tonic_prost_build::configure()
         .bytes(".")
         .build_transport(false)
-        .server_mod_attribute(".", GATE)
-        .client_mod_attribute(".", GATE)
+        .server_mod_attribute(".", FEATURE_GATE)
+        .client_mod_attribute(".", FEATURE_GATE)
         .include_file("proto.rs")
         .compile_fds(descriptors)?;
     Ok(())
 }
 
 /// Generates the Rust constant with the rules of all methods.
-fn rules(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+fn generate_rules(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let mut text = "/// The rules of all methods.\npub const RULES: &[Rules] = &[\n".to_owned();
     for method in pool
         .services()
         .flat_map(|service| service.methods().collect::<Vec<_>>())
     {
         let name = method.full_name().to_owned();
-        let rules = rules_of(pool, &method);
+        let rules = method_rules(pool, &method);
         let (access, learner, paths) = rules
             .ok_or_else(|| format!("{name} has no option (holdfastpb.rules) with an access"))?;
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
@@ -68,7 +71,7 @@ fn rules(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
 }
 
 /// The access level of a method, whether learners serve it, and its gateway paths.
-fn rules_of(
+fn method_rules(
     pool: &DescriptorPool,
     method: &MethodDescriptor,
 ) -> Option<(&'static str, bool, Vec<String>)> {
@@ -91,7 +94,7 @@ fn rules_of(
 
 /// Restores etcd's field names in the descriptors. The .proto files have other names for fields with consecutive
 /// capitals, whose generated names in Rust would be unreadable.
-fn published(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
+fn with_etcd_field_names(mut descriptors: FileDescriptorSet) -> FileDescriptorSet {
     const NAMES: [(&str, &str); 2] = [("peer_urls", "peerURLs"), ("client_urls", "clientURLs")];
     for message in descriptors
         .file

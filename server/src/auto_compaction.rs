@@ -17,16 +17,16 @@ use tonic::Code;
 use crate::caller::Caller;
 use crate::clock;
 use crate::config::AutoCompaction;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Longest interval between two compactions in `periodic` mode; a shorter period is its own interval.
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 /// Checks of the revision per interval.
-const LOOKS_PER_INTERVAL: u32 = 10;
+const SAMPLES_PER_INTERVAL: u32 = 10;
 
 /// Runs until it is dropped.
-pub async fn run(mode: AutoCompaction, member: Arc<Member>) {
+pub async fn run(mode: AutoCompaction, member: Arc<LocalMember>) {
     match mode {
         AutoCompaction::Off => std::future::pending().await,
         AutoCompaction::Periodic(period) => periodic(period, &member).await,
@@ -34,21 +34,21 @@ pub async fn run(mode: AutoCompaction, member: Arc<Member>) {
     }
 }
 
-async fn periodic(period: Duration, member: &Member) {
-    let look_interval = period.min(PERIODIC_INTERVAL_MAX) / LOOKS_PER_INTERVAL;
-    let mut history = History::new(period);
+async fn periodic(period: Duration, member: &LocalMember) {
+    let sample_interval = period.min(PERIODIC_INTERVAL_MAX) / SAMPLES_PER_INTERVAL;
+    let mut history = RevisionSamples::new(period);
     loop {
-        tokio::time::sleep(look_interval).await;
+        tokio::time::sleep(sample_interval).await;
         let revision = member.state().view.revision();
-        if let Some(old) = history.look(clock::monotonic(), revision)
+        if let Some(old) = history.sample(clock::monotonic(), revision)
             && compact(old, member).await
         {
-            history.compacted(clock::monotonic(), old);
+            history.record_compaction(clock::monotonic(), old);
         }
     }
 }
 
-async fn by_revisions(keep: NonZeroU64, member: &Member) {
+async fn by_revisions(keep: NonZeroU64, member: &LocalMember) {
     let keep = i64::try_from(keep.get()).unwrap_or(i64::MAX);
     let mut done = Revision(0);
     loop {
@@ -61,8 +61,8 @@ async fn by_revisions(keep: NonZeroU64, member: &Member) {
 }
 
 /// Compacts, if this member leads; returns whether history before `revision` is now compacted.
-async fn compact(revision: Revision, member: &Member) -> bool {
-    if !member.leads() {
+async fn compact(revision: Revision, member: &LocalMember) -> bool {
+    if !member.is_leader() {
         return false;
     }
     let request = CompactionRequest {
@@ -89,34 +89,34 @@ async fn compact(revision: Revision, member: &Member) -> bool {
 }
 
 /// Past revisions, and when each was current.
-struct History {
+struct RevisionSamples {
     period: Duration,
     interval: Duration,
-    looks: VecDeque<(Instant, Revision)>,
+    samples: VecDeque<(Instant, Revision)>,
     /// The last compaction, and when it succeeded.
     last: Option<(Instant, Revision)>,
 }
 
-impl History {
-    fn new(period: Duration) -> History {
+impl RevisionSamples {
+    fn new(period: Duration) -> RevisionSamples {
         let interval = period.min(PERIODIC_INTERVAL_MAX);
-        History {
+        RevisionSamples {
             period,
             interval,
-            looks: VecDeque::new(),
+            samples: VecDeque::new(),
             last: None,
         }
     }
 
     /// Records the current revision. Returns the revision to compact at, if an interval has passed and the
     /// revision of one period ago is not the one compacted last.
-    fn look(&mut self, now: Instant, revision: Revision) -> Option<Revision> {
-        self.looks.push_back((now, revision));
-        let old_enough = |look: &(Instant, Revision)| now.duration_since(look.0) >= self.period;
-        while self.looks.get(1).is_some_and(old_enough) {
-            self.looks.pop_front();
+    fn sample(&mut self, now: Instant, revision: Revision) -> Option<Revision> {
+        self.samples.push_back((now, revision));
+        let old_enough = |sample: &(Instant, Revision)| now.duration_since(sample.0) >= self.period;
+        while self.samples.get(1).is_some_and(old_enough) {
+            self.samples.pop_front();
         }
-        let (at, old) = *self.looks.front().filter(|look| old_enough(look))?;
+        let (at, old) = *self.samples.front().filter(|sample| old_enough(sample))?;
         let due = self
             .last
             .is_none_or(|last| now.duration_since(last.0) >= self.interval);
@@ -129,7 +129,7 @@ impl History {
     }
 
     /// Records a successful compaction. Otherwise the next check retries it.
-    fn compacted(&mut self, now: Instant, at: Revision) {
+    fn record_compaction(&mut self, now: Instant, at: Revision) {
         self.last = Some((now, at));
     }
 }
@@ -139,16 +139,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_current_within_the_period_is_kept() {
+    fn periodic_mode_retains_one_period_of_history() {
         let start = clock::monotonic();
         let minutes = |count: u64| start + Duration::from_secs(60 * count);
-        let mut history = History::new(Duration::from_secs(60 * 60));
+        let mut history = RevisionSamples::new(Duration::from_secs(60 * 60));
         let mut compacted = Vec::new();
-        for look in 0..40 {
-            let now = minutes(6 * look);
-            if let Some(at) = history.look(now, Revision(100 + i64::try_from(look).unwrap())) {
-                history.compacted(now, at);
-                compacted.push((look, at.0));
+        for sample in 0..40 {
+            let now = minutes(6 * sample);
+            if let Some(at) = history.sample(now, Revision(100 + i64::try_from(sample).unwrap())) {
+                history.record_compaction(now, at);
+                compacted.push((sample, at.0));
             }
         }
         // After an hour the revision of an hour ago, then once an hour.
@@ -158,12 +158,12 @@ mod tests {
     #[test]
     fn an_idle_store_is_not_compacted_again() {
         let start = clock::monotonic();
-        let mut history = History::new(Duration::from_secs(10));
+        let mut history = RevisionSamples::new(Duration::from_secs(10));
         let mut compactions = 0;
         for second in 0..1000 {
             let now = start + Duration::from_secs(second);
-            if let Some(at) = history.look(now, Revision(7)) {
-                history.compacted(now, at);
+            if let Some(at) = history.sample(now, Revision(7)) {
+                history.record_compaction(now, at);
                 compactions += 1;
             }
         }
@@ -172,15 +172,15 @@ mod tests {
 
     /// For example because another member led, or the cluster had no leader.
     #[test]
-    fn what_did_not_come_about_is_tried_again_at_the_next_look() {
+    fn failed_compaction_is_retried_at_next_sample() {
         let start = clock::monotonic();
         let minutes = |count: u64| start + Duration::from_secs(60 * count);
-        let mut history = History::new(Duration::from_secs(60 * 60));
-        for look in 0..30 {
-            let asked = history.look(minutes(6 * look), Revision(7));
-            assert_eq!(asked.is_some(), look >= 10, "look {look}");
+        let mut history = RevisionSamples::new(Duration::from_secs(60 * 60));
+        for sample in 0..30 {
+            let due = history.sample(minutes(6 * sample), Revision(7));
+            assert_eq!(due.is_some(), sample >= 10, "look {sample}");
         }
-        history.compacted(minutes(180), Revision(7));
-        assert_eq!(history.look(minutes(250), Revision(7)), None);
+        history.record_compaction(minutes(180), Revision(7));
+        assert_eq!(history.sample(minutes(250), Revision(7)), None);
     }
 }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use mvcc::LeaseId;
-use state_machine::{Identity, Refusal, Txn, key_range};
+use state_machine::{Identity, RequestError, Txn, key_range};
 use tonic::Status;
 
-use crate::status::of_refusal;
-use crate::views::State;
+use crate::status::from_request_error;
+use crate::views::AppliedState;
 
 /// The caller of a request. Handlers take it from the request's metadata first, and check its permissions before
 /// they act on its behalf.
@@ -33,50 +33,64 @@ impl Caller {
 
     /// Accepts any user, and any caller while auth is off. A signed token or a certificate may name a user that no
     /// longer exists: etcd accepts it, Holdfast does not.
-    pub(crate) fn require_user(&self, state: &State) -> Result<(), Status> {
-        state.auth.check_user(self.identity()).map_err(of_refusal)?;
+    pub(crate) fn require_user(&self, state: &AppliedState) -> Result<(), Status> {
+        state
+            .auth
+            .check_user(self.identity())
+            .map_err(from_request_error)?;
         match self.identity() {
             Some(identity) if state.auth.get_user(&identity.user).is_none() => {
-                Err(of_refusal(Refusal::PermissionDenied))
+                Err(from_request_error(RequestError::PermissionDenied))
             }
             _ => Ok(()),
         }
     }
 
     /// Accepts users with the role `root`, and any caller while auth is off.
-    pub(crate) fn require_root(&self, state: &State) -> Result<(), Status> {
-        state.auth.check_root(self.identity()).map_err(of_refusal)
+    pub(crate) fn require_root(&self, state: &AppliedState) -> Result<(), Status> {
+        state
+            .auth
+            .check_root(self.identity())
+            .map_err(from_request_error)
     }
 
     /// Accepts callers that may read `key`, or all of `key..range_end` in the wire's form.
     pub(crate) fn require_read(
         &self,
-        state: &State,
+        state: &AppliedState,
         key: &Bytes,
         end: &Bytes,
     ) -> Result<(), Status> {
         let keys = key_range(key.clone(), end.clone());
         let checked = state.auth.check_read(self.identity(), &keys);
-        checked.map_err(of_refusal)
+        checked.map_err(from_request_error)
     }
 
     /// Accepts callers that may write all keys of a lease, if the lease exists.
-    pub(crate) fn require_lease_write(&self, state: &State, id: LeaseId) -> Result<(), Status> {
+    pub(crate) fn require_lease_write(
+        &self,
+        state: &AppliedState,
+        id: LeaseId,
+    ) -> Result<(), Status> {
         let (identity, leases) = (self.identity(), &state.leases);
         let checked = state.auth.check_lease(identity, leases, id);
-        checked.map_err(of_refusal)
+        checked.map_err(from_request_error)
     }
 
     /// Accepts callers that may read all keys of a lease, if the lease exists.
-    pub(crate) fn require_lease_read(&self, state: &State, id: LeaseId) -> Result<(), Status> {
+    pub(crate) fn require_lease_read(
+        &self,
+        state: &AppliedState,
+        id: LeaseId,
+    ) -> Result<(), Status> {
         let (identity, leases) = (self.identity(), &state.leases);
         let checked = state.auth.check_lease_read(identity, leases, id);
-        checked.map_err(of_refusal)
+        checked.map_err(from_request_error)
     }
 
     /// Accepts callers that may perform every operation of a transaction.
-    pub(crate) fn require_txn(&self, state: &State, txn: &Txn) -> Result<(), Status> {
+    pub(crate) fn require_txn(&self, state: &AppliedState, txn: &Txn) -> Result<(), Status> {
         let checked = state.auth.check_txn(self.identity(), &state.leases, txn);
-        checked.map_err(of_refusal)
+        checked.map_err(from_request_error)
     }
 }

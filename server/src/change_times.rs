@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::StatusCode;
-use moment::timeline::Unknown;
+use moment::timeline::LocateError;
 use mvcc::Revision;
 use prost::Message;
 use proto::holdfastpb::{PastRevisionResponse, PastUnknown};
 use tonic::Status;
 
 use crate::chronicle::RevisionAt;
-use crate::status::of_lost_task;
-use crate::this_member::Member;
+use crate::status::from_join_error;
+use crate::this_member::LocalMember;
 
 /// The peer route for one member's revision at a time. The body is the second, in decimal.
 pub(crate) const REVISION_ROUTE: &str = "/holdfast/revision";
@@ -35,7 +35,7 @@ enum PeerResponse {
     Failed,
 }
 
-impl Member {
+impl LocalMember {
     /// The revision that the store had when a second began.
     pub(crate) async fn revision_at(&self, second: u64) -> Result<PastRevisionResponse, Status> {
         let own = self.own_revision_at(second).await?;
@@ -57,7 +57,7 @@ impl Member {
             match PastRevisionResponse::decode(&body[..]).unwrap_or_default() {
                 other if other.is_lower_bound => bounds.push(other.revision),
                 PastRevisionResponse { revision: 0, .. } => {}
-                PastRevisionResponse { revision, .. } => return Ok(own.with(Ok(revision))),
+                PastRevisionResponse { revision, .. } => return Ok(own.with_outcome(Ok(revision))),
             }
         }
         // Without stamps, the highest lower bound is correct. Any member may hold it, so all must respond, and the
@@ -67,8 +67,8 @@ impl Member {
             .any(|it| matches!(it, PeerResponse::Failed));
         let is_majority = bounds.len() * 2 > responses.len() + 1;
         Ok(match bounds.into_iter().max() {
-            Some(revision) if all_responded && is_majority => own.with(Ok(revision)),
-            Some(_) => own.with(Err(PastUnknown::TooFewMembers)),
+            Some(revision) if all_responded && is_majority => own.with_outcome(Ok(revision)),
+            Some(_) => own.with_outcome(Err(PastUnknown::TooFewMembers)),
             None => own,
         })
     }
@@ -80,10 +80,10 @@ impl Member {
     ) -> Result<PastRevisionResponse, Status> {
         let now = self.transport.cluster_time().as_secs();
         let newest = self.linearizable_state().await?.view.revision();
-        let chronicle = self.chronicle.clone();
-        let (found, first) = blocking(move || {
-            let found = chronicle.times.revision_at(second, now, newest.0)?;
-            Ok((found, chronicle.times.first_second()?))
+        let revision_log = self.revision_log.clone();
+        let (found, first) = run_blocking(move || {
+            let found = revision_log.times.revision_at(second, now, newest.0)?;
+            Ok((found, revision_log.times.first_second()?))
         })
         .await?;
         let response = PastRevisionResponse {
@@ -93,26 +93,26 @@ impl Member {
             ..Default::default()
         };
         Ok(match found {
-            RevisionAt::Exact(revision) => response.with(Ok(revision)),
+            RevisionAt::Exact(revision) => response.with_outcome(Ok(revision)),
             RevisionAt::AtLeast(revision) => PastRevisionResponse {
                 is_lower_bound: true,
-                ..response.with(Ok(revision))
+                ..response.with_outcome(Ok(revision))
             },
-            RevisionAt::Unknown(why) => response.with(Err(match why {
-                Unknown::Before => PastUnknown::BeforeRecords,
-                Unknown::After => PastUnknown::Future,
-                Unknown::Gap => PastUnknown::Gap,
-                Unknown::ClockStep => PastUnknown::ClockStep,
+            RevisionAt::Unknown(why) => response.with_outcome(Err(match why {
+                LocateError::Before => PastUnknown::BeforeRecords,
+                LocateError::After => PastUnknown::Future,
+                LocateError::Gap => PastUnknown::Gap,
+                LocateError::ClockStep => PastUnknown::ClockStep,
             })),
         })
     }
 
     /// The approximate revision of a minute ago; `None` if this member does not know it.
-    pub(crate) fn minute_ago(&self) -> Option<Revision> {
+    pub(crate) fn revision_a_minute_ago(&self) -> Option<Revision> {
         let now = self.transport.cluster_time().as_secs();
         let newest = self.state().view.revision().0;
         let found = self
-            .chronicle
+            .revision_log
             .times
             .revision_at(now.saturating_sub(60), now, newest);
         match found.ok()? {
@@ -123,8 +123,8 @@ impl Member {
 
     /// The body of a response of [`TIMES_ROUTE`].
     pub(crate) async fn export_times(&self, index: u64) -> Result<Bytes, Status> {
-        let chronicle = self.chronicle.clone();
-        let records = blocking(move || chronicle.times.export(index, EXPORTED_RECORDS_MAX));
+        let revision_log = self.revision_log.clone();
+        let records = run_blocking(move || revision_log.times.export(index, EXPORTED_RECORDS_MAX));
         Ok(records.await?.into())
     }
 
@@ -152,8 +152,9 @@ impl Member {
             .filter(|it| it.id != self.identity.member)
         {
             if let PeerResponse::Body(body) = self.get(&other.peer_urls, TIMES_ROUTE, index).await {
-                let chronicle = self.chronicle.clone();
-                match blocking(move || chronicle.times.import(&body, index, revision)).await {
+                let revision_log = self.revision_log.clone();
+                match run_blocking(move || revision_log.times.import(&body, index, revision)).await
+                {
                     Ok(true) => return true,
                     Ok(false) => {}
                     Err(status) => tracing::warn!("{}", status.message()),
@@ -166,8 +167,8 @@ impl Member {
 
 /// After each snapshot, fetches the times of its changes, so that they outlive the replacement of all members. Runs until
 /// it is dropped.
-pub(crate) async fn run(member: Arc<Member>) {
-    let mut snapshots = member.chronicle.snapshots();
+pub(crate) async fn run(member: Arc<LocalMember>) {
+    let mut snapshots = member.revision_log.watch_snapshots();
     loop {
         let received = *snapshots.borrow_and_update();
         if let Some((index, revision)) = received {
@@ -184,11 +185,11 @@ pub(crate) async fn run(member: Arc<Member>) {
 }
 
 trait WithOutcome {
-    fn with(self, outcome: Result<i64, PastUnknown>) -> Self;
+    fn with_outcome(self, outcome: Result<i64, PastUnknown>) -> Self;
 }
 
 impl WithOutcome for PastRevisionResponse {
-    fn with(self, outcome: Result<i64, PastUnknown>) -> PastRevisionResponse {
+    fn with_outcome(self, outcome: Result<i64, PastUnknown>) -> PastRevisionResponse {
         PastRevisionResponse {
             revision: outcome.unwrap_or_default(),
             unknown: outcome.err().unwrap_or_default().into(),
@@ -198,10 +199,10 @@ impl WithOutcome for PastRevisionResponse {
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
-    let done = done.map_err(|lost| of_lost_task(&lost))?;
+    let done = done.map_err(|lost| from_join_error(&lost))?;
     done.map_err(|error| Status::internal(format!("cannot access the times of changes: {error}")))
 }

@@ -16,7 +16,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::config::{Address, DialTls, Place};
+use crate::config::{Address, DiscoveryTls, UrlTarget};
 use crate::http::{Connection, dial};
 use crate::peer::client_config;
 
@@ -27,55 +27,56 @@ const HTTP_2: &[u8] = b"h2";
 const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Timeouts {
+pub(crate) struct ClientTimeouts {
     /// For connecting.
     pub(crate) connect: Duration,
     /// Idle time before a keepalive ping while a call is in flight.
     pub(crate) keepalive: Duration,
     /// How long a ping may stay unanswered.
-    pub(crate) keepalive_answer: Duration,
+    pub(crate) keepalive_timeout: Duration,
 }
 
 /// A server and the TLS settings for it.
-pub(crate) struct Target {
+pub(crate) struct DialTarget {
     address: Address,
     tls: Option<Arc<ClientConfig>>,
 }
 
-impl Target {
+impl DialTarget {
     /// The server at `endpoint`: a URL such as `https://host:port` or `unix:///path`, or `host:port`, which uses TLS if
     /// `tls` is set.
     ///
     /// # Errors
     /// An invalid endpoint, or certificate files that cannot be used.
-    pub(crate) fn new(endpoint: &str, tls: Option<&DialTls>) -> Result<Target, String> {
+    pub(crate) fn new(endpoint: &str, tls: Option<&DiscoveryTls>) -> Result<DialTarget, String> {
         let is_url = endpoint.contains("://") || endpoint.starts_with("unix");
         let url = match tls {
             _ if is_url => endpoint.to_owned(),
             Some(_) => format!("https://{endpoint}"),
             None => format!("http://{endpoint}"),
         };
-        let address = Address::to_dial(&in_full(&url)).map_err(|error| error.to_string())?;
+        let address =
+            Address::parse_remote(&normalize_url(&url)).map_err(|error| error.to_string())?;
         let tls = match address.is_secure() {
             false => None,
             true => {
-                let mut config = client_config(tls.unwrap_or(&DialTls::default()))?;
+                let mut config = client_config(tls.unwrap_or(&DiscoveryTls::default()))?;
                 config.alpn_protocols = vec![HTTP_2.to_vec()];
                 Some(Arc::new(config))
             }
         };
-        Ok(Target { address, tls })
+        Ok(DialTarget { address, tls })
     }
 
     pub(crate) fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
 
-    pub(crate) async fn connect(self, patience: Timeouts) -> Result<Channel, String> {
-        let host = match self.address.place() {
-            Place::Port(host, port) if host.contains(':') => format!("[{host}]:{port}"),
-            Place::Port(host, port) => format!("{host}:{port}"),
-            Place::File(_) => "localhost".to_owned(),
+    pub(crate) async fn connect(self, timeouts: ClientTimeouts) -> Result<Channel, String> {
+        let host = match self.address.target() {
+            UrlTarget::Port(host, port) if host.contains(':') => format!("[{host}]:{port}"),
+            UrlTarget::Port(host, port) => format!("{host}:{port}"),
+            UrlTarget::File(_) => "localhost".to_owned(),
         };
         let url = |scheme| Uri::try_from(format!("{scheme}://{host}"));
         let origin = url(if self.tls.is_some() { "https" } else { "http" });
@@ -83,16 +84,16 @@ impl Target {
         let url = url("http").map_err(|error| error.to_string())?;
         let channel = Endpoint::from(url)
             .origin(origin.map_err(|error| error.to_string())?)
-            .connect_timeout(patience.connect)
-            .http2_keep_alive_interval(patience.keepalive.max(KEEPALIVE_MIN))
-            .keep_alive_timeout(patience.keepalive_answer);
+            .connect_timeout(timeouts.connect)
+            .http2_keep_alive_interval(timeouts.keepalive.max(KEEPALIVE_MIN))
+            .keep_alive_timeout(timeouts.keepalive_timeout);
         let connected = channel.connect_with_connector(self).await;
-        connected.map_err(|error| with_causes(&error))
+        connected.map_err(|error| error_chain(&error))
     }
 }
 
 /// Normalizes a URL as etcd's clients do: it may end in a slash and lack a port.
-fn in_full(url: &str) -> String {
+fn normalize_url(url: &str) -> String {
     let parsed: Option<Uri> = url.parse().ok().filter(|_| url.starts_with("http"));
     let parts = parsed
         .as_ref()
@@ -107,7 +108,7 @@ fn in_full(url: &str) -> String {
 }
 
 /// The text of an error with all its causes: a connection error alone says little.
-pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -119,7 +120,7 @@ pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
 
 type Stream = TokioIo<Either<Connection, TlsStream<Connection>>>;
 
-impl tower_service::Service<Uri> for Target {
+impl tower_service::Service<Uri> for DialTarget {
     type Response = Stream;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>;
@@ -131,7 +132,7 @@ impl tower_service::Service<Uri> for Target {
     fn call(&mut self, _: Uri) -> Self::Future {
         let (address, tls) = (self.address.clone(), self.tls.clone());
         Box::pin(async move {
-            let stream = dial(address.place(), None).await?;
+            let stream = dial(address.target(), None).await?;
             if let Connection::Left(stream) = &stream {
                 stream.set_nodelay(true)?;
             }
@@ -150,15 +151,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_taken_as_etcds_clients_take_them() {
-        let check = |endpoint: &str, tls: Option<&DialTls>, expected: &str| {
-            let target = Target::new(endpoint, tls).expect(endpoint);
+    fn endpoints_are_parsed_like_etcd_clients() {
+        let check = |endpoint: &str, tls: Option<&DiscoveryTls>, expected: &str| {
+            let target = DialTarget::new(endpoint, tls).expect(endpoint);
             assert_eq!(target.address.as_str(), expected);
             assert_eq!(target.tls.is_some(), target.address.is_secure());
         };
-        let any = DialTls {
+        let any = DiscoveryTls {
             skip_verify: true,
-            ..DialTls::default()
+            ..DiscoveryTls::default()
         };
         check("a:1", None, "http://a:1");
         check("a:1", Some(&any), "https://a:1");
@@ -167,7 +168,7 @@ mod tests {
         check("https://[::1]", Some(&any), "https://[::1]:443");
         check("unix:///run/a", None, "unix:///run/a");
         check("unixs://a:1", Some(&any), "unixs://a:1");
-        assert!(Target::new("ftp://a:1", None).is_err());
-        assert!(Target::new("a b", None).is_err());
+        assert!(DialTarget::new("ftp://a:1", None).is_err());
+        assert!(DialTarget::new("a b", None).is_err());
     }
 }

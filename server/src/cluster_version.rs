@@ -17,18 +17,18 @@ use state_machine::{Members, version_numbers};
 use tonic::Status;
 
 use crate::caller::Caller;
-use crate::config::{ETCD_VERSION, FORM_OF_TODAY_SINCE};
-use crate::http::is_program;
-use crate::member_attributes::{News, tell};
-use crate::this_member::Member;
-use crate::views::State;
+use crate::config::{CURRENT_ENTRY_FORMAT_SINCE, ETCD_VERSION};
+use crate::http::is_holdfast_header;
+use crate::member_attributes::{ClusterUpdate, publish_update};
+use crate::this_member::LocalMember;
+use crate::views::AppliedState;
 
 /// How often the leader checks; etcd's value.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for a version query; a running member responds immediately.
-const PATIENCE: Duration = Duration::from_secs(2);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The version that an etcd leader sets in a new cluster until it has reached all members.
-const UNDECIDED: Version = (3, 0);
+const PLACEHOLDER_VERSION: Version = (3, 0);
 
 /// Major and minor number.
 type Version = (u64, u64);
@@ -44,33 +44,33 @@ pub struct ServerVersion {
 }
 
 impl ServerVersion {
-    fn numbers(&self) -> Option<Version> {
+    fn major_minor(&self) -> Option<Version> {
         version_numbers(self.etcd.as_deref()?)
     }
 }
 
 /// Runs until it is dropped.
-pub async fn run(member: Arc<Member>) {
+pub async fn run(member: Arc<LocalMember>) {
     loop {
-        if member.leads() {
-            see_to(&member).await;
+        if member.is_leader() {
+            reconcile(&member).await;
         }
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
 /// Updates the cluster version if it differs from the desired one.
-pub async fn see_to(member: &Member) {
+pub async fn reconcile(member: &LocalMember) {
     let state = member.state();
-    match under_way(&state) {
-        Some((version, target)) => downgrade(member, version, target).await,
+    match active_downgrade(&state) {
+        Some((version, target)) => advance_downgrade(member, version, target).await,
         None if is_settled(&state.members) => {}
-        None => decide(member).await,
+        None => raise_if_supported(member).await,
     }
 }
 
 /// The current version, and the target of the downgrade in progress.
-fn under_way(state: &State) -> Option<(Version, Version)> {
+fn active_downgrade(state: &AppliedState) -> Option<(Version, Version)> {
     let target = version_numbers(&state.downgrade.target_version)?;
     let version = state.members.version_numbers()?;
     state.downgrade.enabled.then_some((version, target))
@@ -78,84 +78,99 @@ fn under_way(state: &State) -> Option<(Version, Version)> {
 
 /// Lowers the version for a downgrade that has just started: the operator may stop members as soon as that request
 /// is answered.
-pub async fn begin_downgrade(member: &Member) {
-    if let Some((version, target)) = under_way(&member.state()) {
-        lower(member, version, target).await;
+pub async fn start_downgrade(member: &LocalMember) {
+    if let Some((version, target)) = active_downgrade(&member.state()) {
+        lower_version(member, version, target).await;
     }
 }
 
 fn is_settled(members: &Members) -> bool {
     let version = members.version_numbers();
-    let settled = members.settled_numbers().max(Some(FORM_OF_TODAY_SINCE));
-    version != Some(UNDECIDED) && version >= settled
+    let settled = members
+        .settled_numbers()
+        .max(Some(CURRENT_ENTRY_FORMAT_SINCE));
+    version != Some(PLACEHOLDER_VERSION) && version >= settled
 }
 
 /// The next version of a cluster whose oldest member is at `oldest`; `None` if the version stays.
-fn next(members: &Members, oldest: Version) -> Option<Version> {
-    let now = members.version_numbers().filter(|now| *now != UNDECIDED);
+fn next_version(members: &Members, oldest: Version) -> Option<Version> {
+    let now = members
+        .version_numbers()
+        .filter(|now| *now != PLACEHOLDER_VERSION);
     let next = match now {
         None => oldest,
         Some(_) => members
             .settled_numbers()
-            .max(Some(FORM_OF_TODAY_SINCE))?
+            .max(Some(CURRENT_ENTRY_FORMAT_SINCE))?
             .min(oldest),
     };
     (now < Some(next)).then_some(next)
 }
 
 /// Raises the version to the highest one that all members support, if all of them report theirs.
-async fn decide(member: &Member) {
+async fn raise_if_supported(member: &LocalMember) {
     let versions = server_versions(member).await;
-    let versions: Option<Vec<Version>> = versions.iter().map(ServerVersion::numbers).collect();
+    let versions: Option<Vec<Version>> = versions.iter().map(ServerVersion::major_minor).collect();
     let oldest = versions.and_then(|versions| versions.into_iter().min());
     if let Some(oldest) = oldest
-        && let Some(version) = next(&member.state().members, oldest)
+        && let Some(version) = next_version(&member.state().members, oldest)
     {
         // The next check retries.
-        let _ = set(member, version, Some(oldest)).await;
+        let _ = set_version(member, version, Some(oldest)).await;
     }
 }
 
 /// Why the cluster cannot move to the requested version, and what to do about it.
-fn refusal(members: &Members, versions: &[ServerVersion], target: Version) -> Option<String> {
-    let name = |of: &ServerVersion| match of.member.name.as_str() {
-        "" => of.member.id.to_string(),
+fn rejection_reason(
+    members: &Members,
+    versions: &[ServerVersion],
+    target: Version,
+) -> Option<String> {
+    let name = |server: &ServerVersion| match server.member.name.as_str() {
+        "" => server.member.id.to_string(),
         name => name.to_owned(),
     };
-    if target < FORM_OF_TODAY_SINCE {
-        let oldest = short(FORM_OF_TODAY_SINCE);
+    if target < CURRENT_ENTRY_FORMAT_SINCE {
+        let oldest = format_major_minor(CURRENT_ENTRY_FORMAT_SINCE);
         return Some(format!(
             "{} is below {oldest}, the lowest supported level",
-            short(target)
+            format_major_minor(target)
         ));
     }
-    if let Some(silent) = versions.iter().find(|of| of.numbers().is_none()) {
+    if let Some(unresponsive) = versions
+        .iter()
+        .find(|server| server.major_minor().is_none())
+    {
         return Some(format!(
             "member {} does not report its version; start it, or remove it from the cluster",
-            name(silent)
+            name(unresponsive)
         ));
     }
-    if let Some(old) = versions.iter().find(|of| of.numbers() < Some(target)) {
+    if let Some(old) = versions
+        .iter()
+        .find(|server| server.major_minor() < Some(target))
+    {
         return Some(format!(
             "member {} runs version {}, which does not support level {}; upgrade it first",
             name(old),
             old.etcd.as_deref().unwrap_or_default(),
-            short(target)
+            format_major_minor(target)
         ));
     }
     let is_lower = Some(target) < members.version_numbers();
-    let raises = |of: &&ServerVersion| !of.is_holdfast && of.numbers() > Some(target);
+    let raises =
+        |server: &&ServerVersion| !server.is_holdfast && server.major_minor() > Some(target);
     let raising = versions.iter().find(raises).filter(|_| is_lower)?;
     Some(format!(
         "member {} does not run a holdfast that supports levels, and would raise it again; use \
          `etcdctl downgrade enable {}`",
         name(raising),
-        short(target)
+        format_major_minor(target)
     ))
 }
 
 /// Moves the cluster to another version, up or down, at the operator's request.
-pub async fn settle(member: &Member, target: Version) -> Result<(), Status> {
+pub async fn set_level(member: &LocalMember, target: Version) -> Result<(), Status> {
     let state = member.linearizable_state().await?;
     if state.downgrade.enabled {
         return Err(Status::failed_precondition(format!(
@@ -164,29 +179,32 @@ pub async fn settle(member: &Member, target: Version) -> Result<(), Status> {
         )));
     }
     let versions = server_versions(member).await;
-    if let Some(refusal) = refusal(&state.members, &versions, target) {
-        return Err(Status::failed_precondition(refusal));
+    if let Some(reason) = rejection_reason(&state.members, &versions, target) {
+        return Err(Status::failed_precondition(reason));
     }
     match state.members.version_numbers() == Some(target) && is_settled(&state.members) {
         true => Ok(()),
-        false => set(member, target, Some(target)).await,
+        false => set_version(member, target, Some(target)).await,
     }
 }
 
-/// Lowers the version, but not below [`FORM_OF_TODAY_SINCE`]: an older member would exit on the entry that records
+/// Lowers the version, but not below [`CURRENT_ENTRY_FORMAT_SINCE`]: an older member would exit on the entry that records
 /// a downgrade.
-async fn lower(member: &Member, version: Version, target: Version) {
+async fn lower_version(member: &LocalMember, version: Version, target: Version) {
     let (major, minor) = target;
-    if version == (major, minor + 1) && target >= FORM_OF_TODAY_SINCE {
+    if version == (major, minor + 1) && target >= CURRENT_ENTRY_FORMAT_SINCE {
         // The next check retries.
-        let _ = set(member, target, Some(target)).await;
+        let _ = set_version(member, target, Some(target)).await;
     }
 }
 
-async fn downgrade(member: &Member, version: Version, target: Version) {
-    lower(member, version, target).await;
+async fn advance_downgrade(member: &LocalMember, version: Version, target: Version) {
+    lower_version(member, version, target).await;
     let versions = server_versions(member).await;
-    if !versions.iter().all(|of| of.numbers() == Some(target)) {
+    if !versions
+        .iter()
+        .all(|server| server.major_minor() == Some(target))
+    {
         return;
     }
     let request = InternalRaftRequest {
@@ -195,41 +213,45 @@ async fn downgrade(member: &Member, version: Version, target: Version) {
     };
     match member.submit(&Caller::member(), request).await {
         Ok(_) => tracing::info!(
-            "cluster-version" = text(target),
+            "cluster-version" = format_full(target),
             "the cluster has been downgraded"
         ),
         Err(status) => tracing::warn!(error = status.message(), "cannot end the downgrade"),
     }
 }
 
-async fn set(member: &Member, version: Version, oldest: Option<Version>) -> Result<(), Status> {
-    let version = text(version);
-    let told = tell(member, News::Version(version.clone()), oldest).await;
-    match &told {
+async fn set_version(
+    member: &LocalMember,
+    version: Version,
+    oldest: Option<Version>,
+) -> Result<(), Status> {
+    let version = format_full(version);
+    let result = publish_update(member, ClusterUpdate::Version(version.clone()), oldest).await;
+    match &result {
         Ok(()) => {
             tracing::info!(version, "set the cluster version");
-            member.cut_log().await;
+            member.truncate_log().await;
         }
         Err(status) => {
             tracing::warn!(error = status.message(), "cannot set the cluster version");
         }
     }
-    told
+    result
 }
 
 /// The binary versions of all members.
-pub async fn server_versions(member: &Member) -> Vec<ServerVersion> {
+pub async fn server_versions(member: &LocalMember) -> Vec<ServerVersion> {
     let state = member.state();
     let own = member.identity().member;
     let mut versions = Vec::new();
-    for of in state.members.iter() {
-        let version = match of.id == own {
+    for server in state.members.iter() {
+        let version = match server.id == own {
             true => Some((ETCD_VERSION.to_owned(), true)),
-            false => server_version(member, of).await,
+            false => server_version(member, server).await,
         };
         let (etcd, is_holdfast) = version.unzip();
         versions.push(ServerVersion {
-            member: of.clone(),
+            member: server.clone(),
             etcd,
             is_holdfast: is_holdfast.unwrap_or(false),
         });
@@ -238,31 +260,41 @@ pub async fn server_versions(member: &Member) -> Vec<ServerVersion> {
 }
 
 /// The release of etcd that a member reports, and whether it runs Holdfast.
-async fn server_version(member: &Member, of: &state_machine::Member) -> Option<(String, bool)> {
+async fn server_version(
+    member: &LocalMember,
+    server: &state_machine::Member,
+) -> Option<(String, bool)> {
     #[derive(Deserialize)]
     struct Versions {
         etcdserver: String,
     }
-    for url in &of.peer_urls {
-        match member.peer_client().get(url, "/version", PATIENCE).await {
+    for url in &server.peer_urls {
+        match member
+            .peer_client()
+            .get(url, "/version", VERSION_TIMEOUT)
+            .await
+        {
             Ok(response) => {
-                let is_holdfast = response.headers().get(SERVER).is_some_and(is_program);
+                let is_holdfast = response
+                    .headers()
+                    .get(SERVER)
+                    .is_some_and(is_holdfast_header);
                 if let Ok(versions) = serde_json::from_slice::<Versions>(response.body()) {
                     return Some((versions.etcdserver, is_holdfast));
                 }
             }
             Err(error) => {
-                tracing::debug!(member = %of.id, url, error, "cannot ask a member for its version");
+                tracing::debug!(member = %server.id, url, error, "cannot ask a member for its version");
             }
         }
     }
     None
 }
 
-fn text((major, minor): Version) -> String {
+fn format_full((major, minor): Version) -> String {
     format!("{major}.{minor}.0")
 }
 
-fn short((major, minor): Version) -> String {
+fn format_major_minor((major, minor): Version) -> String {
     format!("{major}.{minor}")
 }

@@ -3,24 +3,24 @@
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
-use storage::{Batch, Committed, Fault, Store};
+use storage::{Batch, Committed, StorageError, Store};
 
-use crate::chronicle::Chronicle;
+use crate::chronicle::RevisionLog;
 use crate::clock;
-use crate::inputs::{ApplyInput, Done, Job};
+use crate::inputs::{ApplyInput, CommitJob, JobResult};
 use crate::metrics::Metrics;
 
 pub struct CommitThread {
     /// The database file.
     pub store: Store,
-    pub jobs: Receiver<Job>,
+    pub jobs: Receiver<CommitJob>,
     /// Receives the result of each job.
-    pub outcomes: Sender<Result<Done, Fault>>,
+    pub outcomes: Sender<Result<JobResult, StorageError>>,
     /// Is woken when there is a result.
     pub apply: Sender<ApplyInput>,
     pub metrics: Arc<Metrics>,
     /// The times of the changes.
-    pub(crate) chronicle: Arc<Chronicle>,
+    pub(crate) revision_log: Arc<RevisionLog>,
 }
 
 impl CommitThread {
@@ -28,23 +28,23 @@ impl CommitThread {
     pub fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
             // Write these first: after a crash, only the entries missing from the database are applied again.
-            self.chronicle.write();
+            self.revision_log.flush();
             let started = clock::monotonic();
             let (outcome, vacuum) = match job {
-                Job::Commit(batch) => (self.commit(batch), None),
-                Job::CommitForCopy(batch) => {
+                CommitJob::Commit(batch) => (self.commit(batch), None),
+                CommitJob::CommitForCopy(batch) => {
                     let committed = self.commit(batch);
-                    (committed.inspect(|_| self.store.tell_free_pages()), None)
+                    (committed.inspect(|_| self.store.record_free_pages()), None)
                 }
-                Job::Vacuum(mut vacuum, pages) => {
+                CommitJob::Vacuum(mut vacuum, pages) => {
                     (self.store.vacuum(&mut vacuum, pages), Some(vacuum))
                 }
-                Job::Replace(path) => (self.store.replace(&path), None),
+                CommitJob::Replace(path) => (self.store.replace(&path), None),
             };
             let took = clock::monotonic() - started;
             let metric = &self.metrics.disk.backend_commit_duration;
             metric.observe(took.as_secs_f64());
-            let outcome = outcome.map(|committed| Done {
+            let outcome = outcome.map(|committed| JobResult {
                 committed,
                 vacuum,
                 took,
@@ -59,12 +59,12 @@ impl CommitThread {
         }
     }
 
-    fn commit(&mut self, batch: Batch) -> Result<Committed, Fault> {
+    fn commit(&mut self, batch: Batch) -> Result<Committed, StorageError> {
         let started = clock::monotonic();
         let mut prepared = started;
         let committed = self
             .store
-            .commit_telling(batch, || prepared = clock::monotonic());
+            .commit_with_progress(batch, || prepared = clock::monotonic());
         let disk = &self.metrics.disk;
         let spill = (prepared - started).as_secs_f64();
         disk.backend_commit_spill_duration.observe(spill);

@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 use mvcc::Revision;
 
 use crate::clock;
-use crate::logging::size_text;
+use crate::logging::format_size;
 use crate::metrics::Metrics;
-use crate::views::State;
+use crate::views::AppliedState;
 
 /// Tracks the compactions of `apply_thread`, which runs one at a time.
 pub(crate) struct CompactionReport {
     metrics: Arc<Metrics>,
-    running: Option<Running>,
+    running: Option<RunningCompaction>,
 }
 
-struct Running {
+struct RunningCompaction {
     at: Revision,
-    begun: Instant,
+    started: Instant,
     deleted: u64,
 }
 
@@ -31,14 +31,14 @@ impl CompactionReport {
     }
 
     /// Records one step of compacting the index at `at`, during which applying was paused.
-    pub(crate) fn forgot(&mut self, at: Revision, since: Instant) {
+    pub(crate) fn record_index_step(&mut self, at: Revision, since: Instant) {
         self.running(at, since);
         let pause = &self.metrics.compaction.index_pause;
         pause.observe(milliseconds(clock::monotonic() - since));
     }
 
     /// Records one step of deletions, during which applying was paused.
-    pub(crate) fn deleted(&mut self, at: Revision, since: Instant, records: usize) {
+    pub(crate) fn record_deletions(&mut self, at: Revision, since: Instant, records: usize) {
         let records = records as u64;
         self.running(at, since).deleted += records;
         let metrics = &self.metrics.compaction;
@@ -49,11 +49,11 @@ impl CompactionReport {
     }
 
     /// Records the end of the compaction; `state` is the state after it.
-    pub(crate) fn finished(&mut self, state: &State) {
+    pub(crate) fn record_finished(&mut self, state: &AppliedState) {
         let Some(running) = self.running.take() else {
             return;
         };
-        let took = clock::monotonic() - running.begun;
+        let took = clock::monotonic() - running.started;
         let metrics = &self.metrics.compaction;
         metrics.total.observe(milliseconds(took));
         let now = clock::since_unix_epoch().as_secs();
@@ -66,22 +66,22 @@ impl CompactionReport {
             "number-of-keys-compacted" = running.deleted,
             hash = own.map(|own| own.hash),
             "current-db-size-bytes" = state.size,
-            "current-db-size" = size_text(state.size),
+            "current-db-size" = format_size(state.size),
             "current-db-size-in-use-bytes" = state.size_in_use,
-            "current-db-size-in-use" = size_text(state.size_in_use),
+            "current-db-size-in-use" = format_size(state.size_in_use),
             "finished scheduled compaction"
         );
     }
 
     /// Forgets the running compaction, after a snapshot has replaced the state.
-    pub(crate) fn start_over(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.running = None;
     }
 
-    fn running(&mut self, at: Revision, since: Instant) -> &mut Running {
-        self.running.get_or_insert(Running {
+    fn running(&mut self, at: Revision, since: Instant) -> &mut RunningCompaction {
+        self.running.get_or_insert(RunningCompaction {
             at,
-            begun: since,
+            started: since,
             deleted: 0,
         })
     }

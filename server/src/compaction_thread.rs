@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::{Receiver, Sender};
 
-use mvcc::{CompactionStep, Fault, Scanned};
+use mvcc::{CompactionStep, MvccError, ScanResult};
 
 use crate::inputs::ApplyInput;
 
@@ -12,7 +12,7 @@ pub struct CompactionThread {
     /// The steps to read, one at a time.
     pub steps: Receiver<CompactionStep>,
     /// Receives the result of each step.
-    pub found: Sender<Result<Scanned, Fault>>,
+    pub results: Sender<Result<ScanResult, MvccError>>,
     /// Is woken when there is a result.
     pub apply: Sender<ApplyInput>,
 }
@@ -22,7 +22,7 @@ impl CompactionThread {
     pub fn run(self) {
         while let Ok(step) = self.steps.recv() {
             // If the receiver is gone, it no longer needs the result.
-            let _ = self.found.send(step.read(self.limit));
+            let _ = self.results.send(step.read(self.limit));
             let _ = self.apply.send(ApplyInput::Wake);
         }
     }

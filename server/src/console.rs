@@ -15,7 +15,7 @@ pub fn print(text: &str) -> ExitCode {
 pub(crate) fn exit_code(printed: io::Result<()>) -> ExitCode {
     match printed {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            complain(&format!("holdfast: cannot write the output: {error}"));
+            print_error(&format!("holdfast: cannot write the output: {error}"));
             ExitCode::FAILURE
         }
         _ => ExitCode::SUCCESS,
@@ -24,6 +24,6 @@ pub(crate) fn exit_code(printed: io::Result<()>) -> ExitCode {
 
 /// Prints an error. If standard error cannot be written, the exit code still reports the failure; `eprintln` would
 /// panic.
-pub fn complain(text: &str) {
+pub fn print_error(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }

@@ -19,15 +19,15 @@ use state_machine::{Alarm, AlarmKind, MemberId};
 
 use crate::caller::Caller;
 use crate::config::CorruptionChecks;
-use crate::this_member::{HashKv, Member};
+use crate::this_member::{HashKv, LocalMember};
 
 /// A member may have to read its whole history before it responds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Another member's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-struct Answer {
-    header: AnswerHeader,
+struct PeerHash {
+    header: PeerHashHeader,
     #[serde(default)]
     hash: u32,
     #[serde(default)]
@@ -35,7 +35,7 @@ struct Answer {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-struct AnswerHeader {
+struct PeerHashHeader {
     #[serde(default)]
     revision: i64,
 }
@@ -44,12 +44,12 @@ struct AnswerHeader {
 ///
 /// # Errors
 /// Names the member that differs.
-pub async fn check_at_start(member: &Member) -> Result<(), String> {
+pub async fn check_at_start(member: &LocalMember) -> Result<(), String> {
     let own = member.hash_kv(Revision(0)).await;
     let own = own.map_err(|status| status.message().to_owned())?;
-    for (id, answer) in ask_others(member, own.current).await {
-        let is_comparable = answer.compact_revision == own.compact_revision;
-        if is_comparable && answer.hash != own.hash {
+    for (id, response) in fetch_peer_hashes(member, own.current).await {
+        let is_comparable = response.compact_revision == own.compact_revision;
+        if is_comparable && response.hash != own.hash {
             return Err(format!(
                 "{} found data inconsistency with peers: its history up to revision {} has hash {}, that of member \
                  {id} has {}: one of the two is corrupted; compare with the other members \
@@ -57,7 +57,7 @@ pub async fn check_at_start(member: &Member) -> Result<(), String> {
                 member.identity().member,
                 own.current.0,
                 own.hash,
-                answer.hash
+                response.hash
             ));
         }
     }
@@ -65,15 +65,15 @@ pub async fn check_at_start(member: &Member) -> Result<(), String> {
 }
 
 /// Compares as often as configured, until it is dropped.
-pub async fn run(checks: CorruptionChecks, member: Arc<Member>) {
+pub async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     let whole = async {
         let Some(interval) = checks.interval else {
             return std::future::pending().await;
         };
         loop {
             tokio::time::sleep(interval).await;
-            if member.leads() {
-                compare_whole(&member).await;
+            if member.is_leader() {
+                compare_full_history(&member).await;
             }
         }
     };
@@ -84,7 +84,7 @@ pub async fn run(checks: CorruptionChecks, member: Arc<Member>) {
         let mut compared = Revision(0);
         loop {
             tokio::time::sleep(interval).await;
-            if member.leads() {
+            if member.is_leader() {
                 compare_compactions(&member, &mut compared).await;
             }
         }
@@ -93,11 +93,11 @@ pub async fn run(checks: CorruptionChecks, member: Arc<Member>) {
 }
 
 /// Compares whole histories.
-async fn compare_whole(member: &Member) {
+async fn compare_full_history(member: &LocalMember) {
     let Ok(before) = member.hash_kv(Revision(0)).await else {
         return;
     };
-    let answers = ask_others(member, before.current).await;
+    let responses = fetch_peer_hashes(member, before.current).await;
     // After a linearizable read, a peer can only have been ahead if it is corrupted.
     if member.linearizable_state().await.is_err() {
         return;
@@ -107,19 +107,19 @@ async fn compare_whole(member: &Member) {
         return;
     };
     let view = member.state().view.clone();
-    let newest = Newest {
+    let newest = LatestPosition {
         revision: view.revision().0,
         compacted: view.compact_revision().map_or(-1, |revision| revision.0),
     };
     let own = member.identity().member;
-    for suspect in suspects(own, (before, after), newest, &answers) {
-        raise(member, suspect).await;
+    for suspect in suspects(own, (before, after), newest, &responses) {
+        raise_alarm(member, suspect).await;
     }
 }
 
 /// The position of this member after all responses.
 #[derive(Debug, Clone, Copy)]
-struct Newest {
+struct LatestPosition {
     revision: i64,
     compacted: i64,
 }
@@ -130,17 +130,17 @@ struct Newest {
 fn suspects(
     own: MemberId,
     hashes: (HashKv, HashKv),
-    newest: Newest,
-    answers: &[(MemberId, Answer)],
+    newest: LatestPosition,
+    responses: &[(MemberId, PeerHash)],
 ) -> Vec<MemberId> {
     let (before, after) = hashes;
     let has_changed =
         before.compact_revision == after.compact_revision && before.hash != after.hash;
-    let others = answers.iter().filter(|(_, answer)| {
-        let is_ahead =
-            answer.header.revision > newest.revision || answer.compact_revision > newest.compacted;
+    let others = responses.iter().filter(|(_, response)| {
+        let is_ahead = response.header.revision > newest.revision
+            || response.compact_revision > newest.compacted;
         let differs =
-            answer.compact_revision == before.compact_revision && answer.hash != before.hash;
+            response.compact_revision == before.compact_revision && response.hash != before.hash;
         is_ahead || differs
     });
     let own = has_changed.then_some(own);
@@ -148,7 +148,7 @@ fn suspects(
 }
 
 /// Compares the hashes that compactions have left, from the newest down to the last one compared.
-async fn compare_compactions(member: &Member, compared: &mut Revision) {
+async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
     let view = member.state().view.clone();
     let hashes = view.compaction_hashes();
     let unchecked = hashes.iter().rev();
@@ -156,12 +156,12 @@ async fn compare_compactions(member: &Member, compared: &mut Revision) {
     let mut checked = 0;
     for own in unchecked.collect::<Vec<_>>() {
         checked += 1;
-        let answers = ask_others(member, own.revision).await;
+        let responses = fetch_peer_hashes(member, own.revision).await;
         let before = own.compact_revision.map_or(-1, |revision| revision.0);
-        let comparable: Vec<(MemberId, u32)> = answers
+        let comparable: Vec<(MemberId, u32)> = responses
             .iter()
-            .filter(|(_, answer)| answer.compact_revision.max(0) == before.max(0))
-            .map(|(id, answer)| (*id, answer.hash))
+            .filter(|(_, response)| response.compact_revision.max(0) == before.max(0))
+            .map(|(id, response)| (*id, response.hash))
             .chain([(member.identity().member, own.hash)])
             .collect();
         let members = member.state().members.iter().count();
@@ -170,7 +170,7 @@ async fn compare_compactions(member: &Member, compared: &mut Revision) {
             // Compared again as long as they differ: the alarm may not have been raised, or may be disarmed too
             // early.
             for suspect in suspects {
-                raise(member, suspect).await;
+                raise_alarm(member, suspect).await;
             }
             break;
         }
@@ -209,22 +209,22 @@ fn minority(hashes: &[(MemberId, u32)], members: usize) -> Vec<MemberId> {
 }
 
 /// The hashes of all other members that respond, at `revision`.
-async fn ask_others(member: &Member, revision: Revision) -> Vec<(MemberId, Answer)> {
+async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<(MemberId, PeerHash)> {
     let state = member.state();
     let own = member.identity();
-    let question = Bytes::from(format!("{{\"revision\":{}}}", revision.0));
-    let mut answers = Vec::new();
+    let request = Bytes::from(format!("{{\"revision\":{}}}", revision.0));
+    let mut responses = Vec::new();
     for other in state.members.iter().filter(|other| other.id != own.member) {
         for url in &other.peer_urls {
-            let question = question.clone();
-            let asked = member
+            let request = request.clone();
+            let result = member
                 .peer_client()
-                .get_from_member(url, "/members/hashkv", own.cluster, question, PATIENCE)
+                .get_from_member(url, "/members/hashkv", own.cluster, request, HASH_TIMEOUT)
                 .await;
-            match asked {
+            match result {
                 Ok(response) if response.status() == StatusCode::OK => {
                     if let Ok(answer) = serde_json::from_slice(response.body()) {
-                        answers.push((other.id, answer));
+                        responses.push((other.id, answer));
                     }
                     break;
                 }
@@ -240,10 +240,10 @@ async fn ask_others(member: &Member, revision: Revision) -> Vec<(MemberId, Answe
             }
         }
     }
-    answers
+    responses
 }
 
-async fn raise(member: &Member, suspect: MemberId) {
+async fn raise_alarm(member: &LocalMember, suspect: MemberId) {
     let alarm = Alarm {
         member: suspect,
         kind: AlarmKind::Corrupt,
@@ -273,39 +273,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_ahead_or_has_another_past_is_suspected() {
+    fn members_ahead_or_with_different_hash_are_suspects() {
         let hash = |hash, compact_revision| HashKv {
             current: Revision(100),
             revision: Revision(100),
             hash,
             compact_revision,
         };
-        let answer = |revision, hash, compact_revision| Answer {
-            header: AnswerHeader { revision },
+        let response = |revision, hash, compact_revision| PeerHash {
+            header: PeerHashHeader { revision },
             hash,
             compact_revision,
         };
-        let newest = Newest {
+        let newest = LatestPosition {
             revision: 110,
             compacted: 50,
         };
-        let check = |after, answer, expected: &[u64]| {
-            let answers = [(MemberId(2), answer)];
-            let found = suspects(MemberId(1), (hash(7, 50), after), newest, &answers);
+        let check = |after, response, expected: &[u64]| {
+            let responses = [(MemberId(2), response)];
+            let found = suspects(MemberId(1), (hash(7, 50), after), newest, &responses);
             let found: Vec<u64> = found.into_iter().map(|id| id.0).collect();
             assert_eq!(found, expected);
         };
-        check(hash(7, 50), answer(105, 7, 50), &[]);
-        check(hash(8, 50), answer(105, 7, 50), &[1]);
-        check(hash(7, 50), answer(105, 8, 50), &[2]);
-        check(hash(7, 50), answer(111, 7, 50), &[2]);
-        check(hash(7, 50), answer(105, 7, 51), &[2]);
+        check(hash(7, 50), response(105, 7, 50), &[]);
+        check(hash(8, 50), response(105, 7, 50), &[1]);
+        check(hash(7, 50), response(105, 8, 50), &[2]);
+        check(hash(7, 50), response(111, 7, 50), &[2]);
+        check(hash(7, 50), response(105, 7, 51), &[2]);
         // It has not compacted yet.
-        check(hash(7, 50), answer(105, 8, 40), &[]);
+        check(hash(7, 50), response(105, 8, 40), &[]);
     }
 
     #[test]
-    fn whoever_differs_from_the_majority_is_suspected() {
+    fn members_differing_from_majority_are_suspects() {
         fn of_members(hashes: &[u32], members: usize) -> Vec<u64> {
             let numbered = hashes.iter().zip(1..);
             let hashes: Vec<_> = numbered.map(|(hash, id)| (MemberId(id), *hash)).collect();

@@ -8,12 +8,12 @@ use tonic::{Request, Status};
 
 use crate::caller::Caller;
 use crate::http::ClientCertificate;
-use crate::this_member::Member;
-use crate::views::State;
+use crate::this_member::LocalMember;
+use crate::views::AppliedState;
 
 /// The metadata that the server acts on. If a field is repeated, the first value is used.
 #[derive(Default)]
-pub(crate) struct Metadata<'a> {
+pub(crate) struct CallMetadata<'a> {
     token: Option<&'a [u8]>,
     authorization: Option<&'a [u8]>,
     has_leader: Option<&'a [u8]>,
@@ -22,9 +22,9 @@ pub(crate) struct Metadata<'a> {
     pub(crate) client_version: Option<&'a [u8]>,
 }
 
-impl<'a> Metadata<'a> {
-    pub(crate) fn parse(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Metadata<'a> {
-        let mut metadata = Metadata::default();
+impl<'a> CallMetadata<'a> {
+    pub(crate) fn parse(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> CallMetadata<'a> {
+        let mut metadata = CallMetadata::default();
         for (name, value) in fields {
             let field = match name {
                 b"token" => &mut metadata.token,
@@ -42,9 +42,11 @@ impl<'a> Metadata<'a> {
         metadata
     }
 
-    pub(crate) fn of(headers: &'a HeaderMap) -> Metadata<'a> {
+    pub(crate) fn from_headers(headers: &'a HeaderMap) -> CallMetadata<'a> {
         let headers = headers.iter();
-        Metadata::parse(headers.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())))
+        CallMetadata::parse(
+            headers.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())),
+        )
     }
 
     /// Whether the client wants an error while there is no leader.
@@ -80,25 +82,30 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    pub(crate) fn of<T>(request: &Request<T>) -> Cow<'_, Credentials> {
+    pub(crate) fn from_request<T>(request: &Request<T>) -> Cow<'_, Credentials> {
         let extensions = request.extensions();
         extensions.get().map_or_else(
-            || Cow::Owned(Metadata::of(request.metadata().as_ref()).credentials(extensions.get())),
+            || {
+                Cow::Owned(
+                    CallMetadata::from_headers(request.metadata().as_ref())
+                        .credentials(extensions.get()),
+                )
+            },
             Cow::Borrowed,
         )
     }
 }
 
-impl Member {
+impl LocalMember {
     /// The caller of a request, by its token or certificate. Both are ignored while auth is off.
     pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
-        self.caller_in(&self.views.load(), &Credentials::of(request))
+        self.caller_in(&self.views.load(), &Credentials::from_request(request))
     }
 
     /// The caller with these credentials, as of `state`.
     pub(crate) fn caller_in(
         &self,
-        state: &State,
+        state: &AppliedState,
         credentials: &Credentials,
     ) -> Result<Caller, Status> {
         let auth = &state.auth;
@@ -128,7 +135,7 @@ impl Member {
 
     /// The credentials for a long-lived call, whose client cannot replace its token. If the token is valid now, the
     /// call stays logged in, with the user's current permissions, until the user is deleted or the password changes.
-    pub(crate) fn keep_login(&self, credentials: Credentials) -> Credentials {
+    pub(crate) fn pin_login(&self, credentials: Credentials) -> Credentials {
         let auth = &self.views.load().auth;
         let token = credentials.token.as_ref().filter(|_| auth.is_enabled());
         let login = token
@@ -144,7 +151,7 @@ impl Member {
     }
 
     /// Whether the token may come from a log entry that this member has not applied yet.
-    pub(crate) fn is_behind(&self, credentials: &Credentials) -> bool {
+    pub(crate) fn is_token_ahead(&self, credentials: &Credentials) -> bool {
         credentials.token.as_ref().is_some_and(|token| {
             let state = self.views.load();
             self.tokens

@@ -7,22 +7,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::EntryKind;
-pub use member::Paths;
-use member::{DirectoryError, Notice, Reopened, clean_snapshot_folder, to_log_entry, to_log_state};
-use state_machine::{Command, Member, MemberId, Position, Settings, StateMachine, read_position};
+pub use member::DataDirPaths;
+use member::{
+    DataDirError, RecoveredDataDir, StartupNotice, clean_snapshot_dir, to_wal_entry, to_wal_state,
+};
+use state_machine::{
+    Command, LogPosition, Member, MemberId, StateMachine, StateMachineSettings, read_position,
+};
 use storage::disk::Disk;
-use storage::{Fault, Store, wal};
+use storage::{StorageError, Store, wal};
 
-use crate::bootstrap::{self, Alone, Ask, Beginning};
+use crate::bootstrap::{self, BootstrapState, ClusterQuerier, ForceNewClusterPlan};
 use crate::chronicle::Incarnation;
 use crate::config::{Config, ETCD_VERSION};
-use crate::identity::{ClusterId, Identity};
+use crate::identity::{ClusterId, NodeIdentity};
 use crate::start_error::StartError;
 
 /// Everything that the threads of a member start with.
-pub struct Opened {
+pub struct OpenedDataDir {
     /// The ids of this member and its cluster.
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// The database file.
     pub store: Store,
     /// The state machine, loaded from the database.
@@ -30,50 +34,54 @@ pub struct Opened {
     /// The log.
     pub log: wal::Log,
     /// The initial state of consensus.
-    pub initial: consensus::Initial,
+    pub initial: consensus::InitialState,
     /// The other members of a cluster that this one joins. Its log does not contain them yet.
     pub remotes: Vec<Member>,
     /// Whether the log holds requests of etcd's v2 API.
-    pub has_old_requests: bool,
+    pub has_v2_requests: bool,
     /// Whether the directory has just been created.
-    pub new: bool,
+    pub is_new: bool,
 }
 
 /// The paths for a configuration.
-pub fn paths_of(config: &Config) -> Paths {
-    Paths::in_dir(&config.data_dir, config.wal_dir.as_deref())
+pub fn data_paths(config: &Config) -> DataDirPaths {
+    DataDirPaths::in_dir(&config.data_dir, config.wal_dir.as_deref())
 }
 
 /// Opens the configured data directory, or creates it if there is none. Only then does it contact other members.
-pub fn open(config: &Config, disk: &Arc<dyn Disk>, ask: &dyn Ask) -> Result<Opened, StartError> {
-    let paths = paths_of(config);
+pub fn open(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    querier: &dyn ClusterQuerier,
+) -> Result<OpenedDataDir, StartError> {
+    let paths = data_paths(config);
     if wal::Log::exists(&**disk, &paths.wal)? {
         reopen(config, &paths, disk)
     } else {
-        create(config, &paths, disk, ask)
+        create(config, &paths, disk, querier)
     }
 }
 
 fn create(
     config: &Config,
-    paths: &Paths,
+    paths: &DataDirPaths,
     disk: &Arc<dyn Disk>,
-    ask: &dyn Ask,
-) -> Result<Opened, StartError> {
+    querier: &dyn ClusterQuerier,
+) -> Result<OpenedDataDir, StartError> {
     // 1. A database without a log is only accepted if an interrupted start has left it.
     let has_file = disk.exists(&paths.db);
     if Store::exists(&**disk, &paths.db)? {
         refuse_database_without_log(paths, disk)?;
-    } else if has_file.map_err(Fault::io("look for", &paths.db))? {
+    } else if has_file.map_err(StorageError::io("look for", &paths.db))? {
         refuse_truncated_database(paths, &**disk)?;
     }
 
     // 2. The identity of this member.
-    let Beginning {
+    let BootstrapState {
         identity,
         entries,
         remotes,
-    } = bootstrap::begin(config, ask)?;
+    } = bootstrap::bootstrap(config, querier)?;
 
     // 3. Everything on the disk.
     let metadata = wal::Metadata {
@@ -82,82 +90,91 @@ fn create(
     };
     let options = wal::Options::default();
     let created = member::create(disk, paths, settings(config), metadata, entries, options)?;
-    Ok(Opened {
+    Ok(OpenedDataDir {
         identity,
         store: created.store,
         machine: created.machine,
         log: created.log,
         initial: created.initial,
         remotes,
-        has_old_requests: false,
-        new: true,
+        has_v2_requests: false,
+        is_new: true,
     })
 }
 
-fn refuse_database_without_log(paths: &Paths, disk: &Arc<dyn Disk>) -> Result<(), StartError> {
-    let (committed, _lock) = storage::read_only(&**disk, &paths.db)?;
-    let position = read_position(&committed).map_err(|source| DirectoryError::Database {
+fn refuse_database_without_log(
+    paths: &DataDirPaths,
+    disk: &Arc<dyn Disk>,
+) -> Result<(), StartError> {
+    let (committed, _lock) = storage::open_read_only(&**disk, &paths.db)?;
+    let position = read_position(&committed).map_err(|source| DataDirError::Database {
         path: paths.db.clone(),
         source,
     })?;
-    if position == Position::default() {
+    if position == LogPosition::default() {
         return Ok(());
     }
-    let what = format!(
+    let reason = format!(
         "there is a database that holds entries up to {}, but no log in {}; \
          put the log back or name its folder with --wal-dir, or restore from a backup",
         position.index,
         paths.wal.display()
     );
-    Err(StartError::refused(&paths.data, what))
+    Err(StartError::refused(&paths.data, reason))
 }
 
 /// An empty database file is treated as left over from a first start only if there is no other evidence that a member
 /// has run here: a raft snapshot, a log in the default location, or recorded change times.
-fn refuse_truncated_database(paths: &Paths, disk: &dyn Disk) -> Result<(), StartError> {
-    const OF_FIRST_START: [&str; 6] = ["snap", "db", "tmp-db", "wal", "wal.tmp", "lost+found"];
-    let default_log = Paths::in_dir(&paths.data, None).wal;
-    let mut trace = wal::Log::exists(disk, &default_log)?.then_some(default_log);
+fn refuse_truncated_database(paths: &DataDirPaths, disk: &dyn Disk) -> Result<(), StartError> {
+    const FIRST_START_FILES: [&str; 6] = ["snap", "db", "tmp-db", "wal", "wal.tmp", "lost+found"];
+    let default_log = DataDirPaths::in_dir(&paths.data, None).wal;
+    let mut evidence = wal::Log::exists(disk, &default_log)?.then_some(default_log);
     for directory in [&paths.data.join("member"), &paths.snap] {
-        let names = disk.list(directory).map_err(Fault::io("list", directory))?;
+        let names = disk
+            .list(directory)
+            .map_err(StorageError::io("list", directory))?;
         let others = names
             .iter()
-            .filter(|name| !OF_FIRST_START.contains(&name.as_str()));
+            .filter(|name| !FIRST_START_FILES.contains(&name.as_str()));
         let mut others = others.map(|name| directory.join(name));
-        trace = trace.or_else(|| others.find(|path| *path != paths.wal));
+        evidence = evidence.or_else(|| others.find(|path| *path != paths.wal));
     }
-    let Some(trace) = trace else {
+    let Some(evidence) = evidence else {
         tracing::warn!(
             path = %paths.db.display(),
             "replacing the empty database file of an interrupted first start"
         );
         return Ok(());
     };
-    let what = format!(
+    let reason = format!(
         "the database is empty and there is no log in {}, but {} shows that a member has run here; \
          put the log back or name its directory with --wal-dir, or restore from a backup",
         paths.wal.display(),
-        trace.display()
+        evidence.display()
     );
-    Err(StartError::refused(&paths.data, what))
+    Err(StartError::refused(&paths.data, reason))
 }
 
-fn reopen(config: &Config, paths: &Paths, disk: &Arc<dyn Disk>) -> Result<Opened, StartError> {
-    let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, note)?;
+fn reopen(
+    config: &Config,
+    paths: &DataDirPaths,
+    disk: &Arc<dyn Disk>,
+) -> Result<OpenedDataDir, StartError> {
+    let reopened = member::reopen(disk, paths, settings(config), ETCD_VERSION, log_notice)?;
     let found = reopened.initial();
-    let Reopened {
+    let RecoveredDataDir {
         store,
         machine,
         log,
         ..
     } = reopened;
     let recovered = log.recovered();
-    let identity = Identity {
+    let identity = NodeIdentity {
         cluster: ClusterId(recovered.metadata.cluster_id.0),
         member: MemberId(recovered.metadata.node_id.0),
     };
-    let alone = match config.force_new_cluster {
-        true => Some(go_alone(paths, &machine, identity, &found)?),
+    let forced = match config.force_new_cluster {
+        true => Some(plan_force_new_cluster(paths, &machine, identity, &found)?),
         false => None,
     };
 
@@ -166,44 +183,44 @@ fn reopen(config: &Config, paths: &Paths, disk: &Arc<dyn Disk>) -> Result<Opened
     if let Some(copy) = &recovered.repaired {
         tracing::warn!(copy = %copy.display(), "removed a torn write from the end of the log");
     }
-    let initial = match alone {
-        Some(alone) => {
+    let initial = match forced {
+        Some(forced) => {
             // End the incarnation first: the new cluster must never run under the identity of the old one.
             let directory = paths.data.join("member");
-            let ended = Incarnation::end(&**disk, &directory, alone.kept.0);
-            ended.map_err(Fault::io("write to", &directory))?;
-            write_alone(&mut log, found, alone)?
+            let ended = Incarnation::end(&**disk, &directory, forced.kept.0);
+            ended.map_err(StorageError::io("write to", &directory))?;
+            write_force_new_cluster(&mut log, found, forced)?
         }
         None => found,
     };
     let applied = wal::Index(machine.applied().index);
-    log_removed(&clean_snapshot_folder(&**disk, &paths.snap, applied)?);
+    log_removed(&clean_snapshot_dir(&**disk, &paths.snap, applied)?);
     let mut normal = initial.entries.iter();
-    let has_old_requests =
-        normal.any(|entry| entry.kind == EntryKind::Normal && Command::is_of_old_api(&entry.data));
-    Ok(Opened {
+    let has_v2_requests =
+        normal.any(|entry| entry.kind == EntryKind::Normal && Command::is_v2_request(&entry.data));
+    Ok(OpenedDataDir {
         identity,
         store,
         machine,
         log,
         initial,
         remotes: Vec::new(),
-        has_old_requests,
-        new: false,
+        has_v2_requests,
+        is_new: false,
     })
 }
 
 /// Logs a startup notice for the operator.
-fn note(notice: &Notice<'_>) {
+fn log_notice(notice: &StartupNotice<'_>) {
     match notice {
-        Notice::UnreadableSnapshot { path, why } => {
+        StartupNotice::UnreadableSnapshot { path, reason: why } => {
             tracing::warn!(path = %path.display(), why, "skipping an unreadable raft snapshot");
         }
-        Notice::TookReceived(index) => tracing::info!(
+        StartupNotice::AdoptedSnapshotDb(index) => tracing::info!(
             index = index.0,
             "switched to the database received from a leader"
         ),
-        Notice::CorrectedMembers => tracing::info!(
+        StartupNotice::CorrectedMembers => tracing::info!(
             "the members in the database differ from those in the log; corrected the database"
         ),
     }
@@ -217,13 +234,13 @@ pub(crate) fn log_removed(removed: &[PathBuf]) {
 }
 
 /// The changes that `--force-new-cluster` makes.
-fn go_alone(
-    paths: &Paths,
+fn plan_force_new_cluster(
+    paths: &DataDirPaths,
     machine: &StateMachine,
-    identity: Identity,
-    found: &consensus::Initial,
-) -> Result<Alone, StartError> {
-    let refused = |what: String| StartError::refused(&paths.data, what);
+    identity: NodeIdentity,
+    found: &consensus::InitialState,
+) -> Result<ForceNewClusterPlan, StartError> {
+    let refused = |reason: String| StartError::refused(&paths.data, reason);
     if machine.members().is_removed(identity.member) {
         return Err(refused(format!(
             "--force-new-cluster: member {} was removed from its cluster, and its id cannot be used again; \
@@ -232,27 +249,27 @@ fn go_alone(
             paths.db.display()
         )));
     }
-    let found = bootstrap::Found {
+    let found = bootstrap::RecoveredLog {
         own: identity.node(),
         snapshot: &found.snapshot,
         hard_state: found.hard_state,
         applied: consensus::Index(machine.applied().index),
         entries: &found.entries,
     };
-    bootstrap::alone(&found).map_err(refused)
+    bootstrap::plan_single_member(&found).map_err(refused)
 }
 
 /// Appends the entries that make this member the only one, durably.
-fn write_alone(
+fn write_force_new_cluster(
     log: &mut wal::Log,
-    found: consensus::Initial,
-    alone: Alone,
-) -> Result<consensus::Initial, Fault> {
-    let Alone {
+    found: consensus::InitialState,
+    forced: ForceNewClusterPlan,
+) -> Result<consensus::InitialState, StorageError> {
+    let ForceNewClusterPlan {
         kept,
         appended,
         hard_state,
-    } = alone;
+    } = forced;
     let mut entries = found.entries;
     let dropped = entries.iter().filter(|entry| entry.index > kept).count();
     entries.retain(|entry| entry.index <= kept);
@@ -261,11 +278,11 @@ fn write_alone(
         appended_changes = appended.len(),
         "forcing a new cluster: this member continues alone"
     );
-    let records: Vec<wal::Entry> = appended.iter().map(to_log_entry).collect();
-    log.append(&records, Some(&to_log_state(hard_state)))?;
+    let records: Vec<wal::Entry> = appended.iter().map(to_wal_entry).collect();
+    log.append(&records, Some(&to_wal_state(hard_state)))?;
     log.sync()?;
     entries.extend(appended);
-    Ok(consensus::Initial {
+    Ok(consensus::InitialState {
         hard_state,
         entries,
         ..found
@@ -281,8 +298,8 @@ fn ttl_min(heartbeat_interval: Duration, election_timeout: Duration) -> i64 {
 }
 
 /// The settings of the state machine.
-pub fn settings(config: &Config) -> Settings {
-    Settings {
+pub fn settings(config: &Config) -> StateMachineSettings {
+    StateMachineSettings {
         lease_ttl_min: ttl_min(config.heartbeat_interval, config.election_timeout),
         persist_lease_checkpoints: config.lease_checkpoint_persist,
         learners_max: config.max_learners,

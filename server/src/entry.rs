@@ -7,7 +7,7 @@ use proto::etcdserverpb::{
 };
 
 /// The field number of the header in `InternalRaftRequest`.
-const HEADER: u32 = 100;
+const HEADER_FIELD: u32 = 100;
 /// Spare capacity for a typical header, so that appending it does not reallocate.
 const HEADER_BYTES: usize = 48;
 
@@ -16,60 +16,60 @@ const HEADER_BYTES: usize = 48;
 ///
 /// An entry is always encoded from the validated request, never copied from the client's bytes: decoders disagree about
 /// non-canonical protobuf, and a committed entry that one of them rejects stops every member that uses it.
-pub struct Entry(Vec<u8>);
+pub struct EncodedRequest(Vec<u8>);
 
 /// A client request that is stored unchanged in a field of `InternalRaftRequest`.
-pub trait Logged: Message {
+pub trait RaftRequestField: Message {
     /// Its field number in `InternalRaftRequest`.
     const FIELD: u32;
 }
 
-impl Logged for PutRequest {
+impl RaftRequestField for PutRequest {
     const FIELD: u32 = 4;
 }
 
-impl Logged for DeleteRangeRequest {
+impl RaftRequestField for DeleteRangeRequest {
     const FIELD: u32 = 5;
 }
 
-impl Logged for TxnRequest {
+impl RaftRequestField for TxnRequest {
     const FIELD: u32 = 6;
 }
 
-impl Entry {
+impl EncodedRequest {
     /// The data of an entry that changes nothing in any version of etcd: it lists the alarms.
-    pub(crate) fn without_effect() -> Vec<u8> {
+    pub(crate) fn no_op() -> Vec<u8> {
         let request = InternalRaftRequest {
             alarm: Some(AlarmRequest::default()),
             ..Default::default()
         };
-        Entry::from(request).with(&RequestHeader::default())
+        EncodedRequest::from(request).with_header(&RequestHeader::default())
     }
 
     /// Appends the header, and returns the data of the log entry.
-    pub(crate) fn with(self, header: &RequestHeader) -> Vec<u8> {
-        let Entry(mut data) = self;
-        message::encode(HEADER, header, &mut data);
+    pub(crate) fn with_header(self, header: &RequestHeader) -> Vec<u8> {
+        let EncodedRequest(mut data) = self;
+        message::encode(HEADER_FIELD, header, &mut data);
         data
     }
 }
 
-impl<R: Logged> From<&R> for Entry {
-    fn from(request: &R) -> Entry {
+impl<R: RaftRequestField> From<&R> for EncodedRequest {
+    fn from(request: &R) -> EncodedRequest {
         let length = request.encoded_len();
         let prefix = 1 + encoded_len_varint(length as u64);
         let mut data = Vec::with_capacity(prefix + length + HEADER_BYTES);
         encode_key(R::FIELD, WireType::LengthDelimited, &mut data);
         encode_varint(length as u64, &mut data);
         request.encode_raw(&mut data);
-        Entry(data)
+        EncodedRequest(data)
     }
 }
 
-impl From<InternalRaftRequest> for Entry {
-    fn from(request: InternalRaftRequest) -> Entry {
+impl From<InternalRaftRequest> for EncodedRequest {
+    fn from(request: InternalRaftRequest) -> EncodedRequest {
         debug_assert!(request.header.is_none(), "it is added here");
-        Entry(request.encode_to_vec())
+        EncodedRequest(request.encode_to_vec())
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ways_make_the_same_entry() {
+    fn direct_encoding_matches_internal_raft_request() {
         let put = PutRequest {
             key: "k".into(),
             value: "v".into(),
@@ -90,7 +90,11 @@ mod tests {
             username: "u".to_owned(),
             auth_revision: 3,
         };
-        let entries = [Entry::from(&put), (&delete_range).into(), (&txn).into()];
+        let entries = [
+            EncodedRequest::from(&put),
+            (&delete_range).into(),
+            (&txn).into(),
+        ];
         let whole = InternalRaftRequest {
             header: Some(header.clone()),
             ..Default::default()
@@ -110,12 +114,15 @@ mod tests {
             },
         ];
         for (entry, message) in entries.into_iter().zip(messages) {
-            assert_eq!(entry.with(&header), message.encode_to_vec());
+            assert_eq!(entry.with_header(&header), message.encode_to_vec());
             let without = InternalRaftRequest {
                 header: None,
                 ..message.clone()
             };
-            assert_eq!(Entry::from(without).with(&header), message.encode_to_vec());
+            assert_eq!(
+                EncodedRequest::from(without).with_header(&header),
+                message.encode_to_vec()
+            );
         }
     }
 }

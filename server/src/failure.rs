@@ -2,13 +2,13 @@
 
 /// Why a thread, and so the member, stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum NodeFailure {
     /// The disk failed, or its data is invalid.
     #[error(transparent)]
-    Storage(#[from] storage::Fault),
+    Storage(#[from] storage::StorageError),
     /// The state machine failed.
     #[error(transparent)]
-    State(#[from] state_machine::Fault),
+    State(#[from] state_machine::StateMachineError),
     /// The cluster has removed this member.
     #[error(
         "the member has been permanently removed from the cluster; remove its data directory before \

@@ -7,33 +7,30 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
 
-use crate::data_dir::Paths;
+use crate::data_dir::DataDirPaths;
 
 /// Warns once if the member writes to such a file system. Must run after the syncs at startup, which increment the fast
 /// commit counter.
-pub fn warn(paths: &Paths) {
-    let places = [&paths.data, &paths.wal];
-    if let Some(advice) = places
-        .iter()
-        .find_map(|place| advice(place, Path::new("/")))
-    {
+pub fn warn_if_affected(paths: &DataDirPaths) {
+    let dirs = [&paths.data, &paths.wal];
+    if let Some(advice) = dirs.iter().find_map(|path| advice(path, Path::new("/"))) {
         tracing::warn!("{advice}");
     }
 }
 
 /// The warning for the file system of `path`, if it is affected. `root` contains `proc` and `sys`; reading them needs
 /// no privileges.
-fn advice(place: &Path, root: &Path) -> Option<String> {
+fn advice(path: &Path, root: &Path) -> Option<String> {
     let release = fs::read_to_string(root.join("proc/sys/kernel/osrelease")).ok()?;
     let release = release.trim();
-    let device = device_of(place, root)?;
+    let device = device_of(path, root)?;
     let statistics = root.join("proc/fs/ext4").join(&device).join("fc_info");
-    let is_concerned =
-        loses_writes(release) && makes_fast_commits(&fs::read_to_string(statistics).ok()?);
-    is_concerned.then(|| {
-        let (place, device) = (place.display(), device.display());
+    let is_affected =
+        is_affected_kernel(release) && makes_fast_commits(&fs::read_to_string(statistics).ok()?);
+    is_affected.then(|| {
+        let (path, device) = (path.display(), device.display());
         format!(
-            "{place} is on ext4 with the feature fast_commit (device {device}), and kernel {release} may lose \
+            "{path} is on ext4 with the feature fast_commit (device {device}), and kernel {release} may lose \
              synced data on it in a power failure; use kernel 5.17 or newer, or unmount it and turn the feature \
              off with: tune2fs -O ^fast_commit /dev/{device}"
         )
@@ -41,8 +38,8 @@ fn advice(place: &Path, root: &Path) -> Option<String> {
 }
 
 /// The kernel's name of the block device that holds `path`.
-fn device_of(place: &Path, root: &Path) -> Option<PathBuf> {
-    let device = fs::metadata(place).ok()?.st_dev();
+fn device_of(path: &Path, root: &Path) -> Option<PathBuf> {
+    let device = fs::metadata(path).ok()?.st_dev();
     let link = format!("sys/dev/block/{}:{}", major(device), minor(device));
     let target = fs::read_link(root.join(link)).ok()?;
     target.file_name().map(PathBuf::from)
@@ -50,7 +47,7 @@ fn device_of(place: &Path, root: &Path) -> Option<PathBuf> {
 
 /// Whether a kernel of this release has the bugs, which came with 5.10 and are fixed in 5.15.27 and 5.17. Releases
 /// that distributions number themselves, such as 5.15.0-91, count as not fixed.
-fn loses_writes(release: &str) -> bool {
+fn is_affected_kernel(release: &str) -> bool {
     let digits = release.split(|character: char| !character.is_ascii_digit());
     let mut numbers = digits.map(|digits| digits.parse::<u32>().ok());
     let mut next = || numbers.next().flatten();
@@ -82,7 +79,7 @@ mod tests {
 
     /// [D17]
     #[test]
-    fn kernels_from_5_10_to_5_16_lose_writes_but_for_those_that_are_mended() {
+    fn kernels_5_10_to_5_16_are_affected_unless_patched() {
         for release in [
             "5.10.0",
             "5.10.0-8-amd64",
@@ -92,7 +89,7 @@ mod tests {
             "5.15.0-91-generic",
             "5.16.20-200.fc35.x86_64",
         ] {
-            assert!(loses_writes(release), "{release}");
+            assert!(is_affected_kernel(release), "{release}");
         }
         for release in [
             "4.19.0-21-amd64",
@@ -109,7 +106,7 @@ mod tests {
             "odd",
             "99999999999.10.0",
         ] {
-            assert!(!loses_writes(release), "{release}");
+            assert!(!is_affected_kernel(release), "{release}");
         }
     }
 
@@ -120,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn fast_commits_show_by_their_number() {
+    fn fast_commits_are_detected_from_counter() {
         assert!(makes_fast_commits(&statistics("1")));
         assert!(makes_fast_commits(&statistics("48213")));
         for none in [&statistics("0")[..], &statistics("-"), "", "7 ineligible\n"] {
@@ -129,28 +126,28 @@ mod tests {
     }
 
     /// A fake `proc` and `sys` whose only block device holds `path`.
-    fn machine(place: &Path, release: &str, commits: &str) -> tempfile::TempDir {
+    fn fake_root(path: &Path, release: &str, commits: &str) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
-        let folder = |name: &str| {
-            let folder = root.path().join(name);
-            fs::create_dir_all(&folder).unwrap();
-            folder
+        let dir = |name: &str| {
+            let dir = root.path().join(name);
+            fs::create_dir_all(&dir).unwrap();
+            dir
         };
         fs::write(
-            folder("proc/sys/kernel").join("osrelease"),
+            dir("proc/sys/kernel").join("osrelease"),
             format!("{release}\n"),
         )
         .unwrap();
         fs::write(
-            folder("proc/fs/ext4/vdb1").join("fc_info"),
+            dir("proc/fs/ext4/vdb1").join("fc_info"),
             statistics(commits),
         )
         .unwrap();
-        let device = fs::metadata(place).unwrap().st_dev();
+        let device = fs::metadata(path).unwrap().st_dev();
         let link = format!("{}:{}", major(device), minor(device));
         symlink(
             "../../devices/virtual/block/vdb/vdb1",
-            folder("sys/dev/block").join(link),
+            dir("sys/dev/block").join(link),
         )
         .unwrap();
         root
@@ -158,26 +155,34 @@ mod tests {
 
     /// [D17]
     #[test]
-    fn a_place_on_such_a_file_system_is_named_with_what_to_do() {
-        let place = tempfile::tempdir().unwrap();
-        let told = |release, commits| {
-            let root = machine(place.path(), release, commits);
-            advice(place.path(), root.path())
+    fn warning_names_affected_path_and_fix() {
+        let path = tempfile::tempdir().unwrap();
+        let advice_for = |release, commits| {
+            let root = fake_root(path.path(), release, commits);
+            advice(path.path(), root.path())
         };
-        let advice_given = told("5.10.0-8-amd64", "3").unwrap();
+        let advice_given = advice_for("5.10.0-8-amd64", "3").unwrap();
         for part in [
-            &place.path().display().to_string(),
+            &path.path().display().to_string(),
             "kernel 5.10.0-8-amd64",
             "tune2fs -O ^fast_commit /dev/vdb1",
         ] {
             assert!(advice_given.contains(part), "{advice_given}");
         }
-        assert_eq!(told("5.10.0-8-amd64", "0"), None, "the feature is off");
-        assert_eq!(told("6.1.0-10-amd64", "3"), None, "the kernel is fixed");
+        assert_eq!(
+            advice_for("5.10.0-8-amd64", "0"),
+            None,
+            "the feature is off"
+        );
+        assert_eq!(
+            advice_for("6.1.0-10-amd64", "3"),
+            None,
+            "the kernel is fixed"
+        );
 
-        let root = machine(place.path(), "5.10.0", "3");
+        let root = fake_root(path.path(), "5.10.0", "3");
         fs::remove_dir_all(root.path().join("sys")).unwrap();
-        assert_eq!(advice(place.path(), root.path()), None, "no block device");
+        assert_eq!(advice(path.path(), root.path()), None, "no block device");
         assert_eq!(advice(Path::new("/absent"), root.path()), None);
     }
 }

@@ -1,7 +1,7 @@
 //! Encodes range responses. Key-value pairs are sent in their stored form, without re-encoding.
 
 use bytes::Bytes;
-use mvcc::{RangeAnswer, RecordList};
+use mvcc::{RangeResult, RecordList};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use proto::etcdserverpb::ResponseHeader;
 
@@ -17,14 +17,14 @@ const COUNT: u32 = 4;
 const COPIED_ONCE_BYTES_MAX: usize = 4 << 10;
 
 /// A range result that can be encoded as a `RangeResponse`.
-pub(crate) trait Found {
+pub(crate) trait RangeEncoding {
     fn header(&self) -> Option<ResponseHeader>;
 
     /// The encoded pairs.
     fn records(&self) -> impl ExactSizeIterator<Item = &[u8]>;
 
     /// The `more` and `count` fields of the response.
-    fn rest(&self) -> (bool, u64);
+    fn more_and_count(&self) -> (bool, u64);
 
     /// The size of the message.
     fn encoded_len(&self) -> usize {
@@ -35,7 +35,7 @@ pub(crate) trait Found {
             let length = record.len();
             1 + encoded_len_varint(length as u64) + length
         });
-        let (more, count) = self.rest();
+        let (more, count) = self.more_and_count();
         let more = if more { 2 } else { 0 };
         let count = match count {
             0 => 0,
@@ -51,11 +51,11 @@ pub(crate) trait Found {
             encode_varint(record.len() as u64, message);
             message.extend_from_slice(record);
         }
-        self.encode_rest(message);
+        self.encode_more_and_count(message);
     }
 
-    fn encode_rest(&self, message: &mut Vec<u8>) {
-        let (more, count) = self.rest();
+    fn encode_more_and_count(&self, message: &mut Vec<u8>) {
+        let (more, count) = self.more_and_count();
         if more {
             prost::encoding::bool::encode(MORE, &more, message);
         }
@@ -66,12 +66,12 @@ pub(crate) trait Found {
 }
 
 /// A range result that borrows its pairs from the store.
-pub(crate) struct FoundList<'s> {
+pub(crate) struct BorrowedRange<'s> {
     pub(crate) list: RecordList<'s>,
     pub(crate) header: Option<ResponseHeader>,
 }
 
-impl Found for FoundList<'_> {
+impl RangeEncoding for BorrowedRange<'_> {
     fn header(&self) -> Option<ResponseHeader> {
         self.header
     }
@@ -80,54 +80,54 @@ impl Found for FoundList<'_> {
         self.list.records.iter().copied()
     }
 
-    fn rest(&self) -> (bool, u64) {
+    fn more_and_count(&self) -> (bool, u64) {
         (self.list.more, self.list.count)
     }
 }
 
 /// A range result that owns its pairs.
-pub(crate) struct FoundRange {
-    pub(crate) answer: RangeAnswer,
+pub(crate) struct OwnedRange {
+    pub(crate) result: RangeResult,
     pub(crate) header: Option<ResponseHeader>,
 }
 
-impl Found for FoundRange {
+impl RangeEncoding for OwnedRange {
     fn header(&self) -> Option<ResponseHeader> {
         self.header
     }
 
     fn records(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.answer.pairs.iter().map(|pair| &pair.record()[..])
+        self.result.pairs.iter().map(|pair| &pair.record()[..])
     }
 
-    fn rest(&self) -> (bool, u64) {
-        (self.answer.more, self.answer.count)
+    fn more_and_count(&self) -> (bool, u64) {
+        (self.result.more, self.result.count)
     }
 }
 
-impl FoundRange {
+impl OwnedRange {
     /// Returns the message, and its tail separately if copying that can be deferred. `allocate` creates the buffer,
     /// given the size of the whole message (`length`) and of the part written to the buffer.
     pub(crate) fn encode(
         &self,
         length: usize,
-        headers: &mut LastHeader,
-        begin: impl FnOnce(usize, usize) -> Vec<u8>,
+        headers: &mut HeaderCache,
+        allocate: impl FnOnce(usize, usize) -> Vec<u8>,
     ) -> (Vec<u8>, Option<Bytes>) {
         let header = headers.encoded(self.header);
-        if let [pair] = &self.answer.pairs[..]
+        if let [pair] = &self.result.pairs[..]
             && pair.record().len() < COPIED_ONCE_BYTES_MAX
         {
             // Put the pair last, so that it is copied directly from the store to the connection's output buffer.
             let record = pair.record();
-            let mut message = begin(length, length - record.len());
+            let mut message = allocate(length, length - record.len());
             message.extend_from_slice(header);
-            self.encode_rest(&mut message);
+            self.encode_more_and_count(&mut message);
             encode_key(KVS, WireType::LengthDelimited, &mut message);
             encode_varint(record.len() as u64, &mut message);
             return (message, Some(record.clone()));
         }
-        let mut message = begin(length, length);
+        let mut message = allocate(length, length);
         message.extend_from_slice(header);
         self.encode_content(&mut message);
         (message, None)
@@ -136,12 +136,12 @@ impl FoundRange {
 
 /// Caches the encoded header of the last response; the next one usually has the same header.
 #[derive(Default)]
-pub(crate) struct LastHeader {
+pub(crate) struct HeaderCache {
     header: Option<ResponseHeader>,
     bytes: Vec<u8>,
 }
 
-impl LastHeader {
+impl HeaderCache {
     /// This header as the first field of a response.
     pub(crate) fn encoded(&mut self, header: Option<ResponseHeader>) -> &[u8] {
         if self.header != header {
@@ -165,23 +165,23 @@ mod tests {
     use crate::wire;
 
     #[test]
-    fn pairs_are_sent_as_they_are_stored_and_read_as_any_others() {
+    fn stored_pairs_encode_to_valid_range_response() {
         let disk = std::sync::Arc::new(storage::disk::simulated::SimulatedDisk::new());
         let store = storage::Store::create(disk, std::path::Path::new("/db")).expect("a store");
         let mut store = mvcc::Store::open(store.committed().clone())
             .expect("open")
             .store;
         for (key, value) in [("a", "1"), ("b", ""), ("b", "2"), ("c", "3")] {
-            let mut change = store.change();
+            let mut change = store.write_txn();
             change.put(key.as_bytes(), value.as_bytes(), None);
             change.finish();
         }
-        let mut headers = LastHeader::default();
+        let mut headers = HeaderCache::default();
         for (limit, pairs) in [(0, 3), (2, 2), (1, 1)] {
             let mut query = RangeQuery::new(KeyRange::All);
             query.limit = std::num::NonZeroUsize::new(limit);
-            let found = FoundRange {
-                answer: store.range(&query).expect("an answer"),
+            let found = OwnedRange {
+                result: store.range(&query).expect("an answer"),
                 header: Some(ResponseHeader {
                     revision: 5 + pairs as i64 / 2,
                     ..Default::default()
@@ -189,7 +189,7 @@ mod tests {
             };
             let (length, expected) = (
                 found.encoded_len(),
-                wire::range(&found.answer, found.header),
+                wire::range(&found.result, found.header),
             );
             assert_eq!(expected.kvs.len(), pairs);
             let (message, rest) = found.encode(length, &mut headers, |all, here| {
@@ -202,7 +202,7 @@ mod tests {
             assert_eq!(RangeResponse::decode(&message[..]).expect("good"), expected);
 
             let view = store.view();
-            let list = FoundList {
+            let list = BorrowedRange {
                 list: view.records(&query).expect("an answer"),
                 header: found.header,
             };

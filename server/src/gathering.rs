@@ -9,56 +9,56 @@ use consensus::Index;
 use futures_util::future::{FutureExt as _, Shared};
 use tokio::sync::oneshot;
 
-use crate::inputs::{Proposal, Reader};
+use crate::inputs::{Proposal, ReadIndexSender};
 
 /// The index that several linearizable reads wait for.
 type SharedIndex = Shared<oneshot::Receiver<Index>>;
 
 #[derive(Default)]
-struct Gathered {
+struct PendingBatch {
     proposals: Vec<Proposal>,
-    reads: Option<(Reader, SharedIndex)>,
+    reads: Option<(ReadIndexSender, SharedIndex)>,
 }
 
 thread_local! {
-    static GATHERED: RefCell<Option<Gathered>> = const { RefCell::new(None) };
+    static BATCH: RefCell<Option<PendingBatch>> = const { RefCell::new(None) };
     /// The size of the previous batch, as a capacity hint.
-    static EXPECTED: Cell<usize> = const { Cell::new(0) };
+    static LAST_BATCH_LEN: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Enables batching on this thread until it is finished or dropped, including by a panic.
-pub(crate) struct Gathering;
+pub(crate) struct BatchGuard;
 
-impl Gathering {
-    pub(crate) fn begin() -> Gathering {
-        GATHERED.set(Some(Gathered {
-            proposals: Vec::with_capacity(EXPECTED.get()),
+impl BatchGuard {
+    pub(crate) fn start() -> BatchGuard {
+        BATCH.set(Some(PendingBatch {
+            proposals: Vec::with_capacity(LAST_BATCH_LEN.get()),
             reads: None,
         }));
-        Gathering
+        BatchGuard
     }
 
     /// Returns the proposals, and one ReadIndex request for all reads. No later read can join, so the index is fresh
     /// enough for each of them.
-    pub(crate) fn end(self) -> (Vec<Proposal>, Option<Reader>) {
-        let Gathered { proposals, reads } = GATHERED.take().unwrap_or_default();
-        EXPECTED.set(proposals.len());
+    pub(crate) fn finish(self) -> (Vec<Proposal>, Option<ReadIndexSender>) {
+        let PendingBatch { proposals, reads } = BATCH.take().unwrap_or_default();
+        LAST_BATCH_LEN.set(proposals.len());
         (proposals, reads.map(|(reader, _)| reader))
     }
 }
 
-impl Drop for Gathering {
+impl Drop for BatchGuard {
     fn drop(&mut self) {
-        GATHERED.set(None);
+        BATCH.set(None);
     }
 }
 
 /// Adds a proposal to the current batch, or returns it if there is none.
-pub(crate) fn keep(proposal: Proposal) -> Option<Proposal> {
-    GATHERED.with_borrow_mut(|gathered| match gathered {
+pub(crate) fn try_defer(proposal: Proposal) -> Option<Proposal> {
+    BATCH.with_borrow_mut(|batch| match batch {
         None => Some(proposal),
-        Some(gathered) => {
-            gathered.proposals.push(proposal);
+        Some(batch) => {
+            batch.proposals.push(proposal);
             None
         }
     })
@@ -66,8 +66,8 @@ pub(crate) fn keep(proposal: Proposal) -> Option<Proposal> {
 
 /// Adds a read to the current batch, if there is one.
 pub(crate) fn join_reads() -> Option<SharedIndex> {
-    GATHERED.with_borrow_mut(|gathered| {
-        let (_, index) = gathered.as_mut()?.reads.get_or_insert_with(|| {
+    BATCH.with_borrow_mut(|batch| {
+        let (_, index) = batch.as_mut()?.reads.get_or_insert_with(|| {
             let (reader, index) = oneshot::channel();
             (reader, index.shared())
         });

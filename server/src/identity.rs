@@ -10,12 +10,12 @@ pub struct ClusterId(pub u64);
 
 /// The ids of a member and its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub struct NodeIdentity {
     pub cluster: ClusterId,
     pub member: MemberId,
 }
 
-impl Identity {
+impl NodeIdentity {
     /// The member's id in consensus.
     pub fn node(&self) -> NodeId {
         NodeId(self.member.0)
@@ -56,7 +56,7 @@ mod tests {
 
     /// [CL-3]
     #[test]
-    fn ids_are_those_that_etcd_computes() {
+    fn ids_match_etcd() {
         let member = member_id(&["http://127.0.0.1:21002".to_owned()], "tok1");
         assert_eq!(member.to_string(), "2361f4b98672e2cb");
         assert_eq!(cluster_id(&[member]), ClusterId(0x2d73_8815_55f9_6ed9));

@@ -9,14 +9,14 @@ use futures_util::task::AtomicWaker;
 #[derive(Debug)]
 pub(crate) struct Inbox<T> {
     items: Mutex<Vec<T>>,
-    owner: AtomicWaker,
+    consumer: AtomicWaker,
 }
 
 impl<T> Default for Inbox<T> {
     fn default() -> Inbox<T> {
         Inbox {
             items: Mutex::default(),
-            owner: AtomicWaker::new(),
+            consumer: AtomicWaker::new(),
         }
     }
 }
@@ -27,7 +27,7 @@ impl<T> Inbox<T> {
         self.items.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn has_some(&self) -> bool {
+    pub(crate) fn has_items(&self) -> bool {
         !self.items().is_empty()
     }
 
@@ -50,12 +50,12 @@ impl<T> Inbox<T> {
 
     /// Wakes the consumer.
     pub(crate) fn wake(&self) {
-        self.owner.wake();
+        self.consumer.wake();
     }
 
     /// Moves all items into the empty vector `into`, and registers the waker for further items.
-    pub(crate) fn take(&self, into: &mut Vec<T>, owner: &Waker) {
-        self.owner.register(owner);
+    pub(crate) fn take(&self, into: &mut Vec<T>, consumer: &Waker) {
+        self.consumer.register(consumer);
         std::mem::swap(&mut *self.items(), into);
     }
 }

@@ -22,17 +22,17 @@ pub enum RaftInput {
     /// Append all of these.
     ProposeAll(Vec<Proposal>),
     /// Request a read index for a linearizable read.
-    Read(Reader),
+    Read(ReadIndexSender),
     /// A message of another member.
     Step(Envelope),
     /// A message to this member could not be delivered.
     Unreachable(NodeId),
     /// This member's host reports that no server listens there any more.
-    Gone(NodeId),
+    PeerDown(NodeId),
     /// A snapshot for this member was delivered, or failed.
     SnapshotSent(NodeId, bool),
     /// Transfer leadership to this member.
-    HandOver(NodeId),
+    TransferLeadership(NodeId),
     /// Report the replication progress of all members, as the leader sees it; nothing if another member leads.
     Progress(oneshot::Sender<Vec<Progress>>),
     /// `apply_thread` has applied everything up to this index, and there is no leader.
@@ -58,7 +58,7 @@ pub enum RaftInput {
 pub type Proposal = member::Proposal<Arc<Trace>>;
 
 /// Delivers the index that must be applied before a linearizable read.
-pub type Reader = oneshot::Sender<Index>;
+pub type ReadIndexSender = oneshot::Sender<Index>;
 
 /// Requests to `apply_thread`.
 pub enum ApplyInput {
@@ -74,7 +74,7 @@ pub enum ApplyInput {
     Flush(oneshot::Sender<Committed>),
     /// Truncate the log if another version of etcd would exit on it. The reply is sent once consensus has the snapshot;
     /// the sender is dropped if there is nothing to truncate.
-    CutLog(oneshot::Sender<Committed>),
+    TruncateLog(oneshot::Sender<Committed>),
     /// Reply when the database file is as small as it can be.
     Shrink(oneshot::Sender<()>),
     /// Reply when the compaction at this revision has finished.
@@ -86,7 +86,7 @@ pub enum ApplyInput {
 }
 
 /// A job from `apply_thread`, which sends one at a time.
-pub enum Job {
+pub enum CommitJob {
     /// Make these changes durable.
     Commit(Batch),
     /// The same, for a state that is about to be copied.
@@ -98,7 +98,7 @@ pub enum Job {
 }
 
 /// The result of a job.
-pub struct Done {
+pub struct JobResult {
     /// The newest durable state.
     pub committed: Committed,
     /// The vacuum pass that was continued.

@@ -13,25 +13,25 @@ use mvcc::LeaseId;
 use proto::etcdserverpb::{
     InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest,
 };
-use state_machine::{Lease, Refusal};
+use state_machine::{Lease, RequestError};
 
-use crate::requests::NoAnswer;
-use crate::this_member::Member;
+use crate::requests::SubmitError;
+use crate::this_member::LocalMember;
 
 /// How often the leader checks for expired leases; etcd's value.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A batch of revocations ends with the lease that brings it to this many keys: a few milliseconds to apply.
 const BATCH_KEYS: usize = 2048;
 
 /// Revokes expired leases and writes checkpoints while this member leads. Runs until it is dropped.
-pub async fn run(member: Arc<Member>) {
+pub async fn run(member: Arc<LocalMember>) {
     tokio::join!(revoke_expired(&member), write_checkpoints(&member));
 }
 
-async fn revoke_expired(member: &Member) {
+async fn revoke_expired(member: &LocalMember) {
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
-        while member.keeps_leases()
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        while member.refresh_lessor_role()
             && let Some((term, expired)) = member.lessor.expired()
         {
             if !revoke(member, term, &expired).await {
@@ -43,9 +43,9 @@ async fn revoke_expired(member: &Member) {
     }
 }
 
-async fn write_checkpoints(member: &Member) {
+async fn write_checkpoints(member: &LocalMember) {
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         while let Some((term, checkpoints)) = member.lessor.checkpoints() {
             if checkpoints.is_empty() {
                 tokio::task::yield_now().await;
@@ -58,29 +58,30 @@ async fn write_checkpoints(member: &Member) {
 
 /// Revokes leases that have expired by the clocks of the leader of `term`. The clocks of the next leader may
 /// differ, so it stops as soon as there is one. Returns whether all leases are gone.
-async fn revoke(member: &Member, term: Term, mut leases: &[LeaseId]) -> bool {
-    let mut are_gone = true;
-    while !leases.is_empty() && member.lessor.leads_in(term) {
+async fn revoke(member: &LocalMember, term: Term, mut leases: &[LeaseId]) -> bool {
+    let mut all_revoked = true;
+    while !leases.is_empty() && member.lessor.is_primary_in(term) {
         let batch;
         (batch, leases) = leases.split_at(batch_length(member, leases));
         // As root, the member may delete all keys attached to a lease.
         let root = member.state().auth.root_identity();
         let requests = &member.requests;
-        let mut begun = Vec::new();
-        requests.together(&mut || {
-            let begin = |id| requests.begin_as_leader(term, root.as_ref(), revocation(id).into());
-            begun.extend(batch.iter().copied().map(begin));
+        let mut pending = Vec::new();
+        requests.batch(&mut || {
+            let submit =
+                |id| requests.enqueue_as_leader(term, root.as_ref(), revocation(id).into());
+            pending.extend(batch.iter().copied().map(submit));
         });
-        let results = join_all(begun.into_iter().map(|it| async { it?.answer().await })).await;
+        let results = join_all(pending.into_iter().map(|it| async { it?.wait().await })).await;
         for (id, result) in batch.iter().zip(results) {
-            are_gone &= report(member, *id, result.map(|applied| applied.result.map(drop)));
+            all_revoked &= report(member, *id, result.map(|applied| applied.result.map(drop)));
         }
     }
-    are_gone && leases.is_empty()
+    all_revoked && leases.is_empty()
 }
 
 /// How many of the leases form the next batch.
-fn batch_length(member: &Member, leases: &[LeaseId]) -> usize {
+fn batch_length(member: &LocalMember, leases: &[LeaseId]) -> usize {
     let state = member.state();
     let mut keys = 0;
     let last = leases.iter().position(|id| {
@@ -91,10 +92,14 @@ fn batch_length(member: &Member, leases: &[LeaseId]) -> usize {
 }
 
 /// Logs and counts the result of a revocation; returns whether the lease is gone.
-fn report(member: &Member, id: LeaseId, result: Result<Result<(), Refusal>, NoAnswer>) -> bool {
+fn report(
+    member: &LocalMember,
+    id: LeaseId,
+    result: Result<Result<(), RequestError>, SubmitError>,
+) -> bool {
     match result {
         // Another caller may have revoked it first.
-        Ok(Ok(()) | Err(Refusal::LeaseNotFound)) => {
+        Ok(Ok(()) | Err(RequestError::LeaseNotFound)) => {
             member.metrics.lease.expired.inc();
             tracing::debug!(lease = format!("{:016x}", id.0), "lease expired");
             return true;
@@ -122,10 +127,10 @@ fn revocation(id: LeaseId) -> InternalRaftRequest {
 
 /// Stores the remaining time of leases by the clocks of the leader of `term`; 0 removes a checkpoint.
 pub(crate) async fn checkpoint(
-    member: &Member,
+    member: &LocalMember,
     term: Term,
     leases: &[(LeaseId, i64)],
-) -> Result<(), NoAnswer> {
+) -> Result<(), SubmitError> {
     let checkpoints = leases.iter().map(|&(id, remaining)| LeaseCheckpoint {
         id: id.0,
         remaining_ttl: remaining,
@@ -136,8 +141,8 @@ pub(crate) async fn checkpoint(
         }),
         ..Default::default()
     };
-    let begun = member
+    let pending = member
         .requests
-        .begin_as_leader(term, None, request.into())?;
-    begun.answer().await.map(drop)
+        .enqueue_as_leader(term, None, request.into())?;
+    pending.wait().await.map(drop)
 }

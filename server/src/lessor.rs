@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use consensus::{NodeId, Term};
 use mvcc::LeaseId;
-use state_machine::{LeaseChange, LeaseClocks, LeaseRenewal, Leases, Position};
+use state_machine::{LeaseChange, LeaseClocks, LeaseRenewal, Leases, LogPosition};
 use tokio::sync::oneshot;
 
 use crate::clock;
@@ -18,28 +18,28 @@ use crate::views::ConsensusState;
 
 /// The remaining time of leases, by the clock of this member.
 pub struct Lessor {
-    pace: LessorPace,
+    config: LessorConfig,
     id: NodeId,
     consensus: Arc<ConsensusState>,
     /// The zero point of the clocks.
     start: Instant,
     /// [`LeaseClocks::leads_in`], readable without the lock; 0 for none.
-    leads_in: AtomicU64,
-    guarded: Mutex<Guarded>,
+    primary_term: AtomicU64,
+    state: Mutex<LessorState>,
     metrics: Arc<Metrics>,
     /// Used while another member leads.
     pub(crate) forwarded: ForwardedRenewals,
 }
 
 /// A lease, and the caller that waits for its TTL.
-type Forwarded = (LeaseId, oneshot::Sender<i64>);
+type ForwardedRenewal = (LeaseId, oneshot::Sender<i64>);
 
 /// The renewals that wait for the next batch to the leader. Each stream has a limit for its renewals in flight.
 #[derive(Default)]
 pub(crate) struct ForwardedRenewals {
-    waiting: Mutex<Vec<Forwarded>>,
+    waiting: Mutex<Vec<ForwardedRenewal>>,
     /// Held while a batch is in flight.
-    turn: tokio::sync::Mutex<()>,
+    in_flight: tokio::sync::Mutex<()>,
 }
 
 impl ForwardedRenewals {
@@ -53,16 +53,16 @@ impl ForwardedRenewals {
     }
 
     /// Waits until the guard of the previous batch is dropped, and takes all queued renewals.
-    pub(crate) async fn take(&self) -> (tokio::sync::MutexGuard<'_, ()>, Vec<Forwarded>) {
-        let turn = self.turn.lock().await;
+    pub(crate) async fn take(&self) -> (tokio::sync::MutexGuard<'_, ()>, Vec<ForwardedRenewal>) {
+        let in_flight = self.in_flight.lock().await;
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        (turn, std::mem::take(&mut waiting))
+        (in_flight, std::mem::take(&mut waiting))
     }
 }
 
 /// The intervals of a lessor.
 #[derive(Debug, Clone, Copy)]
-pub struct LessorPace {
+pub struct LessorConfig {
     /// Added to every lease by a new leader, since no lease could be renewed during the election.
     pub election_timeout: Duration,
     /// When a failed revocation is retried.
@@ -71,7 +71,7 @@ pub struct LessorPace {
     pub checkpoints: bool,
 }
 
-struct Guarded {
+struct LessorState {
     clocks: LeaseClocks,
     /// Callers that wait for an expired lease to be revoked. If this member loses leadership, the senders are dropped
     /// and the callers check again.
@@ -82,22 +82,22 @@ impl Lessor {
     /// Starts with the existing leases. None of them expires before this member, `id`, leads.
     pub fn new(
         leases: &Leases,
-        pace: LessorPace,
+        config: LessorConfig,
         id: NodeId,
         consensus: Arc<ConsensusState>,
         metrics: Arc<Metrics>,
     ) -> Lessor {
-        let guarded = Guarded {
+        let state = LessorState {
             clocks: LeaseClocks::new(leases),
             waiting: HashMap::new(),
         };
         Lessor {
-            pace,
+            config,
             id,
             consensus,
             start: clock::monotonic(),
-            leads_in: AtomicU64::new(0),
-            guarded: Mutex::new(guarded),
+            primary_term: AtomicU64::new(0),
+            state: Mutex::new(state),
             metrics,
             forwarded: ForwardedRenewals::default(),
         }
@@ -108,31 +108,31 @@ impl Lessor {
     }
 
     /// Resets to the leases in a leader's snapshot. This member is a follower at that point.
-    pub(crate) fn start_over(&self, leases: &Leases) {
-        let new = Guarded {
+    pub(crate) fn reset(&self, leases: &Leases) {
+        let new = LessorState {
             clocks: LeaseClocks::new(leases),
             waiting: HashMap::new(),
         };
-        let mut guarded = self.lock();
-        self.leads_in.store(0, Ordering::Release);
-        let old = std::mem::replace(&mut *guarded, new);
-        drop(guarded);
+        let mut state = self.lock();
+        self.primary_term.store(0, Ordering::Release);
+        let old = std::mem::replace(&mut *state, new);
+        drop(state);
         drop(old);
     }
 
     /// Applies the changes that the log has made to leases up to `applied`.
-    pub(crate) fn follow(&self, changes: Vec<LeaseChange>, applied: Position) {
+    pub(crate) fn apply_changes(&self, changes: Vec<LeaseChange>, applied: LogPosition) {
         if changes.is_empty() {
             return;
         }
         // Leases granted by a new leader are no older than its term, and need no extra time for the election.
         if self.consensus.leader() == self.id.0 && self.consensus.term() == applied.term {
-            self.lead(Term(applied.term));
+            self.promote(Term(applied.term));
         }
         let now = self.now();
         for change in changes {
-            let mut guarded = self.lock();
-            guarded.clocks.follow(change, now);
+            let mut state = self.lock();
+            state.clocks.apply_change(change, now);
             match change {
                 LeaseChange::Granted { ttl, .. } => {
                     let ttl = Duration::from_secs(ttl.unsigned_abs());
@@ -142,7 +142,7 @@ impl Lessor {
                 LeaseChange::Checkpointed { .. } => {}
                 LeaseChange::Revoked(id) => {
                     self.metrics.lease.revoked.inc();
-                    for waiting in guarded.waiting.remove(&id).unwrap_or_default() {
+                    for waiting in state.waiting.remove(&id).unwrap_or_default() {
                         // The caller may have given up.
                         let _ = waiting.send(());
                     }
@@ -152,36 +152,36 @@ impl Lessor {
     }
 
     /// Starts the clocks when this member becomes leader in `term`.
-    pub(crate) fn lead(&self, term: Term) {
-        if self.leads_in(term) {
+    pub(crate) fn promote(&self, term: Term) {
+        if self.is_primary_in(term) {
             return;
         }
-        let mut guarded = self.lock();
-        if guarded.clocks.leads_in() != Some(term.0) {
-            let start = self.now() + self.pace.election_timeout;
-            guarded.waiting.clear();
-            guarded.clocks.lead(term.0, start);
-            self.leads_in.store(term.0, Ordering::Release);
+        let mut state = self.lock();
+        if state.clocks.leader_term() != Some(term.0) {
+            let start = self.now() + self.config.election_timeout;
+            state.waiting.clear();
+            state.clocks.start_leading(term.0, start);
+            self.primary_term.store(term.0, Ordering::Release);
         }
     }
 
     /// Whether leases run on this member's clocks.
-    pub(crate) fn leads(&self) -> bool {
-        self.leads_in.load(Ordering::Acquire) != 0
+    pub(crate) fn is_primary(&self) -> bool {
+        self.primary_term.load(Ordering::Acquire) != 0
     }
 
     /// Whether leases run on this member's clocks, as the leader of `term`.
-    pub(crate) fn leads_in(&self, term: Term) -> bool {
-        self.leads_in.load(Ordering::Acquire) == term.0
+    pub(crate) fn is_primary_in(&self, term: Term) -> bool {
+        self.primary_term.load(Ordering::Acquire) == term.0
     }
 
     /// Stops the clocks: leases run on another member's, or on none.
-    pub(crate) fn stop_leading(&self) {
-        if self.leads() {
-            let mut guarded = self.lock();
-            guarded.waiting.clear();
-            guarded.clocks.stop_leading();
-            self.leads_in.store(0, Ordering::Release);
+    pub(crate) fn demote(&self) {
+        if self.is_primary() {
+            let mut state = self.lock();
+            state.waiting.clear();
+            state.clocks.stop_leading();
+            self.primary_term.store(0, Ordering::Release);
         }
     }
 
@@ -195,14 +195,14 @@ impl Lessor {
     }
 
     /// Waits until an expired lease is revoked, or this member stops leading.
-    pub(crate) async fn end_of(&self, id: LeaseId) {
+    pub(crate) async fn await_revocation(&self, id: LeaseId) {
         let (sender, gone) = oneshot::channel();
         {
-            let mut guarded = self.lock();
-            if !guarded.clocks.has_expired(id, self.now()) {
+            let mut state = self.lock();
+            if !state.clocks.has_expired(id, self.now()) {
                 return;
             }
-            guarded.waiting.entry(id).or_default().push(sender);
+            state.waiting.entry(id).or_default().push(sender);
         }
         let _ = gone.await;
     }
@@ -235,20 +235,20 @@ impl Lessor {
     pub(crate) fn expired(&self) -> Option<(Term, Vec<LeaseId>)> {
         let now = self.now();
         let clocks = &mut self.lock().clocks;
-        let term = clocks.leads_in().filter(|_| clocks.is_due(now))?;
-        Some((Term(term), clocks.expired(now, self.pace.retry)))
+        let term = clocks.leader_term().filter(|_| clocks.is_due(now))?;
+        Some((Term(term), clocks.expired(now, self.config.retry)))
     }
 
     /// The next remaining times to checkpoint, possibly none, and the term in which this member leads. `None` if
     /// nothing is due.
     pub(crate) fn checkpoints(&self) -> Option<(Term, Vec<(LeaseId, i64)>)> {
         let clocks = &mut self.lock().clocks;
-        let term = clocks.leads_in().filter(|_| self.pace.checkpoints)?;
+        let term = clocks.leader_term().filter(|_| self.config.checkpoints)?;
         Some((Term(term), clocks.checkpoints(self.now())?))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Guarded> {
+    fn lock(&self) -> MutexGuard<'_, LessorState> {
         // A panic elsewhere stops the member; until then, the clocks are consistent between any two calls.
-        self.guarded.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

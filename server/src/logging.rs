@@ -50,7 +50,7 @@ pub enum LogError {
 pub fn start(level: LogLevel, format: LogFormat, outputs: &[LogOutput]) -> Result<(), LogError> {
     let outputs = outputs.iter().map(|output| {
         let (target, to_journal) = open(output)?;
-        let lines = Lines {
+        let lines = LineLayer {
             format,
             to_journal,
             target: Mutex::new(target),
@@ -63,10 +63,10 @@ pub fn start(level: LogLevel, format: LogFormat, outputs: &[LogOutput]) -> Resul
         .map_err(|_| LogError::AlreadyStarted)
 }
 
-type Target = Box<dyn Write + Send>;
+type LogWriter = Box<dyn Write + Send>;
 
 /// Opens an output; returns whether it is the journal.
-fn open(output: &LogOutput) -> Result<(Target, bool), LogError> {
+fn open(output: &LogOutput) -> Result<(LogWriter, bool), LogError> {
     match output {
         LogOutput::Stderr => {
             let stderr = io::stderr();
@@ -118,13 +118,13 @@ fn targets(level: LogLevel) -> Targets {
 }
 
 /// Writes each event as a line to `target`.
-struct Lines<W> {
+struct LineLayer<W> {
     format: LogFormat,
     to_journal: bool,
     target: Mutex<W>,
 }
 
-impl<W: Write + 'static, S: Subscriber> Layer<S> for Lines<W> {
+impl<W: Write + 'static, S: Subscriber> Layer<S> for LineLayer<W> {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let line = self.line(event, clock::since_unix_epoch());
         let mut target = self
@@ -136,7 +136,7 @@ impl<W: Write + 'static, S: Subscriber> Layer<S> for Lines<W> {
     }
 }
 
-impl<W> Lines<W> {
+impl<W> LineLayer<W> {
     fn line(&self, event: &Event<'_>, now: Duration) -> String {
         let mut line = String::with_capacity(256);
         let level = *event.metadata().level();
@@ -164,7 +164,7 @@ fn priority(level: Level) -> &'static str {
 }
 
 /// etcd's names of the levels.
-fn level_word(level: Level) -> &'static str {
+fn level_name(level: Level) -> &'static str {
     match level {
         Level::ERROR => "error",
         Level::WARN => "warn",
@@ -176,11 +176,11 @@ fn level_word(level: Level) -> &'static str {
 /// `{"level":"info","ts":"…","caller":"file.rs:1","msg":"…",fields}`, in this order.
 fn write_json(line: &mut String, event: &Event<'_>, now: Duration) -> fmt::Result {
     let metadata = event.metadata();
-    let mut parts = Parts::of(event, as_json);
+    let mut parts = EventFields::of(event, as_json);
     write!(
         line,
         "{{\"level\":\"{}\",\"ts\":\"",
-        level_word(*metadata.level())
+        level_name(*metadata.level())
     )?;
     write_time(line, now)?;
     line.push('"');
@@ -198,10 +198,10 @@ fn write_json(line: &mut String, event: &Event<'_>, now: Duration) -> fmt::Resul
 
 /// `2026-01-01T00:00:00.000000Z info msg key=value`, or without the time.
 fn write_text(line: &mut String, event: &Event<'_>, now: Option<Duration>) -> fmt::Result {
-    let mut parts = Parts::of(event, as_text);
+    let mut parts = EventFields::of(event, as_text);
     if let Some(now) = now {
         write_time(line, now)?;
-        write!(line, " {:5} ", level_word(*event.metadata().level()))?;
+        write!(line, " {:5} ", level_name(*event.metadata().level()))?;
     }
     line.push_str(&escape_controls(&parts.take_message()));
     for (name, value) in parts.fields {
@@ -217,25 +217,25 @@ fn short_path(file: &str) -> &str {
 }
 
 /// One value of an event.
-enum Value<'a> {
+enum FieldValue<'a> {
     Text(&'a str),
     /// Numbers and booleans, as they print.
     Bare(&'a dyn fmt::Display),
 }
 
 /// An event's message and its other fields, in the form of one format.
-struct Parts {
+struct EventFields {
     message: String,
     fields: Vec<(Cow<'static, str>, String)>,
-    form: fn(&Value<'_>) -> String,
+    format_value: fn(&FieldValue<'_>) -> String,
 }
 
-impl Parts {
-    fn of(event: &Event<'_>, form: fn(&Value<'_>) -> String) -> Parts {
-        let mut parts = Parts {
+impl EventFields {
+    fn of(event: &Event<'_>, format_value: fn(&FieldValue<'_>) -> String) -> EventFields {
+        let mut parts = EventFields {
             message: String::new(),
             fields: Vec::new(),
-            form,
+            format_value,
         };
         event.record(&mut parts);
         parts
@@ -245,21 +245,21 @@ impl Parts {
         std::mem::take(&mut self.message)
     }
 
-    fn push(&mut self, field: &Field, value: &Value<'_>) {
-        let text = (self.form)(value);
+    fn push(&mut self, field: &Field, value: &FieldValue<'_>) {
+        let text = (self.format_value)(value);
         self.fields.push((Cow::Borrowed(field.name()), text));
     }
 
     fn push_json(&mut self, name: Cow<'static, str>, value: &serde_json::Value) {
         let text = match value {
-            serde_json::Value::String(text) => (self.form)(&Value::Text(text)),
-            other => (self.form)(&Value::Bare(other)),
+            serde_json::Value::String(text) => (self.format_value)(&FieldValue::Text(text)),
+            other => (self.format_value)(&FieldValue::Bare(other)),
         };
         self.fields.push((name, text));
     }
 }
 
-impl Visit for Parts {
+impl Visit for EventFields {
     /// Bytes are JSON: a list, or an object whose members become fields of the line, since an event holds 32
     /// fields at most.
     fn record_bytes(&mut self, field: &Field, value: &[u8]) {
@@ -270,7 +270,7 @@ impl Visit for Parts {
                 }
             }
             Ok(value) => self.push_json(Cow::Borrowed(field.name()), &value),
-            Err(error) => self.push(field, &Value::Text(&error.to_string())),
+            Err(error) => self.push(field, &FieldValue::Text(&error.to_string())),
         }
     }
 
@@ -278,7 +278,7 @@ impl Visit for Parts {
         if field.name() == "message" {
             self.message = format!("{value:?}");
         } else {
-            self.push(field, &Value::Text(&format!("{value:?}")));
+            self.push(field, &FieldValue::Text(&format!("{value:?}")));
         }
     }
 
@@ -286,41 +286,41 @@ impl Visit for Parts {
         if field.name() == "message" {
             self.message = value.to_owned();
         } else {
-            self.push(field, &Value::Text(value));
+            self.push(field, &FieldValue::Text(value));
         }
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.push(field, &Value::Bare(&value));
+        self.push(field, &FieldValue::Bare(&value));
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.push(field, &Value::Bare(&value));
+        self.push(field, &FieldValue::Bare(&value));
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.push(field, &Value::Bare(&value));
+        self.push(field, &FieldValue::Bare(&value));
     }
 
     fn record_f64(&mut self, field: &Field, value: f64) {
         if value.is_finite() {
-            self.push(field, &Value::Bare(&value));
+            self.push(field, &FieldValue::Bare(&value));
         } else {
-            self.push(field, &Value::Text(&value.to_string()));
+            self.push(field, &FieldValue::Text(&value.to_string()));
         }
     }
 }
 
-fn as_json(value: &Value<'_>) -> String {
+fn as_json(value: &FieldValue<'_>) -> String {
     match value {
-        Value::Text(text) => json_text(text),
-        Value::Bare(value) => value.to_string(),
+        FieldValue::Text(text) => json_text(text),
+        FieldValue::Bare(value) => value.to_string(),
     }
 }
 
-fn as_text(value: &Value<'_>) -> String {
+fn as_text(value: &FieldValue<'_>) -> String {
     match value {
-        Value::Text(text) => {
+        FieldValue::Text(text) => {
             let bare = !text.is_empty() && !text.contains([' ', '"', '=']);
             let escaped = escape_controls(text);
             if bare {
@@ -329,7 +329,7 @@ fn as_text(value: &Value<'_>) -> String {
                 format!("\"{}\"", escaped.replace('"', "\\\""))
             }
         }
-        Value::Bare(value) => value.to_string(),
+        FieldValue::Bare(value) => value.to_string(),
     }
 }
 
@@ -350,12 +350,12 @@ fn escape_controls(text: &str) -> String {
 }
 
 /// A list of strings as JSON, for a log field.
-pub(crate) fn list(texts: &[String]) -> String {
+pub(crate) fn json_list(texts: &[String]) -> String {
     serde_json::Value::from(texts).to_string()
 }
 
 /// A size in etcd's format: `20 kB`.
-pub(crate) fn size_text(bytes: u64) -> String {
+pub(crate) fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");
@@ -370,7 +370,7 @@ pub(crate) fn size_text(bytes: u64) -> String {
 }
 
 /// A time of day in the format of the log.
-pub(crate) fn time_text(since_unix_epoch: Duration) -> String {
+pub(crate) fn format_time(since_unix_epoch: Duration) -> String {
     let mut text = String::new();
     write_time(&mut text, since_unix_epoch).expect("writing to a String succeeds");
     text
@@ -418,9 +418,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Memory(Arc<Mutex<Vec<u8>>>);
+    struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Memory {
+    impl Write for SharedBuffer {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0.lock().expect("lock").extend_from_slice(bytes);
             Ok(bytes.len())
@@ -433,8 +433,8 @@ mod tests {
 
     /// The log output of `events` with this level, format and kind of target.
     fn logged(level: LogLevel, format: LogFormat, to_journal: bool, events: fn()) -> String {
-        let memory = Memory::default();
-        let lines = Lines {
+        let memory = SharedBuffer::default();
+        let lines = LineLayer {
             format,
             to_journal,
             target: Mutex::new(memory.clone()),
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_json_line_has_etcds_keys_first() {
+    fn json_line_starts_with_etcd_keys() {
         let text = logged(LogLevel::Info, LogFormat::Json, false, || {
             tracing::warn!(
                 "took-ms" = 7u64,
@@ -473,12 +473,12 @@ mod tests {
     }
 
     #[test]
-    fn json_within_a_line_stays_json() {
+    fn nested_json_fields_are_not_quoted() {
         fn events() {
             let settings = br#"{"max-wals":5,"name":"a b"}"#;
             tracing::info!(
                 settings = &settings[..],
-                urls = list(&["u".to_owned(), "v".to_owned()]).as_bytes(),
+                urls = json_list(&["u".to_owned(), "v".to_owned()]).as_bytes(),
                 "s"
             );
         }
@@ -490,8 +490,8 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_written_as_etcd_writes_them() {
-        let texts = [0, 9, 10, 999, 1000, 20_480, 1_000_000, 82_854_982].map(size_text);
+    fn size_format_matches_etcd() {
+        let texts = [0, 9, 10, 999, 1000, 20_480, 1_000_000, 82_854_982].map(format_size);
         let expected = [
             "0 B", "9 B", "10 B", "999 B", "1.0 kB", "20 kB", "1.0 MB", "83 MB",
         ];
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_holds_back_what_is_less_severe() {
+    fn level_filters_less_severe_events() {
         fn events() {
             tracing::debug!("d");
             tracing::info!("i");
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn the_journal_is_known_by_device_and_inode() {
+    fn journal_is_detected_by_device_and_inode() {
         assert!(is_journal(Some("8:42"), Some((8, 42))));
         assert!(!is_journal(Some("8:42"), Some((8, 43))));
         assert!(!is_journal(Some("8:42"), None));
@@ -552,7 +552,7 @@ mod tests {
 
     #[test]
     fn times_are_written_in_utc() {
-        let time = |seconds, micros: u32| time_text(Duration::new(seconds, micros * 1000));
+        let time = |seconds, micros: u32| format_time(Duration::new(seconds, micros * 1000));
         assert_eq!(time(0, 0), "1970-01-01T00:00:00.000000Z");
         assert_eq!(time(951_782_399, 1), "2000-02-28T23:59:59.000001Z");
         assert_eq!(time(951_782_400, 0), "2000-02-29T00:00:00.000000Z");

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use holdfast::commands;
-use holdfast::config::{Config, Invocation, Refusal};
-use holdfast::console::{complain, print};
+use holdfast::config::{Config, ConfigError, Invocation};
+use holdfast::console::{print, print_error};
 use holdfast::serve;
 use holdfast::tools::{self, Tool};
 
@@ -34,13 +34,13 @@ fn purge_free_memory() {
 
 /// Everything runs on a thread with the stack that deeply nested transactions in the log need.
 fn main() -> ExitCode {
-    let main = thread::Builder::new().stack_size(state_machine::STACK_BYTES);
+    let main = thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
     match main.spawn(run).map(thread::JoinHandle::join) {
         Ok(Ok(code)) => code,
         // The panic has been reported.
         Ok(Err(_)) => ExitCode::from(101),
         Err(error) => {
-            complain(&format!("holdfast: cannot start a thread: {error}"));
+            print_error(&format!("holdfast: cannot start a thread: {error}"));
             ExitCode::FAILURE
         }
     }
@@ -56,12 +56,12 @@ fn run() -> ExitCode {
         arguments[0] = "--version".into();
     }
     let word = arguments.first().and_then(|word| word.to_str());
-    if let Some(tool) = word.and_then(Tool::called) {
+    if let Some(tool) = word.and_then(Tool::from_name) {
         return commands::run(tool, &arguments[1..]);
     }
     if let Some(advice) = word.and_then(tools::advice_for) {
-        complain(&format!("holdfast: {advice}"));
-        return ExitCode::from(Refusal::EXIT_CODE);
+        print_error(&format!("holdfast: {advice}"));
+        return ExitCode::from(ConfigError::EXIT_CODE);
     }
     if word == Some("serve") {
         arguments.remove(0);
@@ -77,8 +77,8 @@ fn run() -> ExitCode {
         }
         Ok(Invocation::Print(text)) => print(&format!("{text}\n")),
         Err(refusal) => {
-            complain(&format!("holdfast: {refusal}"));
-            ExitCode::from(Refusal::EXIT_CODE)
+            print_error(&format!("holdfast: {refusal}"));
+            ExitCode::from(ConfigError::EXIT_CODE)
         }
     }
 }

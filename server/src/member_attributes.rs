@@ -10,12 +10,12 @@ use state_machine::{MemberId, go_json};
 use tonic::Status;
 
 use crate::caller::Caller;
-use crate::config::FORM_OF_TODAY_SINCE;
-use crate::this_member::Member;
+use crate::config::CURRENT_ENTRY_FORMAT_SINCE;
+use crate::this_member::LocalMember;
 
 /// An update that is replicated to all members.
 #[derive(Debug, Clone)]
-pub enum News {
+pub enum ClusterUpdate {
     /// The name and the client URLs of a member.
     Attributes {
         /// The member.
@@ -30,21 +30,25 @@ pub enum News {
 }
 
 /// Publishes an update through the log. `oldest` is the version of the oldest member, if known.
-pub async fn tell(member: &Member, news: News, oldest: Option<(u64, u64)>) -> Result<(), Status> {
-    match oldest.is_some_and(|oldest| oldest < FORM_OF_TODAY_SINCE) {
-        true => member.submit_old(news.in_old_form()).await,
+pub async fn publish_update(
+    member: &LocalMember,
+    update: ClusterUpdate,
+    oldest: Option<(u64, u64)>,
+) -> Result<(), Status> {
+    match oldest.is_some_and(|oldest| oldest < CURRENT_ENTRY_FORMAT_SINCE) {
+        true => member.submit_v2(update.into_v2_request()).await,
         false => {
             let caller = Caller::member();
-            let submitted = member.submit(&caller, news.in_form_of_today());
+            let submitted = member.submit(&caller, update.into_v3_request());
             submitted.await.map(|_| ())
         }
     }
 }
 
-impl News {
-    fn in_form_of_today(self) -> InternalRaftRequest {
+impl ClusterUpdate {
+    fn into_v3_request(self) -> InternalRaftRequest {
         match self {
-            News::Attributes {
+            ClusterUpdate::Attributes {
                 id,
                 name,
                 client_urls,
@@ -55,16 +59,16 @@ impl News {
                 }),
                 ..Default::default()
             },
-            News::Version(ver) => InternalRaftRequest {
+            ClusterUpdate::Version(ver) => InternalRaftRequest {
                 cluster_version_set: Some(ClusterVersionSetRequest { ver }),
                 ..Default::default()
             },
         }
     }
 
-    fn in_old_form(self) -> Request {
+    fn into_v2_request(self) -> Request {
         let (path, value) = match self {
-            News::Attributes {
+            ClusterUpdate::Attributes {
                 id,
                 name,
                 client_urls,
@@ -72,7 +76,7 @@ impl News {
                 let attributes = json!({ "name": name, "clientURLs": client_urls });
                 (format!("/0/members/{id}/attributes"), go_json(&attributes))
             }
-            News::Version(version) => ("/0/version".to_owned(), version),
+            ClusterUpdate::Version(version) => ("/0/version".to_owned(), version),
         };
         Request {
             method: Some("PUT".to_owned()),
@@ -91,19 +95,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_say_the_same() {
-        let attributes = News::Attributes {
+    fn v2_and_v3_forms_decode_to_same_request() {
+        let attributes = ClusterUpdate::Attributes {
             id: MemberId(0xabc),
             name: "a<b>".to_owned(),
             client_urls: vec!["http://a:2379".to_owned()],
         };
-        for news in [attributes, News::Version("3.4.0".to_owned())] {
+        for update in [attributes, ClusterUpdate::Version("3.4.0".to_owned())] {
             let read = |bytes: Vec<u8>| -> Request {
                 Command::decode(&bytes.into()).expect("a request").request
             };
-            let old = read(news.clone().in_old_form().encode_to_vec());
-            let of_today = read(news.in_form_of_today().encode_to_vec());
-            assert_eq!(old, of_today);
+            let old = read(update.clone().into_v2_request().encode_to_vec());
+            let v3 = read(update.into_v3_request().encode_to_vec());
+            assert_eq!(old, v3);
         }
     }
 }

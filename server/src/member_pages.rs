@@ -8,14 +8,14 @@ use mvcc::{KeyRange, RangeQuery};
 use state_machine::AlarmKind;
 
 use crate::config::{Config, ListenTls};
-use crate::http::{Alarms, CallLimits, Check, Pages, Versions};
+use crate::http::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
 use crate::metrics::Metrics;
 use crate::prefix_sizes::PrefixSizes;
-use crate::this_member::{MESSAGE_OVERHEAD, Member};
+use crate::this_member::{LocalMember, MESSAGE_OVERHEAD};
 
 /// The pages of one member.
 pub struct MemberPages {
-    pub member: Arc<Member>,
+    pub member: Arc<LocalMember>,
     prefix_sizes: Arc<PrefixSizes>,
     prefix_metrics: PrefixMetrics,
 }
@@ -30,7 +30,7 @@ enum PrefixMetrics {
 
 impl MemberPages {
     /// The pages for the listeners that also serve keys.
-    pub fn new(member: Arc<Member>, config: &Config) -> MemberPages {
+    pub fn new(member: Arc<LocalMember>, config: &Config) -> MemberPages {
         MemberPages {
             member,
             prefix_sizes: Arc::default(),
@@ -46,7 +46,7 @@ impl MemberPages {
     pub fn for_separate_listeners(&self, config: &Config) -> MemberPages {
         let needs_certificate = matches!(
             &config.tls,
-            Some(ListenTls::Files(tls)) if tls.client_auth || tls.authorities.is_some()
+            Some(ListenTls::Files(tls)) if tls.client_auth || tls.ca_file.is_some()
         );
         MemberPages {
             member: self.member.clone(),
@@ -61,12 +61,12 @@ impl MemberPages {
     fn read(&self) -> Result<(), String> {
         // Any key will do; it need not exist.
         let query = RangeQuery::new(KeyRange::Single("health".into()));
-        let answer = self.member.state().view.range(&query);
-        answer.map(drop).map_err(|error| error.to_string())
+        let result = self.member.state().view.range(&query);
+        result.map(drop).map_err(|error| error.to_string())
     }
 }
 
-impl Pages for MemberPages {
+impl StatusProvider for MemberPages {
     fn metrics(&self) -> &Metrics {
         self.member.metrics()
     }
@@ -130,7 +130,7 @@ impl Pages for MemberPages {
         let limits = self.member.limits();
         CallLimits {
             message_bytes: limits.request_bytes + MESSAGE_OVERHEAD,
-            slow: limits.slow_request,
+            slow_threshold: limits.slow_request,
         }
     }
 
@@ -150,11 +150,11 @@ impl Pages for MemberPages {
         }
     }
 
-    fn serializable_read(&self) -> Check<'_> {
+    fn serializable_read(&self) -> CheckFuture<'_> {
         Box::pin(ready(self.read()))
     }
 
-    fn linearizable_read(&self) -> Check<'_> {
+    fn linearizable_read(&self) -> CheckFuture<'_> {
         Box::pin(async {
             let state = self.member.linearizable_state().await;
             state.map_err(|status| status.message().to_owned())?;

@@ -18,56 +18,56 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use consensus::{ConfState, Node as Consensus, NodeId};
-use member::{ApplyLoop, Journal, KeptFiles, Pace, RaftLoop, Reads};
+use member::{ApplyLoop, ApplyOptions, Journal, RaftLoop, ReadBatcher, RetentionOptions};
 use state_machine::StateMachine;
 use storage::disk::Disk;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
-use crate::apply_thread::{ApplyThread, Beginning, Channels};
-use crate::asker::Asker;
-use crate::auth::Tokens;
+use crate::apply_thread::{ApplyChannels, ApplyThread, ApplyThreadInit};
+use crate::asker::NetworkQuerier;
+use crate::auth::TokenProvider;
 use crate::chronicle::stamp::Stamper;
-use crate::chronicle::{Chronicle, Recovered};
+use crate::chronicle::{RecoveredPosition, RevisionLog};
 use crate::commit_thread::CommitThread;
 use crate::compaction_thread::CompactionThread;
 use crate::config::{Config, KeepFiles, Quota};
-use crate::data_dir::{self, Opened, paths_of};
-use crate::failure::Failure;
-use crate::identity::Identity;
+use crate::data_dir::{self, OpenedDataDir, data_paths};
+use crate::failure::NodeFailure;
+use crate::identity::NodeIdentity;
 use crate::inputs::{ApplyInput, RaftInput};
-use crate::lessor::{Lessor, LessorPace};
+use crate::lessor::{Lessor, LessorConfig};
 use crate::metrics::Metrics;
 use crate::peer::{self, PeerClient, Transport};
 use crate::peer_handler::PeerHandler;
 use crate::raft_queue::{RaftSender, raft_queue};
 use crate::raft_thread::RaftThread;
 use crate::read_pool::ReadPools;
-use crate::requests::{QUEUE_LENGTH_MAX, Requests, first_request_id};
+use crate::requests::{QUEUE_LENGTH_MAX, RequestTracker, first_request_id};
 use crate::response_memory::{self, ResponseMemory};
-use crate::round::Rounds;
+use crate::round::GroupCommit;
 use crate::start_error::StartError;
-use crate::this_member::{Limits, LogPlace, Member};
-use crate::trace::Uncommitted;
-use crate::views::{ConsensusState, State, Views};
-use crate::watch::Watches;
+use crate::this_member::{LocalMember, MemberLimits, WalLocation};
+use crate::trace::UncommittedBatches;
+use crate::views::{AppliedState, ConsensusState, Views};
+use crate::watch::WatchHub;
 use crate::{clock, fast_commit, random};
 
 /// How long a request may take, in addition to two election timeouts; etcd's value.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The receiver of a snapshot responds only after it has written the whole database to disk.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A member whose threads are running.
 pub struct Node {
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     raft: RaftSender,
     apply: Sender<ApplyInput>,
     threads: Vec<JoinHandle<()>>,
-    failures: UnboundedReceiver<Failure>,
-    new: bool,
+    failures: UnboundedReceiver<NodeFailure>,
+    is_new: bool,
 }
 
 impl Node {
@@ -77,37 +77,41 @@ impl Node {
         disk: &Arc<dyn Disk>,
         metrics: Arc<Metrics>,
     ) -> Result<Node, StartError> {
-        let ask = Asker::new(config.peer_tls.clone()).map_err(|source| {
+        let querier = NetworkQuerier::new(config.peer_tls.clone()).map_err(|source| {
             StartError::Setting(format!(
                 "cannot create the client for other members: {source}"
             ))
         })?;
-        let opened = data_dir::open(config, disk, &ask)?;
-        fast_commit::warn(&paths_of(config));
-        let Opened {
+        let opened = data_dir::open(config, disk, &querier)?;
+        fast_commit::warn_if_affected(&data_paths(config));
+        let OpenedDataDir {
             identity,
             store,
             mut machine,
             log,
             initial,
             remotes,
-            has_old_requests,
-            new,
+            has_v2_requests: has_old_requests,
+            is_new: new,
         } = opened;
 
         // 1. The I/O-free cores.
         let snapshot_index = initial.snapshot.index.0;
-        let recovered = Recovered {
+        let recovered = RecoveredPosition {
             applied_index: machine.applied().index,
             revision: machine.view().revision().0,
             last_index: snapshot_index + initial.entries.len() as u64,
         };
         let (consensus, configuration) = start_consensus(config, &identity, initial, &machine)?;
-        let views = Arc::new(Views::new(State::of(&mut machine)));
+        let views = Arc::new(Views::new(AppliedState::from_machine(&mut machine)));
         let state = Arc::new(ConsensusState::default());
 
-        let paths = paths_of(config);
-        let chronicle = Arc::new(Chronicle::open(disk, &paths.data.join("member"), recovered));
+        let paths = data_paths(config);
+        let revision_log = Arc::new(RevisionLog::open(
+            disk,
+            &paths.data.join("member"),
+            recovered,
+        ));
 
         // 2. The channels between the threads.
         let (raft, raft_inbox) = raft_queue(QUEUE_LENGTH_MAX);
@@ -115,11 +119,11 @@ impl Node {
         let (jobs, jobs_inbox) = sync_channel(1);
         let (outcomes, outcomes_inbox) = channel();
         let (compaction_steps, steps) = sync_channel(1);
-        let (found, compaction_found) = channel();
+        let (scan_results, compaction_results) = channel();
         let (failure, failures) = unbounded_channel();
         let started = u64::try_from(clock::since_unix_epoch().as_millis()).unwrap_or_default();
         let limits = limits(config);
-        let requests = Arc::new(Requests::new(
+        let requests = Arc::new(RequestTracker::new(
             raft.clone(),
             first_request_id(identity.member.0, started),
             REQUEST_TIMEOUT + 2 * config.election_timeout,
@@ -127,7 +131,7 @@ impl Node {
             metrics.clone(),
         ));
 
-        let pace = LessorPace {
+        let pace = LessorConfig {
             election_timeout: config.election_timeout,
             retry: requests.timeout(),
             checkpoints: config.lease_checkpoint,
@@ -140,17 +144,17 @@ impl Node {
             metrics.clone(),
         ));
 
-        let tokens = Tokens::new(&config.auth_token);
+        let tokens = TokenProvider::new(&config.auth_token);
         let tokens = tokens.map_err(|what| StartError::Setting(format!("--auth-token: {what}")))?;
         let tokens = Arc::new(tokens);
         let response_bytes = config
-            .answer_memory_bytes
-            .unwrap_or_else(response_memory::bytes_by_default);
+            .response_memory_bytes
+            .unwrap_or_else(response_memory::default_limit_bytes);
         let watch_limits = watchers::Limits {
             unsent_bytes: usize::try_from(response_bytes / 4).unwrap_or(usize::MAX),
             ..Default::default()
         };
-        let watches = Arc::new(Watches::new(
+        let watches = Arc::new(WatchHub::new(
             machine.view().revision(),
             watch_limits,
             metrics.clone(),
@@ -178,17 +182,17 @@ impl Node {
             outcomes,
             apply: apply.clone(),
             metrics: metrics.clone(),
-            chronicle: chronicle.clone(),
+            revision_log: revision_log.clone(),
         };
         let compaction_step = usize::try_from(config.compaction_batch_limit.get());
         let compaction_step = compaction_step.unwrap_or(usize::MAX);
         let compaction_thread = CompactionThread {
             limit: compaction_step,
             steps,
-            found,
+            results: scan_results,
             apply: apply.clone(),
         };
-        let channels = Channels {
+        let channels = ApplyChannels {
             transport: transport.clone(),
             failure: failure.clone(),
             inbox: apply_inbox,
@@ -196,7 +200,7 @@ impl Node {
             jobs,
             outcomes: outcomes_inbox,
             compaction_steps,
-            compaction_found,
+            compaction_results,
             requests: requests.clone(),
             views: views.clone(),
             consensus: state.clone(),
@@ -204,37 +208,41 @@ impl Node {
             watches: watches.clone(),
             tokens: tokens.clone(),
             metrics: metrics.clone(),
-            chronicle: chronicle.clone(),
+            revision_log: revision_log.clone(),
         };
-        let pace = Pace {
+        let pace = ApplyOptions {
             commit_interval: config.backend_batch_interval,
             commit_operations: config.backend_batch_limit.get(),
             snapshot_count: config.snapshot_count.get(),
             compaction_step,
             compaction_pause: config.compaction_sleep_interval,
         };
-        let applied = member::Beginning {
+        let applied = member::ApplyStartState {
             machine,
             settings: data_dir::settings(config),
             configuration,
             snapshot_index,
-            has_old_requests,
+            has_v2_requests: has_old_requests,
         };
-        let beginning = Beginning {
+        let init = ApplyThreadInit {
             id: identity.member,
-            applying: ApplyLoop::new(applied, pace),
-            snapshot_folder: paths_of(config).snap,
+            apply_loop: ApplyLoop::new(applied, pace),
+            snapshot_dir: data_paths(config).snap,
             space_return: config.space_return,
             slow_apply: config.warning_apply_duration,
         };
-        let apply_thread = ApplyThread::new(beginning, channels);
+        let apply_thread = ApplyThread::new(init, channels);
         let mut next_context = first_request_id(identity.member.0, started);
         let contexts = move || {
             next_context += 1;
             next_context
         };
         let raft_thread = RaftThread {
-            raft: RaftLoop::new(consensus, Reads::new(Box::new(contexts)), QUEUE_LENGTH_MAX),
+            raft: RaftLoop::new(
+                consensus,
+                ReadBatcher::new(Box::new(contexts)),
+                QUEUE_LENGTH_MAX,
+            ),
             journal: Journal::new(log, kept_files(config, disk)),
             transport: transport.clone(),
             inbox: raft_inbox,
@@ -244,11 +252,11 @@ impl Node {
             heartbeat_interval: config.heartbeat_interval,
             metrics: metrics.clone(),
             purge_due: None,
-            uncommitted: Uncommitted::default(),
+            uncommitted: UncommittedBatches::default(),
             effects: Vec::new(),
-            rounds: Rounds::default(),
+            group_commit: GroupCommit::default(),
             stamper: Stamper::new(random::seed() as u32),
-            chronicle: chronicle.clone(),
+            revision_log: revision_log.clone(),
             applied: 0,
             started: clock::monotonic(),
         };
@@ -271,7 +279,7 @@ impl Node {
                 }
             })?,
         ];
-        let member = Member {
+        let member = LocalMember {
             identity,
             views,
             consensus: state,
@@ -292,11 +300,11 @@ impl Node {
             response_memory: ResponseMemory::new(response_bytes),
             failure,
             metrics,
-            chronicle,
+            revision_log,
             stopping: AtomicBool::new(false),
-            log_place: LogPlace {
+            wal_location: WalLocation {
                 disk: disk.clone(),
-                folder: paths.wal,
+                dir: paths.wal,
             },
         };
         let member = Arc::new(member);
@@ -307,22 +315,22 @@ impl Node {
             apply,
             threads,
             failures,
-            new,
+            is_new: new,
         })
     }
 
     /// The member, as the services use it.
-    pub fn member(&self) -> &Arc<Member> {
+    pub fn member(&self) -> &Arc<LocalMember> {
         &self.member
     }
 
     /// Whether this start has created the data directory.
     pub fn is_new(&self) -> bool {
-        self.new
+        self.is_new
     }
 
     /// Waits until a thread fails.
-    pub async fn failure(&mut self) -> Failure {
+    pub async fn failure(&mut self) -> NodeFailure {
         match self.failures.recv().await {
             Some(failure) => failure,
             None => std::future::pending().await,
@@ -330,7 +338,7 @@ impl Node {
     }
 
     /// Stops the threads: accepts no more proposals, applies everything committed, and makes it durable.
-    pub fn stop(self) -> Result<(), Failure> {
+    pub fn stop(self) -> Result<(), NodeFailure> {
         let Node {
             raft,
             apply,
@@ -341,9 +349,9 @@ impl Node {
         } = self;
         let mut threads = threads.into_iter();
         // The channels of a failed thread are closed; its failure is returned below.
-        let (waiting, told) = oneshot::channel();
-        let _ = apply.send(ApplyInput::CutLog(waiting));
-        let _ = told.blocking_recv();
+        let (waiting, truncated) = oneshot::channel();
+        let _ = apply.send(ApplyInput::TruncateLog(waiting));
+        let _ = truncated.blocking_recv();
         raft.send(RaftInput::Stop);
         for thread in threads.by_ref().take(1) {
             let _ = thread.join();
@@ -364,8 +372,8 @@ impl Node {
 
 fn start_consensus(
     config: &Config,
-    identity: &Identity,
-    initial: consensus::Initial,
+    identity: &NodeIdentity,
+    initial: consensus::InitialState,
     machine: &StateMachine,
 ) -> Result<(Consensus, ConfState), StartError> {
     let ticks = config.election_timeout.as_millis() / config.heartbeat_interval.as_millis().max(1);
@@ -379,28 +387,28 @@ fn start_consensus(
     };
     member::start_consensus(options, initial, machine).map_err(|error| {
         let what = format!("its log is inconsistent: {error}; restore this member from a backup");
-        StartError::refused(&paths_of(config).wal, what)
+        StartError::refused(&data_paths(config).wal, what)
     })
 }
 
 /// Must be called within a runtime, which then runs the transport's tasks.
 fn start_transport(
     config: &Config,
-    identity: Identity,
+    identity: NodeIdentity,
     disk: &Arc<dyn Disk>,
     metrics: &Arc<Metrics>,
     handler: Arc<PeerHandler>,
 ) -> Transport {
     let advertised = config.initial_advertise_peer_urls.iter();
-    let settings = peer::Settings {
+    let settings = peer::TransportSettings {
         id: identity.node(),
         cluster: identity.cluster.0,
         peer_urls: advertised.map(ToString::to_string).collect(),
         tls: config.peer_tls.clone(),
         local_address: config.peer_local_address,
         dial_timeout: dial_timeout(config),
-        snapshot_patience: SNAPSHOT_PATIENCE,
-        snapshot_folder: paths_of(config).snap,
+        snapshot_timeout: SNAPSHOT_TIMEOUT,
+        snapshot_dir: data_paths(config).snap,
         disk: disk.clone(),
         metrics: metrics.clone(),
     };
@@ -412,8 +420,8 @@ fn dial_timeout(config: &Config) -> Duration {
     Duration::from_secs(1) + config.election_timeout
 }
 
-fn limits(config: &Config) -> Limits {
-    Limits {
+fn limits(config: &Config) -> MemberLimits {
+    MemberLimits {
         quota: match config.quota {
             Quota::Bytes(bytes) => Some(bytes),
             Quota::Unlimited => None,
@@ -429,14 +437,14 @@ fn limits(config: &Config) -> Limits {
     }
 }
 
-fn kept_files(config: &Config, disk: &Arc<dyn Disk>) -> KeptFiles {
+fn kept_files(config: &Config, disk: &Arc<dyn Disk>) -> RetentionOptions {
     let count = |keep: KeepFiles| match keep {
         KeepFiles::All => 0,
         KeepFiles::Newest(count) => usize::try_from(count.get()).unwrap_or(usize::MAX),
     };
-    KeptFiles {
+    RetentionOptions {
         disk: disk.clone(),
-        snapshot_folder: paths_of(config).snap,
+        snapshot_dir: data_paths(config).snap,
         segments_max: count(config.max_wals),
         entries_kept: config.snapshot_catchup_entries,
         snapshots_max: count(config.max_snapshots),
@@ -446,17 +454,17 @@ fn kept_files(config: &Config, disk: &Arc<dyn Disk>) -> KeptFiles {
 /// Starts a thread that reports its failure, if it has one.
 fn spawn(
     name: &'static str,
-    failures: &UnboundedSender<Failure>,
-    work: impl FnOnce() -> Result<(), Failure> + Send + 'static,
+    failures: &UnboundedSender<NodeFailure>,
+    work: impl FnOnce() -> Result<(), NodeFailure> + Send + 'static,
 ) -> Result<JoinHandle<()>, StartError> {
     let failures = failures.clone();
     let run = move || {
         // The thread's state is not used again after a panic.
-        let ended = std::panic::catch_unwind(AssertUnwindSafe(work));
-        let failure = match ended {
+        let result = std::panic::catch_unwind(AssertUnwindSafe(work));
+        let failure = match result {
             Ok(Ok(())) => return,
             Ok(Err(failure)) => failure,
-            Err(_) => Failure::Panic { thread: name },
+            Err(_) => NodeFailure::Panic { thread: name },
         };
         // The receiver is dropped only when the member has stopped.
         let _ = failures.send(failure);
@@ -464,7 +472,7 @@ fn spawn(
     std::thread::Builder::new()
         .name(name.to_owned())
         // Only touched stack pages use memory.
-        .stack_size(state_machine::STACK_BYTES)
+        .stack_size(state_machine::TXN_STACK_BYTES)
         .spawn(run)
         .map_err(|source: io::Error| {
             StartError::Setting(format!("cannot start a thread: {source}"))

@@ -9,14 +9,14 @@ use proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use state_machine::{Alarm, AlarmKind};
 
 use crate::caller::Caller;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The database must be smaller than this percentage of its quota, so that the alarm does not flap.
 const QUOTA_PERCENT: u64 = 90;
 
 /// Runs until it is dropped.
-pub async fn run(enabled: bool, member: Arc<Member>) {
+pub async fn run(enabled: bool, member: Arc<LocalMember>) {
     let Some(quota) = member.limits().quota.filter(|_| enabled) else {
         return std::future::pending().await;
     };

@@ -8,19 +8,20 @@ use nix::ifaddrs::getifaddrs;
 /// The address, if there is a default route. IPv4 is preferred, as in etcd.
 pub fn own_address() -> Option<IpAddr> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let of_4 = default_interface_4(&read("/proc/net/route")).and_then(|name| address(&name, true));
-    of_4.or_else(|| {
-        let name = default_interface_6(&read("/proc/net/ipv6_route"))?;
+    let ipv4 =
+        default_ipv4_interface(&read("/proc/net/route")).and_then(|name| address(&name, true));
+    ipv4.or_else(|| {
+        let name = default_ipv6_interface(&read("/proc/net/ipv6_route"))?;
         address(&name, false)
     })
 }
 
-fn address(interface: &str, of_ipv4: bool) -> Option<IpAddr> {
+fn address(interface: &str, is_ipv4: bool) -> Option<IpAddr> {
     let addresses = getifaddrs().ok()?;
     let mut addresses = addresses
         .filter(|found| found.interface_name == interface)
         .filter_map(|found| found.address);
-    match of_ipv4 {
+    match is_ipv4 {
         true => addresses.find_map(|found| Some(found.as_sockaddr_in()?.ip().into())),
         false => addresses
             .filter_map(|found| Some(found.as_sockaddr_in6()?.ip()))
@@ -31,7 +32,7 @@ fn address(interface: &str, of_ipv4: bool) -> Option<IpAddr> {
 
 /// The interface of the default route with the lowest metric. Columns: interface, destination, gateway, flags,
 /// references, uses, metric, mask.
-fn default_interface_4(routes: &str) -> Option<String> {
+fn default_ipv4_interface(routes: &str) -> Option<String> {
     let routes = routes.lines().skip(1).filter_map(|line| {
         let columns: Vec<&str> = line.split_whitespace().collect();
         let is_default = columns.get(1) == Some(&"00000000") && columns.get(7) == Some(&"00000000");
@@ -43,7 +44,7 @@ fn default_interface_4(routes: &str) -> Option<String> {
 
 /// The same for IPv6. Columns: destination and its prefix length, source and its prefix length, next hop, metric,
 /// references, uses, flags, interface; numbers are hexadecimal. The last route of all rejects packets, on `lo`.
-fn default_interface_6(routes: &str) -> Option<String> {
+fn default_ipv6_interface(routes: &str) -> Option<String> {
     let routes = routes.lines().filter_map(|line| {
         let columns: Vec<&str> = line.split_whitespace().collect();
         let (prefix, interface) = (columns.get(1)?, columns.get(9)?);
@@ -58,14 +59,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_route_of_the_lowest_metric_counts() {
+    fn default_route_with_lowest_metric_wins() {
         let head =
             "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n";
         let local = "eth1\t000200C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";
         let wireless = "wlan0\t00000000\t010200C0\t0003\t0\t0\t600\t00000000\t0\t0\t0\n";
         let wired = "eth0\t00000000\t010200C0\t0003\t0\t0\t100\t00000000\t0\t0\t0\n";
         let check = |routes: &str, expected: Option<&str>| {
-            let found = default_interface_4(&format!("{head}{routes}"));
+            let found = default_ipv4_interface(&format!("{head}{routes}"));
             assert_eq!(found.as_deref(), expected);
         };
         check(&format!("{wireless}{local}{wired}"), Some("eth0"));
@@ -79,7 +80,7 @@ mod tests {
             )
         };
         let check = |routes: &str, expected: Option<&str>| {
-            assert_eq!(default_interface_6(routes).as_deref(), expected);
+            assert_eq!(default_ipv6_interface(routes).as_deref(), expected);
         };
         check(
             &format!(

@@ -19,118 +19,122 @@ use tonic::{Code, Status};
 
 use crate::change_times;
 use crate::config::ETCD_VERSION;
-use crate::failure::Failure;
-use crate::http::PROGRAM;
+use crate::failure::NodeFailure;
+use crate::http::SERVER_HEADER;
 use crate::inputs::RaftInput;
-use crate::peer::{BoxFuture, CLUSTER_ID, Handler, Question};
+use crate::peer::{BoxFuture, CLUSTER_ID, PeerRequest, TransportHandler};
 use crate::raft_queue::RaftSender;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 use crate::views::Views;
 
 pub struct PeerHandler {
     /// To `raft_thread`.
     pub raft: RaftSender,
     /// Reports the removal of this member.
-    pub failure: UnboundedSender<Failure>,
+    pub failure: UnboundedSender<NodeFailure>,
     /// The published state, which has the members.
     pub views: Arc<Views>,
     /// Set once the member is constructed. Weak, because the member holds the transport, which holds this handler.
-    pub member: OnceLock<Weak<Member>>,
+    pub member: OnceLock<Weak<LocalMember>>,
 }
 
 impl PeerHandler {
     /// Drops the input if the queue is full, as a network would.
-    fn give(&self, input: RaftInput) {
+    fn enqueue(&self, input: RaftInput) {
         let _ = self.raft.try_send(input);
     }
 
-    async fn page(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Refused> {
+    async fn route(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let path = request.uri().path().to_owned();
         let member = self.member.get().and_then(Weak::upgrade);
-        let member = member.ok_or(Refused::text(StatusCode::SERVICE_UNAVAILABLE, "starting"))?;
+        let member = member.ok_or(HttpError::text(StatusCode::SERVICE_UNAVAILABLE, "starting"))?;
         if let Some(id) = path.strip_prefix("/members/promote/") {
-            method(&request, &Method::POST, Some("POST"))?;
+            require_method(&request, &Method::POST, Some("POST"))?;
             return promote(&member, id, &request).await;
         }
         match path.as_str() {
             "/version" => {
-                method(&request, &Method::GET, Some("GET"))?;
+                require_method(&request, &Method::GET, Some("GET"))?;
                 Ok(version(&member))
             }
             "/members" => {
-                method(&request, &Method::GET, Some("GET"))?;
-                Ok(json_page(member.members_json()))
+                require_method(&request, &Method::GET, Some("GET"))?;
+                Ok(json_response(member.members_json()))
             }
             "/downgrade/enabled" => {
-                method(&request, &Method::GET, Some("GET"))?;
+                require_method(&request, &Method::GET, Some("GET"))?;
                 let state = member.linearizable_state().await?;
                 let enabled = state.downgrade.enabled.to_string();
-                Ok(page("text/plain", enabled.into()))
+                Ok(ok_response("text/plain", enabled.into()))
             }
             "/members/hashkv" => {
-                method(&request, &Method::GET, Some("GET"))?;
+                require_method(&request, &Method::GET, Some("GET"))?;
                 hash_kv(&member, &request).await
             }
             change_times::REVISION_ROUTE => {
-                method(&request, &Method::GET, Some("GET"))?;
-                let found = member.own_revision_at(number(&request)?).await?;
-                Ok(page("application/protobuf", found.encode_to_vec().into()))
+                require_method(&request, &Method::GET, Some("GET"))?;
+                let found = member.own_revision_at(parse_number(&request)?).await?;
+                Ok(ok_response(
+                    "application/protobuf",
+                    found.encode_to_vec().into(),
+                ))
             }
             change_times::TIMES_ROUTE => {
-                method(&request, &Method::GET, Some("GET"))?;
-                let records = member.export_times(number(&request)?).await?;
-                Ok(page("application/octet-stream", records))
+                require_method(&request, &Method::GET, Some("GET"))?;
+                let records = member.export_times(parse_number(&request)?).await?;
+                Ok(ok_response("application/octet-stream", records))
             }
-            Question::RENEWAL_BATCH => {
-                method(&request, &Method::POST, None)?;
+            PeerRequest::RENEWAL_BATCH => {
+                require_method(&request, &Method::POST, None)?;
                 let ttls = member.renew_batch(request.body()).await?;
-                Ok(page("application/octet-stream", ttls))
+                Ok(ok_response("application/octet-stream", ttls))
             }
-            Question::RENEWAL => {
-                method(&request, &Method::POST, None)?;
+            PeerRequest::RENEWAL => {
+                require_method(&request, &Method::POST, None)?;
                 renew(&member, request.into_body()).await
             }
             "/leases/internal" => {
-                method(&request, &Method::POST, None)?;
+                require_method(&request, &Method::POST, None)?;
                 time_to_live(&member, request.into_body()).await
             }
-            _ => Err(Refused::text(StatusCode::NOT_FOUND, "404 page not found")),
+            _ => Err(HttpError::text(StatusCode::NOT_FOUND, "404 page not found")),
         }
     }
 }
 
-impl Handler for PeerHandler {
+impl TransportHandler for PeerHandler {
     fn step(&self, envelopes: Vec<Envelope>) {
-        self.raft.offer(envelopes.into_iter().map(RaftInput::Step));
+        self.raft
+            .send_lossy(envelopes.into_iter().map(RaftInput::Step));
     }
 
-    fn unreachable(&self, id: NodeId) {
-        self.give(RaftInput::Unreachable(id));
+    fn report_unreachable(&self, id: NodeId) {
+        self.enqueue(RaftInput::Unreachable(id));
     }
 
-    fn gone(&self, id: NodeId) {
-        self.give(RaftInput::Gone(id));
+    fn report_down(&self, id: NodeId) {
+        self.enqueue(RaftInput::PeerDown(id));
     }
 
-    fn snapshot_sent(&self, id: NodeId, success: bool) {
+    fn report_snapshot(&self, id: NodeId, success: bool) {
         // Without this the leader would wait forever; `raft_thread` always empties its queue.
         self.raft.send(RaftInput::SnapshotSent(id, success));
     }
 
-    fn removed(&self) {
+    fn report_removed(&self) {
         // The receiver is dropped only when the member stops anyway.
-        let _ = self.failure.send(Failure::Removed);
+        let _ = self.failure.send(NodeFailure::Removed);
     }
 
     fn is_removed(&self, id: NodeId) -> bool {
         self.views.load().members.is_removed(MemberId(id.0))
     }
 
-    fn answer(&self, request: Request<Bytes>) -> BoxFuture<'_, Response<Bytes>> {
+    fn handle_request(&self, request: Request<Bytes>) -> BoxFuture<'_, Response<Bytes>> {
         Box::pin(async {
-            let mut response = match self.page(request).await {
+            let mut response = match self.route(request).await {
                 Ok(response) => response,
-                Err(refused) => refused.into_response(),
+                Err(error) => error.into_response(),
             };
             let member = self.member.get().and_then(Weak::upgrade);
             if let Some(member) = member {
@@ -144,15 +148,15 @@ impl Handler for PeerHandler {
 }
 
 /// An error response.
-struct Refused {
+struct HttpError {
     status: StatusCode,
     text: String,
     allow: Option<&'static str>,
 }
 
-impl Refused {
-    fn text(status: StatusCode, text: impl Into<String>) -> Refused {
-        Refused {
+impl HttpError {
+    fn text(status: StatusCode, text: impl Into<String>) -> HttpError {
+        HttpError {
             status,
             text: text.into(),
             allow: None,
@@ -160,7 +164,7 @@ impl Refused {
     }
 
     fn into_response(self) -> Response<Bytes> {
-        let mut response = page(
+        let mut response = ok_response(
             "text/plain; charset=utf-8",
             format!("{}\n", self.text).into(),
         );
@@ -177,152 +181,158 @@ impl Refused {
     }
 }
 
-impl From<Status> for Refused {
-    fn from(status: Status) -> Refused {
+impl From<Status> for HttpError {
+    fn from(status: Status) -> HttpError {
         let text = status.message();
         let code = match status.code() {
             Code::NotFound => StatusCode::NOT_FOUND,
             Code::Unavailable if text.contains("applied index") => {
                 let text = "waiting for node to catch up its applied index has timed out";
-                return Refused::text(StatusCode::REQUEST_TIMEOUT, text);
+                return HttpError::text(StatusCode::REQUEST_TIMEOUT, text);
             }
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Refused::text(code, text)
+        HttpError::text(code, text)
     }
 }
 
-fn method(
+fn require_method(
     request: &Request<Bytes>,
-    wanted: &Method,
+    expected: &Method,
     allow: Option<&'static str>,
-) -> Result<(), Refused> {
-    let is_wanted = request.method() == wanted;
-    match is_wanted || *wanted == Method::GET && *request.method() == Method::HEAD {
+) -> Result<(), HttpError> {
+    let is_expected = request.method() == expected;
+    match is_expected || *expected == Method::GET && *request.method() == Method::HEAD {
         true => Ok(()),
-        false => Err(Refused {
+        false => Err(HttpError {
             allow,
-            ..Refused::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")
+            ..HttpError::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")
         }),
     }
 }
 
 /// The body of a request that is one decimal number.
-fn number(request: &Request<Bytes>) -> Result<u64, Refused> {
+fn parse_number(request: &Request<Bytes>) -> Result<u64, HttpError> {
     let number = serde_json::from_slice(request.body());
-    number.map_err(|_| Refused::text(StatusCode::BAD_REQUEST, "expected a number"))
+    number.map_err(|_| HttpError::text(StatusCode::BAD_REQUEST, "expected a number"))
 }
 
-fn page(content_type: &'static str, body: Bytes) -> Response<Bytes> {
+fn ok_response(content_type: &'static str, body: Bytes) -> Response<Bytes> {
     let mut response = Response::new(body);
     let content_type = HeaderValue::from_static(content_type);
     response.headers_mut().insert(CONTENT_TYPE, content_type);
     response
 }
 
-fn json_page(body: Vec<u8>) -> Response<Bytes> {
-    page("application/json", body.into())
+fn json_response(body: Vec<u8>) -> Response<Bytes> {
+    ok_response("application/json", body.into())
 }
 
-fn version(member: &Member) -> Response<Bytes> {
+fn version(member: &LocalMember) -> Response<Bytes> {
     let cluster = member.cluster_version();
     let versions = json!({
         "etcdserver": ETCD_VERSION,
         "etcdcluster": cluster.as_deref().unwrap_or("not_decided"),
         "storage": cluster.as_deref().unwrap_or("unknown"),
     });
-    let mut page = json_page(versions.to_string().into_bytes());
-    page.headers_mut().insert(SERVER, PROGRAM);
+    let mut page = json_response(versions.to_string().into_bytes());
+    page.headers_mut().insert(SERVER, SERVER_HEADER);
     page
 }
 
 async fn promote(
-    member: &Arc<Member>,
+    member: &Arc<LocalMember>,
     id: &str,
     request: &Request<Bytes>,
-) -> Result<Response<Bytes>, Refused> {
+) -> Result<Response<Bytes>, HttpError> {
     let Ok(id) = id.parse() else {
         let text = format!("member {id} not found in cluster");
-        return Err(Refused::text(StatusCode::NOT_FOUND, text));
+        return Err(HttpError::text(StatusCode::NOT_FOUND, text));
     };
     let token = request.headers().get(AUTHORIZATION);
     let token = token.and_then(|token| token.to_str().ok());
     let status = match member.promote_for_peer(MemberId(id), token).await {
-        Ok(members) => return Ok(json_page(members)),
+        Ok(members) => return Ok(json_response(members)),
         Err(status) => status,
     };
-    let refused = match (status.code(), status.message()) {
-        (Code::NotFound, _) => Refused::text(StatusCode::NOT_FOUND, "membership: ID not found"),
+    let error = match (status.code(), status.message()) {
+        (Code::NotFound, _) => HttpError::text(StatusCode::NOT_FOUND, "membership: ID not found"),
         (Code::FailedPrecondition, "etcdserver: can only promote a learner member") => {
             let text = "membership: can only promote a learner member";
-            Refused::text(StatusCode::PRECONDITION_FAILED, text)
+            HttpError::text(StatusCode::PRECONDITION_FAILED, text)
         }
-        (Code::FailedPrecondition, text) => Refused::text(StatusCode::PRECONDITION_FAILED, text),
+        (Code::FailedPrecondition, text) => HttpError::text(StatusCode::PRECONDITION_FAILED, text),
         _ => {
             let text = r#"{"message":"Internal Server Error"}"#;
-            Refused::text(StatusCode::INTERNAL_SERVER_ERROR, text)
+            HttpError::text(StatusCode::INTERNAL_SERVER_ERROR, text)
         }
     };
-    let mut response = refused.into_response();
+    let mut response = error.into_response();
     // etcd's format cannot represent most errors, so add the gRPC status. A Holdfast follower returns it instead of
     // retrying, which is correct unless the leader has changed.
-    if member.leads() {
+    if member.is_leader() {
         // Only details can fail to be encoded, and there are none.
         let _ = status.add_header(response.headers_mut());
     }
     Ok(response)
 }
 
-async fn renew(member: &Member, body: Bytes) -> Result<Response<Bytes>, Refused> {
+async fn renew(member: &LocalMember, body: Bytes) -> Result<Response<Bytes>, HttpError> {
     let request = LeaseKeepAliveRequest::decode(body).map_err(|_| malformed())?;
-    let ttl = member.renew_here(LeaseId(request.id)).await?;
+    let ttl = member.renew_as_leader(LeaseId(request.id)).await?;
     if ttl == 0 {
-        return Err(Refused::text(StatusCode::NOT_FOUND, "lease not found"));
+        return Err(HttpError::text(StatusCode::NOT_FOUND, "lease not found"));
     }
-    let answer = LeaseKeepAliveResponse {
+    let reply = LeaseKeepAliveResponse {
         header: None,
         id: request.id,
         ttl,
     };
-    Ok(page("application/protobuf", answer.encode_to_vec().into()))
+    Ok(ok_response(
+        "application/protobuf",
+        reply.encode_to_vec().into(),
+    ))
 }
 
-async fn time_to_live(member: &Member, body: Bytes) -> Result<Response<Bytes>, Refused> {
+async fn time_to_live(member: &LocalMember, body: Bytes) -> Result<Response<Bytes>, HttpError> {
     let request = LeaseInternalRequest::decode(body).map_err(|_| malformed())?;
-    let asked = request.lease_time_to_live_request.ok_or_else(malformed)?;
-    let id = LeaseId(asked.id);
-    let Some((ttl, granted_ttl)) = member.time_to_live_here(id).await? else {
-        return Err(Refused::text(StatusCode::NOT_FOUND, "lease not found"));
+    let params = request.lease_time_to_live_request.ok_or_else(malformed)?;
+    let id = LeaseId(params.id);
+    let Some((ttl, granted_ttl)) = member.time_to_live_as_leader(id).await? else {
+        return Err(HttpError::text(StatusCode::NOT_FOUND, "lease not found"));
     };
     // Only etcd members request the keys.
-    let (keys, permit) = if asked.keys {
+    let (keys, permit) = if params.keys {
         member.keys_of_lease(id, |_| Ok(())).await?
     } else {
         Default::default()
     };
-    let answer = LeaseInternalResponse {
+    let reply = LeaseInternalResponse {
         lease_time_to_live_response: Some(LeaseTimeToLiveResponse {
             header: Some(ResponseHeader::default()),
-            id: asked.id,
+            id: params.id,
             ttl,
             granted_ttl,
             keys,
         }),
     };
-    let encode = move || answer.encode_to_vec();
+    let encode = move || reply.encode_to_vec();
     let body = member.build_response(&permit, encode).await?;
-    let mut response = page("application/protobuf", permit.kept_by(body.into()));
+    let mut response = ok_response("application/protobuf", permit.attach_to(body.into()));
     response.extensions_mut().insert(permit);
     Ok(response)
 }
 
-fn malformed() -> Refused {
-    Refused::text(StatusCode::BAD_REQUEST, "error unmarshalling request")
+fn malformed() -> HttpError {
+    HttpError::text(StatusCode::BAD_REQUEST, "error unmarshalling request")
 }
 
-async fn hash_kv(member: &Member, request: &Request<Bytes>) -> Result<Response<Bytes>, Refused> {
+async fn hash_kv(
+    member: &LocalMember,
+    request: &Request<Bytes>,
+) -> Result<Response<Bytes>, HttpError> {
     #[derive(serde::Deserialize)]
-    struct Asked {
+    struct HashKvParams {
         #[serde(default)]
         revision: i64,
     }
@@ -333,15 +343,15 @@ async fn hash_kv(member: &Member, request: &Request<Bytes>) -> Result<Response<B
         .is_some_and(|cluster| cluster.as_bytes() != own.as_bytes())
     {
         let text = "cluster ID mismatch";
-        return Err(Refused::text(StatusCode::PRECONDITION_FAILED, text));
+        return Err(HttpError::text(StatusCode::PRECONDITION_FAILED, text));
     }
-    let asked: Asked = serde_json::from_slice(request.body()).map_err(|_| malformed())?;
-    let hash = member.hash_kv(Revision(asked.revision)).await;
+    let params: HashKvParams = serde_json::from_slice(request.body()).map_err(|_| malformed())?;
+    let hash = member.hash_kv(Revision(params.revision)).await;
     let hash = hash.map_err(|status| {
         let text = status.message().replacen("etcdserver: ", "", 1);
-        Refused::text(StatusCode::BAD_REQUEST, text)
+        HttpError::text(StatusCode::BAD_REQUEST, text)
     })?;
-    let mut answer = json!({
+    let mut body = json!({
         "header": { "revision": hash.current.0 },
         "hash": hash.hash,
     });
@@ -351,8 +361,8 @@ async fn hash_kv(member: &Member, request: &Request<Bytes>) -> Result<Response<B
         ("hash_revision", hash.revision.0),
     ] {
         if value != 0 {
-            answer[name] = value.into();
+            body[name] = value.into();
         }
     }
-    Ok(json_page(answer.to_string().into_bytes()))
+    Ok(json_response(body.to_string().into_bytes()))
 }

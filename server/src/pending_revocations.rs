@@ -13,10 +13,10 @@ use proto::etcdserverpb::LeaseRevokeRequest;
 
 /// Written by `raft_thread`, which sees committed entries before `apply_thread` does.
 #[derive(Default)]
-pub(crate) struct PendingRevocations(Mutex<Pending>);
+pub(crate) struct PendingRevocations(Mutex<RevocationList>);
 
 #[derive(Default)]
-struct Pending {
+struct RevocationList {
     /// The last committed entry that was recorded.
     last: Option<(Term, Index)>,
     /// By ascending index; `None` affects all leases. Bounded by the limit on unapplied entries.
@@ -64,7 +64,7 @@ impl PendingRevocations {
         found.map_or(Index(0), |(index, _)| *index)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Pending> {
+    fn lock(&self) -> MutexGuard<'_, RevocationList> {
         // A panic elsewhere stops the member.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

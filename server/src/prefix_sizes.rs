@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use crate::clock;
 use crate::metrics::prefix_metrics;
-use crate::this_member::Member;
-use crate::usage::Folders;
+use crate::this_member::LocalMember;
+use crate::usage::UsageByDir;
 
 /// Path segments per prefix: `/registry/pods/` has two.
-const NAMES: usize = 2;
+const PREFIX_DEPTH: usize = 2;
 /// Only this many of the largest prefixes are reported.
-const SHOWN_MAX: usize = 20;
+const PREFIXES_MAX: usize = 20;
 /// The minimum time between two scans.
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 /// The pause after a scan, as a multiple of the scan's duration.
@@ -22,56 +22,56 @@ const PAUSE_FACTOR: u32 = 1_000;
 
 /// The result of the last scan, and when the next is due.
 #[derive(Debug, Default)]
-pub(crate) struct PrefixSizes(Mutex<Counts>);
+pub(crate) struct PrefixSizes(Mutex<ScanState>);
 
 #[derive(Debug, Default)]
-struct Counts {
+struct ScanState {
     metrics: String,
-    next: Next,
+    next: NextScan,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
-enum Next {
+enum NextScan {
     #[default]
     Now,
-    Counting,
+    Running,
     At(Instant),
 }
 
 impl PrefixSizes {
     /// The metrics of the last scan. Starts the next one if it is due.
-    pub(crate) fn metrics(self: &Arc<PrefixSizes>, member: &Arc<Member>) -> String {
-        let mut counts = self.lock();
-        let is_due = match counts.next {
-            Next::Now => true,
-            Next::At(due) => clock::monotonic() >= due,
-            Next::Counting => false,
+    pub(crate) fn metrics(self: &Arc<PrefixSizes>, member: &Arc<LocalMember>) -> String {
+        let mut state = self.lock();
+        let is_due = match state.next {
+            NextScan::Now => true,
+            NextScan::At(due) => clock::monotonic() >= due,
+            NextScan::Running => false,
         };
         if is_due {
-            counts.next = Next::Counting;
+            state.next = NextScan::Running;
             let (sizes, member) = (self.clone(), member.clone());
-            tokio::task::spawn_blocking(move || sizes.count(&member));
+            tokio::task::spawn_blocking(move || sizes.scan(&member));
         }
-        counts.metrics.clone()
+        state.metrics.clone()
     }
 
-    fn count(&self, member: &Member) {
+    fn scan(&self, member: &LocalMember) {
         let started = clock::monotonic();
-        let minute_ago = member.minute_ago();
-        match Folders::of(&member.state().view, b"", minute_ago, |_| ()) {
-            Ok(folders) => {
-                let mut sizes = folders.with_names(NAMES);
-                sizes.truncate(SHOWN_MAX);
+        let minute_ago = member.revision_a_minute_ago();
+        match UsageByDir::scan(&member.state().view, b"", minute_ago, |_| ()) {
+            Ok(dirs) => {
+                let mut sizes = dirs.rows_at_depth(PREFIX_DEPTH);
+                sizes.truncate(PREFIXES_MAX);
                 self.lock().metrics = prefix_metrics(&sizes);
             }
-            Err(fault) => drop(member.cannot_read(fault)),
+            Err(fault) => drop(member.handle_read_error(fault)),
         }
         let ended = clock::monotonic();
         let pause = ((ended - started) * PAUSE_FACTOR).max(PAUSE_MIN);
-        self.lock().next = Next::At(ended + pause);
+        self.lock().next = NextScan::At(ended + pause);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Counts> {
+    fn lock(&self) -> MutexGuard<'_, ScanState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -7,14 +7,14 @@ use tonic::{Code, Status};
 
 use crate::cluster_version;
 use crate::config::Config;
-use crate::member_attributes::{News, tell};
-use crate::this_member::Member;
+use crate::member_attributes::{ClusterUpdate, publish_update};
+use crate::this_member::LocalMember;
 
 /// Pause between attempts while there is no leader.
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns once everything is published, which requires a leader.
-pub async fn publish(config: &Config, member: &Member) -> Result<(), Status> {
+pub async fn publish(config: &Config, member: &LocalMember) -> Result<(), Status> {
     let urls: Vec<String> = config
         .advertise_client_urls
         .iter()
@@ -23,28 +23,30 @@ pub async fn publish(config: &Config, member: &Member) -> Result<(), Status> {
     let id = member.identity().member;
     loop {
         let members = member.state().members.clone();
-        let news = match members.get(id) {
-            Some(own) if own.name != config.name || own.client_urls != urls => News::Attributes {
-                id,
-                name: config.name.clone(),
-                client_urls: urls.clone(),
-            },
+        let update = match members.get(id) {
+            Some(own) if own.name != config.name || own.client_urls != urls => {
+                ClusterUpdate::Attributes {
+                    id,
+                    name: config.name.clone(),
+                    client_urls: urls.clone(),
+                }
+            }
             Some(_) if member.linearizable_state().await.is_ok() => {
-                if member.leads() && member.cluster_version().is_none() {
-                    cluster_version::see_to(member).await;
+                if member.is_leader() && member.cluster_version().is_none() {
+                    cluster_version::reconcile(member).await;
                 }
                 return Ok(());
             }
             _ => {
                 // The addition of this member is not applied yet, or there is no leader.
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
         };
-        match tell(member, news, members.version_numbers()).await {
+        match publish_update(member, update, members.version_numbers()).await {
             // No leader, or the existing log is still being applied ("too many requests").
             Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Err(status) => return Err(status),
             Ok(()) => {}

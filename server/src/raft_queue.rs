@@ -23,7 +23,7 @@ pub struct RaftReceiver {
 
 /// Why an input was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NotTaken {
+pub enum EnqueueError {
     /// The queue is full.
     Full,
     /// The thread has ended.
@@ -31,29 +31,29 @@ pub enum NotTaken {
 }
 
 struct Queue {
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     arrived: Condvar,
     length_max: usize,
 }
 
 #[derive(Default)]
-struct State {
+struct QueueState {
     inputs: VecDeque<RaftInput>,
     /// How many proposals are in `inputs`.
     proposals: usize,
     /// Whether `inputs` holds anything other than proposals.
     has_others: bool,
     /// The thread sleeps until this many proposals are queued.
-    awaited: Option<usize>,
+    wake_threshold: Option<usize>,
     senders: usize,
-    has_ended: bool,
+    is_closed: bool,
 }
 
 /// Creates a queue that holds up to `length_max` inputs.
 pub fn raft_queue(length_max: usize) -> (RaftSender, RaftReceiver) {
-    let state = State {
+    let state = QueueState {
         senders: 1,
-        ..State::default()
+        ..QueueState::default()
     };
     let queue = Arc::new(Queue {
         state: Mutex::new(state),
@@ -68,12 +68,16 @@ pub fn raft_queue(length_max: usize) -> (RaftSender, RaftReceiver) {
 }
 
 impl Queue {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         // A panic cannot leave the queue inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add(&self, mut state: MutexGuard<'_, State>, inputs: impl IntoIterator<Item = RaftInput>) {
+    fn add(
+        &self,
+        mut state: MutexGuard<'_, QueueState>,
+        inputs: impl IntoIterator<Item = RaftInput>,
+    ) {
         for input in inputs {
             match &input {
                 RaftInput::Propose(_) => state.proposals += 1,
@@ -82,29 +86,32 @@ impl Queue {
             }
             state.inputs.push_back(input);
         }
-        if state.awaited.is_some_and(|awaited| state.has(awaited)) {
-            state.awaited = None;
+        if state
+            .wake_threshold
+            .is_some_and(|wake_threshold| state.should_wake(wake_threshold))
+        {
+            state.wake_threshold = None;
             drop(state);
             self.arrived.notify_one();
         }
     }
 }
 
-impl State {
-    fn has(&self, proposals: usize) -> bool {
+impl QueueState {
+    fn should_wake(&self, proposals: usize) -> bool {
         self.has_others || self.proposals >= proposals || self.senders == 0
     }
 }
 
 impl RaftSender {
     /// Queues an input, unless the queue is full or closed.
-    pub fn try_send(&self, input: RaftInput) -> Result<(), NotTaken> {
+    pub fn try_send(&self, input: RaftInput) -> Result<(), EnqueueError> {
         let state = self.0.lock();
-        if state.has_ended {
-            return Err(NotTaken::Stopped);
+        if state.is_closed {
+            return Err(EnqueueError::Stopped);
         }
         if state.inputs.len() >= self.0.length_max {
-            return Err(NotTaken::Full);
+            return Err(EnqueueError::Full);
         }
         self.0.add(state, [input]);
         Ok(())
@@ -114,17 +121,17 @@ impl RaftSender {
     /// the input is dropped.
     pub fn send(&self, input: RaftInput) {
         let state = self.0.lock();
-        if !state.has_ended {
+        if !state.is_closed {
             self.0.add(state, [input]);
         }
     }
 
     /// Queues as many inputs as fit, in one batch, and drops the rest.
-    pub fn offer(&self, inputs: impl Iterator<Item = RaftInput>) {
+    pub fn send_lossy(&self, inputs: impl Iterator<Item = RaftInput>) {
         let state = self.0.lock();
-        if !state.has_ended {
-            let room = self.0.length_max.saturating_sub(state.inputs.len());
-            self.0.add(state, inputs.take(room));
+        if !state.is_closed {
+            let capacity = self.0.length_max.saturating_sub(state.inputs.len());
+            self.0.add(state, inputs.take(capacity));
         }
     }
 }
@@ -166,16 +173,16 @@ impl RaftReceiver {
             return Ok(input);
         }
         let mut state = self.queue.lock();
-        if !state.has(proposals) {
+        if !state.should_wake(proposals) {
             let until = clock::monotonic() + wait;
             let mut left = wait;
-            while !state.has(proposals) && !left.is_zero() {
-                state.awaited = Some(proposals);
+            while !state.should_wake(proposals) && !left.is_zero() {
+                state.wake_threshold = Some(proposals);
                 let waited = self.queue.arrived.wait_timeout(state, left);
                 (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
                 left = until.saturating_duration_since(clock::monotonic());
             }
-            state.awaited = None;
+            state.wake_threshold = None;
         }
         std::mem::swap(&mut state.inputs, &mut self.taken);
         (state.proposals, state.has_others) = (0, false);
@@ -191,7 +198,7 @@ impl RaftReceiver {
 impl Drop for RaftReceiver {
     fn drop(&mut self) {
         let mut state = self.queue.lock();
-        state.has_ended = true;
+        state.is_closed = true;
         // Dropping the inputs closes their reply channels, which notifies the callers.
         let left = std::mem::take(&mut state.inputs);
         drop(state);
@@ -216,8 +223,8 @@ mod tests {
     fn proposals(count: usize) -> RaftInput {
         let proposal = |number: usize| member::Proposal {
             id: state_machine::RequestId(number as u64),
-            content: member::Content::Request(bytes::Bytes::new()),
-            as_leader_in: None,
+            content: member::ProposalContent::Request(bytes::Bytes::new()),
+            required_leader_term: None,
             trace: None,
         };
         RaftInput::ProposeAll((0..count).map(proposal).collect())
@@ -239,16 +246,16 @@ mod tests {
         let empty = receiver.recv(1, Duration::from_millis(1));
         assert!(matches!(empty, Err(RecvTimeoutError::Timeout)));
         drop(receiver);
-        assert_eq!(sender.try_send(numbered(4)), Err(NotTaken::Stopped));
+        assert_eq!(sender.try_send(numbered(4)), Err(EnqueueError::Stopped));
     }
 
     #[test]
-    fn of_many_inputs_the_first_are_taken_that_have_room() {
+    fn send_lossy_drops_inputs_beyond_capacity() {
         let (sender, mut receiver) = raft_queue(3);
-        sender.offer((0..2).map(numbered));
-        sender.offer((2..9).map(numbered));
+        sender.send_lossy((0..2).map(numbered));
+        sender.send_lossy((2..9).map(numbered));
         sender.send(numbered(3));
-        sender.offer((4..9).map(numbered));
+        sender.send_lossy((4..9).map(numbered));
         for number in 0..4 {
             let input = receiver.try_recv().expect("an input");
             assert!(matches!(input, RaftInput::Unreachable(NodeId(n)) if n == number));
@@ -258,10 +265,10 @@ mod tests {
 
     /// A missed wakeup would make these waits run into the long timeout.
     #[test]
-    fn enough_proposals_or_anything_else_end_a_wait() {
+    fn recv_wakes_on_enough_proposals_or_other_input() {
         let (sender, mut receiver) = raft_queue(100);
         let ends = |last: RaftInput, receiver: &mut RaftReceiver| {
-            let begun = clock::monotonic();
+            let started = clock::monotonic();
             thread::scope(|scope| {
                 scope.spawn(|| {
                     sender.send(proposals(3));
@@ -270,7 +277,7 @@ mod tests {
                 assert!(receiver.recv(5, LONG).is_ok());
             });
             while receiver.try_recv().is_some() {}
-            assert!(begun.elapsed() < LONG / 2);
+            assert!(started.elapsed() < LONG / 2);
         };
         ends(proposals(2), &mut receiver);
         ends(numbered(1), &mut receiver);

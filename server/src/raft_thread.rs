@@ -12,43 +12,43 @@ use std::sync::mpsc::{RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use consensus::{Envelope, Index, NodeId, Status, Work};
-use member::{Content, Journal, RaftLoop, Refusal};
+use member::{Journal, ProposalContent, ProposalFailure, RaftLoop};
 use state_machine::RequestId;
 use storage::raft_snapshot::{RaftSnapshot, SaveStep};
-use storage::{Fault, wal};
+use storage::{StorageError, wal};
 
-use crate::chronicle::Chronicle;
+use crate::chronicle::RevisionLog;
 use crate::chronicle::stamp::Stamper;
 use crate::clock;
 use crate::data_dir::log_removed;
-use crate::entry::Entry;
-use crate::inputs::{ApplyInput, Proposal, RaftInput, Reader};
+use crate::entry::EncodedRequest;
+use crate::inputs::{ApplyInput, Proposal, RaftInput, ReadIndexSender};
 use crate::metrics::Metrics;
 use crate::peer::Transport;
 use crate::raft_queue::RaftReceiver;
-use crate::requests::{NoAnswer, Requests};
-use crate::round::Rounds;
-use crate::trace::{CommittedEntries, Logged, Trace, Uncommitted};
+use crate::requests::{RequestTracker, SubmitError};
+use crate::round::GroupCommit;
+use crate::trace::{CommittedEntries, LoggedBatch, Trace, UncommittedBatches};
 use crate::views::ConsensusState;
 
 /// Inputs taken at once, so that a flood of proposals cannot delay the sync of the log forever.
-const GATHERED_MAX: usize = 4096;
+const INPUT_BATCH_MAX: usize = 4096;
 /// Bytes of proposals taken at once: about what a disk writes in a few milliseconds.
-const GATHERED_BYTES_MAX: usize = 8 << 20;
+const INPUT_BATCH_BYTES_MAX: usize = 8 << 20;
 /// Maximum delay before followers are sent a new commit index, if no request is waiting for it there. The next entry
 /// usually carries it sooner.
-const COMMIT_TOLD_WITHIN: Duration = Duration::from_millis(1);
+const COMMIT_BROADCAST_DELAY: Duration = Duration::from_millis(1);
 /// How long raft snapshots stay beyond the number to keep, so that a copy of the folder finds every file that it
 /// has listed; etcd's value.
 const PURGE_AFTER: Duration = Duration::from_secs(30);
 /// Syncs of the log that take longer are logged; etcd's value.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 
-type Effect = member::Effect<Reader, Arc<Trace>>;
+type Effect = member::Effect<ReadIndexSender, Arc<Trace>>;
 
 pub struct RaftThread {
     /// Consensus, with its pending proposals and reads.
-    pub raft: RaftLoop<Reader, Arc<Trace>>,
+    pub raft: RaftLoop<ReadIndexSender, Arc<Trace>>,
     /// The log.
     pub journal: Journal,
     /// Requests from other threads.
@@ -59,7 +59,7 @@ pub struct RaftThread {
     /// Sends messages to the other members.
     pub transport: Transport,
     /// The requests that wait for responses.
-    pub requests: Arc<Requests>,
+    pub requests: Arc<RequestTracker>,
     /// The published status of consensus.
     pub state: Arc<ConsensusState>,
     /// Duration of one tick.
@@ -68,15 +68,15 @@ pub struct RaftThread {
     /// When to remove raft snapshots beyond the number to keep, if there may be any.
     pub purge_due: Option<Instant>,
     /// When the uncommitted entries were appended to the log.
-    pub uncommitted: Uncommitted,
+    pub uncommitted: UncommittedBatches,
     /// Effects from `raft` that have not been executed yet.
     pub effects: Vec<Effect>,
     /// Decides how long to wait for more proposals before a sync.
-    pub(crate) rounds: Rounds,
+    pub(crate) group_commit: GroupCommit,
     /// Stamps entries while this member is the leader.
     pub(crate) stamper: Stamper,
     /// Provides the cluster's incarnation.
-    pub(crate) chronicle: Arc<Chronicle>,
+    pub(crate) revision_log: Arc<RevisionLog>,
     /// The last applied index reported to `raft`.
     pub applied: u64,
     /// When the thread started.
@@ -85,9 +85,9 @@ pub struct RaftThread {
 
 impl RaftThread {
     /// Runs until it receives [`RaftInput::Stop`].
-    pub fn run(mut self) -> Result<(), Fault> {
+    pub fn run(mut self) -> Result<(), StorageError> {
         self.update_stamp();
-        self.work()?;
+        self.process_ready()?;
         let mut next_tick = clock::monotonic() + self.heartbeat_interval;
         let mut commit_due: Option<Instant> = None;
         loop {
@@ -95,7 +95,7 @@ impl RaftThread {
             let wait = next.saturating_duration_since(clock::monotonic());
             match self.inbox.recv(1, wait) {
                 Ok(input) => {
-                    if !self.gather(input)? {
+                    if !self.process_inputs(input)? {
                         return self.stop();
                     }
                 }
@@ -108,19 +108,19 @@ impl RaftThread {
                 next_tick = self.tick(next_tick)?;
             }
             if commit_due.is_some_and(|due| now >= due) {
-                self.raft.tell_commit();
+                self.raft.broadcast_commit();
             }
-            self.work()?;
-            commit_due = match self.raft.owes_commit() {
-                true => commit_due.or(Some(now + COMMIT_TOLD_WITHIN)),
+            self.process_ready()?;
+            commit_due = match self.raft.has_unsent_commit() {
+                true => commit_due.or(Some(now + COMMIT_BROADCAST_DELAY)),
                 false => None,
             };
         }
     }
 
     /// Takes the queued inputs; false when the thread must stop.
-    fn gather(&mut self, first: RaftInput) -> Result<bool, Fault> {
-        self.note_applied();
+    fn process_inputs(&mut self, first: RaftInput) -> Result<bool, StorageError> {
+        self.refresh_applied();
         let mut bytes = 0;
         let mut next = Some(first);
         let (mut taken, mut proposed) = (0, 0);
@@ -146,18 +146,18 @@ impl RaftThread {
                     bytes += envelope.entry_bytes();
                     self.step(envelope);
                 }
-                RaftInput::Unreachable(id) => self.raft.unreachable(id),
-                RaftInput::Gone(id) => self.raft.gone(id),
+                RaftInput::Unreachable(id) => self.raft.report_unreachable(id),
+                RaftInput::PeerDown(id) => self.raft.report_dead(id),
                 RaftInput::SnapshotSent(id, success) => self.raft.snapshot_sent(id, success),
-                RaftInput::HandOver(to) => self.raft.hand_over(to),
+                RaftInput::TransferLeadership(to) => self.raft.transfer_leader(to),
                 RaftInput::Progress(reply) => {
                     // The caller may have given up.
                     let _ = reply.send(self.raft.progress());
                 }
-                RaftInput::Applied(_) => self.note_applied(),
+                RaftInput::Applied(_) => self.refresh_applied(),
                 RaftInput::Installed(index) => {
                     // Entries after it may have been applied by now.
-                    self.note_applied();
+                    self.refresh_applied();
                     self.remove_received(wal::Index(index.0))?;
                 }
                 RaftInput::Configuration { change, reply } => {
@@ -176,24 +176,27 @@ impl RaftThread {
                 RaftInput::Stop => return Ok(false),
             }
             taken += 1;
-            let more = taken + proposed < GATHERED_MAX && bytes < GATHERED_BYTES_MAX;
+            let more = taken + proposed < INPUT_BATCH_MAX && bytes < INPUT_BATCH_BYTES_MAX;
             next = match more {
                 true => self.inbox.try_recv().or_else(|| self.await_more(proposed)),
                 false => None,
             };
         }
-        self.rounds.begin(proposed);
+        self.group_commit.start_batch(proposed);
         Ok(true)
     }
 
     /// Group commit: waits for clients that are expected to send their next request. Only in a single-member cluster,
     /// since it would delay other members too.
     fn await_more(&mut self, proposed: usize) -> Option<RaftInput> {
-        if !self.state.leads_alone() {
+        if !self.state.is_sole_leader() {
             return None;
         }
-        while let Some(wait) = self.rounds.wait(proposed, clock::monotonic()) {
-            let missing = self.rounds.missing(proposed);
+        while let Some(wait) = self
+            .group_commit
+            .remaining_wait(proposed, clock::monotonic())
+        {
+            let missing = self.group_commit.missing(proposed);
             if let Ok(input) = self.inbox.recv(missing, wait) {
                 return Some(input);
             }
@@ -202,7 +205,7 @@ impl RaftThread {
     }
 
     /// Passes the applied index of `apply_thread` to consensus.
-    fn note_applied(&mut self) {
+    fn refresh_applied(&mut self) {
         let applied = self.state.applied();
         if applied > self.applied {
             self.applied = applied;
@@ -214,7 +217,7 @@ impl RaftThread {
     /// long the thread was paused.
     fn update_stamp(&mut self) {
         let clocks = clock::with_monotonic(|| self.transport.cluster_time());
-        let incarnation = self.chronicle.incarnation.get();
+        let incarnation = self.revision_log.incarnation.get();
         let Some(stamp) = self.stamper.update(clocks, incarnation) else {
             return;
         };
@@ -223,20 +226,20 @@ impl RaftThread {
             tracing::warn!(
                 "the clock was stepped; undo and restore refuse the times that it skipped or repeats"
             );
-            self.propose_nothing();
+            self.propose_no_op();
         }
         self.raft.set_stamp(stamp.field);
         if stamp.is_after_step {
-            self.propose_nothing();
+            self.propose_no_op();
         }
     }
 
     /// Proposes a no-op request, if this member is the leader.
-    fn propose_nothing(&mut self) {
+    fn propose_no_op(&mut self) {
         self.propose(Proposal {
             id: RequestId(0),
-            content: Content::Request(Entry::without_effect().into()),
-            as_leader_in: Some(self.raft.status().term),
+            content: ProposalContent::Request(EncodedRequest::no_op().into()),
+            required_leader_term: Some(self.raft.status().term),
             trace: None,
         });
     }
@@ -244,11 +247,11 @@ impl RaftThread {
     /// Submits a proposal, and returns its size.
     fn propose(&mut self, proposal: Proposal) -> usize {
         let size = match &proposal.content {
-            Content::Request(data) => data.len(),
-            Content::Configuration(_) => {
+            ProposalContent::Request(data) => data.len(),
+            ProposalContent::Configuration(_) => {
                 // Consensus rejects a change while the previous one is unapplied, and the client may already have
                 // received the response to that one.
-                self.note_applied();
+                self.refresh_applied();
                 0
             }
         };
@@ -266,15 +269,15 @@ impl RaftThread {
     }
 
     /// Executes effects and persists pending work until consensus has none left.
-    fn work(&mut self) -> Result<(), Fault> {
+    fn process_ready(&mut self) -> Result<(), StorageError> {
         loop {
             let is_waiting = |id| self.requests.is_waiting(id);
             let now = clock::monotonic() - self.started;
-            let work = self.raft.work(now, &is_waiting, &mut self.effects);
+            let work = self.raft.next_work(now, &is_waiting, &mut self.effects);
             // Keeps the allocation.
             let mut effects = std::mem::take(&mut self.effects);
             for effect in effects.drain(..) {
-                self.carry_out(effect);
+                self.execute(effect);
             }
             self.effects = effects;
             let Some(work) = work else {
@@ -285,52 +288,52 @@ impl RaftThread {
         }
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: Effect) {
         // If `apply_thread` has stopped, it has reported why, and this thread is stopped next.
         match effect {
             Effect::Send(envelopes) => self.transport.send(envelopes),
             Effect::SendSnapshot(envelope) => {
                 let _ = self.apply.send(ApplyInput::SendSnapshot(envelope));
             }
-            Effect::Apply(entries) => self.hand_on(entries),
+            Effect::Apply(entries) => self.send_to_apply(entries),
             Effect::Install(received) => {
                 let _ = self.apply.send(ApplyInput::Install(received));
             }
-            Effect::Readable(readers, index) => {
+            Effect::ReadIndexReady(readers, index) => {
                 for reader in readers {
                     // The caller may have given up.
                     let _ = reader.send(index);
                 }
             }
             Effect::LocalReads(from) => self.state.set_local_reads(from),
-            Effect::Proposed(trace) => trace.taken(clock::monotonic()),
-            Effect::Refuse(id, refusal) => self.refuse(id, refusal),
+            Effect::Proposed(trace) => trace.record_proposed(clock::monotonic()),
+            Effect::Reject(id, refusal) => self.reject(id, refusal),
             Effect::Status { now, before } => self.publish(&now, before),
         }
     }
 
-    fn refuse(&self, id: RequestId, refusal: Refusal) {
+    fn reject(&self, id: RequestId, refusal: ProposalFailure) {
         let (reason, has_failed) = match refusal {
-            Refusal::NotLeading => (NoAnswer::NoLeader, false),
-            Refusal::LeaderFailed => (NoAnswer::LeaderFailed, false),
-            Refusal::NoLeader => (NoAnswer::NoLeader, true),
-            Refusal::TooLarge => (NoAnswer::TooLarge, true),
-            Refusal::MembersChanging => (NoAnswer::MembersChanging, true),
-            Refusal::TooMany => (NoAnswer::TooManyRequests, true),
+            ProposalFailure::NotLeader => (SubmitError::NoLeader, false),
+            ProposalFailure::LeaderFailed => (SubmitError::LeaderFailed, false),
+            ProposalFailure::NoLeader => (SubmitError::NoLeader, true),
+            ProposalFailure::TooLarge => (SubmitError::TooLarge, true),
+            ProposalFailure::ConfChangePending => (SubmitError::MembersChanging, true),
+            ProposalFailure::TooManyUnapplied => (SubmitError::TooManyRequests, true),
         };
         if has_failed {
             self.metrics.server.proposals_failed.inc();
         }
-        self.requests.refuse(id, reason);
+        self.requests.reject(id, reason);
     }
 
-    fn hand_on(&mut self, entries: Vec<consensus::Entry>) {
+    fn send_to_apply(&mut self, entries: Vec<consensus::Entry>) {
         let Some(last) = entries.last() else {
             return;
         };
         self.state.revocations.record(&entries, self.applied);
         let committed = CommittedEntries {
-            logged: self.uncommitted.committed(last.index),
+            logged: self.uncommitted.take_committed(last.index),
             at: clock::monotonic(),
             entries,
         };
@@ -361,10 +364,10 @@ impl RaftThread {
         self.state.store(status);
     }
 
-    fn persist(&mut self, work: &Work) -> Result<(), Fault> {
+    fn persist(&mut self, work: &Work) -> Result<(), StorageError> {
         let mut started = clock::monotonic();
-        let told = Self::snapshot_metrics(&self.metrics);
-        let must_sync = self.journal.write(work, told)?;
+        let on_step = Self::snapshot_metrics(&self.metrics);
+        let must_sync = self.journal.write(work, on_step)?;
         if let Some(received) = &work.snapshot {
             let (index, term) = (received.mark.index.0, received.mark.term.0);
             tracing::info!(index, term, "received a snapshot");
@@ -381,15 +384,15 @@ impl RaftThread {
         self.journal.sync()?;
         let synced = clock::monotonic();
         if let (Some(first), Some(last)) = (work.entries.first(), work.entries.last()) {
-            let batch = Logged {
+            let batch = LoggedBatch {
                 last: last.index,
-                begun: started,
+                started,
                 synced,
             };
-            self.uncommitted.logged(first.index, batch);
+            self.uncommitted.push(first.index, batch);
         }
         let took = synced - written;
-        self.rounds.synced(took);
+        self.group_commit.record_sync(took);
         disk.wal_fsync_duration.observe(took.as_secs_f64());
         if took >= SLOW_SYNC {
             tracing::warn!(took = ?took, "expected-duration" = ?SLOW_SYNC, "slow fdatasync");
@@ -397,9 +400,9 @@ impl RaftThread {
         Ok(())
     }
 
-    fn tick(&mut self, due: Instant) -> Result<Instant, Fault> {
+    fn tick(&mut self, due: Instant) -> Result<Instant, StorageError> {
         self.update_stamp();
-        self.note_applied();
+        self.refresh_applied();
         let is_waiting = |id| self.requests.is_waiting(id);
         let now = clock::monotonic();
         self.raft.retain_readers(|reader| !reader.is_closed());
@@ -414,9 +417,9 @@ impl RaftThread {
         Ok(clock::monotonic().max(due) + self.heartbeat_interval)
     }
 
-    fn save_snapshot(&mut self, snapshot: &RaftSnapshot) -> Result<(), Fault> {
-        let told = Self::snapshot_metrics(&self.metrics);
-        let needed_from = self.journal.save_snapshot(snapshot, told)?;
+    fn save_snapshot(&mut self, snapshot: &RaftSnapshot) -> Result<(), StorageError> {
+        let on_step = Self::snapshot_metrics(&self.metrics);
+        let needed_from = self.journal.save_snapshot(snapshot, on_step)?;
         self.raft.compact_log(needed_from);
         self.purge_due
             .get_or_insert_with(|| clock::monotonic() + PURGE_AFTER);
@@ -450,14 +453,15 @@ impl RaftThread {
     }
 
     /// Removes databases that leaders have sent and consensus did not need.
-    fn remove_received(&self, applied: wal::Index) -> Result<(), Fault> {
+    fn remove_received(&self, applied: wal::Index) -> Result<(), StorageError> {
         let files = self.journal.files();
-        let removed = member::remove_received(&*files.disk, &files.snapshot_folder, applied)?;
+        let removed =
+            member::remove_stale_snapshot_dbs(&*files.disk, &files.snapshot_dir, applied)?;
         log_removed(&removed);
         Ok(())
     }
 
-    fn stop(mut self) -> Result<(), Fault> {
+    fn stop(mut self) -> Result<(), StorageError> {
         self.journal.write_commit()?;
         self.journal.sync()
     }

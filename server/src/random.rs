@@ -12,7 +12,7 @@ pub fn seed() -> u64 {
 ///
 /// # Errors
 /// If the system has no random numbers.
-pub fn secret(bytes: &mut [u8]) -> Result<(), getrandom::Error> {
+pub fn fill_secure(bytes: &mut [u8]) -> Result<(), getrandom::Error> {
     getrandom::fill(bytes)
 }
 

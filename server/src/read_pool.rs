@@ -10,7 +10,7 @@ use std::thread;
 use tokio::sync::oneshot;
 
 /// Identifies a client connection. Connections without an address count as one.
-type Client = Option<SocketAddr>;
+type ClientAddr = Option<SocketAddr>;
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Two pools, so that a page of a list never queues behind a scan of the whole store.
@@ -36,8 +36,8 @@ pub(crate) struct ReadPool(Arc<Mutex<Queue>>);
 
 struct Queue {
     /// The clients that have jobs, in round-robin order.
-    turns: VecDeque<Client>,
-    jobs: HashMap<Client, VecDeque<Job>>,
+    round_robin: VecDeque<ClientAddr>,
+    jobs: HashMap<ClientAddr, VecDeque<Job>>,
     /// How many more workers may start.
     spare_workers: usize,
 }
@@ -45,7 +45,7 @@ struct Queue {
 impl ReadPool {
     fn new(threads: usize) -> ReadPool {
         ReadPool(Arc::new(Mutex::new(Queue {
-            turns: VecDeque::new(),
+            round_robin: VecDeque::new(),
             jobs: HashMap::new(),
             spare_workers: threads,
         })))
@@ -54,7 +54,7 @@ impl ReadPool {
     /// Queues `work`. It is skipped if the receiver is dropped first; if it panics, the receiver gets an error.
     pub(crate) fn submit<T: Send + 'static>(
         &self,
-        client: Client,
+        client: ClientAddr,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, result) = oneshot::channel();
@@ -79,10 +79,10 @@ impl ReadPool {
 
 impl Queue {
     /// Returns whether the caller must start a worker.
-    fn push(&mut self, client: Client, job: Job) -> bool {
+    fn push(&mut self, client: ClientAddr, job: Job) -> bool {
         let jobs = self.jobs.entry(client).or_default();
         if jobs.is_empty() {
-            self.turns.push_back(client);
+            self.round_robin.push_back(client);
         }
         jobs.push_back(job);
         let needs_worker = self.spare_workers > 0;
@@ -94,7 +94,7 @@ impl Queue {
 /// The next job of a worker; with `None`, the worker must end.
 fn next_job(queue: &Mutex<Queue>) -> Option<Job> {
     let mut queue = lock(queue);
-    let Some(client) = queue.turns.pop_front() else {
+    let Some(client) = queue.round_robin.pop_front() else {
         queue.spare_workers += 1;
         return None;
     };
@@ -103,7 +103,7 @@ fn next_job(queue: &Mutex<Queue>) -> Option<Job> {
     if jobs.is_empty() {
         queue.jobs.remove(&client);
     } else {
-        queue.turns.push_back(client);
+        queue.round_robin.push_back(client);
     }
     job
 }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn clients_take_turns_and_canceled_or_failed_jobs_stop_nobody() {
+    async fn round_robin_survives_canceled_and_panicked_jobs() {
         let pool = ReadPool::new(1);
         let (release, released) = mpsc::channel::<()>();
         let blocker = pool.submit(None, move || released.recv().expect("panics"));

@@ -16,89 +16,97 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::bootstrap::{Listed, Registered, Registry};
-use crate::client::{self, Target, Timeouts};
+use crate::bootstrap::{DiscoveryService, KeyListing, ListedKey};
+use crate::client::{self, ClientTimeouts, DialTarget};
 use crate::config::Discovery;
 
 /// A discovery service. Its methods block, so they must not be called on a runtime's thread.
-pub(crate) struct EtcdRegistry<'r> {
+pub(crate) struct DiscoveryClient<'r> {
     discovery: Discovery,
     runtime: &'r Runtime,
 }
 
-impl EtcdRegistry<'_> {
+impl DiscoveryClient<'_> {
     /// The service with these settings. Each request uses a new connection: there are only a few.
-    pub(crate) fn new(discovery: Discovery, runtime: &Runtime) -> EtcdRegistry<'_> {
-        EtcdRegistry { discovery, runtime }
+    pub(crate) fn new(discovery: Discovery, runtime: &Runtime) -> DiscoveryClient<'_> {
+        DiscoveryClient { discovery, runtime }
     }
 
     /// Tries the endpoints in order until one responds.
-    fn ask<T>(&self, ask: impl AsyncFn(Connected) -> Result<T, Status>) -> Result<T, String> {
+    fn try_endpoints<T>(
+        &self,
+        ask: impl AsyncFn(DiscoveryConnection) -> Result<T, Status>,
+    ) -> Result<T, String> {
         let mut failures = Vec::new();
         for endpoint in &self.discovery.endpoints {
-            let asked = self.runtime.block_on(async {
-                let connected = self.connect(endpoint).await?;
-                ask(connected).await.map_err(|status| said(&status))
+            let result = self.runtime.block_on(async {
+                let connection = self.connect(endpoint).await?;
+                ask(connection)
+                    .await
+                    .map_err(|status| status_message(&status))
             });
-            match asked {
-                Ok(answer) => return Ok(answer),
+            match result {
+                Ok(response) => return Ok(response),
                 Err(error) => failures.push(format!("{endpoint}: {error}")),
             }
         }
         Err(failures.join("; "))
     }
 
-    async fn connect(&self, endpoint: &str) -> Result<Connected, String> {
+    async fn connect(&self, endpoint: &str) -> Result<DiscoveryConnection, String> {
         let discovery = &self.discovery;
-        let patience = Timeouts {
+        let timeout = ClientTimeouts {
             connect: discovery.dial_timeout,
             keepalive: discovery.keepalive_time,
-            keepalive_answer: discovery.keepalive_timeout,
+            keepalive_timeout: discovery.keepalive_timeout,
         };
-        let target = Target::new(endpoint, discovery.tls.as_ref())?;
-        let channel = target.connect(patience).await?;
-        let mut connected = Connected {
+        let target = DialTarget::new(endpoint, discovery.tls.as_ref())?;
+        let channel = target.connect(timeout).await?;
+        let mut connection = DiscoveryConnection {
             channel,
             token: None,
-            patience: discovery.request_timeout,
+            timeout: discovery.request_timeout,
         };
         if let Some(user) = &discovery.user {
-            let request = connected.request(AuthenticateRequest {
+            let request = connection.request(AuthenticateRequest {
                 name: user.name.clone(),
                 password: user.password.clone(),
             });
-            let mut service = AuthClient::new(connected.channel.clone());
-            let answer = service.authenticate(request).await;
-            let token = answer.map_err(|status| said(&status))?.into_inner().token;
-            connected.token = token.parse().ok();
+            let mut service = AuthClient::new(connection.channel.clone());
+            let response = service.authenticate(request).await;
+            let token = response
+                .map_err(|status| status_message(&status))?
+                .into_inner()
+                .token;
+            connection.token = token.parse().ok();
         }
-        Ok(connected)
+        Ok(connection)
     }
 
     fn range(&self, request: &RangeRequest) -> Result<RangeResponse, String> {
-        self.ask(async |connected| {
-            let request = connected.request(request.clone());
-            let answer = KvClient::new(connected.channel).range(request).await;
-            answer.map(tonic::Response::into_inner)
+        self.try_endpoints(async |connection| {
+            let request = connection.request(request.clone());
+            let response = KvClient::new(connection.channel).range(request).await;
+            response.map(tonic::Response::into_inner)
         })
     }
 }
 
 /// A connection with the token and timeout for its requests.
-struct Connected {
+struct DiscoveryConnection {
     channel: Channel,
     token: Option<AsciiMetadataValue>,
-    patience: Duration,
+    timeout: Duration,
 }
 
-impl Connected {
+impl DiscoveryConnection {
     fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = self.endless(message);
-        request.set_timeout(self.patience);
+        let mut request = self.request_without_timeout(message);
+        request.set_timeout(self.timeout);
         request
     }
 
-    fn endless<T>(&self, message: T) -> Request<T> {
+    fn request_without_timeout<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
@@ -107,70 +115,70 @@ impl Connected {
     }
 }
 
-fn said(status: &Status) -> String {
+fn status_message(status: &Status) -> String {
     match std::error::Error::source(status) {
-        Some(cause) => client::with_causes(cause),
+        Some(cause) => client::error_chain(cause),
         None => status.message().to_owned(),
     }
 }
 
-impl Registry for EtcdRegistry<'_> {
+impl DiscoveryService for DiscoveryClient<'_> {
     fn get(&self, key: &str) -> Result<Option<String>, String> {
-        let answer = self.range(&RangeRequest {
+        let response = self.range(&RangeRequest {
             key: Bytes::copy_from_slice(key.as_bytes()),
             ..RangeRequest::default()
         })?;
-        Ok(answer.kvs.first().map(|found| text(&found.value)))
+        Ok(response.kvs.first().map(|found| text(&found.value)))
     }
 
     fn put(&self, key: &str, value: &str) -> Result<(), String> {
-        self.ask(async |connected| {
-            let request = connected.request(PutRequest {
+        self.try_endpoints(async |connection| {
+            let request = connection.request(PutRequest {
                 key: Bytes::copy_from_slice(key.as_bytes()),
                 value: Bytes::copy_from_slice(value.as_bytes()),
                 ..PutRequest::default()
             });
-            KvClient::new(connected.channel)
+            KvClient::new(connection.channel)
                 .put(request)
                 .await
                 .map(drop)
         })
     }
 
-    fn list(&self, prefix: &str) -> Result<Listed, String> {
-        let answer = self.range(&RangeRequest {
+    fn list(&self, prefix: &str) -> Result<KeyListing, String> {
+        let response = self.range(&RangeRequest {
             key: Bytes::copy_from_slice(prefix.as_bytes()),
-            range_end: end_of(prefix),
+            range_end: prefix_end(prefix),
             ..RangeRequest::default()
         })?;
-        let entries = answer.kvs.iter().map(|found| Registered {
-            created: found.create_revision,
+        let entries = response.kvs.iter().map(|found| ListedKey {
+            create_revision: found.create_revision,
             key: text(&found.key),
             value: text(&found.value),
         });
-        Ok(Listed {
-            revision: answer.header.map_or(0, |header| header.revision),
+        Ok(KeyListing {
+            revision: response.header.map_or(0, |header| header.revision),
             entries: entries.collect(),
         })
     }
 
     fn wait(&self, prefix: &str, revision: i64) -> Result<(), String> {
-        self.ask(async |connected| {
+        self.try_endpoints(async |connection| {
             let create = WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
                     key: Bytes::copy_from_slice(prefix.as_bytes()),
-                    range_end: end_of(prefix),
+                    range_end: prefix_end(prefix),
                     start_revision: revision + 1,
                     ..WatchCreateRequest::default()
                 })),
             };
             // The watch runs only while the request stream is open.
             let requests = tokio_stream::once(create).chain(tokio_stream::pending());
-            let request = connected.endless(requests);
-            let answer = WatchClient::new(connected.channel).watch(request).await;
-            let mut answers = answer?.into_inner();
-            while let Some(answer) = answers.message().await? {
-                if !answer.events.is_empty() || answer.canceled {
+            let request = connection.request_without_timeout(requests);
+            let response = WatchClient::new(connection.channel).watch(request).await;
+            let mut responses = response?.into_inner();
+            while let Some(response) = responses.message().await? {
+                if !response.events.is_empty() || response.canceled {
                     return Ok(());
                 }
             }
@@ -184,7 +192,7 @@ impl Registry for EtcdRegistry<'_> {
 }
 
 /// The first key after all keys with `prefix`.
-fn end_of(prefix: &str) -> Bytes {
+fn prefix_end(prefix: &str) -> Bytes {
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().expect("a prefix is not empty") += 1;
     end.into()

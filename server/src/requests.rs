@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use consensus::{ConfigurationChange, Index, Term};
 use foldhash::fast::RandomState;
-use member::Content;
+use member::ProposalContent;
 use prost::Message;
 use proto::etcdserverpb::{Request as OldRequest, RequestHeader};
-use state_machine::{Applied, Identity, RequestId};
+use state_machine::{AppliedEntry, Identity, RequestId};
 use tokio::sync::oneshot;
 
 use crate::clock;
-use crate::entry::Entry;
-use crate::gathering::{self, Gathering};
+use crate::entry::EncodedRequest;
+use crate::gathering::{self, BatchGuard};
 use crate::inbox::Inbox;
 use crate::inputs::{Proposal, RaftInput};
 use crate::metrics::{Metrics, RequestKind};
-use crate::raft_queue::{NotTaken, RaftSender};
-use crate::trace::{self, Asked, Passed, Trace};
+use crate::raft_queue::{EnqueueError, RaftSender};
+use crate::trace::{self, EntryTimings, Trace, TracedRequest};
 
 /// Length of the queue of proposals for `raft_thread`, which takes all of them at once. A full queue therefore
 /// means that the disk is thousands of requests behind; more would only wait longer.
@@ -29,7 +29,7 @@ pub const QUEUE_LENGTH_MAX: usize = 8192;
 
 /// Why a request has no result from the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoAnswer {
+pub enum SubmitError {
     /// Its encoded form exceeds the limit.
     TooLarge,
     /// Too many requests are already waiting.
@@ -43,7 +43,7 @@ pub enum NoAnswer {
     /// Its leader failed, and the new leader's log lacks it; it may still be applied.
     LeaderFailed,
     /// Another member did not take over leadership in time.
-    TransferTooLong,
+    TransferTimedOut,
     /// The member is stopping.
     Stopped,
     /// The committed entries were not applied in time.
@@ -51,36 +51,36 @@ pub enum NoAnswer {
 }
 
 /// The outcome of a request, and the times of the stages that it passed.
-pub(crate) type Outcome = Result<(Applied, Option<Passed>), NoAnswer>;
+pub(crate) type RequestOutcome = Result<(AppliedEntry, Option<EntryTimings>), SubmitError>;
 
 /// Collects the outcomes for a task that waits for many requests.
-pub(crate) type Outcomes = Inbox<(RequestId, Outcome)>;
+pub(crate) type OutcomeInbox = Inbox<(RequestId, RequestOutcome)>;
 
 /// The recipient of a request's outcome.
-enum Caller {
-    Task(oneshot::Sender<Outcome>),
-    Outcomes(Arc<Outcomes>),
+enum Waiter {
+    Task(oneshot::Sender<RequestOutcome>),
+    Inbox(Arc<OutcomeInbox>),
 }
 
 /// The waiters of all pending requests.
 #[derive(Default)]
-struct Callers {
-    waiting: HashMap<RequestId, Caller, RandomState>,
+struct Waiters {
+    waiting: HashMap<RequestId, Waiter, RandomState>,
     /// No more outcomes will be delivered.
     has_stopped: bool,
 }
 
 /// Submits requests to the log and returns their results. One for the whole member, shared by all handlers.
-pub struct Requests {
+pub struct RequestTracker {
     next_id: AtomicU64,
-    callers: Mutex<Callers>,
+    waiters: Mutex<Waiters>,
     raft: RaftSender,
     timeout: Duration,
     size_max: usize,
     metrics: Arc<Metrics>,
 }
 
-impl Requests {
+impl RequestTracker {
     /// `first_id` comes from [`first_request_id`]; `size_max` limits the encoded size of a request.
     pub fn new(
         raft: RaftSender,
@@ -88,10 +88,10 @@ impl Requests {
         timeout: Duration,
         size_max: usize,
         metrics: Arc<Metrics>,
-    ) -> Requests {
-        Requests {
+    ) -> RequestTracker {
+        RequestTracker {
             next_id: AtomicU64::new(first_id),
-            callers: Mutex::default(),
+            waiters: Mutex::default(),
             raft,
             timeout,
             size_max,
@@ -103,93 +103,93 @@ impl Requests {
     pub async fn submit(
         &self,
         caller: Option<&Identity>,
-        request: Entry,
-    ) -> Result<Applied, NoAnswer> {
-        self.begin(caller, request)?.answer().await
+        request: EncodedRequest,
+    ) -> Result<AppliedEntry, SubmitError> {
+        self.enqueue(caller, request)?.wait().await
     }
 
     /// Submits a request to the log, after those that were submitted before.
-    pub fn begin(
+    pub fn enqueue(
         &self,
         caller: Option<&Identity>,
-        request: Entry,
-    ) -> Result<Pending<'_>, NoAnswer> {
+        request: EncodedRequest,
+    ) -> Result<PendingRequest<'_>, SubmitError> {
         self.propose(caller, request, None)
     }
 
     /// Like [`RequestTracker::enqueue`], for requests that only the leader of `term` may make. Unless this member is
     /// that leader when the request reaches the log, it is rejected, and never forwarded to another leader.
-    pub(crate) fn begin_as_leader(
+    pub(crate) fn enqueue_as_leader(
         &self,
         term: Term,
         caller: Option<&Identity>,
-        request: Entry,
-    ) -> Result<Pending<'_>, NoAnswer> {
+        request: EncodedRequest,
+    ) -> Result<PendingRequest<'_>, SubmitError> {
         self.propose(caller, request, Some(term))
     }
 
     fn propose(
         &self,
         caller: Option<&Identity>,
-        request: Entry,
+        request: EncodedRequest,
         as_leader_in: Option<Term>,
-    ) -> Result<Pending<'_>, NoAnswer> {
-        let (id, data) = self.entry(caller, request)?;
-        self.send(id, Content::Request(data), as_leader_in)
+    ) -> Result<PendingRequest<'_>, SubmitError> {
+        let (id, data) = self.encode_entry(caller, request)?;
+        self.send(id, ProposalContent::Request(data), as_leader_in)
     }
 
     /// Gives a request its id and header.
-    fn entry(
+    fn encode_entry(
         &self,
         caller: Option<&Identity>,
-        request: Entry,
-    ) -> Result<(RequestId, Bytes), NoAnswer> {
+        request: EncodedRequest,
+    ) -> Result<(RequestId, Bytes), SubmitError> {
         let id = self.new_id();
         let header = RequestHeader {
             id: id.0,
             username: caller.map_or_else(String::new, |caller| caller.user.clone()),
             auth_revision: caller.map_or(0, |caller| caller.auth_revision),
         };
-        let data = Bytes::from(request.with(&header));
+        let data = Bytes::from(request.with_header(&header));
         match data.len() <= self.size_max {
             true => Ok((id, data)),
-            false => Err(NoAnswer::TooLarge),
+            false => Err(SubmitError::TooLarge),
         }
     }
 
-    /// Prepares a request for [`Requests::submit_all`].
-    pub(crate) fn draft(
+    /// Prepares a request for [`RequestTracker::submit_all`].
+    pub(crate) fn prepare(
         &self,
         caller: Option<&Identity>,
-        request: Entry,
+        request: EncodedRequest,
         trace: Arc<Trace>,
-    ) -> Result<Proposal, NoAnswer> {
-        let (id, data) = self.entry(caller, request)?;
-        trace.asks(|| Asked::Entry(data.clone()));
+    ) -> Result<Proposal, SubmitError> {
+        let (id, data) = self.encode_entry(caller, request)?;
+        trace.record_request(|| TracedRequest::Entry(data.clone()));
         Ok(Proposal {
             id,
-            content: Content::Request(data),
-            as_leader_in: None,
+            content: ProposalContent::Request(data),
+            required_leader_term: None,
             trace: Some(trace),
         })
     }
 
     /// Submits requests as one batch, so that `raft_thread` writes them with one sync. A caller that stops waiting for
     /// an outcome must call [`RequestTracker::forget`].
-    pub(crate) fn submit_all(&self, proposals: Vec<Proposal>, outcomes: &Arc<Outcomes>) {
-        let is_taken = {
-            let mut callers = self.lock();
-            let caller = |it: &Proposal| (it.id, Caller::Outcomes(outcomes.clone()));
-            if !callers.has_stopped {
-                callers.waiting.extend(proposals.iter().map(caller));
+    pub(crate) fn submit_all(&self, proposals: Vec<Proposal>, outcomes: &Arc<OutcomeInbox>) {
+        let is_accepted = {
+            let mut waiters = self.lock();
+            let caller = |it: &Proposal| (it.id, Waiter::Inbox(outcomes.clone()));
+            if !waiters.has_stopped {
+                waiters.waiting.extend(proposals.iter().map(caller));
             }
-            !callers.has_stopped
+            !waiters.has_stopped
         };
-        if is_taken {
-            self.give_all(proposals);
+        if is_accepted {
+            self.send_proposals(proposals);
         } else {
             for proposal in proposals {
-                outcomes.send((proposal.id, Err(NoAnswer::Stopped)));
+                outcomes.send((proposal.id, Err(SubmitError::Stopped)));
             }
         }
     }
@@ -200,26 +200,29 @@ impl Requests {
     }
 
     /// Sends proposals to `raft_thread`, or rejects them if that fails.
-    fn give_all(&self, mut proposals: Vec<Proposal>) {
+    fn send_proposals(&self, mut proposals: Vec<Proposal>) {
         let ids: Vec<RequestId> = proposals.iter().map(|proposal| proposal.id).collect();
         let input = match ids.len() {
             0 => return,
             1 => RaftInput::Propose(proposals.remove(0)),
             _ => RaftInput::ProposeAll(proposals),
         };
-        if let Err(reason) = self.give(input) {
+        if let Err(reason) = self.send_input(input) {
             for id in ids {
-                self.refuse(id, reason);
+                self.reject(id, reason);
             }
         }
     }
 
-    /// Like [`Requests::submit`], in the form of etcd's v2 API.
-    pub(crate) async fn submit_old(&self, mut request: OldRequest) -> Result<Applied, NoAnswer> {
+    /// Like [`RequestTracker::submit`], in the form of etcd's v2 API.
+    pub(crate) async fn submit_v2(
+        &self,
+        mut request: OldRequest,
+    ) -> Result<AppliedEntry, SubmitError> {
         let id = self.new_id();
         request.id = Some(id.0);
-        let data = Content::Request(request.encode_to_vec().into());
-        self.send(id, data, None)?.answer().await
+        let data = ProposalContent::Request(request.encode_to_vec().into());
+        self.send(id, data, None)?.wait().await
     }
 
     /// Submits a membership change to the log and waits until it is applied here, without a timeout: only the
@@ -227,52 +230,52 @@ impl Requests {
     pub(crate) async fn submit_change(
         &self,
         mut change: ConfigurationChange,
-    ) -> Result<Applied, NoAnswer> {
+    ) -> Result<AppliedEntry, SubmitError> {
         let id = self.new_id();
         change.id = id.0;
-        let pending = self.send(id, Content::Configuration(change), None)?;
-        pending.whenever().await
+        let pending = self.send(id, ProposalContent::Configuration(change), None)?;
+        pending.wait_without_timeout().await
     }
 
     fn send(
         &self,
         id: RequestId,
-        content: Content,
+        content: ProposalContent,
         as_leader_in: Option<Term>,
-    ) -> Result<Pending<'_>, NoAnswer> {
+    ) -> Result<PendingRequest<'_>, SubmitError> {
         let kind = match &content {
-            Content::Request(data) => self.metrics.requests.kind_of(data),
-            Content::Configuration(_) => None,
+            ProposalContent::Request(data) => self.metrics.requests.kind_of(data),
+            ProposalContent::Configuration(_) => None,
         };
         let trace = trace::current();
-        if let (Some(trace), Content::Request(data)) = (&trace, &content) {
-            trace.asks(|| Asked::Entry(data.clone()));
+        if let (Some(trace), ProposalContent::Request(data)) = (&trace, &content) {
+            trace.record_request(|| TracedRequest::Entry(data.clone()));
         }
         let (sender, receiver) = oneshot::channel();
-        let place = self.enter(id, kind, sender)?;
+        let guard = self.register(id, kind, sender)?;
         let proposal = Proposal {
             id,
             content,
-            as_leader_in,
+            required_leader_term: as_leader_in,
             trace,
         };
-        if let Some(proposal) = gathering::keep(proposal) {
-            self.give(RaftInput::Propose(proposal))?;
+        if let Some(proposal) = gathering::try_defer(proposal) {
+            self.send_input(RaftInput::Propose(proposal))?;
         }
-        Ok(Pending { place, receiver })
+        Ok(PendingRequest { guard, receiver })
     }
 
     /// Calls `work`. The proposals that it submits on this thread form one batch, which `raft_thread` writes with one
     /// sync. Its reads share one ReadIndex request.
-    pub(crate) fn together(&self, work: &mut dyn FnMut()) {
-        let gathering = Gathering::begin();
+    pub(crate) fn batch(&self, work: &mut dyn FnMut()) {
+        let guard = BatchGuard::start();
         work();
-        let (proposals, reader) = gathering.end();
+        let (proposals, reader) = guard.finish();
         if let Some(reader) = reader {
             // If this is rejected, each read retries individually and gets the error.
-            let _ = self.give(RaftInput::Read(reader));
+            let _ = self.send_input(RaftInput::Read(reader));
         }
-        self.give_all(proposals);
+        self.send_proposals(proposals);
     }
 
     fn new_id(&self) -> RequestId {
@@ -291,11 +294,11 @@ impl Requests {
 
     /// Whether `raft_thread` and `apply_thread` both respond. Writes nothing.
     pub async fn ping(&self) -> bool {
-        let (reply, answered) = oneshot::channel();
+        let (reply, pong) = oneshot::channel();
         self.raft.try_send(RaftInput::Ping(reply)).is_ok()
-            && tokio::time::timeout(self.timeout, answered)
+            && tokio::time::timeout(self.timeout, pong)
                 .await
-                .is_ok_and(|answer| answer.is_ok())
+                .is_ok_and(|result| result.is_ok())
     }
 
     /// Number of requests that wait for a response.
@@ -309,32 +312,32 @@ impl Requests {
     }
 
     /// Waits for the index that a linearizable read must see applied. Without a leader, none arrives.
-    pub(crate) async fn read_index(&self) -> Result<Index, NoAnswer> {
+    pub(crate) async fn read_index(&self) -> Result<Index, SubmitError> {
         if let Some(shared) = gathering::join_reads()
             && let Ok(index) = shared.await
         {
             return Ok(index);
         }
         let (reader, index) = oneshot::channel();
-        self.give(RaftInput::Read(reader))?;
-        index.await.map_err(|_| NoAnswer::Stopped)
+        self.send_input(RaftInput::Read(reader))?;
+        index.await.map_err(|_| SubmitError::Stopped)
     }
 
     /// Sends an input to `raft_thread`.
-    pub(crate) fn give(&self, input: RaftInput) -> Result<(), NoAnswer> {
+    pub(crate) fn send_input(&self, input: RaftInput) -> Result<(), SubmitError> {
         self.raft.try_send(input).map_err(|error| match error {
-            NotTaken::Full => NoAnswer::TooManyRequests,
-            NotTaken::Stopped => NoAnswer::Stopped,
+            EnqueueError::Full => SubmitError::TooManyRequests,
+            EnqueueError::Stopped => SubmitError::Stopped,
         })
     }
 
     /// Delivers results to their waiters.
-    pub(crate) fn answer(&self, results: Vec<(Applied, Option<Passed>)>) {
+    pub(crate) fn complete(&self, results: Vec<(AppliedEntry, Option<EntryTimings>)>) {
         let mut found = Vec::with_capacity(results.len());
         {
-            let mut callers = self.lock();
+            let mut waiters = self.lock();
             for result in results {
-                if let Some(caller) = callers.waiting.remove(&result.0.id) {
+                if let Some(caller) = waiters.waiting.remove(&result.0.id) {
                     found.push((caller, result));
                 }
             }
@@ -343,16 +346,16 @@ impl Requests {
         let mut woken = Vec::new();
         for (caller, result) in found {
             let id = result.0.id;
-            if let Some(outcomes) = caller.tell(id, Ok(result)) {
+            if let Some(outcomes) = caller.notify(id, Ok(result)) {
                 woken.push(outcomes);
             }
         }
         woken.iter().for_each(|outcomes| outcomes.wake());
     }
 
-    pub(crate) fn refuse(&self, id: RequestId, reason: NoAnswer) {
+    pub(crate) fn reject(&self, id: RequestId, reason: SubmitError) {
         let waiting = self.lock().waiting.remove(&id);
-        if let Some(outcomes) = waiting.and_then(|caller| caller.tell(id, Err(reason))) {
+        if let Some(outcomes) = waiting.and_then(|caller| caller.notify(id, Err(reason))) {
             outcomes.wake();
         }
     }
@@ -360,105 +363,105 @@ impl Requests {
     /// Fails all waiting requests, and all that come later.
     pub(crate) fn stop(&self) {
         let waiting = {
-            let mut callers = self.lock();
-            callers.has_stopped = true;
-            std::mem::take(&mut callers.waiting)
+            let mut waiters = self.lock();
+            waiters.has_stopped = true;
+            std::mem::take(&mut waiters.waiting)
         };
         for (id, caller) in waiting {
-            if let Some(outcomes) = caller.tell(id, Err(NoAnswer::Stopped)) {
+            if let Some(outcomes) = caller.notify(id, Err(SubmitError::Stopped)) {
                 outcomes.wake();
             }
         }
     }
 
-    fn enter(
+    fn register(
         &self,
         id: RequestId,
         kind: Option<RequestKind>,
-        sender: oneshot::Sender<Outcome>,
-    ) -> Result<Place<'_>, NoAnswer> {
-        let mut callers = self.lock();
-        if callers.has_stopped {
-            return Err(NoAnswer::Stopped);
+        sender: oneshot::Sender<RequestOutcome>,
+    ) -> Result<WaiterGuard<'_>, SubmitError> {
+        let mut waiters = self.lock();
+        if waiters.has_stopped {
+            return Err(SubmitError::Stopped);
         }
-        callers.waiting.insert(id, Caller::Task(sender));
-        Ok(Place {
+        waiters.waiting.insert(id, Waiter::Task(sender));
+        Ok(WaiterGuard {
             requests: self,
             id,
             kind,
             submitted: clock::monotonic(),
-            is_answered: false,
+            is_completed: false,
         })
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Callers> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Waiters> {
         // The map is consistent between any two calls, so a panic elsewhere does not corrupt it.
-        self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Caller {
+impl Waiter {
     /// Delivers the outcome. If an inbox is returned, the caller must wake it after delivering the rest of the batch.
-    fn tell(self, id: RequestId, outcome: Outcome) -> Option<Arc<Outcomes>> {
+    fn notify(self, id: RequestId, outcome: RequestOutcome) -> Option<Arc<OutcomeInbox>> {
         match self {
-            Caller::Task(sender) => {
+            Waiter::Task(sender) => {
                 // The caller may have given up.
                 let _ = sender.send(outcome);
                 None
             }
-            Caller::Outcomes(outcomes) => outcomes.add((id, outcome)).then_some(outcomes),
+            Waiter::Inbox(outcomes) => outcomes.add((id, outcome)).then_some(outcomes),
         }
     }
 }
 
 /// A submitted request that has not been applied yet.
-pub struct Pending<'r> {
-    place: Place<'r>,
-    receiver: oneshot::Receiver<Outcome>,
+pub struct PendingRequest<'r> {
+    guard: WaiterGuard<'r>,
+    receiver: oneshot::Receiver<RequestOutcome>,
 }
 
-impl Pending<'_> {
+impl PendingRequest<'_> {
     /// Waits until it is applied here, or times out.
-    pub async fn answer(self) -> Result<Applied, NoAnswer> {
-        let timeout = self.place.requests.timeout;
-        match tokio::time::timeout(timeout, self.whenever()).await {
-            Ok(answer) => answer,
-            Err(_) => Err(NoAnswer::TimedOut),
+    pub async fn wait(self) -> Result<AppliedEntry, SubmitError> {
+        let timeout = self.guard.requests.timeout;
+        match tokio::time::timeout(timeout, self.wait_without_timeout()).await {
+            Ok(result) => result,
+            Err(_) => Err(SubmitError::TimedOut),
         }
     }
 
     /// Waits until it is applied here, without a timeout.
-    async fn whenever(mut self) -> Result<Applied, NoAnswer> {
-        let (applied, passed) = (&mut self.receiver)
+    async fn wait_without_timeout(mut self) -> Result<AppliedEntry, SubmitError> {
+        let (applied, timings) = (&mut self.receiver)
             .await
-            .unwrap_or(Err(NoAnswer::Stopped))?;
-        self.place.is_answered = true;
-        if let Some(passed) = passed {
-            trace::note(|trace| trace.passed(self.place.submitted, &passed));
+            .unwrap_or(Err(SubmitError::Stopped))?;
+        self.guard.is_completed = true;
+        if let Some(timings) = timings {
+            trace::with_current(|trace| trace.record_timings(self.guard.submitted, &timings));
         }
         Ok(applied)
     }
 }
 
 /// An entry in the table of waiting requests, removed however the wait ends.
-struct Place<'r> {
-    requests: &'r Requests,
+struct WaiterGuard<'r> {
+    requests: &'r RequestTracker,
     id: RequestId,
     kind: Option<RequestKind>,
     submitted: Instant,
-    is_answered: bool,
+    is_completed: bool,
 }
 
-impl Drop for Place<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         // A response has already removed the entry.
-        if !self.is_answered {
+        if !self.is_completed {
             self.requests.lock().waiting.remove(&self.id);
         }
         if let Some(kind) = self.kind {
             let took = clock::monotonic() - self.submitted;
             let metrics = &self.requests.metrics.requests;
-            metrics.observe(kind, self.is_answered, took);
+            metrics.observe(kind, self.is_completed, took);
         }
     }
 }
@@ -475,21 +478,21 @@ mod tests {
     use futures_util::FutureExt as _;
     use futures_util::future::BoxFuture;
     use mvcc::Revision;
-    use state_machine::Answer;
+    use state_machine::CommandResult;
 
     use proto::etcdserverpb::InternalRaftRequest;
 
     use super::*;
     use crate::raft_queue::{RaftReceiver, raft_queue};
 
-    fn empty() -> Entry {
+    fn empty() -> EncodedRequest {
         InternalRaftRequest::default().into()
     }
 
-    fn requests(length: usize, timeout: Duration) -> (Requests, RaftReceiver) {
+    fn requests(length: usize, timeout: Duration) -> (RequestTracker, RaftReceiver) {
         let (sender, receiver) = raft_queue(length);
         (
-            Requests::new(
+            RequestTracker::new(
                 sender,
                 first_request_id(0xABCDE, 12),
                 timeout,
@@ -501,28 +504,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_request_gets_its_own_answer() {
+    async fn request_receives_its_own_result() {
         let (requests, mut raft) = requests(8, Duration::from_secs(60));
-        let answer = async {
+        let respond = async {
             let RaftInput::Propose(proposal) = raft.try_recv().expect("proposed") else {
                 panic!("another input");
             };
-            let applied = Applied {
+            let applied = AppliedEntry {
                 id: proposal.id,
                 operation: None,
-                result: Ok(Answer::Done),
+                result: Ok(CommandResult::Done),
                 revision: Revision(7),
             };
-            requests.answer(vec![(applied, None)]);
+            requests.complete(vec![(applied, None)]);
         };
-        let (applied, ()) = tokio::join!(requests.submit(None, empty()), answer);
+        let (applied, ()) = tokio::join!(requests.submit(None, empty()), respond);
         assert_eq!(applied.expect("answered").revision, Revision(7));
         assert_eq!(requests.pending(), 0);
     }
 
-    fn reads_together(requests: &Requests) -> [BoxFuture<'_, Result<Index, NoAnswer>>; 3] {
+    fn batched_reads(requests: &RequestTracker) -> [BoxFuture<'_, Result<Index, SubmitError>>; 3] {
         let mut reads = [(); 3].map(|()| requests.read_index().boxed());
-        requests.together(&mut || {
+        requests.batch(&mut || {
             for read in &mut reads {
                 assert_eq!(read.now_or_never(), None);
             }
@@ -531,10 +534,10 @@ mod tests {
     }
 
     #[test]
-    fn reads_share_an_index_only_with_those_that_came_with_them() {
+    fn read_index_is_shared_only_within_a_batch() {
         let (requests, mut raft) = requests(8, Duration::from_secs(60));
-        let [given_up, second, third] = reads_together(&requests);
-        let mut later = reads_together(&requests);
+        let [given_up, second, third] = batched_reads(&requests);
+        let mut later = batched_reads(&requests);
         let [
             Some(RaftInput::Read(first)),
             Some(RaftInput::Read(next)),
@@ -553,55 +556,58 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_came_together_learn_why_they_are_refused() {
+    fn batched_reads_report_rejection_reason() {
         let (requests, raft) = requests(1, Duration::from_secs(60));
-        let waiting = reads_together(&requests);
-        for read in reads_together(&requests) {
-            assert_eq!(read.now_or_never(), Some(Err(NoAnswer::TooManyRequests)));
+        let waiting = batched_reads(&requests);
+        for read in batched_reads(&requests) {
+            assert_eq!(read.now_or_never(), Some(Err(SubmitError::TooManyRequests)));
         }
         drop(raft);
         for read in waiting {
-            assert_eq!(read.now_or_never(), Some(Err(NoAnswer::Stopped)));
+            assert_eq!(read.now_or_never(), Some(Err(SubmitError::Stopped)));
         }
     }
 
     /// [KV-46], [KV-47]
     #[tokio::test]
-    async fn whoever_gives_up_leaves_no_place_behind() {
+    async fn timed_out_request_removes_its_waiter() {
         let (requests, _raft) = requests(1, Duration::from_millis(1));
         let first = requests.submit(None, empty()).await;
-        assert_eq!(first.err(), Some(NoAnswer::TimedOut));
+        assert_eq!(first.err(), Some(SubmitError::TimedOut));
         let second = requests.submit(None, empty()).await;
-        assert_eq!(second.err(), Some(NoAnswer::TooManyRequests));
+        assert_eq!(second.err(), Some(SubmitError::TooManyRequests));
         assert_eq!(requests.pending(), 0);
         assert!(requests.lock().waiting.is_empty());
     }
 
     /// [ERR-5]
     #[tokio::test]
-    async fn whoever_waits_when_the_member_stops_is_told() {
+    async fn stop_fails_pending_requests() {
         let (requests, _raft) = requests(1, Duration::from_secs(60));
-        let (answer, ()) = tokio::join!(requests.submit(None, empty()), async { requests.stop() });
-        assert_eq!(answer.err(), Some(NoAnswer::Stopped));
+        let (result, ()) = tokio::join!(requests.submit(None, empty()), async { requests.stop() });
+        assert_eq!(result.err(), Some(SubmitError::Stopped));
     }
 
     /// `raft_thread` may still accept proposals that will never be applied.
     #[tokio::test]
-    async fn whoever_comes_after_the_stop_is_told() {
+    async fn requests_after_stop_are_rejected() {
         let (requests, mut raft) = requests(8, Duration::from_secs(60));
         requests.stop();
-        let late = requests.begin(None, empty()).map(drop);
-        assert_eq!(late.err(), Some(NoAnswer::Stopped));
+        let late = requests.enqueue(None, empty()).map(drop);
+        assert_eq!(late.err(), Some(SubmitError::Stopped));
 
-        let outcomes = Arc::new(Outcomes::default());
+        let outcomes = Arc::new(OutcomeInbox::default());
         let trace = Arc::new(Trace::new(clock::monotonic()));
-        let drafted = requests.draft(None, empty(), trace).expect("small");
-        let id = drafted.id;
-        requests.submit_all(vec![drafted], &outcomes);
-        let mut told = Vec::new();
-        outcomes.take(&mut told, std::task::Waker::noop());
-        let told: Vec<_> = told.into_iter().map(|(id, it)| (id, it.err())).collect();
-        assert_eq!(told, [(id, Some(NoAnswer::Stopped))]);
+        let proposal = requests.prepare(None, empty(), trace).expect("small");
+        let id = proposal.id;
+        requests.submit_all(vec![proposal], &outcomes);
+        let mut received = Vec::new();
+        outcomes.take(&mut received, std::task::Waker::noop());
+        let received: Vec<_> = received
+            .into_iter()
+            .map(|(id, it)| (id, it.err()))
+            .collect();
+        assert_eq!(received, [(id, Some(SubmitError::Stopped))]);
         assert!(raft.try_recv().is_none());
     }
 
@@ -618,7 +624,7 @@ mod tests {
         };
         assert_eq!(
             requests.submit(None, large.into()).await.err(),
-            Some(NoAnswer::TooLarge)
+            Some(SubmitError::TooLarge)
         );
         assert!(raft.try_recv().is_none());
     }

@@ -21,19 +21,19 @@ const COUNTED_FROM_BYTES: u64 = 16 << 10;
 /// The largest response that never waits.
 pub(crate) const UNCOUNTED_BYTES_MAX: u64 = COUNTED_FROM_BYTES - 1;
 /// By default, responses may use the process's available memory divided by this.
-const PARTS: u64 = 4;
+const MEMORY_DIVISOR: u64 = 4;
 /// A response whose size the server chooses uses at most the free memory divided by this.
-const SPARE_PARTS: u64 = 4;
+const SPARE_DIVISOR: u64 = 4;
 const UNIT_BYTES: u64 = 1 << 10;
 /// The largest message that clients in Go accept, and that etcd sends.
-const ANSWER_BYTES_MAX: u64 = i32::MAX as u64;
+const RESPONSE_BYTES_MAX: u64 = i32::MAX as u64;
 
 /// While other responses wait for memory, a client has this long to read its response, plus a second for every
 /// [`BYTES_PER_SECOND_MIN`] bytes.
-const PATIENCE: Duration = Duration::from_secs(10);
+const READ_GRACE_PERIOD: Duration = Duration::from_secs(10);
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// How often a waiting response causes a check for late clients.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the rate of a connection with a late response is measured.
 const RATE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a response waits for memory: long enough for a stalled client with 12 MiB to be disconnected.
@@ -46,7 +46,7 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct ResponseMemory {
     free: Arc<Semaphore>,
     units: u32,
-    sendings: Arc<Sendings>,
+    in_flight: Arc<InFlightResponses>,
     waiters: Mutex<Waiters>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct ResponseMemory {
 struct Waiters {
     count: usize,
     /// When the first one arrived, or when one last got its memory. `None` while there are none.
-    moved: Option<time::Instant>,
+    last_progress: Option<time::Instant>,
 }
 
 /// Counts as one of the [`Waiters`] until it is dropped.
@@ -66,74 +66,76 @@ impl Drop for Waiter<'_> {
         let mut waiters = self.0.waiters();
         waiters.count -= 1;
         if waiters.count == 0 {
-            waiters.moved = None;
+            waiters.last_progress = None;
         }
     }
 }
 
 /// Memory for one response, held until the last clone of this and the last of the response's bytes are dropped.
 #[derive(Debug, Clone, Default)]
-pub struct MemoryPermit(Option<Arc<Taken>>);
+pub struct MemoryPermit(Option<Arc<Reservation>>);
 
 #[derive(Debug)]
-struct Taken {
+struct Reservation {
     permit: OwnedSemaphorePermit,
-    sendings: Arc<Sendings>,
+    in_flight: Arc<InFlightResponses>,
 }
 
 /// The responses that hold memory while being sent, keyed by the address of their [`Reservation`].
 #[derive(Debug, Default)]
-struct Sendings(Mutex<BTreeMap<usize, Sending>>);
+struct InFlightResponses(Mutex<BTreeMap<usize, InFlightResponse>>);
 
 #[derive(Debug)]
-struct Sending {
+struct InFlightResponse {
     since: Instant,
     bytes: u64,
     connection: Arc<Notify>,
 }
 
-impl Sendings {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<usize, Sending>> {
+impl InFlightResponses {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, InFlightResponse>> {
         // A panic leaves the map either completely changed or unchanged.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notifies the connections of clients that should have read their response by now.
-    fn end_late(&self, now: Instant) {
-        for sending in self.all().values() {
-            let more = Duration::from_secs(sending.bytes / BYTES_PER_SECOND_MIN);
-            if now.saturating_duration_since(sending.since) > PATIENCE + more {
-                sending.connection.notify_one();
+    fn notify_overdue(&self, now: Instant) {
+        for response in self.lock().values() {
+            let more = Duration::from_secs(response.bytes / BYTES_PER_SECOND_MIN);
+            if now.saturating_duration_since(response.since) > READ_GRACE_PERIOD + more {
+                response.connection.notify_one();
             }
         }
     }
 }
 
-impl Drop for Taken {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.sendings.all().remove(&std::ptr::from_ref(self).addr());
+        self.in_flight
+            .lock()
+            .remove(&std::ptr::from_ref(self).addr());
     }
 }
 
 impl MemoryPermit {
     /// Whether any memory is reserved.
-    pub(crate) fn is_some(&self) -> bool {
+    pub(crate) fn is_reserved(&self) -> bool {
         self.0.is_some()
     }
 }
 
 /// Why a response gets no memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum TooLarge {
+pub(crate) enum ResponseMemoryError {
     /// It is too large for any client.
-    #[error("grpc: trying to send message larger than max ({bytes} vs. {ANSWER_BYTES_MAX})")]
-    ForClients { bytes: u64 },
+    #[error("grpc: trying to send message larger than max ({bytes} vs. {RESPONSE_BYTES_MAX})")]
+    TooLarge { bytes: u64 },
     /// The memory did not become free in time.
     #[error(
         "etcdserver: no memory for a response of {bytes} bytes: responses that clients have not read \
          yet use up --answer-memory-bytes ({limit}); if the request was a write, it has been applied"
     )]
-    ForNow { bytes: u64, limit: u64 },
+    Exhausted { bytes: u64, limit: u64 },
 }
 
 impl ResponseMemory {
@@ -143,7 +145,7 @@ impl ResponseMemory {
         ResponseMemory {
             free: Arc::new(Semaphore::new(units as usize)),
             units,
-            sendings: Arc::default(),
+            in_flight: Arc::default(),
             waiters: Mutex::default(),
         }
     }
@@ -151,19 +153,22 @@ impl ResponseMemory {
     /// The size that a response should have now, if the server can choose it.
     pub(crate) fn spare_bytes(&self) -> u64 {
         let free = self.free.available_permits() as u64 * UNIT_BYTES;
-        (free / SPARE_PARTS).max(UNCOUNTED_BYTES_MAX)
+        (free / SPARE_DIVISOR).max(UNCOUNTED_BYTES_MAX)
     }
 
     /// Memory for a response of this size, if it is available now.
     ///
     /// # Errors
     /// If the response is too large for any client.
-    pub(crate) fn try_take(&self, bytes: u64) -> Result<Option<MemoryPermit>, TooLarge> {
+    pub(crate) fn try_acquire(
+        &self,
+        bytes: u64,
+    ) -> Result<Option<MemoryPermit>, ResponseMemoryError> {
         let Some(units) = self.units(bytes)? else {
             return Ok(Some(MemoryPermit::default()));
         };
         let taken = self.free.clone().try_acquire_many_owned(units).ok();
-        Ok(taken.map(|permit| self.room(permit)))
+        Ok(taken.map(|permit| self.wrap_permit(permit)))
     }
 
     /// Waits for memory for a response of this size. One that exceeds the whole limit is sent alone.
@@ -171,22 +176,22 @@ impl ResponseMemory {
     /// # Errors
     /// If the response is too large for any client; after [`WAIT_MAX`]; or immediately, if the queue has made no
     /// progress for [`STALL_MAX`].
-    pub(crate) async fn take(&self, bytes: u64) -> Result<MemoryPermit, TooLarge> {
-        if let Some(permit) = self.try_take(bytes)? {
+    pub(crate) async fn acquire(&self, bytes: u64) -> Result<MemoryPermit, ResponseMemoryError> {
+        if let Some(permit) = self.try_acquire(bytes)? {
             return Ok(permit);
         }
         let units = self.units(bytes)?.expect("a small response never waits");
         let limit = u64::from(self.units) * UNIT_BYTES;
-        let refusal = TooLarge::ForNow { bytes, limit };
+        let refusal = ResponseMemoryError::Exhausted { bytes, limit };
         let _waiter = self.enqueue().ok_or(refusal)?;
         let permit = tokio::select! {
             biased;
             permit = self.free.clone().acquire_many_owned(units) => permit,
             () = time::sleep(WAIT_MAX) => return Err(refusal),
-            never = self.press() => match never {},
+            never = self.evict_slow_clients() => match never {},
         };
-        self.waiters().moved = Some(time::Instant::now());
-        Ok(self.room(permit.expect("the semaphore is never closed")))
+        self.waiters().last_progress = Some(time::Instant::now());
+        Ok(self.wrap_permit(permit.expect("the semaphore is never closed")))
     }
 
     /// Like [`ResponseMemory::acquire`], but without a timeout. It requeues after each rejection, so that a large
@@ -194,10 +199,13 @@ impl ResponseMemory {
     ///
     /// # Errors
     /// If the response is too large for any client.
-    pub(crate) async fn take_eventually(&self, bytes: u64) -> Result<MemoryPermit, TooLarge> {
+    pub(crate) async fn acquire_with_retry(
+        &self,
+        bytes: u64,
+    ) -> Result<MemoryPermit, ResponseMemoryError> {
         loop {
-            match self.take(bytes).await {
-                Err(TooLarge::ForNow { .. }) => time::sleep(LOOK_INTERVAL).await,
+            match self.acquire(bytes).await {
+                Err(ResponseMemoryError::Exhausted { .. }) => time::sleep(CHECK_INTERVAL).await,
                 taken => return taken,
             }
         }
@@ -207,7 +215,7 @@ impl ResponseMemory {
     fn enqueue(&self) -> Option<Waiter<'_>> {
         let mut waiters = self.waiters();
         if waiters
-            .moved
+            .last_progress
             .get_or_insert_with(time::Instant::now)
             .elapsed()
             >= STALL_MAX
@@ -222,39 +230,39 @@ impl ResponseMemory {
         self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn room(&self, permit: OwnedSemaphorePermit) -> MemoryPermit {
-        let sendings = self.sendings.clone();
-        MemoryPermit(Some(Arc::new(Taken { permit, sendings })))
+    fn wrap_permit(&self, permit: OwnedSemaphorePermit) -> MemoryPermit {
+        let in_flight = self.in_flight.clone();
+        MemoryPermit(Some(Arc::new(Reservation { permit, in_flight })))
     }
 
     /// Periodically notifies overdue connections; runs while a response waits for memory.
-    async fn press(&self) -> Infallible {
+    async fn evict_slow_clients(&self) -> Infallible {
         loop {
-            time::sleep(LOOK_INTERVAL).await;
-            self.sendings.end_late(clock::monotonic());
+            time::sleep(CHECK_INTERVAL).await;
+            self.in_flight.notify_overdue(clock::monotonic());
         }
     }
 
-    fn units(&self, bytes: u64) -> Result<Option<u32>, TooLarge> {
+    fn units(&self, bytes: u64) -> Result<Option<u32>, ResponseMemoryError> {
         match bytes {
             0..COUNTED_FROM_BYTES => Ok(None),
-            COUNTED_FROM_BYTES..=ANSWER_BYTES_MAX => {
+            COUNTED_FROM_BYTES..=RESPONSE_BYTES_MAX => {
                 let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).expect("of 31 bits");
                 Ok(Some(units.min(self.units)))
             }
-            _ => Err(TooLarge::ForClients { bytes }),
+            _ => Err(ResponseMemoryError::TooLarge { bytes }),
         }
     }
 }
 
 /// Bytes that hold memory until they are dropped.
-struct Held {
+struct ReservedBytes {
     bytes: Bytes,
     #[expect(dead_code, reason = "released when this is dropped")]
-    room: Arc<Taken>,
+    reservation: Arc<Reservation>,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -263,33 +271,33 @@ impl AsRef<[u8]> for Held {
 impl MemoryPermit {
     /// The same bytes, which now hold this memory. The connection may keep them long after the response itself is
     /// dropped.
-    pub(crate) fn kept_by(&self, bytes: Bytes) -> Bytes {
+    pub(crate) fn attach_to(&self, bytes: Bytes) -> Bytes {
         match self.0.clone() {
             None => bytes,
-            Some(room) => Bytes::from_owner(Held { bytes, room }),
+            Some(reservation) => Bytes::from_owner(ReservedBytes { bytes, reservation }),
         }
     }
 
     /// Records that the response is being sent. `connection` is notified if its client is late while others wait.
-    pub(crate) fn sent_by(&self, connection: &Arc<Notify>) {
+    pub(crate) fn mark_sending(&self, connection: &Arc<Notify>) {
         if let Some(taken) = &self.0 {
-            let sending = Sending {
+            let response = InFlightResponse {
                 since: clock::monotonic(),
                 bytes: taken.permit.num_permits() as u64 * UNIT_BYTES,
                 connection: connection.clone(),
             };
             let address = Arc::as_ptr(taken).addr();
-            taken.sendings.all().insert(address, sending);
+            taken.in_flight.lock().insert(address, response);
         }
     }
 
     /// Whether it is enough for a response that has grown meanwhile.
-    pub(crate) fn holds(&self, bytes: u64, of: &ResponseMemory) -> bool {
+    pub(crate) fn covers(&self, bytes: u64, memory: &ResponseMemory) -> bool {
         let own = self
             .0
             .as_ref()
             .map_or(0, |taken| taken.permit.num_permits());
-        match of.units(bytes) {
+        match memory.units(bytes) {
             Ok(None) => true,
             Ok(Some(units)) => own >= units as usize,
             Err(_) => false,
@@ -299,14 +307,14 @@ impl MemoryPermit {
 
 /// Returns when a connection must be closed: `late` keeps being notified, and the bytes `sent` on it grow too slowly. One
 /// late response does not show that, because it may share a fast connection with many others.
-pub(crate) async fn reads_too_slowly(late: &Notify, sent: &AtomicU64) {
+pub(crate) async fn detect_slow_reader(late: &Notify, sent: &AtomicU64) {
     loop {
         late.notified().await;
         let (start, before) = (time::Instant::now(), sent.load(Ordering::Relaxed));
         time::sleep(RATE_INTERVAL).await;
         // Only a new notification shows that a response is still late.
         let _earlier = late.notified().now_or_never();
-        let is_late = time::timeout(2 * LOOK_INTERVAL, late.notified())
+        let is_late = time::timeout(2 * CHECK_INTERVAL, late.notified())
             .await
             .is_ok();
         let bytes = sent.load(Ordering::Relaxed) - before;
@@ -317,8 +325,8 @@ pub(crate) async fn reads_too_slowly(late: &Notify, sent: &AtomicU64) {
 }
 
 /// The default memory for responses, in bytes.
-pub(crate) fn bytes_by_default() -> u64 {
-    memory_bytes() / PARTS
+pub(crate) fn default_limit_bytes() -> u64 {
+    memory_bytes() / MEMORY_DIVISOR
 }
 
 /// The memory available to this process: that of the machine, or the lowest limit of its cgroups.
@@ -341,8 +349,8 @@ fn memory_bytes() -> u64 {
 }
 
 fn machine_bytes() -> Option<u64> {
-    let told = fs::read_to_string("/proc/meminfo").ok()?;
-    let total = told
+    let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
+    let total = meminfo
         .lines()
         .find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kibibytes: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
@@ -356,61 +364,64 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[tokio::test]
-    async fn answers_take_room_and_give_it_back() {
-        let room = ResponseMemory::new(3 * MIB);
-        let first = room.take(2 * MIB).await.expect("room");
-        assert!(room.try_take(2 * MIB).expect("later").is_none());
-        let small = room.try_take(COUNTED_FROM_BYTES - 1).expect("small");
+    async fn permits_reserve_and_release_memory() {
+        let memory = ResponseMemory::new(3 * MIB);
+        let first = memory.acquire(2 * MIB).await.expect("room");
+        assert!(memory.try_acquire(2 * MIB).expect("later").is_none());
+        let small = memory.try_acquire(COUNTED_FROM_BYTES - 1).expect("small");
         assert!(small.is_some_and(|small| small.0.is_none()));
-        let second = room.try_take(MIB).expect("room").expect("the rest");
-        assert!(second.holds(MIB, &room) && !second.holds(2 * MIB, &room));
+        let second = memory.try_acquire(MIB).expect("room").expect("the rest");
+        assert!(second.covers(MIB, &memory) && !second.covers(2 * MIB, &memory));
         drop((first.clone(), second));
-        assert!(room.try_take(2 * MIB).expect("later").is_none());
-        let bytes = first.kept_by(Bytes::from_static(b"of it"));
+        assert!(memory.try_acquire(2 * MIB).expect("later").is_none());
+        let bytes = first.attach_to(Bytes::from_static(b"of it"));
         drop(first);
         let part = bytes.slice(..2);
         drop(bytes);
         assert_eq!(part, "of");
-        assert!(room.try_take(2 * MIB).expect("later").is_none());
+        assert!(memory.try_acquire(2 * MIB).expect("later").is_none());
         drop(part);
-        let all = room.try_take(100 * MIB).expect("alone").expect("all of it");
-        assert!(all.holds(100 * MIB, &room));
-        assert!(room.try_take(MIB).expect("later").is_none());
-        let refused = room.take(1 << 31).await.expect_err("too large");
+        let all = memory
+            .try_acquire(100 * MIB)
+            .expect("alone")
+            .expect("all of it");
+        assert!(all.covers(100 * MIB, &memory));
+        assert!(memory.try_acquire(MIB).expect("later").is_none());
+        let refused = memory.acquire(1 << 31).await.expect_err("too large");
         let text = "grpc: trying to send message larger than max (2147483648 vs. 2147483647)";
         assert_eq!(refused.to_string(), text);
     }
 
     #[tokio::test]
-    async fn only_who_is_late_is_told_to_go() {
-        let room = ResponseMemory::new(30 * MIB);
+    async fn only_overdue_connections_are_notified() {
+        let memory = ResponseMemory::new(30 * MIB);
         let (small, large) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let first = room.take(MIB).await.expect("room");
-        first.sent_by(&small);
-        let second = room.take(20 * MIB).await.expect("room");
-        second.sent_by(&large);
-        let is_told = async |connection: &Notify| {
-            let told = time::timeout(Duration::ZERO, connection.notified());
-            told.await.is_ok()
+        let first = memory.acquire(MIB).await.expect("room");
+        first.mark_sending(&small);
+        let second = memory.acquire(20 * MIB).await.expect("room");
+        second.mark_sending(&large);
+        let is_notified = async |connection: &Notify| {
+            let notified = time::timeout(Duration::ZERO, connection.notified());
+            notified.await.is_ok()
         };
         let now = clock::monotonic();
-        room.sendings.end_late(now + PATIENCE / 2);
-        assert!(!is_told(&small).await && !is_told(&large).await);
-        room.sendings.end_late(now + 2 * PATIENCE);
-        assert!(is_told(&small).await && !is_told(&large).await);
+        memory.in_flight.notify_overdue(now + READ_GRACE_PERIOD / 2);
+        assert!(!is_notified(&small).await && !is_notified(&large).await);
+        memory.in_flight.notify_overdue(now + 2 * READ_GRACE_PERIOD);
+        assert!(is_notified(&small).await && !is_notified(&large).await);
         drop(first);
-        room.sendings.end_late(now + 4 * PATIENCE);
-        assert!(!is_told(&small).await && is_told(&large).await);
+        memory.in_flight.notify_overdue(now + 4 * READ_GRACE_PERIOD);
+        assert!(!is_notified(&small).await && is_notified(&large).await);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn wait_for_memory_ends_in_a_refusal() {
+    async fn wait_for_memory_times_out() {
         let memory = ResponseMemory::new(MIB);
-        let held = memory.take(MIB).await.expect("free memory");
+        let held = memory.acquire(MIB).await.expect("free memory");
         let start = time::Instant::now();
         let refused_after = async |delay| {
             time::sleep(delay).await;
-            let refusal = memory.take(MIB).await.expect_err("no memory");
+            let refusal = memory.acquire(MIB).await.expect_err("no memory");
             assert!(refusal.to_string().contains("--answer-memory-bytes"));
             start.elapsed()
         };
@@ -420,13 +431,13 @@ mod tests {
             time::sleep(3 * WAIT_MAX).await;
             drop(held);
         };
-        let (taken, ()) = tokio::join!(memory.take_eventually(MIB), release);
-        assert!(taken.expect("it waits").is_some());
-        assert!(memory.waiters().moved.is_none());
+        let (taken, ()) = tokio::join!(memory.acquire_with_retry(MIB), release);
+        assert!(taken.expect("it waits").is_reserved());
+        assert!(memory.waiters().last_progress.is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_with_late_responses_is_judged_by_its_rate() {
+    async fn overdue_connection_is_closed_only_if_slow() {
         for (bytes_per_second, late_seconds, is_closed) in
             [(2 * MIB, 60, false), (MIB / 2, 60, true), (0, 1, false)]
         {
@@ -437,11 +448,11 @@ mod tests {
                     if second < late_seconds {
                         late.notify_one();
                     }
-                    time::sleep(LOOK_INTERVAL).await;
+                    time::sleep(CHECK_INTERVAL).await;
                 }
             };
             let was_closed = tokio::select! {
-                () = reads_too_slowly(&late, &sent) => true,
+                () = detect_slow_reader(&late, &sent) => true,
                 () = client => false,
             };
             assert_eq!(was_closed, is_closed, "{bytes_per_second} bytes a second");
@@ -449,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_this_machine_is_known() {
+    fn available_memory_is_detected() {
         let known = memory_bytes();
         assert!((64 * MIB..1 << 60).contains(&known), "{known}");
     }

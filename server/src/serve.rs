@@ -17,19 +17,22 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::api::Api;
-use crate::config::{Address, Config, ListenTls, Note, TlsSettings};
-use crate::failure::Failure;
-use crate::http::{self, ConnectionBudget, ConnectionLimits, Lanes, Pages, Policy, Serves, Tls};
-use crate::logging::size_text;
+use crate::config::{Address, Config, ListenTls, Notice, TlsSettings};
+use crate::failure::NodeFailure;
+use crate::http::{
+    self, ConnectionBudget, ConnectionLimits, ConnectionWorkers, HttpPolicy, Protocols,
+    StatusProvider, Tls,
+};
+use crate::logging::format_size;
 use crate::member_pages::MemberPages;
 use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::own_address::own_address;
 use crate::peer;
 use crate::service_notify::ServiceNotify;
-use crate::sockets::{self, Socket, Terms};
+use crate::sockets::{self, Socket, SocketOptions};
 use crate::start_error::StartError;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 use crate::{
     auto_compaction, change_times, cluster_version, corruption, lease_expiry, logging,
     nospace_disarm, publish, settings_line,
@@ -49,7 +52,7 @@ const ADDRESS_PAUSE_MAX: Duration = Duration::from_secs(15);
 /// A peer that reads nothing for this long is dead or partitioned; etcd's value.
 const PEER_WRITE_STALL_MAX: Duration = Duration::from_secs(5);
 /// How long a member continues after its removal; etcd's value.
-const REMOVED_GOES_ON: Duration = Duration::from_secs(1);
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Why the server stopped.
 #[derive(Debug, thiserror::Error)]
@@ -59,13 +62,13 @@ enum ServeError {
     Start(#[from] StartError),
     /// One of its threads failed.
     #[error(transparent)]
-    Failure(#[from] Failure),
+    Failure(#[from] NodeFailure),
     /// A system call failed.
     #[error("cannot {action}: {source}")]
     System { action: String, source: io::Error },
     /// The cluster has removed this member, so it is done.
     #[error(transparent)]
-    Removed(Failure),
+    Removed(NodeFailure),
     /// Its data differs from that of other members.
     #[error("this member refuses to serve: {0}")]
     Corrupt(String),
@@ -82,11 +85,11 @@ impl ServeError {
 
     fn exit_code(&self) -> u8 {
         match self {
-            ServeError::Start(StartError::Setting(_)) => crate::config::Refusal::EXIT_CODE,
+            ServeError::Start(StartError::Setting(_)) => crate::config::ConfigError::EXIT_CODE,
             ServeError::Start(StartError::Cluster(_)) => 1,
             ServeError::Corrupt(_)
             | ServeError::Start(_)
-            | ServeError::Failure(Failure::Storage(_) | Failure::State(_)) => EXIT_STORAGE,
+            | ServeError::Failure(NodeFailure::Storage(_) | NodeFailure::State(_)) => EXIT_STORAGE,
             _ => 1,
         }
     }
@@ -94,11 +97,11 @@ impl ServeError {
 
 /// Runs a member until SIGTERM or SIGINT, or until it fails.
 pub fn run(mut config: Config) -> ExitCode {
-    let unknown_keys = Note::unknown_keys(&config.notes);
+    let unknown_keys = Notice::unknown_keys(&config.notes);
     if let Err(error) = logging::start(config.log_level, config.log_format, &config.log_outputs) {
         let hint = unknown_keys.map_or_else(String::new, |keys| format!("; {keys}"));
-        crate::console::complain(&format!("holdfast: {error}{hint}"));
-        return ExitCode::from(crate::config::Refusal::EXIT_CODE);
+        crate::console::print_error(&format!("holdfast: {error}{hint}"));
+        return ExitCode::from(crate::config::ConfigError::EXIT_CODE);
     }
     for note in &config.notes {
         note.log();
@@ -115,7 +118,7 @@ pub fn run(mut config: Config) -> ExitCode {
         Err(ServeError::Removed(removed)) => {
             tracing::warn!("{removed}");
             // For systemd, a process that exits before it is ready has failed, and is restarted again and again.
-            if let Ok(notify) = ServiceNotify::of_process() {
+            if let Ok(notify) = ServiceNotify::from_env() {
                 notify.ready("removed from its cluster");
             }
             ExitCode::SUCCESS
@@ -156,15 +159,15 @@ fn runtime(name: &str) -> Result<Runtime, ServeError> {
 }
 
 async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeError> {
-    pass_over_hangups()?;
+    ignore_sighup()?;
     let notify =
-        ServiceNotify::of_process().map_err(ServeError::system("reach the service manager"))?;
+        ServiceNotify::from_env().map_err(ServeError::system("reach the service manager"))?;
     settings_line::log(&config);
 
     // 1. Open the data directory and start the threads.
     notify.status("opening the data directory");
     notify.extend_timeout(START_EXTENSION);
-    let metrics = Arc::new(Metrics::with(config.metrics));
+    let metrics = Arc::new(Metrics::with_detail(config.metrics));
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let (node, config) = tokio::task::spawn_blocking({
         let metrics = metrics.clone();
@@ -175,7 +178,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
     let mut node = node?;
     let identity = node.member().identity();
     metrics.server.set_member_id(identity.member.0);
-    tell_features(&config, &metrics);
+    report_features(&config, &metrics);
     defragment_at_start(&config, node.member());
     metrics.server.quota_backend_bytes.set(
         node.member()
@@ -192,24 +195,31 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
 
     // 2. Serve and report readiness, until a signal or a failure. Before this point, a signal terminates the process
     // immediately.
-    let mut signals = Signals::taken()?;
-    let (mut of_clients, mut of_peers) = (Listeners::none(), Listeners::none());
+    let mut signals = Signals::install()?;
+    let (mut client_listeners, mut peer_listeners) = (Listeners::new(), Listeners::new());
     let member = node.member().clone();
-    let ended = {
+    let result = {
         let serving = async {
-            let slots = ConnectionBudget::of_process().map_err(io::Error::other);
-            let slots = slots.map_err(ServeError::system("serve"))?;
-            listen_to_peers(&config, &member, &notify, &slots, &mut of_peers).await?;
-            listen_and_publish(&config, &member, &notify, &slots, runtimes, &mut of_clients)
-                .await?;
-            Box::pin(go_on(&config, &member, &notify)).await
+            let budget = ConnectionBudget::from_rlimit().map_err(io::Error::other);
+            let budget = budget.map_err(ServeError::system("serve"))?;
+            listen_to_peers(&config, &member, &notify, &budget, &mut peer_listeners).await?;
+            listen_and_publish(
+                &config,
+                &member,
+                &notify,
+                &budget,
+                runtimes,
+                &mut client_listeners,
+            )
+            .await?;
+            Box::pin(run_background_tasks(&config, &member, &notify)).await
         };
         tokio::select! {
-            ended = serving => ended,
-            failure = node.failure() => Err(failed(failure).await),
+            result = serving => result,
+            failure = node.failure() => Err(handle_failure(failure).await),
             signal = signals.next() => {
                 tracing::info!(signal, "received a signal; stopping");
-                member.hand_over_to_anybody().await;
+                member.transfer_leadership_on_shutdown().await;
                 Ok(())
             }
         }
@@ -218,20 +228,20 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
     // 3. Accept no new calls, let the running ones finish, close the connections to other members, stop the
     // threads.
     notify.stopping("stopping");
-    if ended.is_err() {
+    if result.is_err() {
         // In-flight calls can no longer complete, so fail them immediately.
         member.fail_calls();
     }
     member.begin_shutdown();
-    of_clients.end().await;
+    client_listeners.shutdown().await;
     member.release_queued_keys().await;
     member.transport().stop();
-    of_peers.end().await;
+    peer_listeners.shutdown().await;
     drop(member);
     let stopped = tokio::task::spawn_blocking(|| node.stop())
         .await
         .expect("stopping does not panic");
-    ended?;
+    result?;
     stopped?;
     tracing::info!("stopped");
     Ok(())
@@ -244,14 +254,14 @@ struct Listeners {
 }
 
 impl Listeners {
-    fn none() -> Listeners {
+    fn new() -> Listeners {
         Listeners {
             stop: watch::Sender::new(false),
             tasks: JoinSet::new(),
         }
     }
 
-    fn until_end(&self) -> impl Future<Output = ()> + Send + 'static {
+    fn shutdown_signal(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stopped = self.stop.subscribe();
         async move {
             // The sender outlives all listeners; if it were gone, stopping would be right, too.
@@ -259,7 +269,7 @@ impl Listeners {
         }
     }
 
-    async fn end(&mut self) {
+    async fn shutdown(&mut self) {
         self.stop.send_replace(true);
         while self.tasks.join_next().await.is_some() {}
     }
@@ -275,19 +285,19 @@ fn connection_limits(config: &Config) -> ConnectionLimits {
 }
 
 /// Defragments the database if that is configured and worthwhile. Clients are served meanwhile.
-fn defragment_at_start(config: &Config, member: &Arc<Member>) {
-    let (threshold, state) = (config.defragment_from, member.state());
+fn defragment_at_start(config: &Config, member: &Arc<LocalMember>) {
+    let (threshold, state) = (config.defrag_threshold_bytes, member.state());
     if threshold == 0 {
         return;
     }
     if state.size - state.size_in_use < threshold {
         tracing::info!(
             "current-db-size-bytes" = state.size,
-            "current-db-size" = size_text(state.size),
+            "current-db-size" = format_size(state.size),
             "current-db-size-in-use-bytes" = state.size_in_use,
-            "current-db-size-in-use" = size_text(state.size_in_use),
+            "current-db-size-in-use" = format_size(state.size_in_use),
             "bootstrap-defrag-threshold-bytes" = threshold,
-            "bootstrap-defrag-threshold" = size_text(threshold),
+            "bootstrap-defrag-threshold" = format_size(threshold),
             "Skipping defragmentation"
         );
         return;
@@ -301,7 +311,7 @@ fn defragment_at_start(config: &Config, member: &Arc<Member>) {
 }
 
 /// Reports the feature gates of etcd that have an effect here.
-fn tell_features(config: &Config, metrics: &Metrics) {
+fn report_features(config: &Config, metrics: &Metrics) {
     let checks = &config.corruption_checks;
     for (name, is_enabled) in [
         ("CompactHashCheck", checks.compactions.is_some()),
@@ -315,27 +325,29 @@ fn tell_features(config: &Config, metrics: &Metrics) {
 
 async fn listen_to_peers(
     config: &Config,
-    member: &Member,
+    member: &LocalMember,
     notify: &ServiceNotify,
-    slots: &ConnectionBudget,
+    budget: &ConnectionBudget,
     listeners: &mut Listeners,
 ) -> Result<(), ServeError> {
-    let terms = Terms {
+    let options = SocketOptions {
         tls: peer_tls(config)?,
         reuse_port: config.socket_reuse_port,
-        slots: slots.peers.clone(),
+        slots: budget.peers.clone(),
         limits: ConnectionLimits {
             write_stall_max: Some(PEER_WRITE_STALL_MAX),
             ..connection_limits(config)
         },
-        lanes: None,
+        workers: None,
     };
-    for Socket { listening, urls } in open(&config.listen_peer_urls, &terms, notify).await? {
-        let until_end = listeners.until_end();
+    for Socket { listening, urls } in
+        open_sockets(&config.listen_peer_urls, &options, notify).await?
+    {
+        let shutdown_signal = listeners.shutdown_signal();
         let transport = member.transport().clone();
         listeners
             .tasks
-            .spawn(peer::serve(listening, transport, until_end));
+            .spawn(peer::serve(listening, transport, shutdown_signal));
         tracing::info!(address = urls, "serving peer traffic");
     }
     Ok(())
@@ -343,44 +355,46 @@ async fn listen_to_peers(
 
 async fn listen_and_publish(
     config: &Config,
-    member: &Arc<Member>,
+    member: &Arc<LocalMember>,
     notify: &ServiceNotify,
-    slots: &ConnectionBudget,
+    budget: &ConnectionBudget,
     runtimes: &ClientRuntimes,
     listeners: &mut Listeners,
 ) -> Result<(), ServeError> {
-    let lanes = Lanes::start(runtimes.calls.clone());
-    let terms = Terms {
-        tls: tls(config)?,
+    let workers = ConnectionWorkers::start(runtimes.calls.clone());
+    let options = SocketOptions {
+        tls: client_tls(config)?,
         reuse_port: config.socket_reuse_port,
-        slots: slots.clients.clone(),
+        slots: budget.clients.clone(),
         limits: connection_limits(config),
-        lanes: Some(lanes.map_err(ServeError::system("start the threads for connections"))?),
+        workers: Some(workers.map_err(ServeError::system("start the threads for connections"))?),
     };
     let pages = MemberPages::new(member.clone(), config);
-    let separate_pages: Arc<dyn Pages> = Arc::new(pages.for_separate_listeners(config));
-    let pages: Arc<dyn Pages> = Arc::new(pages);
+    let separate_pages: Arc<dyn StatusProvider> = Arc::new(pages.for_separate_listeners(config));
+    let pages: Arc<dyn StatusProvider> = Arc::new(pages);
     let http_urls = &config.listen_client_http_urls;
     let of_clients = match http_urls.is_empty() {
-        true => Serves::All,
-        false => Serves::Calls,
+        true => Protocols::All,
+        false => Protocols::Grpc,
     };
     let mut client_listeners = Vec::new();
     for (urls, serves) in [
         (&config.listen_client_urls, of_clients),
-        (http_urls, Serves::Pages),
+        (http_urls, Protocols::Http),
     ] {
-        let sockets = open(urls, &terms, notify).await?.into_iter();
+        let sockets = open_sockets(urls, &options, notify).await?.into_iter();
         client_listeners.extend(sockets.map(|socket| (socket, serves)));
     }
-    let terms = Terms {
-        slots: slots.metrics.clone(),
-        lanes: None,
-        ..terms
+    let options = SocketOptions {
+        slots: budget.metrics.clone(),
+        workers: None,
+        ..options
     };
-    for Socket { listening, urls } in open(&config.listen_metrics_urls, &terms, notify).await? {
-        let until_end = listeners.until_end();
-        let served = http::serve_metrics(listening, separate_pages.clone(), until_end);
+    for Socket { listening, urls } in
+        open_sockets(&config.listen_metrics_urls, &options, notify).await?
+    {
+        let shutdown_signal = listeners.shutdown_signal();
+        let served = http::serve_metrics(listening, separate_pages.clone(), shutdown_signal);
         listeners.tasks.spawn(served);
         tracing::info!(address = urls, "serving metrics");
     }
@@ -390,7 +404,7 @@ async fn listen_and_publish(
     let mut published = pin!(publish_with_quorum(config, member, notify));
     let in_time =
         tokio::time::timeout(config.election_timeout * CATCH_UP_ELECTIONS, &mut published).await;
-    warn_of_other_peer_urls(config, member);
+    warn_on_peer_url_mismatch(config, member);
     match in_time {
         Ok(published) => published?,
         Err(_) => published.await?,
@@ -404,24 +418,24 @@ async fn listen_and_publish(
             let _entered = runtimes.calls.enter();
             Api::new(member.clone())
         };
-        let policy = Policy {
-            serves,
+        let policy = HttpPolicy {
+            protocols: serves,
             origins: config.cors.clone(),
             hosts: config.host_whitelist.clone(),
             gateway: config.enable_grpc_gateway,
             status_page: config.status_page,
         };
-        let until_end = listeners.until_end();
+        let shutdown_signal = listeners.shutdown_signal();
         let served = http::serve(
             listening,
             api.clone(),
             Some(api.unary()),
             match serves {
-                Serves::Pages => separate_pages.clone(),
-                Serves::All | Serves::Calls => pages.clone(),
+                Protocols::Http => separate_pages.clone(),
+                Protocols::All | Protocols::Grpc => pages.clone(),
             },
             policy,
-            until_end,
+            shutdown_signal,
         );
         listeners.tasks.spawn_on(served, &runtimes.listeners);
         let traffic = serves.name();
@@ -449,13 +463,13 @@ async fn listen_and_publish(
 /// Publishes this member, waiting indefinitely for a quorum.
 async fn publish_with_quorum(
     config: &Config,
-    member: &Member,
+    member: &LocalMember,
     notify: &ServiceNotify,
 ) -> Result<(), ServeError> {
     let mut published = pin!(publish::publish(config, member));
     loop {
-        if let Ok(told) = tokio::time::timeout(START_EXTENSION / 2, &mut published).await {
-            return told.map_err(|status| ServeError::Publish(status.message().to_owned()));
+        if let Ok(result) = tokio::time::timeout(START_EXTENSION / 2, &mut published).await {
+            return result.map_err(|status| ServeError::Publish(status.message().to_owned()));
         }
         tracing::warn!("no quorum yet; waiting for other members");
         notify.extend_timeout(START_EXTENSION);
@@ -463,7 +477,7 @@ async fn publish_with_quorum(
 }
 
 /// Warns if this member's peer URLs in the cluster differ from its flags, which apply only at the first start.
-fn warn_of_other_peer_urls(config: &Config, member: &Member) {
+fn warn_on_peer_url_mismatch(config: &Config, member: &LocalMember) {
     let (id, state) = (member.identity().member, member.state());
     let Some(own) = state.members.get(id).filter(|_| config.peer_urls_are_set) else {
         return;
@@ -484,9 +498,9 @@ fn warn_of_other_peer_urls(config: &Config, member: &Member) {
 }
 
 /// The background work of a serving member, which never ends.
-async fn go_on(
+async fn run_background_tasks(
     config: &Config,
-    member: &Arc<Member>,
+    member: &Arc<LocalMember>,
     notify: &ServiceNotify,
 ) -> Result<(), ServeError> {
     let compaction = auto_compaction::run(config.auto_compaction, member.clone());
@@ -499,16 +513,16 @@ async fn go_on(
         () = nospace_disarm => unreachable!("it never ends"),
         () = compaction => unreachable!("compaction never ends"),
         () = lease_expiry::run(member.clone()) => unreachable!("expiring leases never ends"),
-        () = keep_alive(notify, member) => unreachable!("the watchdog never ends"),
+        () = feed_watchdog(notify, member) => unreachable!("the watchdog never ends"),
     }
 }
 
 /// Converts the failure of a thread to the error that stops the server.
-async fn failed(failure: Failure) -> ServeError {
+async fn handle_failure(failure: NodeFailure) -> ServeError {
     match failure {
-        Failure::Removed => {
+        NodeFailure::Removed => {
             // The client that requested the removal gets its response, and the other members learn of it.
-            tokio::time::sleep(REMOVED_GOES_ON).await;
+            tokio::time::sleep(REMOVAL_GRACE_PERIOD).await;
             ServeError::Removed(failure)
         }
         other => other.into(),
@@ -517,7 +531,7 @@ async fn failed(failure: Failure) -> ServeError {
 
 /// Ignores SIGHUP. Hooks send it after they have renewed a certificate or rotated a log, and systemd regards an
 /// exit by it as a clean one. Certificates are reloaded automatically.
-fn pass_over_hangups() -> Result<(), ServeError> {
+fn ignore_sighup() -> Result<(), ServeError> {
     let hangups = signal(SignalKind::hangup());
     let mut hangups = hangups.map_err(ServeError::system("wait for SIGHUP"))?;
     tokio::spawn(async move {
@@ -535,7 +549,7 @@ struct Signals {
 }
 
 impl Signals {
-    fn taken() -> Result<Signals, ServeError> {
+    fn install() -> Result<Signals, ServeError> {
         let take =
             |kind, name: &str| signal(kind).map_err(ServeError::system(format!("wait for {name}")));
         Ok(Signals {
@@ -554,24 +568,24 @@ impl Signals {
 }
 
 /// Reports to systemd's watchdog that the member works: all its threads have responded.
-async fn keep_alive(notify: &ServiceNotify, member: &Member) {
-    let Some(interval) = notify.alive_interval() else {
+async fn feed_watchdog(notify: &ServiceNotify, member: &LocalMember) {
+    let Some(interval) = notify.watchdog_ping_interval() else {
         return std::future::pending().await;
     };
     loop {
         tokio::time::sleep(interval).await;
-        if member.answers().await {
-            notify.alive();
+        if member.ping().await {
+            notify.ping_watchdog();
         }
     }
 }
 
 /// The configured TLS for clients, if any.
-fn tls(config: &Config) -> Result<Option<Arc<Tls>>, ServeError> {
+fn client_tls(config: &Config) -> Result<Option<Arc<Tls>>, ServeError> {
     let urls = config.listen_client_urls.iter();
     let urls = urls.chain(&config.advertise_client_urls);
     let hosts = urls.map(|url| url.host().to_owned()).collect();
-    Ok(tls_of(config, config.tls.as_ref(), "client", hosts)?.map(Arc::new))
+    Ok(load_tls(config, config.tls.as_ref(), "client", hosts)?.map(Arc::new))
 }
 
 /// The configured TLS for other members, if any.
@@ -579,30 +593,30 @@ fn peer_tls(config: &Config) -> Result<Option<Arc<Tls>>, ServeError> {
     let urls = config.listen_peer_urls.iter();
     let urls = urls.chain(&config.initial_advertise_peer_urls);
     let hosts = urls.map(|url| url.host().to_owned()).collect();
-    let tls = tls_of(config, config.peer_tls.as_ref(), "peer", hosts)?;
-    let tls = tls.map(Tls::for_members);
+    let tls = load_tls(config, config.peer_tls.as_ref(), "peer", hosts)?;
+    let tls = tls.map(Tls::for_peers);
     let tls = tls.map(|tls| match config.peer_skip_client_san_verification {
         true => tls,
-        false => tls.only_from_named_hosts(),
+        false => tls.verify_remote_address(),
     });
     Ok(tls.map(Arc::new))
 }
 
-fn tls_of(
+fn load_tls(
     config: &Config,
     tls: Option<&ListenTls>,
-    folder: &str,
+    dir: &str,
     hosts: Vec<String>,
 ) -> Result<Option<Tls>, ServeError> {
     let settings = match tls {
         None => return Ok(None),
         Some(ListenTls::Files(settings)) => settings.clone(),
         Some(ListenTls::SelfSigned(years)) => {
-            let folder = config.data_dir.join("fixtures").join(folder);
-            let made = http::self_signed(&folder, hosts, *years);
+            let dir = config.data_dir.join("fixtures").join(dir);
+            let made = http::self_signed(&dir, hosts, *years);
             let (certificate, key) = made.map_err(ServeError::system(format!(
                 "create a certificate in {}",
-                folder.display()
+                dir.display()
             )))?;
             TlsSettings {
                 certificate,
@@ -618,21 +632,21 @@ fn tls_of(
 
 /// Opens the sockets for these URLs. Under a service manager, retries while an address is not yet assigned or a port is
 /// still in use, since a restart would not help.
-async fn open<U: Deref<Target = Address>>(
+async fn open_sockets<U: Deref<Target = Address>>(
     urls: &[U],
-    terms: &Terms,
+    options: &SocketOptions,
     notify: &ServiceNotify,
 ) -> Result<Vec<Socket>, ServeError> {
     use io::ErrorKind::{AddrInUse, AddrNotAvailable};
     let urls: Vec<&Address> = urls.iter().map(Deref::deref).collect();
     let mut pause = ADDRESS_PAUSE;
     loop {
-        let (urls, error) = match sockets::open(&urls, terms).await {
+        let (urls, error) = match sockets::open(&urls, options).await {
             Ok(sockets) => return Ok(sockets),
             Err(failed) => failed,
         };
-        let may_pass = matches!(error.kind(), AddrInUse | AddrNotAvailable);
-        if !notify.has_manager() || !may_pass {
+        let is_transient = matches!(error.kind(), AddrInUse | AddrNotAvailable);
+        if !notify.has_manager() || !is_transient {
             return Err(ServeError::system(format!("listen on {urls}"))(error));
         }
         notify.status(&format!("cannot listen on {urls} yet: {error}"));

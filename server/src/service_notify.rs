@@ -23,20 +23,23 @@ impl ServiceNotify {
     ///
     /// # Errors
     /// If the address in `NOTIFY_SOCKET` is invalid, or no socket can be created.
-    pub fn of_process() -> io::Result<ServiceNotify> {
+    pub fn from_env() -> io::Result<ServiceNotify> {
         let watchdog = watchdog_interval(
             std::env::var("WATCHDOG_USEC").ok().as_deref(),
             std::env::var("WATCHDOG_PID").ok().as_deref(),
             std::process::id(),
         );
-        ServiceNotify::to(std::env::var_os("NOTIFY_SOCKET"), watchdog)
+        ServiceNotify::connect(std::env::var_os("NOTIFY_SOCKET"), watchdog)
     }
 
     /// A connection to the socket at `address`, if there is one. A leading `@` means an abstract name.
     ///
     /// # Errors
-    /// As [`ServiceNotify::of_process`].
-    pub fn to(address: Option<OsString>, watchdog: Option<Duration>) -> io::Result<ServiceNotify> {
+    /// As [`ServiceNotify::from_env`].
+    pub fn connect(
+        address: Option<OsString>,
+        watchdog: Option<Duration>,
+    ) -> io::Result<ServiceNotify> {
         let Some(address) = address.filter(|address| !address.is_empty()) else {
             return Ok(ServiceNotify {
                 socket: None,
@@ -80,13 +83,13 @@ impl ServiceNotify {
         self.send(&format!("EXTEND_TIMEOUT_USEC={}", timeout.as_micros()));
     }
 
-    /// How often [`ServiceNotify::alive`] must be called: at half of systemd's timeout.
-    pub fn alive_interval(&self) -> Option<Duration> {
+    /// How often [`ServiceNotify::ping_watchdog`] must be called: at half of systemd's timeout.
+    pub fn watchdog_ping_interval(&self) -> Option<Duration> {
         self.watchdog.map(|watchdog| watchdog / 2)
     }
 
     /// Reports that the server is not stuck.
-    pub fn alive(&self) {
+    pub fn ping_watchdog(&self) {
         self.send("WATCHDOG=1");
     }
 
@@ -131,47 +134,47 @@ mod tests {
     }
 
     #[test]
-    fn systemd_hears_each_message() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("notify");
+    fn each_notification_reaches_the_socket() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path().join("notify");
         let systemd = UnixDatagram::bind(&path).expect("bind");
-        let notify = ServiceNotify::to(Some(path.into()), None).expect("socket");
+        let notify = ServiceNotify::connect(Some(path.into()), None).expect("socket");
         notify.status("replays\nthe log");
         assert_eq!(received(&systemd), "STATUS=replays the log");
         notify.ready("serves");
         assert_eq!(received(&systemd), "READY=1\nSTATUS=serves");
         notify.extend_timeout(Duration::from_secs(2));
         assert_eq!(received(&systemd), "EXTEND_TIMEOUT_USEC=2000000");
-        notify.alive();
+        notify.ping_watchdog();
         assert_eq!(received(&systemd), "WATCHDOG=1");
         notify.stopping("closes files");
         assert_eq!(received(&systemd), "STOPPING=1\nSTATUS=closes files");
     }
 
     #[test]
-    fn an_abstract_socket_is_reached() {
+    fn abstract_socket_receives_notifications() {
         let name = format!("holdfast-test-{}", std::process::id());
         let address = SocketAddr::from_abstract_name(&name).expect("name");
         let systemd = UnixDatagram::bind_addr(&address).expect("bind");
-        let notify = ServiceNotify::to(Some(format!("@{name}").into()), None).expect("socket");
-        notify.alive();
+        let notify = ServiceNotify::connect(Some(format!("@{name}").into()), None).expect("socket");
+        notify.ping_watchdog();
         assert_eq!(received(&systemd), "WATCHDOG=1");
     }
 
     #[test]
-    fn without_a_socket_or_a_listener_nothing_breaks() {
-        ServiceNotify::to(None, None)
+    fn missing_socket_or_listener_is_ignored() {
+        ServiceNotify::connect(None, None)
             .expect("no socket")
             .ready("serves");
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let gone = folder.path().join("gone");
-        ServiceNotify::to(Some(gone.into()), None)
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let gone = dir.path().join("gone");
+        ServiceNotify::connect(Some(gone.into()), None)
             .expect("socket")
             .ready("serves");
     }
 
     #[test]
-    fn the_watchdog_counts_for_the_named_process() {
+    fn watchdog_applies_only_to_matching_pid() {
         let interval = |usec, pid| watchdog_interval(usec, pid, 7);
         assert_eq!(
             interval(Some("2000000"), None),
@@ -185,7 +188,10 @@ mod tests {
         assert_eq!(interval(Some("0"), None), None);
         assert_eq!(interval(Some("soon"), None), None);
         assert_eq!(interval(None, Some("7")), None);
-        let notify = ServiceNotify::to(None, Some(Duration::from_secs(2))).expect("no socket");
-        assert_eq!(notify.alive_interval(), Some(Duration::from_secs(1)));
+        let notify = ServiceNotify::connect(None, Some(Duration::from_secs(2))).expect("no socket");
+        assert_eq!(
+            notify.watchdog_ping_interval(),
+            Some(Duration::from_secs(1))
+        );
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::config::{
     AutoCompaction, Config, ETCD_VERSION, HOLDFAST_VERSION, InitialClusterState, KeepFiles, Quota,
 };
-use crate::data_dir::paths_of;
+use crate::data_dir::data_paths;
 
 /// Logs the settings.
 pub(crate) fn log(config: &Config) {
@@ -17,7 +17,7 @@ pub(crate) fn log(config: &Config) {
 }
 
 fn settings(config: &Config) -> Value {
-    let paths = paths_of(config);
+    let paths = data_paths(config);
     let mut settings = json!({
         "etcd-version": ETCD_VERSION,
         "holdfast-version": HOLDFAST_VERSION,
@@ -27,11 +27,11 @@ fn settings(config: &Config) -> Value {
         "data-dir": config.data_dir,
         "wal-dir": config.wal_dir.as_deref().unwrap_or("".as_ref()),
         "force-new-cluster": config.force_new_cluster,
-        "heartbeat-interval": time(config.heartbeat_interval),
-        "election-timeout": time(config.election_timeout),
+        "heartbeat-interval": format_duration(config.heartbeat_interval),
+        "election-timeout": format_duration(config.election_timeout),
         "snapshot-count": config.snapshot_count,
-        "max-wals": kept(config.max_wals),
-        "max-snapshots": kept(config.max_snapshots),
+        "max-wals": kept_file_count(config.max_wals),
+        "max-snapshots": kept_file_count(config.max_snapshots),
         "snapshot-catchup-entries": config.snapshot_catchup_entries,
         "initial-cluster-state": match config.initial_cluster_state {
             InitialClusterState::New => "new",
@@ -45,23 +45,23 @@ fn settings(config: &Config) -> Value {
         "max-request-bytes": config.max_request_bytes,
         "max-concurrent-streams": config.max_concurrent_streams,
         "initial-corrupt-check": config.corruption_checks.at_start,
-        "corrupt-check-time-interval": time(config.corruption_checks.interval.unwrap_or_default()),
-        "compact-check-time-interval": time(config.corruption_checks.compactions.unwrap_or_default()),
+        "corrupt-check-time-interval": format_duration(config.corruption_checks.interval.unwrap_or_default()),
+        "compact-check-time-interval": format_duration(config.corruption_checks.compactions.unwrap_or_default()),
         "max-learners": config.max_learners,
         "cors": config.cors,
         "host-whitelist": config.host_whitelist,
         // The v2 API's data is read and written but never served, whatever the flag says.
         "v2-deprecation": "write-only",
     });
-    settings["initial-advertise-peer-urls"] = texts(&config.initial_advertise_peer_urls);
-    settings["listen-peer-urls"] = texts(&config.listen_peer_urls);
-    settings["advertise-client-urls"] = texts(&config.advertise_client_urls);
-    settings["listen-client-urls"] = texts(&config.listen_client_urls);
-    settings["listen-metrics-urls"] = texts(&config.listen_metrics_urls);
+    settings["initial-advertise-peer-urls"] = string_array(&config.initial_advertise_peer_urls);
+    settings["listen-peer-urls"] = string_array(&config.listen_peer_urls);
+    settings["advertise-client-urls"] = string_array(&config.advertise_client_urls);
+    settings["listen-client-urls"] = string_array(&config.listen_client_urls);
+    settings["listen-metrics-urls"] = string_array(&config.listen_metrics_urls);
     settings["initial-cluster"] = initial_cluster(config).into();
     let (mode, retention) = match config.auto_compaction {
         AutoCompaction::Off => ("periodic", "0s".to_owned()),
-        AutoCompaction::Periodic(retention) => ("periodic", time(retention)),
+        AutoCompaction::Periodic(retention) => ("periodic", format_duration(retention)),
         AutoCompaction::Revisions(count) => ("revision", count.to_string()),
     };
     settings["auto-compaction-mode"] = mode.into();
@@ -69,11 +69,11 @@ fn settings(config: &Config) -> Value {
     settings
 }
 
-fn texts(urls: &[impl Display]) -> Value {
+fn string_array(urls: &[impl Display]) -> Value {
     urls.iter().map(ToString::to_string).collect()
 }
 
-fn time(duration: Duration) -> String {
+fn format_duration(duration: Duration) -> String {
     match duration.is_zero() {
         true => "0s".to_owned(),
         false => format!("{duration:?}"),
@@ -81,7 +81,7 @@ fn time(duration: Duration) -> String {
 }
 
 /// 0 means all, as on the command line.
-fn kept(files: KeepFiles) -> u64 {
+fn kept_file_count(files: KeepFiles) -> u64 {
     match files {
         KeepFiles::All => 0,
         KeepFiles::Newest(count) => count.get(),

@@ -1,6 +1,6 @@
 //! Formats requests for the log: in protobuf's text format, as in etcd, without secrets.
 //!
-//! Only the fields named in [`SHOWN`] appear with their text. Of a value the log gets the size; passwords, tokens
+//! Only the fields named in [`LOGGABLE_FIELDS`] appear with their text. Of a value the log gets the size; passwords, tokens
 //! and any fields that a later version adds are left out.
 
 use std::fmt::{self, Write as _};
@@ -11,7 +11,7 @@ use prost_reflect::{DynamicMessage, Kind, ReflectMessage, Value};
 use crate::calls;
 
 /// Text fields whose content may be logged.
-const SHOWN: [&str; 13] = [
+const LOGGABLE_FIELDS: [&str; 13] = [
     "key",
     "keys",
     "range_end",
@@ -32,19 +32,19 @@ const VALUE: &str = "value";
 const BYTES_MAX: usize = 4096;
 
 /// A request from the raft log, such as `header:<ID:7> put:<key:"k" value_size:3>`.
-pub(crate) fn entry(data: &[u8]) -> String {
-    of_type("etcdserverpb.InternalRaftRequest", data)
+pub(crate) fn format_entry(data: &[u8]) -> String {
+    format_encoded("etcdserverpb.InternalRaftRequest", data)
 }
 
 /// A message of the API, such as `key:"k" range_end:"l"`.
-pub(crate) fn message(name: &str, message: &impl Message) -> String {
-    of_type(name, &message.encode_to_vec())
+pub(crate) fn format_message(name: &str, message: &impl Message) -> String {
+    format_encoded(name, &message.encode_to_vec())
 }
 
-fn of_type(name: &str, data: &[u8]) -> String {
+fn format_encoded(name: &str, data: &[u8]) -> String {
     let mut text = String::new();
-    let description = calls::message(name).expect("a message of ours");
-    match DynamicMessage::decode(description, data) {
+    let descriptor = calls::message(name).expect("a message of ours");
+    match DynamicMessage::decode(descriptor, data) {
         Ok(message) => write_fields(&mut text, &message).expect("writing to a String succeeds"),
         Err(error) => return format!("unreadable: {error}"),
     }
@@ -69,7 +69,7 @@ fn write_fields(text: &mut String, message: &DynamicMessage) -> fmt::Result {
             if text.len() > BYTES_MAX {
                 return Ok(());
             }
-            if !is_shown(field.name(), value) {
+            if !is_loggable(field.name(), value) {
                 continue;
             }
             if !text.is_empty() && !text.ends_with('<') {
@@ -99,10 +99,10 @@ fn write_txn(text: &mut String, txn: &DynamicMessage) -> fmt::Result {
     Ok(())
 }
 
-fn is_shown(name: &str, value: &Value) -> bool {
+fn is_loggable(name: &str, value: &Value) -> bool {
     match value {
-        Value::Bytes(_) => name == VALUE || SHOWN.contains(&name),
-        Value::String(_) => SHOWN.contains(&name),
+        Value::Bytes(_) => name == VALUE || LOGGABLE_FIELDS.contains(&name),
+        Value::String(_) => LOGGABLE_FIELDS.contains(&name),
         Value::List(_) | Value::Map(_) => false,
         _ => true,
     }
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_shown_without_values() {
+    fn requests_are_formatted_without_values() {
         let range = RangeRequest {
             key: "k".into(),
             range_end: "l".into(),
@@ -180,7 +180,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            message("etcdserverpb.RangeRequest", &range),
+            format_message("etcdserverpb.RangeRequest", &range),
             "key:\"k\" range_end:\"l\" limit:5"
         );
         let txn = TxnRequest {
@@ -204,7 +204,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            entry(&request.encode_to_vec()),
+            format_entry(&request.encode_to_vec()),
             "header:<ID:9> txn:<compare:<target:VALUE key:\"c\" value_size:6> \
              success:<request_put:<key:\"a\\\"\\001\\n\" value_size:6 lease:7>> failure:<>>"
         );
@@ -218,8 +218,8 @@ mod tests {
             hashed_password: "secret".to_owned(),
             ..Default::default()
         };
-        let shown = message("etcdserverpb.AuthUserAddRequest", &add);
-        assert_eq!(shown, "name:\"u\"");
+        let formatted = format_message("etcdserverpb.AuthUserAddRequest", &add);
+        assert_eq!(formatted, "name:\"u\"");
         let request = InternalRaftRequest {
             authenticate: Some(InternalAuthenticateRequest {
                 name: "u".to_owned(),
@@ -228,19 +228,22 @@ mod tests {
             }),
             ..Default::default()
         };
-        assert_eq!(entry(&request.encode_to_vec()), "authenticate:<name:\"u\">");
+        assert_eq!(
+            format_entry(&request.encode_to_vec()),
+            "authenticate:<name:\"u\">"
+        );
     }
 
     #[test]
-    fn long_requests_are_cut() {
+    fn long_requests_are_truncated() {
         let put = PutRequest {
             key: vec![b'k'; 100_000].into(),
             ..Default::default()
         };
-        let shown = message("etcdserverpb.PutRequest", &put);
+        let formatted = format_message("etcdserverpb.PutRequest", &put);
         assert!(
-            shown.len() < 2 * BYTES_MAX && shown.ends_with('…'),
-            "{shown}"
+            formatted.len() < 2 * BYTES_MAX && formatted.ends_with('…'),
+            "{formatted}"
         );
     }
 }

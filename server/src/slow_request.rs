@@ -7,21 +7,21 @@ use consensus::{ConfigurationChange, Entry, EntryKind};
 use prost::Message;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, TxnRequest, TxnResponse};
-use state_machine::{Applied, Command};
+use state_machine::{AppliedEntry, Command};
 
 use crate::clock;
-use crate::found::Found;
+use crate::found::RangeEncoding;
 use crate::logging;
 use crate::shown_request as shown;
-use crate::trace::{Asked, Stage, Trace};
+use crate::trace::{Stage, Trace, TracedRequest};
 use crate::wire;
 
 /// Logs an entry that was slow to apply.
-pub(crate) fn applied(
+pub(crate) fn log_apply(
     took: Duration,
     expected: Duration,
     entry: &Entry,
-    applied: Option<&Applied>,
+    applied: Option<&AppliedEntry>,
 ) {
     let refusal = applied.and_then(|applied| applied.result.as_ref().err());
     let size = applied.and_then(wire::response_size);
@@ -40,8 +40,8 @@ pub(crate) fn applied(
 /// The content of an entry, which need not be a request of the v3 API.
 fn entry_text(entry: &Entry) -> String {
     match entry.kind {
-        EntryKind::Normal if Command::is_of_old_api(&entry.data) => "v2_request".to_owned(),
-        EntryKind::Normal => shown::entry(&entry.data),
+        EntryKind::Normal if Command::is_v2_request(&entry.data) => "v2_request".to_owned(),
+        EntryKind::Normal => shown::format_entry(&entry.data),
         EntryKind::ConfigurationChange => match ConfigurationChange::decode(&entry.data) {
             Ok(ConfigurationChange { kind, node_id, .. }) => {
                 format!("conf_change:<type:{kind:?} member:{node_id}>")
@@ -53,22 +53,22 @@ fn entry_text(entry: &Entry) -> String {
 }
 
 /// Logs a slow range, including its wait for a linearizable state.
-pub(crate) fn range(
+pub(crate) fn log_range(
     took: Duration,
     expected: Duration,
     request: &RangeRequest,
-    response: Option<&impl Found>,
+    response: Option<&impl RangeEncoding>,
 ) {
     let response = response.map(|response| {
         let (count, size) = (response.records().len(), response.encoded_len());
         format!("range_response_count:{count} size:{size}")
     });
-    let request = shown::message("etcdserverpb.RangeRequest", request);
-    read(took, expected, "read-only range ", &request, response);
+    let request = shown::format_message("etcdserverpb.RangeRequest", request);
+    log_read(took, expected, "read-only range ", &request, response);
 }
 
 /// The same for a read-only transaction.
-pub(crate) fn txn(
+pub(crate) fn log_txn(
     took: Duration,
     expected: Duration,
     request: &TxnRequest,
@@ -84,11 +84,17 @@ pub(crate) fn txn(
         let counts = counts.collect::<Vec<_>>().join(" ");
         format!("responses:<{counts}> size:{}", response.encoded_len())
     });
-    let request = shown::message("etcdserverpb.TxnRequest", request);
-    read(took, expected, "read-only txn ", &request, response);
+    let request = shown::format_message("etcdserverpb.TxnRequest", request);
+    log_read(took, expected, "read-only txn ", &request, response);
 }
 
-fn read(took: Duration, expected: Duration, prefix: &str, request: &str, response: Option<String>) {
+fn log_read(
+    took: Duration,
+    expected: Duration,
+    prefix: &str,
+    request: &str,
+    response: Option<String>,
+) {
     tracing::warn!(
         took = ?took,
         "expected-duration" = ?expected,
@@ -99,7 +105,7 @@ fn read(took: Duration, expected: Duration, prefix: &str, request: &str, respons
     );
 }
 
-pub(crate) struct Ended<'a> {
+pub(crate) struct CompletedCall<'a> {
     /// The method, such as `/etcdserverpb.KV/Put`.
     pub(crate) path: &'a str,
     /// The client's address.
@@ -114,13 +120,13 @@ pub(crate) struct Ended<'a> {
     pub(crate) response_bytes: u64,
 }
 
-impl Ended<'_> {
+impl CompletedCall<'_> {
     /// Writes etcd's line about a call: as a warning if it was slow, otherwise at debug level.
     pub(crate) fn log(&self, is_slow: bool) {
         let took = self.at - self.trace.started();
         let since_unix_epoch = clock::since_unix_epoch().saturating_sub(took);
-        let start_time = logging::time_text(since_unix_epoch);
-        let request = Request::of(self.trace);
+        let start_time = logging::format_time(since_unix_epoch);
+        let request = RequestStats::from_trace(self.trace);
         let remote = match self.remote {
             Some(remote) => remote.to_string(),
             None => "No remote client info.".to_owned(),
@@ -138,7 +144,7 @@ impl Ended<'_> {
                     "response type" = self.path,
                     "request count" = request.count,
                     "request size" = request.bytes,
-                    "response count" = request.answers,
+                    "response count" = request.response_count,
                     "response size" = request.response_bytes(self.response_bytes),
                     "request content" = request.content,
                     code = self.code,
@@ -161,75 +167,75 @@ impl Ended<'_> {
 
 /// The request statistics that etcd logs; -1 means unknown.
 #[derive(Debug, PartialEq, Eq)]
-struct Request {
+struct RequestStats {
     count: i64,
     bytes: i64,
-    answers: i64,
+    response_count: i64,
     content: String,
 }
 
-impl Request {
-    fn of(trace: &Trace) -> Request {
-        match trace.asked() {
-            None => Request::other(String::new()),
-            Some(Asked::Range(range)) => Request::range(range, trace.outcome()),
-            Some(Asked::Txn(txn)) => Request::txn(txn, trace.outcome()),
-            Some(Asked::Entry(data)) => Request::logged(data, trace.outcome()),
+impl RequestStats {
+    fn from_trace(trace: &Trace) -> RequestStats {
+        match trace.request() {
+            None => RequestStats::other(String::new()),
+            Some(TracedRequest::Range(range)) => RequestStats::range(range, trace.outcome()),
+            Some(TracedRequest::Txn(txn)) => RequestStats::txn(txn, trace.outcome()),
+            Some(TracedRequest::Entry(data)) => RequestStats::from_entry(data, trace.outcome()),
         }
     }
 
-    fn logged(data: &[u8], outcome: i64) -> Request {
+    fn from_entry(data: &[u8], outcome: i64) -> RequestStats {
         let entry = InternalRaftRequest::decode(data).unwrap_or_default();
         if let Some(put) = &entry.put {
-            return Request {
+            return RequestStats {
                 count: 1,
                 bytes: size(put),
-                answers: 0,
-                content: shown::message("etcdserverpb.PutRequest", put),
+                response_count: 0,
+                content: shown::format_message("etcdserverpb.PutRequest", put),
             };
         }
         if let Some(delete) = &entry.delete_range {
-            return Request {
+            return RequestStats {
                 count: 0,
                 bytes: size(delete),
-                answers: outcome,
-                content: shown::message("etcdserverpb.DeleteRangeRequest", delete),
+                response_count: outcome,
+                content: shown::format_message("etcdserverpb.DeleteRangeRequest", delete),
             };
         }
         match &entry.txn {
-            Some(txn) => Request::txn(txn, outcome),
-            None => Request::other(shown::entry(data)),
+            Some(txn) => RequestStats::txn(txn, outcome),
+            None => RequestStats::other(shown::format_entry(data)),
         }
     }
 
-    fn range(range: &RangeRequest, count: i64) -> Request {
-        Request {
+    fn range(range: &RangeRequest, count: i64) -> RequestStats {
+        RequestStats {
             count: 0,
             bytes: size(range),
-            answers: count,
-            content: shown::message("etcdserverpb.RangeRequest", range),
+            response_count: count,
+            content: shown::format_message("etcdserverpb.RangeRequest", range),
         }
     }
 
     /// Only the operations that were executed count.
-    fn txn(txn: &TxnRequest, succeeded: i64) -> Request {
+    fn txn(txn: &TxnRequest, succeeded: i64) -> RequestStats {
         let operations = match succeeded {
             0 => &txn.failure,
             _ => &txn.success,
         };
-        Request {
+        RequestStats {
             count: i64::try_from(operations.len()).unwrap_or(i64::MAX),
             bytes: operations.iter().map(size).sum(),
-            answers: 0,
-            content: shown::message("etcdserverpb.TxnRequest", txn),
+            response_count: 0,
+            content: shown::format_message("etcdserverpb.TxnRequest", txn),
         }
     }
 
-    fn other(content: String) -> Request {
-        Request {
+    fn other(content: String) -> RequestStats {
+        RequestStats {
             count: -1,
             bytes: -1,
-            answers: -1,
+            response_count: -1,
             content,
         }
     }
@@ -254,21 +260,21 @@ mod tests {
 
     use super::*;
 
-    fn told(asked: Asked, outcome: i64) -> (i64, i64, i64, String) {
+    fn stats(request: TracedRequest, outcome: i64) -> (i64, i64, i64, String) {
         let trace = Trace::new(clock::monotonic());
-        trace.asks(|| asked);
-        trace.brought(outcome);
-        let request = Request::of(&trace);
+        trace.record_request(|| request);
+        trace.record_result(outcome);
+        let request = RequestStats::from_trace(&trace);
         (
             request.count,
             request.bytes,
-            request.answers,
+            request.response_count,
             request.content,
         )
     }
 
     #[test]
-    fn requests_are_counted_as_etcd_counts_them() {
+    fn request_stats_match_etcd() {
         let put = PutRequest {
             key: "k".into(),
             value: "secret".into(),
@@ -279,7 +285,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            told(Asked::Entry(entry.encode_to_vec().into()), 0),
+            stats(TracedRequest::Entry(entry.encode_to_vec().into()), 0),
             (1, 11, 0, "key:\"k\" value_size:6".to_owned())
         );
         let range = RangeRequest {
@@ -287,16 +293,19 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            told(Asked::Range(range), 5),
+            stats(TracedRequest::Range(range), 5),
             (0, 3, 5, "key:\"k\"".to_owned())
         );
         let txn = TxnRequest {
             failure: vec![RequestOp::default(); 2],
             ..Default::default()
         };
-        let (count, bytes, answers, _) = told(Asked::Txn(Arc::new(txn)), 0);
-        assert_eq!((count, bytes, answers), (2, 0, 0));
+        let (count, bytes, response_count, _) = stats(TracedRequest::Txn(Arc::new(txn)), 0);
+        assert_eq!((count, bytes, response_count), (2, 0, 0));
         let trace = Trace::new(clock::monotonic());
-        assert_eq!(Request::of(&trace), Request::other(String::new()));
+        assert_eq!(
+            RequestStats::from_trace(&trace),
+            RequestStats::other(String::new())
+        );
     }
 }

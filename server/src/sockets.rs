@@ -4,23 +4,25 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::config::{Address, Door};
-use crate::http::{ConnectionLimits, ConnectionSlots, Encryption, Lanes, Listener, Listening, Tls};
+use crate::config::{Address, BindAddress};
+use crate::http::{
+    ConnectionLimits, ConnectionSlots, ConnectionWorkers, Encryption, Listener, ListenerConfig, Tls,
+};
 
 /// An open socket.
 pub(crate) struct Socket {
-    pub(crate) listening: Listening,
+    pub(crate) listening: ListenerConfig,
     /// Its URLs, for the log.
     pub(crate) urls: String,
 }
 
 /// The common settings of all sockets of a list.
 #[derive(Clone)]
-pub(crate) struct Terms {
+pub(crate) struct SocketOptions {
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) slots: ConnectionSlots,
     pub(crate) limits: ConnectionLimits,
-    pub(crate) lanes: Option<Lanes>,
+    pub(crate) workers: Option<ConnectionWorkers>,
     pub(crate) reuse_port: bool,
 }
 
@@ -30,22 +32,22 @@ pub(crate) struct Terms {
 /// The URLs of the socket that could not be opened, and the cause.
 pub(crate) async fn open(
     urls: &[&Address],
-    terms: &Terms,
+    options: &SocketOptions,
 ) -> Result<Vec<Socket>, (String, io::Error)> {
     let mut sockets = Vec::new();
-    for (door, urls) in by_door(urls) {
+    for (bind_address, urls) in group_by_address(urls) {
         let names: Vec<&str> = urls.iter().map(|url| url.as_str()).collect();
         let names = names.join(", ");
-        let listener = match Listener::open(&door, terms.reuse_port).await {
+        let listener = match Listener::open(&bind_address, options.reuse_port).await {
             Ok(listener) => listener,
             Err(error) => return Err((names, error)),
         };
-        let listening = Listening {
+        let listening = ListenerConfig {
             listener,
-            encryption: encryption(&urls, terms.tls.as_ref()),
-            slots: terms.slots.clone(),
-            limits: terms.limits,
-            lanes: terms.lanes.clone(),
+            encryption: encryption(&urls, options.tls.as_ref()),
+            slots: options.slots.clone(),
+            limits: options.limits,
+            workers: options.workers.clone(),
         };
         sockets.push(Socket {
             listening,
@@ -55,23 +57,24 @@ pub(crate) async fn open(
     Ok(sockets)
 }
 
-fn by_door<'u>(urls: &[&'u Address]) -> Vec<(Door, Vec<&'u Address>)> {
-    let mut doors: Vec<(Door, Vec<&Address>)> = Vec::new();
+fn group_by_address<'u>(urls: &[&'u Address]) -> Vec<(BindAddress, Vec<&'u Address>)> {
+    let mut groups: Vec<(BindAddress, Vec<&Address>)> = Vec::new();
     for url in urls {
-        let door = url.door();
-        let door = door.expect("a URL to listen on has an IP address, localhost or a file");
-        match doors.iter_mut().find(|(other, _)| *other == door) {
+        let bind_address = url.bind_address();
+        let bind_address =
+            bind_address.expect("a URL to listen on has an IP address, localhost or a file");
+        match groups.iter_mut().find(|(other, _)| *other == bind_address) {
             Some((_, urls)) => urls.push(url),
-            None => doors.push((door, vec![url])),
+            None => groups.push((bind_address, vec![url])),
         }
     }
     // Bind wildcards last: they take the addresses of their port that are still free.
-    let is_wildcard = |door: &Door| match door {
-        Door::Port(address) => address.ip().is_unspecified(),
-        Door::File(_) => false,
+    let is_wildcard = |bind_address: &BindAddress| match bind_address {
+        BindAddress::Port(address) => address.ip().is_unspecified(),
+        BindAddress::File(_) => false,
     };
-    doors.sort_by_key(|(door, _)| is_wildcard(door));
-    doors
+    groups.sort_by_key(|(bind_address, _)| is_wildcard(bind_address));
+    groups
 }
 
 fn encryption(urls: &[&Address], tls: Option<&Arc<Tls>>) -> Encryption {
@@ -96,14 +99,16 @@ mod tests {
             let urls = urls.iter().map(|url| ClientUrl::to_listen(url));
             let urls: Vec<ClientUrl> = urls.collect::<Result<_, _>>().expect("valid");
             let urls: Vec<&Address> = urls.iter().map(Deref::deref).collect();
-            let door = |(door, urls): &(&str, usize)| match door.parse() {
-                Ok(address) => (Door::Port(address), *urls),
-                Err(_) => (Door::File(door.into()), *urls),
+            let bind_address = |(bind_address, urls): &(&str, usize)| match bind_address.parse() {
+                Ok(address) => (BindAddress::Port(address), *urls),
+                Err(_) => (BindAddress::File(bind_address.into()), *urls),
             };
-            let expected: Vec<(Door, usize)> = expected.iter().map(door).collect();
-            let doors = by_door(&urls).into_iter();
-            let doors: Vec<(Door, usize)> = doors.map(|(door, urls)| (door, urls.len())).collect();
-            assert_eq!(doors, expected);
+            let expected: Vec<(BindAddress, usize)> = expected.iter().map(bind_address).collect();
+            let groups = group_by_address(&urls).into_iter();
+            let groups: Vec<(BindAddress, usize)> = groups
+                .map(|(bind_address, urls)| (bind_address, urls.len()))
+                .collect();
+            assert_eq!(groups, expected);
         };
         check(
             &["http://localhost:1", "https://127.0.0.1:1"],

@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use member::DirectoryError;
-use storage::Fault;
+use member::DataDirError;
+use storage::StorageError;
 
-use crate::config::Refusal;
+use crate::config::ConfigError;
 
 /// Why a member cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory is unusable.
     #[error(transparent)]
-    Directory(#[from] DirectoryError),
+    Directory(#[from] DataDirError),
     /// A setting is invalid.
     #[error("{0}")]
     Setting(String),
@@ -23,20 +23,20 @@ pub enum StartError {
 
 impl StartError {
     /// The directory or file at `path` cannot be used; `reason` says why, and how to fix it.
-    pub(crate) fn refused(path: &Path, what: String) -> StartError {
+    pub(crate) fn refused(path: &Path, reason: String) -> StartError {
         let path = path.to_owned();
-        DirectoryError::Refused { path, what }.into()
+        DataDirError::Unusable { path, what: reason }.into()
     }
 }
 
-impl From<Fault> for StartError {
-    fn from(fault: Fault) -> StartError {
-        DirectoryError::Storage(fault).into()
+impl From<StorageError> for StartError {
+    fn from(fault: StorageError) -> StartError {
+        DataDirError::Storage(fault).into()
     }
 }
 
-impl From<Refusal> for StartError {
-    fn from(refusal: Refusal) -> StartError {
+impl From<ConfigError> for StartError {
+    fn from(refusal: ConfigError) -> StartError {
         StartError::Setting(refusal.to_string())
     }
 }

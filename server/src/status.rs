@@ -1,11 +1,11 @@
 //! Maps request errors to gRPC codes and etcd's error texts, which clients match on.
 
-use state_machine::Refusal;
+use state_machine::RequestError;
 use tokio::task::JoinError;
 use tonic::{Code, Status};
 
-use crate::requests::NoAnswer;
-use crate::response_memory::TooLarge;
+use crate::requests::SubmitError;
+use crate::response_memory::ResponseMemoryError;
 
 /// A request rejected for its content, before it is processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum BadRequest {
     /// An operation of a transaction is empty.
     EmptyOperation,
     /// Peer URLs that cannot be dialed, or none at all.
-    MemberUrls,
+    InvalidMemberUrls,
     /// A learner must have nearly the whole log before it is promoted.
     LearnerNotReady,
     /// After the change, the members that have started would not be a quorum.
@@ -33,15 +33,15 @@ pub enum BadRequest {
     /// This member has lost its connection to too many others.
     Unhealthy,
     /// Learners do not support this request.
-    Learner,
+    NotSupportedForLearner,
     /// Leadership can only be transferred to a voting member.
-    Transferee,
+    BadTransferee,
     /// Only the leader can transfer leadership.
     NotLeader,
     /// A version must read `X.Y` or `X.Y.Z`.
-    DowngradeFormat,
+    InvalidDowngradeFormat,
     /// A cluster can only be downgraded by one minor version.
-    DowngradeTarget,
+    InvalidDowngradeTarget,
     /// Members of etcd 3.4 do not read password hashes in the form that the log carries.
     PasswordBefore3_5,
     /// A downgrade is already in progress.
@@ -69,7 +69,7 @@ impl From<BadRequest> for Status {
             ),
             BadRequest::InvalidSortOption => (InvalidArgument, "etcdserver: invalid sort option"),
             BadRequest::EmptyOperation => (InvalidArgument, "etcdserver: key not found"),
-            BadRequest::MemberUrls => {
+            BadRequest::InvalidMemberUrls => {
                 (InvalidArgument, "etcdserver: given member URLs are invalid")
             }
             BadRequest::LearnerNotReady => (
@@ -81,18 +81,18 @@ impl From<BadRequest> for Status {
                 Unknown,
                 "etcdserver: re-configuration failed due to not enough started members",
             ),
-            BadRequest::Learner => (
+            BadRequest::NotSupportedForLearner => (
                 FailedPrecondition,
                 "etcdserver: rpc not supported for learner",
             ),
             BadRequest::Unhealthy => (Unavailable, "etcdserver: unhealthy cluster"),
-            BadRequest::Transferee => (FailedPrecondition, "etcdserver: bad leader transferee"),
+            BadRequest::BadTransferee => (FailedPrecondition, "etcdserver: bad leader transferee"),
             BadRequest::NotLeader => (FailedPrecondition, "etcdserver: not leader"),
-            BadRequest::DowngradeFormat => (
+            BadRequest::InvalidDowngradeFormat => (
                 InvalidArgument,
                 "etcdserver: wrong downgrade target version format",
             ),
-            BadRequest::DowngradeTarget => (
+            BadRequest::InvalidDowngradeTarget => (
                 InvalidArgument,
                 "etcdserver: invalid downgrade target version",
             ),
@@ -116,103 +116,107 @@ impl From<BadRequest> for Status {
 }
 
 /// The error for a call whose task has ended without a result.
-pub(crate) fn of_lost_task(lost: &JoinError) -> Status {
-    match lost.is_panic() {
-        true => Status::internal("the call has failed; the log of this member says where"),
-        false => NoAnswer::Stopped.into(),
+pub(crate) fn from_join_error(error: &JoinError) -> Status {
+    match error.is_panic() {
+        true => Status::internal("internal error; see the server log"),
+        false => SubmitError::Stopped.into(),
     }
 }
 
 /// The error for a response that gets no memory.
-pub(crate) fn of_too_large(error: TooLarge) -> Status {
+pub(crate) fn from_memory_error(error: ResponseMemoryError) -> Status {
     Status::new(Code::ResourceExhausted, error.to_string())
 }
 
 /// Maps a request error of the state machine to the status that the client receives.
-pub fn of_refusal(refusal: Refusal) -> Status {
+pub fn from_request_error(refusal: RequestError) -> Status {
     let (code, text) = match refusal {
-        Refusal::Compacted => (
+        RequestError::Compacted => (
             Code::OutOfRange,
             "etcdserver: mvcc: required revision has been compacted",
         ),
-        Refusal::FutureRevision => (
+        RequestError::FutureRevision => (
             Code::OutOfRange,
             "etcdserver: mvcc: required revision is a future revision",
         ),
-        Refusal::KeyNotFound => (Code::InvalidArgument, "etcdserver: key not found"),
-        Refusal::LeaseNotFound => (Code::NotFound, "etcdserver: requested lease not found"),
-        Refusal::UserEmpty => (Code::InvalidArgument, "etcdserver: user name is empty"),
-        Refusal::UserNotFound => (Code::FailedPrecondition, "etcdserver: user name not found"),
-        Refusal::UserExists => (
+        RequestError::KeyNotFound => (Code::InvalidArgument, "etcdserver: key not found"),
+        RequestError::LeaseNotFound => (Code::NotFound, "etcdserver: requested lease not found"),
+        RequestError::UserEmpty => (Code::InvalidArgument, "etcdserver: user name is empty"),
+        RequestError::UserNotFound => (Code::FailedPrecondition, "etcdserver: user name not found"),
+        RequestError::UserExists => (
             Code::FailedPrecondition,
             "etcdserver: user name already exists",
         ),
-        Refusal::RoleEmpty => (Code::InvalidArgument, "etcdserver: role name is empty"),
-        Refusal::RoleNotFound => (Code::FailedPrecondition, "etcdserver: role name not found"),
-        Refusal::RoleExists => (
+        RequestError::RoleEmpty => (Code::InvalidArgument, "etcdserver: role name is empty"),
+        RequestError::RoleNotFound => (Code::FailedPrecondition, "etcdserver: role name not found"),
+        RequestError::RoleExists => (
             Code::FailedPrecondition,
             "etcdserver: role name already exists",
         ),
-        Refusal::RoleNotGranted => (
+        RequestError::RoleNotGranted => (
             Code::FailedPrecondition,
             "etcdserver: role is not granted to the user",
         ),
-        Refusal::PermissionNotGiven => (Code::InvalidArgument, "etcdserver: permission not given"),
-        Refusal::PermissionNotGranted => (
+        RequestError::PermissionNotGiven => {
+            (Code::InvalidArgument, "etcdserver: permission not given")
+        }
+        RequestError::PermissionNotGranted => (
             Code::FailedPrecondition,
             "etcdserver: permission is not granted to the role",
         ),
-        Refusal::PermissionDenied => (Code::PermissionDenied, "etcdserver: permission denied"),
-        Refusal::AuthOldRevision => (
+        RequestError::PermissionDenied => (Code::PermissionDenied, "etcdserver: permission denied"),
+        RequestError::AuthOldRevision => (
             Code::InvalidArgument,
             "etcdserver: revision of auth store is old",
         ),
-        Refusal::AuthFailed => (
+        RequestError::AuthFailed => (
             Code::InvalidArgument,
             "etcdserver: authentication failed, invalid user ID or password",
         ),
-        Refusal::AuthNotEnabled => (
+        RequestError::AuthNotEnabled => (
             Code::FailedPrecondition,
             "etcdserver: authentication is not enabled",
         ),
-        Refusal::NoPasswordUser => (
+        RequestError::NoPasswordUser => (
             Code::InvalidArgument,
             "etcdserver: authentication failed, password was given for no password user",
         ),
-        Refusal::InvalidAuthMgmt => (Code::InvalidArgument, "etcdserver: invalid auth management"),
-        Refusal::NoRootUser => (
+        RequestError::InvalidAuthMgmt => {
+            (Code::InvalidArgument, "etcdserver: invalid auth management")
+        }
+        RequestError::NoRootUser => (
             Code::FailedPrecondition,
             "etcdserver: root user does not exist",
         ),
-        Refusal::NoRootRole => (
+        RequestError::NoRootRole => (
             Code::FailedPrecondition,
             "etcdserver: root user does not have root role",
         ),
-        Refusal::LeaseExists => (Code::FailedPrecondition, "etcdserver: lease already exists"),
-        Refusal::LeaseTtlTooLarge => (Code::OutOfRange, "etcdserver: too large lease TTL"),
-        Refusal::NoSpace => (
+        RequestError::LeaseExists => (Code::FailedPrecondition, "etcdserver: lease already exists"),
+        RequestError::LeaseTtlTooLarge => (Code::OutOfRange, "etcdserver: too large lease TTL"),
+        RequestError::NoSpace => (
             Code::ResourceExhausted,
             "etcdserver: mvcc: database space exceeded",
         ),
-        Refusal::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
-        Refusal::MemberExists => (
+        RequestError::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
+        RequestError::MemberExists => (
             Code::FailedPrecondition,
             "etcdserver: member ID already exist",
         ),
-        Refusal::MemberNotFound => (Code::NotFound, "etcdserver: member not found"),
-        Refusal::LastVoter => (
+        RequestError::MemberNotFound => (Code::NotFound, "etcdserver: member not found"),
+        RequestError::LastVoter => (
             Code::Unknown,
             "etcdserver: re-configuration failed due to not enough started members",
         ),
-        Refusal::MemberNotLearner => (
+        RequestError::MemberNotLearner => (
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member",
         ),
-        Refusal::TooManyLearners => (
+        RequestError::TooManyLearners => (
             Code::FailedPrecondition,
             "etcdserver: too many learner members in cluster",
         ),
-        Refusal::PeerUrlExists => (
+        RequestError::PeerUrlExists => (
             Code::FailedPrecondition,
             "etcdserver: Peer URLs already exists",
         ),
@@ -220,29 +224,29 @@ pub fn of_refusal(refusal: Refusal) -> Status {
     Status::new(code, text)
 }
 
-impl From<NoAnswer> for Status {
-    fn from(reason: NoAnswer) -> Status {
+impl From<SubmitError> for Status {
+    fn from(reason: SubmitError) -> Status {
         let (code, text) = match reason {
-            NoAnswer::TooLarge => (Code::InvalidArgument, "etcdserver: request is too large"),
+            SubmitError::TooLarge => (Code::InvalidArgument, "etcdserver: request is too large"),
             // etcd's own table lists another code for this text, but this one is on the wire.
-            NoAnswer::TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
+            SubmitError::TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
             // etcd silently drops such a change and leaves the caller waiting for it.
-            NoAnswer::MembersChanging => (
+            SubmitError::MembersChanging => (
                 Code::Unavailable,
                 "etcdserver: another membership change is not applied yet",
             ),
-            NoAnswer::NoLeader => (Code::Unavailable, "etcdserver: no leader"),
-            NoAnswer::TimedOut => (Code::Unavailable, "etcdserver: request timed out"),
-            NoAnswer::LeaderFailed => (
+            SubmitError::NoLeader => (Code::Unavailable, "etcdserver: no leader"),
+            SubmitError::TimedOut => (Code::Unavailable, "etcdserver: request timed out"),
+            SubmitError::LeaderFailed => (
                 Code::Unavailable,
                 "etcdserver: request timed out, possibly due to previous leader failure",
             ),
-            NoAnswer::TransferTooLong => (
+            SubmitError::TransferTimedOut => (
                 Code::Unknown,
                 "etcdserver: request timed out, leader transfer took too long",
             ),
-            NoAnswer::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
-            NoAnswer::NotAppliedInTime => (
+            SubmitError::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
+            SubmitError::NotAppliedInTime => (
                 Code::Unavailable,
                 "etcdserver: request timed out, waiting for the applied index took too long",
             ),
@@ -256,13 +260,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_learns_whether_the_member_stops_or_has_failed() {
+    async fn join_error_distinguishes_shutdown_from_panic() {
         let stopped = tokio::spawn(std::future::pending::<()>());
         stopped.abort();
-        let stopped = of_lost_task(&stopped.await.expect_err("aborted"));
+        let stopped = from_join_error(&stopped.await.expect_err("aborted"));
         assert_eq!(stopped.code(), Code::Unavailable);
         let failed = tokio::spawn(async { panic!("of interest to nobody else") });
-        let failed = of_lost_task(&failed.await.expect_err("a panic"));
+        let failed = from_join_error(&failed.await.expect_err("a panic"));
         assert_eq!(failed.code(), Code::Internal);
         assert!(!failed.message().contains("of interest"), "{failed}");
     }

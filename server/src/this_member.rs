@@ -14,39 +14,39 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{
     AlarmRequest, CompactionRequest, InternalRaftRequest, Request as OldRequest, ResponseHeader,
 };
-use state_machine::{Alarm, AlarmKind, Answer, ApplyError, MemberId};
+use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId};
 use storage::disk::Disk;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 use tonic::{Response, Status};
 
-use crate::auth::Tokens;
+use crate::auth::TokenProvider;
 use crate::caller::Caller;
-use crate::chronicle::Chronicle;
+use crate::chronicle::RevisionLog;
 use crate::clock;
-use crate::entry::Entry;
-use crate::failure::Failure;
-use crate::identity::Identity;
+use crate::entry::EncodedRequest;
+use crate::failure::NodeFailure;
+use crate::identity::NodeIdentity;
 use crate::inputs::{ApplyInput, RaftInput};
 use crate::lessor::Lessor;
-use crate::logging::size_text;
+use crate::logging::format_size;
 use crate::metrics::Metrics;
 use crate::peer::{PeerClient, Transport};
 use crate::read_pool::ReadPools;
-use crate::requests::{NoAnswer, Requests};
+use crate::requests::{RequestTracker, SubmitError};
 use crate::response_memory::{MemoryPermit, ResponseMemory};
 use crate::status;
 use crate::trace::{self, Stage};
-use crate::views::{ConsensusState, State, Views};
-use crate::watch::Watches;
+use crate::views::{AppliedState, ConsensusState, Views};
+use crate::watch::WatchHub;
 
 /// Bytes that a client may send in addition to the request itself: etcd's allowance.
 pub(crate) const MESSAGE_OVERHEAD: usize = 512 << 10;
 
 /// Limits set by the operator.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub struct MemberLimits {
     /// Database size in bytes at which writes are refused; `None` for no limit.
     pub quota: Option<u64>,
     /// Maximum size of one request.
@@ -81,38 +81,38 @@ pub(crate) struct HashKv {
 
 /// The location of the WAL, for readers other than the thread that writes it.
 #[derive(Clone)]
-pub(crate) struct LogPlace {
+pub(crate) struct WalLocation {
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
 }
 
 /// The interfaces to this member's threads, and its identity.
-pub struct Member {
-    pub(crate) identity: Identity,
+pub struct LocalMember {
+    pub(crate) identity: NodeIdentity,
     pub(crate) views: Arc<Views>,
     pub(crate) consensus: Arc<ConsensusState>,
-    pub(crate) requests: Arc<Requests>,
+    pub(crate) requests: Arc<RequestTracker>,
     pub(crate) transport: Transport,
     pub(crate) peer_client: Arc<PeerClient>,
     pub(crate) apply: Sender<ApplyInput>,
     pub(crate) lessor: Arc<Lessor>,
-    pub(crate) watches: Arc<Watches>,
-    pub(crate) tokens: Arc<Tokens>,
-    pub(crate) limits: Limits,
+    pub(crate) watches: Arc<WatchHub>,
+    pub(crate) tokens: Arc<TokenProvider>,
+    pub(crate) limits: MemberLimits,
     /// The keys of waiting `Lock` and `Campaign` calls, until they are kept or deleted.
     pub(crate) queued_keys: TaskTracker,
     pub(crate) read_pools: ReadPools,
     pub(crate) response_memory: ResponseMemory,
-    pub(crate) failure: UnboundedSender<Failure>,
+    pub(crate) failure: UnboundedSender<NodeFailure>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) chronicle: Arc<Chronicle>,
+    pub(crate) revision_log: Arc<RevisionLog>,
     pub(crate) stopping: AtomicBool,
-    pub(crate) log_place: LogPlace,
+    pub(crate) wal_location: WalLocation,
 }
 
-impl Member {
+impl LocalMember {
     /// The ids of the member and its cluster.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> NodeIdentity {
         self.identity
     }
 
@@ -127,7 +127,7 @@ impl Member {
     }
 
     /// The limits set by the operator.
-    pub fn limits(&self) -> Limits {
+    pub fn limits(&self) -> MemberLimits {
         self.limits
     }
 
@@ -138,7 +138,7 @@ impl Member {
     /// Fails all current and future calls that wait for an entry, because the member can no longer apply any.
     pub(crate) fn fail_calls(&self) {
         self.requests.stop();
-        self.views.end();
+        self.views.close();
     }
 
     /// Waits until the `Lock` and `Campaign` calls that a shutdown has canceled have deleted their keys. Otherwise the
@@ -165,7 +165,7 @@ impl Member {
     }
 
     /// The newest state applied by this member; others may be ahead.
-    pub(crate) fn state(&self) -> Arc<State> {
+    pub(crate) fn state(&self) -> Arc<AppliedState> {
         self.views.load_full()
     }
 
@@ -174,83 +174,85 @@ impl Member {
     /// Fast path: the only member of a cluster publishes a state before it responds, so its newest state is current if
     /// [`ConsensusState::can_read_locally`] holds. Otherwise the member gets the commit index confirmed by a quorum
     /// (ReadIndex), and waits until that entry is applied here.
-    pub(crate) async fn linearizable_state(&self) -> Result<Arc<State>, Status> {
-        if let Some(state) = self.linearizable_state_now() {
+    pub(crate) async fn linearizable_state(&self) -> Result<Arc<AppliedState>, Status> {
+        if let Some(state) = self.try_linearizable_state() {
             return Ok(Guard::into_inner(state));
         }
         let confirmed = async {
-            let asked = clock::monotonic();
+            let requested = clock::monotonic();
             let index = self.requests.read_index().await?;
-            let told = clock::monotonic();
-            trace::note(|trace| trace.add(Stage::Quorum, told - asked));
-            let state = self.views.applied(index).await;
-            let state = state.ok_or(NoAnswer::Stopped)?;
-            trace::note(|trace| trace.add(Stage::Apply, clock::monotonic() - told));
-            Ok::<_, NoAnswer>(state)
+            let confirmed_at = clock::monotonic();
+            trace::with_current(|trace| trace.add(Stage::Quorum, confirmed_at - requested));
+            let state = self.views.wait_applied(index).await;
+            let state = state.ok_or(SubmitError::Stopped)?;
+            trace::with_current(|trace| trace.add(Stage::Apply, clock::monotonic() - confirmed_at));
+            Ok::<_, SubmitError>(state)
         };
         match tokio::time::timeout(self.requests.timeout(), confirmed).await {
             Ok(Ok(state)) => Ok(state),
             Ok(Err(reason)) => Err(reason.into()),
             Err(_) => {
                 self.metrics.server.read_indexes_failed.inc();
-                Err(NoAnswer::TimedOut.into())
+                Err(SubmitError::TimedOut.into())
             }
         }
     }
 
     /// A linearizable state, if one is available without waiting.
-    pub(crate) fn linearizable_state_now(&self) -> Option<Guard<Arc<State>>> {
-        let state = self.consensus.leads_alone().then(|| self.views.load())?;
-        self.consensus.is_complete(state.applied).then_some(state)
+    pub(crate) fn try_linearizable_state(&self) -> Option<Guard<Arc<AppliedState>>> {
+        let state = self.consensus.is_sole_leader().then(|| self.views.load())?;
+        self.consensus
+            .can_read_locally(state.applied)
+            .then_some(state)
     }
 
     /// Returns the response to a read, of size `bytes`, if `permit` covers it or memory is available. Otherwise the
     /// response is dropped, and must be read again under the returned permit, so that a waiting request holds no
     /// memory.
-    pub(crate) async fn answer_in<M>(
+    pub(crate) async fn response_with_permit<M>(
         &self,
-        room: MemoryPermit,
+        permit: MemoryPermit,
         message: M,
         bytes: usize,
     ) -> Result<ControlFlow<Response<M>, MemoryPermit>, Status> {
-        if let Some(room) = self.room_for(room, bytes)? {
-            return Ok(Break(with_room(message, room)));
+        if let Some(permit) = self.try_reserve_memory(permit, bytes)? {
+            return Ok(Break(attach_permit(message, permit)));
         }
         drop(message);
-        Ok(Continue(self.wait_for_room(bytes).await?))
+        Ok(Continue(self.reserve_memory(bytes).await?))
     }
 
     /// Returns `permit` if it covers `bytes`; otherwise a new permit, if memory is available.
-    pub(crate) fn room_for(
+    pub(crate) fn try_reserve_memory(
         &self,
-        room: MemoryPermit,
+        permit: MemoryPermit,
         bytes: usize,
     ) -> Result<Option<MemoryPermit>, Status> {
         let bytes = bytes as u64;
-        if room.holds(bytes, &self.response_memory) {
-            return Ok(Some(room));
+        if permit.covers(bytes, &self.response_memory) {
+            return Ok(Some(permit));
         }
-        drop(room);
-        let taken = self.response_memory.try_take(bytes);
-        taken.map_err(status::of_too_large)
+        drop(permit);
+        let acquired = self.response_memory.try_acquire(bytes);
+        acquired.map_err(status::from_memory_error)
     }
 
     /// Waits for memory for a response of size `bytes`.
-    pub(crate) async fn wait_for_room(&self, bytes: usize) -> Result<MemoryPermit, Status> {
-        let taken = self.response_memory.take(bytes as u64).await;
-        taken.map_err(status::of_too_large)
+    pub(crate) async fn reserve_memory(&self, bytes: usize) -> Result<MemoryPermit, Status> {
+        let acquired = self.response_memory.acquire(bytes as u64).await;
+        acquired.map_err(status::from_memory_error)
     }
 
     /// The status for a failed read. Corruption stops the member: nothing else it sent to clients or members could
     /// be trusted.
-    pub(crate) fn cannot_read(&self, error: impl Into<ApplyError>) -> Status {
+    pub(crate) fn handle_read_error(&self, error: impl Into<ApplyError>) -> Status {
         match error.into() {
-            ApplyError::Refused(refusal) => status::of_refusal(refusal),
-            ApplyError::Fault(fault) => {
-                let told = Status::data_loss(fault.to_string());
+            ApplyError::Rejected(refusal) => status::from_request_error(refusal),
+            ApplyError::Fatal(fault) => {
+                let data_loss = Status::data_loss(fault.to_string());
                 // The receiver is gone if the member is already stopping.
                 let _ = self.failure.send(fault.into());
-                told
+                data_loss
             }
         }
     }
@@ -277,7 +279,7 @@ impl Member {
     }
 
     /// Whether this member leads and has applied everything committed in earlier terms.
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.consensus.leader() == self.identity.member.0
             && self.state().applied.term == self.consensus.term()
     }
@@ -296,19 +298,19 @@ impl Member {
     pub(crate) async fn hash_kv(&self, revision: Revision) -> Result<HashKv, Status> {
         let view = self.state().view.clone();
         let current = view.revision();
-        let asked = (revision != Revision(0)).then_some(revision);
+        let requested = (revision != Revision(0)).then_some(revision);
         let metrics = self.metrics.clone();
         let hash = tokio::task::spawn_blocking(move || {
             let started = clock::monotonic();
-            let hash = view.hash(asked);
+            let hash = view.hash(requested);
             let took = clock::monotonic() - started;
             metrics.mvcc.hash_rev_duration.observe(took.as_secs_f64());
             hash
         });
         let hash = hash
             .await
-            .map_err(|lost| status::of_lost_task(&lost))?
-            .map_err(|error| self.cannot_read(error))?;
+            .map_err(|lost| status::from_join_error(&lost))?
+            .map_err(|error| self.handle_read_error(error))?;
         Ok(HashKv {
             current,
             revision: hash.revision,
@@ -318,28 +320,29 @@ impl Member {
     }
 
     /// The replication progress of all members, if this one leads.
-    pub(crate) async fn progress(&self) -> Result<Vec<Progress>, NoAnswer> {
+    pub(crate) async fn progress(&self) -> Result<Vec<Progress>, SubmitError> {
         let (reply, progress) = oneshot::channel();
-        self.requests.give(RaftInput::Progress(reply))?;
-        progress.await.map_err(|_| NoAnswer::Stopped)
+        self.requests.send_input(RaftInput::Progress(reply))?;
+        progress.await.map_err(|_| SubmitError::Stopped)
     }
 
     /// Transfers leadership, and waits until this member sees the new leader.
-    pub(crate) async fn hand_over(&self, to: MemberId) -> Result<(), NoAnswer> {
-        let mut leaders = self.consensus.leaders();
-        self.requests.give(RaftInput::HandOver(NodeId(to.0)))?;
-        let handed = leaders.wait_for(|leader| *leader == to.0);
-        match tokio::time::timeout(self.requests.timeout(), handed).await {
+    pub(crate) async fn transfer_leadership(&self, to: MemberId) -> Result<(), SubmitError> {
+        let mut leaders = self.consensus.watch_leader();
+        self.requests
+            .send_input(RaftInput::TransferLeadership(NodeId(to.0)))?;
+        let transferred = leaders.wait_for(|leader| *leader == to.0);
+        match tokio::time::timeout(self.requests.timeout(), transferred).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(NoAnswer::Stopped),
-            Err(_) => Err(NoAnswer::TransferTooLong),
+            Ok(Err(_)) => Err(SubmitError::Stopped),
+            Err(_) => Err(SubmitError::TransferTimedOut),
         }
     }
 
     /// Transfers leadership before the leader stops, so that the cluster is never without one.
-    pub(crate) async fn hand_over_to_anybody(&self) {
+    pub(crate) async fn transfer_leadership_on_shutdown(&self) {
         let own = self.identity.member;
-        if self.consensus.leader() != own.0 || self.consensus.leads_alone() {
+        if self.consensus.leader() != own.0 || self.consensus.is_sole_leader() {
             return;
         }
         let state = self.state();
@@ -353,19 +356,19 @@ impl Member {
         let Some((_, to)) = longest else {
             return;
         };
-        match self.hand_over(to).await {
+        match self.transfer_leadership(to).await {
             Ok(()) => tracing::info!(%to, "transferred leadership"),
             Err(reason) => tracing::warn!(%to, ?reason, "cannot transfer leadership"),
         }
     }
 
     /// Promotes or demotes the lessor to match leadership; returns whether this member is the primary lessor.
-    pub(crate) fn keeps_leases(&self) -> bool {
-        match self.leads() {
-            true => self.lessor.lead(Term(self.consensus.term())),
-            false => self.lessor.stop_leading(),
+    pub(crate) fn refresh_lessor_role(&self) -> bool {
+        match self.is_leader() {
+            true => self.lessor.promote(Term(self.consensus.term())),
+            false => self.lessor.demote(),
         }
-        self.lessor.leads()
+        self.lessor.is_primary()
     }
 
     /// The header of a response that reflects `revision`.
@@ -382,36 +385,39 @@ impl Member {
     pub(crate) fn submit(
         &self,
         caller: &Caller,
-        request: impl Into<Entry>,
-    ) -> impl Future<Output = Result<(Answer, Revision), Status>> {
+        request: impl Into<EncodedRequest>,
+    ) -> impl Future<Output = Result<(CommandResult, Revision), Status>> {
         let request = request.into();
         async move {
             let applied = self.requests.submit(caller.identity(), request).await?;
-            let result = applied.result.map_err(status::of_refusal)?;
+            let result = applied.result.map_err(status::from_request_error)?;
             Ok((result, applied.revision))
         }
     }
 
     /// Submits a request of etcd's v2 API to the log.
-    pub(crate) async fn submit_old(&self, request: OldRequest) -> Result<(), Status> {
-        let applied = self.requests.submit_old(request).await?;
-        applied.result.map(|_| ()).map_err(status::of_refusal)
+    pub(crate) async fn submit_v2(&self, request: OldRequest) -> Result<(), Status> {
+        let applied = self.requests.submit_v2(request).await?;
+        applied
+            .result
+            .map(|_| ())
+            .map_err(status::from_request_error)
     }
 
-    /// Like [`Member::submit`], for a request that passed [`Member::check_quota`] with the same `cost`. If other
+    /// Like [`LocalMember::submit`], for a request that passed [`LocalMember::check_quota`] with the same `cost`. If other
     /// writes have used up the space meanwhile, the change stands, but the caller gets an error and the alarm is
     /// raised.
-    pub(crate) fn submit_growing(
+    pub(crate) fn submit_with_quota(
         &self,
         caller: &Caller,
         cost: u64,
-        request: impl Into<Entry>,
-    ) -> impl Future<Output = Result<(Answer, Revision), Status>> {
+        request: impl Into<EncodedRequest>,
+    ) -> impl Future<Output = Result<(CommandResult, Revision), Status>> {
         let submitted = self.submit(caller, request);
         async move {
-            let answer = submitted.await?;
+            let result = submitted.await?;
             self.check_quota(cost).await?;
-            Ok(answer)
+            Ok(result)
         }
     }
 
@@ -439,7 +445,7 @@ impl Member {
         {
             tracing::warn!(
                 "quota-size-bytes" = self.limits.quota,
-                "quota-size" = self.limits.quota.map(size_text),
+                "quota-size" = self.limits.quota.map(format_size),
                 size = self.views.load().size,
                 advice = "writes are refused until compaction and defragmentation have freed space \
                           and the alarm is disarmed",
@@ -456,7 +462,9 @@ impl Member {
             };
             self.submit(&Caller::member(), request).await?;
         }
-        Err(status::of_refusal(state_machine::Refusal::NoSpace))
+        Err(status::from_request_error(
+            state_machine::RequestError::NoSpace,
+        ))
     }
 
     /// Makes `revision` the oldest readable one; returns the store's revision after that.
@@ -474,8 +482,8 @@ impl Member {
         let (_, revision) = self.submit(caller, log_request).await?;
         if physical {
             let (sender, done) = oneshot::channel();
-            self.ask_apply(ApplyInput::AwaitCompaction(at, sender))?;
-            done.await.map_err(|_| NoAnswer::Stopped)?;
+            self.send_to_apply(ApplyInput::AwaitCompaction(at, sender))?;
+            done.await.map_err(|_| SubmitError::Stopped)?;
         }
         Ok(revision)
     }
@@ -484,47 +492,49 @@ impl Member {
     pub(crate) async fn defragment(&self) -> Result<(), Status> {
         let before = self.state().size;
         let (sender, done) = oneshot::channel();
-        self.ask_apply(ApplyInput::Shrink(sender))?;
-        done.await.map_err(|_| NoAnswer::Stopped)?;
+        self.send_to_apply(ApplyInput::Shrink(sender))?;
+        done.await.map_err(|_| SubmitError::Stopped)?;
         let state = self.state();
         let after = state.size;
         tracing::info!(
             "current-db-size-bytes-diff" = after.wrapping_sub(before).cast_signed(),
             "current-db-size-bytes" = after,
-            "current-db-size" = size_text(after),
+            "current-db-size" = format_size(after),
             "current-db-size-in-use-bytes" = state.size_in_use,
-            "current-db-size-in-use" = size_text(state.size_in_use),
+            "current-db-size-in-use" = format_size(state.size_in_use),
             "finished defragmenting directory"
         );
         Ok(())
     }
 
     /// Whether this member's threads respond.
-    pub async fn answers(&self) -> bool {
+    pub async fn ping(&self) -> bool {
         self.requests.ping().await
     }
 
     /// Waits until etcd of the cluster's version can start on this member's log.
-    pub(crate) async fn cut_log(&self) {
-        let (waiting, told) = oneshot::channel();
-        if self.ask_apply(ApplyInput::CutLog(waiting)).is_ok() {
+    pub(crate) async fn truncate_log(&self) {
+        let (waiting, truncated) = oneshot::channel();
+        if self.send_to_apply(ApplyInput::TruncateLog(waiting)).is_ok() {
             // The sender is dropped if there is nothing to truncate.
-            let _ = told.await;
+            let _ = truncated.await;
         }
         // When consensus responds, it has saved the snapshot.
-        self.answers().await;
+        self.ping().await;
     }
 
-    pub(crate) fn ask_apply(&self, input: ApplyInput) -> Result<(), Status> {
-        self.apply.send(input).map_err(|_| NoAnswer::Stopped.into())
+    pub(crate) fn send_to_apply(&self, input: ApplyInput) -> Result<(), Status> {
+        self.apply
+            .send(input)
+            .map_err(|_| SubmitError::Stopped.into())
     }
 }
 
 /// A response that carries its memory permit, if it needs one.
-fn with_room<M>(message: M, room: MemoryPermit) -> Response<M> {
+fn attach_permit<M>(message: M, permit: MemoryPermit) -> Response<M> {
     let mut response = Response::new(message);
-    if room.is_some() {
-        response.extensions_mut().insert(room);
+    if permit.is_reserved() {
+        response.extensions_mut().insert(permit);
     }
     response
 }

@@ -12,7 +12,7 @@ pub enum Tool {
     /// `holdfast undo`
     Undo,
     /// `holdfast du`
-    Sizes,
+    DiskUsage,
     /// `holdfast level`
     Level,
     /// `holdfast check`
@@ -53,7 +53,7 @@ impl Tool {
         Tool::History,
         Tool::Diff,
         Tool::Undo,
-        Tool::Sizes,
+        Tool::DiskUsage,
         Tool::Level,
         Tool::Check,
         Tool::Defrag,
@@ -64,29 +64,29 @@ impl Tool {
 
     /// The tool with this name on the command line.
     #[must_use]
-    pub fn called(word: &str) -> Option<Tool> {
-        Tool::ALL.into_iter().find(|tool| tool.word() == word)
+    pub fn from_name(word: &str) -> Option<Tool> {
+        Tool::ALL.into_iter().find(|tool| tool.name() == word)
     }
 
     /// Its name on the command line.
     #[must_use]
-    pub fn word(self) -> &'static str {
-        self.described().0
+    pub fn name(self) -> &'static str {
+        self.name_and_summary().0
     }
 
     /// Its description in `holdfast --help`, one line.
     #[must_use]
     pub fn summary(self) -> &'static str {
-        self.described().1
+        self.name_and_summary().1
     }
 
-    fn described(self) -> (&'static str, &'static str) {
+    fn name_and_summary(self) -> (&'static str, &'static str) {
         match self {
             Tool::Snapshot => ("snapshot", "save, inspect and restore backups"),
             Tool::History => ("history", "show the past versions of keys"),
             Tool::Diff => ("diff", "show what has changed in keys since a time"),
             Tool::Undo => ("undo", "bring keys back to what they were at a time"),
-            Tool::Sizes => ("du", "show which keys take the space, by prefix"),
+            Tool::DiskUsage => ("du", "show which keys take the space, by prefix"),
             Tool::Level => (
                 "level",
                 "show or change which etcd versions can open the cluster's data",

@@ -28,7 +28,7 @@ pub enum Stage {
     /// Applying it, and everything before it.
     Apply,
     /// The client, which reads the response.
-    Answer,
+    Respond,
 }
 
 impl Stage {
@@ -39,7 +39,7 @@ impl Stage {
         Stage::LogSync,
         Stage::Quorum,
         Stage::Apply,
-        Stage::Answer,
+        Stage::Respond,
     ];
 
     /// The name in metrics.
@@ -50,29 +50,29 @@ impl Stage {
             Stage::LogSync => "log_sync",
             Stage::Quorum => "quorum",
             Stage::Apply => "apply",
-            Stage::Answer => "answer",
+            Stage::Respond => "answer",
         }
     }
 }
 
 /// When a batch of entries was written to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Logged {
+pub struct LoggedBatch {
     /// The last of them.
     pub last: Index,
     /// When writing started.
-    pub begun: Instant,
+    pub started: Instant,
     /// When they were durable.
     pub synced: Instant,
 }
 
 /// Batches in the log that are not committed yet.
 #[derive(Debug, Default)]
-pub struct Uncommitted(VecDeque<Logged>);
+pub struct UncommittedBatches(VecDeque<LoggedBatch>);
 
-impl Uncommitted {
+impl UncommittedBatches {
     /// Adds a batch that starts with `first`. It replaces everything from there on.
-    pub fn logged(&mut self, first: Index, batch: Logged) {
+    pub fn push(&mut self, first: Index, batch: LoggedBatch) {
         let replaced = self.0.iter_mut().rev();
         for earlier in replaced.take_while(|earlier| earlier.last >= first) {
             earlier.last = Index(first.0 - 1);
@@ -81,9 +81,9 @@ impl Uncommitted {
     }
 
     /// Removes the batches that are committed up to `last`, and returns them.
-    pub fn committed(&mut self, last: Index) -> Vec<Logged> {
+    pub fn take_committed(&mut self, last: Index) -> Vec<LoggedBatch> {
         let whole = self.0.partition_point(|batch| batch.last <= last);
-        let mut batches: Vec<Logged> = self.0.drain(..whole).collect();
+        let mut batches: Vec<LoggedBatch> = self.0.drain(..whole).collect();
         if batches.last().is_none_or(|batch| batch.last < last) {
             // This batch is only partly committed, so it stays in the queue.
             batches.extend(self.0.front());
@@ -99,14 +99,14 @@ pub struct CommittedEntries {
     /// When they became known to be committed.
     pub at: Instant,
     /// The batches in which they were logged, if that was since the start.
-    pub logged: Vec<Logged>,
+    pub logged: Vec<LoggedBatch>,
 }
 
 /// The timestamps of an entry, from the log write until it is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Passed {
+pub struct EntryTimings {
     /// The batch in which it was logged.
-    pub logged: Logged,
+    pub logged: LoggedBatch,
     /// When it became known to be committed.
     pub committed: Instant,
     /// When its effect became readable.
@@ -115,7 +115,7 @@ pub struct Passed {
 
 /// The request of a call, kept as it is until it must be logged.
 #[derive(Debug, Clone)]
-pub(crate) enum Asked {
+pub(crate) enum TracedRequest {
     /// The entry of the log.
     Entry(Bytes),
     /// A read.
@@ -133,10 +133,10 @@ pub struct Trace {
     /// Nanoseconds by stage, except the last one.
     spent: [AtomicU64; Stage::ALL.len() - 1],
     /// Nanoseconds from the start until `raft_thread` took the last request.
-    taken: AtomicU64,
+    proposed_nanos: AtomicU64,
     /// Nanoseconds from the start until the last request was applied; 0 for none.
     applied: AtomicU64,
-    asked: OnceLock<Asked>,
+    request: OnceLock<TracedRequest>,
     outcome: AtomicI64,
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn current() -> Option<Arc<Trace>> {
 }
 
 /// Records something about the call that this task handles, if it is traced.
-pub(crate) fn note(note: impl FnOnce(&Trace)) {
+pub(crate) fn with_current(note: impl FnOnce(&Trace)) {
     // Internal requests have no trace.
     let _ = CURRENT.try_with(|trace| note(trace));
 }
@@ -163,15 +163,15 @@ impl Trace {
             started,
             client: None,
             spent: Default::default(),
-            taken: AtomicU64::new(0),
+            proposed_nanos: AtomicU64::new(0),
             applied: AtomicU64::new(0),
-            asked: OnceLock::new(),
+            request: OnceLock::new(),
             outcome: AtomicI64::new(0),
         }
     }
 
     /// The same, for a call of this client.
-    pub(crate) fn of_client(started: Instant, client: Option<SocketAddr>) -> Trace {
+    pub(crate) fn for_client(started: Instant, client: Option<SocketAddr>) -> Trace {
         Trace {
             client,
             ..Trace::new(started)
@@ -184,17 +184,17 @@ impl Trace {
     }
 
     /// Records the request of the call; only the first one counts.
-    pub(crate) fn asks(&self, asked: impl FnOnce() -> Asked) {
-        self.asked.get_or_init(asked);
+    pub(crate) fn record_request(&self, request: impl FnOnce() -> TracedRequest) {
+        self.request.get_or_init(request);
     }
 
     /// The request of the call, if it was recorded.
-    pub(crate) fn asked(&self) -> Option<&Asked> {
-        self.asked.get()
+    pub(crate) fn request(&self) -> Option<&TracedRequest> {
+        self.request.get()
     }
 
     /// Records the outcome: a number of keys, or for a transaction whether its compares held.
-    pub(crate) fn brought(&self, outcome: i64) {
+    pub(crate) fn record_result(&self, outcome: i64) {
         self.outcome.store(outcome, Ordering::Relaxed);
     }
 
@@ -204,25 +204,27 @@ impl Trace {
     }
 
     /// Records that `raft_thread` has passed the request to consensus.
-    pub(crate) fn taken(&self, at: Instant) {
-        self.taken.store(self.offset(at), Ordering::Relaxed);
+    pub(crate) fn record_proposed(&self, at: Instant) {
+        self.proposed_nanos
+            .store(self.offset(at), Ordering::Relaxed);
     }
 
     /// Records that a request, submitted to the log at `submitted`, was applied.
-    pub(crate) fn passed(&self, submitted: Instant, passed: &Passed) {
-        let Passed {
+    pub(crate) fn record_timings(&self, submitted: Instant, passed: &EntryTimings) {
+        let EntryTimings {
             logged,
             committed,
             applied,
         } = passed;
-        let taken = self.started + Duration::from_nanos(self.taken.load(Ordering::Relaxed));
+        let taken =
+            self.started + Duration::from_nanos(self.proposed_nanos.load(Ordering::Relaxed));
         let taken = taken.max(submitted);
         if self.applied.load(Ordering::Relaxed) == 0 {
             self.add(Stage::Receive, submitted - self.started);
         }
         self.add(Stage::Queue, taken - submitted);
-        self.add(Stage::LogSync, logged.synced - logged.begun);
-        let until_log = logged.begun.saturating_duration_since(taken);
+        self.add(Stage::LogSync, logged.synced - logged.started);
+        let until_log = logged.started.saturating_duration_since(taken);
         let until_commit = committed.saturating_duration_since(logged.synced);
         self.add(Stage::Quorum, until_log + until_commit);
         self.add(Stage::Apply, *applied - *committed);
@@ -263,19 +265,19 @@ mod tests {
     use crate::clock;
 
     #[test]
-    fn the_stages_of_a_write_add_up_to_its_time() {
+    fn write_stages_sum_to_total_time() {
         let started = clock::monotonic();
         let at = |milliseconds| started + Duration::from_millis(milliseconds);
         let trace = Trace::new(started);
-        trace.taken(at(3));
-        let logged = Logged {
+        trace.record_proposed(at(3));
+        let logged = LoggedBatch {
             last: Index(1),
-            begun: at(4),
+            started: at(4),
             synced: at(24),
         };
-        trace.passed(
+        trace.record_timings(
             at(1),
-            &Passed {
+            &EntryTimings {
                 logged,
                 committed: at(30),
                 applied: at(31),
@@ -287,25 +289,25 @@ mod tests {
     }
 
     #[test]
-    fn each_entry_finds_the_batch_in_which_the_log_took_it() {
+    fn committed_entries_map_to_their_log_batches() {
         let now = clock::monotonic();
-        let batch = |last| Logged {
+        let batch = |last| LoggedBatch {
             last: Index(last),
-            begun: now,
+            started: now,
             synced: now,
         };
-        let mut uncommitted = Uncommitted::default();
-        uncommitted.logged(Index(1), batch(3));
-        uncommitted.logged(Index(4), batch(6));
-        uncommitted.logged(Index(7), batch(9));
-        assert_eq!(uncommitted.committed(Index(4)), [batch(3), batch(6)]);
-        assert_eq!(uncommitted.committed(Index(5)), [batch(6)]);
+        let mut uncommitted = UncommittedBatches::default();
+        uncommitted.push(Index(1), batch(3));
+        uncommitted.push(Index(4), batch(6));
+        uncommitted.push(Index(7), batch(9));
+        assert_eq!(uncommitted.take_committed(Index(4)), [batch(3), batch(6)]);
+        assert_eq!(uncommitted.take_committed(Index(5)), [batch(6)]);
         // Another leader replaces what is not committed.
-        uncommitted.logged(Index(6), batch(8));
+        uncommitted.push(Index(6), batch(8));
         assert_eq!(
-            uncommitted.committed(Index(8)),
+            uncommitted.take_committed(Index(8)),
             [batch(5), batch(5), batch(8)]
         );
-        assert_eq!(uncommitted.committed(Index(9)), []);
+        assert_eq!(uncommitted.take_committed(Index(9)), []);
     }
 }

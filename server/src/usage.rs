@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use mvcc::{Fault, Revision, View};
+use mvcc::{MvccError, Revision, View};
 
 /// The combined usage of a set of keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Sum {
+pub(crate) struct KeyUsage {
     pub(crate) keys: u64,
     /// Of keys and values, without past versions.
     pub(crate) bytes: u64,
@@ -18,8 +18,8 @@ pub(crate) struct Sum {
     pub(crate) writes_last_minute: u64,
 }
 
-impl Sum {
-    pub(crate) fn add(&mut self, other: Sum) {
+impl KeyUsage {
+    pub(crate) fn add(&mut self, other: KeyUsage) {
         self.keys += other.keys;
         self.bytes += other.bytes;
         self.past_bytes += other.past_bytes;
@@ -35,117 +35,119 @@ impl Sum {
 /// The usage of the keys directly in each directory. A key's directory is its prefix up to and including the last
 /// slash.
 #[derive(Debug, Default)]
-pub(crate) struct Folders(BTreeMap<Vec<u8>, Sum>);
+pub(crate) struct UsageByDir(BTreeMap<Vec<u8>, KeyUsage>);
 
-impl Folders {
+impl UsageByDir {
     /// Scans all keys with a prefix. This reads the whole store, so run it on a separate thread. `minute_ago` is the
     /// revision of a minute ago, if known; `on_recent_change` is called with the revision of each change since then.
-    pub(crate) fn of(
+    pub(crate) fn scan(
         view: &View,
         prefix: &[u8],
         minute_ago: Option<Revision>,
-        mut see_fresh: impl FnMut(Revision),
-    ) -> Result<Folders, Fault> {
-        let mut folders = Folders::default();
-        view.look_through(prefix, |stored| {
-            let is_fresh = minute_ago.is_some_and(|minute_ago| stored.revision > minute_ago);
-            if is_fresh {
-                see_fresh(stored.revision);
+        mut on_recent_change: impl FnMut(Revision),
+    ) -> Result<UsageByDir, MvccError> {
+        let mut dirs = UsageByDir::default();
+        view.for_each_record(prefix, |stored| {
+            let is_recent = minute_ago.is_some_and(|minute_ago| stored.revision > minute_ago);
+            if is_recent {
+                on_recent_change(stored.revision);
             }
-            let mut sum = Sum {
-                writes_last_minute: u64::from(is_fresh),
-                ..Sum::default()
+            let mut usage = KeyUsage {
+                writes_last_minute: u64::from(is_recent),
+                ..KeyUsage::default()
             };
             if stored.is_current {
-                sum.keys = 1;
-                sum.bytes = stored.bytes;
-                sum.writes = u64::try_from(stored.version).unwrap_or_default();
+                usage.keys = 1;
+                usage.bytes = stored.bytes;
+                usage.writes = u64::try_from(stored.version).unwrap_or_default();
             } else {
-                sum.past_bytes = stored.bytes;
+                usage.past_bytes = stored.bytes;
             }
-            folders.add(stored.key, sum);
+            dirs.add(stored.key, usage);
         })?;
-        Ok(folders)
+        Ok(dirs)
     }
 
     /// Counts a key, or a past version.
-    pub(crate) fn add(&mut self, key: &[u8], sum: Sum) {
+    pub(crate) fn add(&mut self, key: &[u8], usage: KeyUsage) {
         let slash = key.iter().rposition(|byte| *byte == b'/');
-        let folder = &key[..slash.map_or(0, |slash| slash + 1)];
-        match self.0.get_mut(folder) {
-            Some(known) => known.add(sum),
-            None => drop(self.0.insert(folder.to_vec(), sum)),
+        let dir = &key[..slash.map_or(0, |slash| slash + 1)];
+        match self.0.get_mut(dir) {
+            Some(known) => known.add(usage),
+            None => drop(self.0.insert(dir.to_vec(), usage)),
         }
     }
 
     /// The usage of prefixes that together cover all keys, largest first. A prefix that holds nearly everything is
     /// split.
-    pub(crate) fn rows(&self) -> Vec<(Vec<u8>, Sum)> {
-        let mut all = Sum::default();
-        self.0.values().for_each(|sum| all.add(*sum));
-        if all == Sum::default() {
+    pub(crate) fn rows(&self) -> Vec<(Vec<u8>, KeyUsage)> {
+        let mut all = KeyUsage::default();
+        self.0.values().for_each(|usage| all.add(*usage));
+        if all == KeyUsage::default() {
             return Vec::new();
         }
         let mut rows = BTreeMap::from([(Vec::new(), all)]);
         let mut was_split = BTreeSet::new();
         loop {
-            let is_most = |sum: &Sum| sum.all_bytes() * 5 > all.all_bytes() * 4;
-            let largest = rows.iter().find(|(_, sum)| is_most(sum));
+            let is_dominant = |usage: &KeyUsage| usage.all_bytes() * 5 > all.all_bytes() * 4;
+            let largest = rows.iter().find(|(_, usage)| is_dominant(usage));
             match largest.map(|(prefix, _)| prefix.clone()) {
                 Some(prefix) if was_split.insert(prefix.clone()) => {
                     rows.remove(&prefix);
-                    rows.extend(self.parts(&prefix));
+                    rows.extend(self.children(&prefix));
                 }
                 _ => break,
             }
         }
         let mut rows: Vec<_> = rows.into_iter().collect();
-        rows.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.all_bytes()));
+        rows.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.all_bytes()));
         rows
     }
 
     /// The usage of the prefixes with `depth` path segments, largest first. Unlike in [`UsageByDir::rows`], the set of
     /// prefixes depends only on key names.
-    pub(crate) fn with_names(&self, count: usize) -> Vec<(Vec<u8>, Sum)> {
-        let mut rows: BTreeMap<&[u8], Sum> = BTreeMap::new();
-        for (folder, sum) in &self.0 {
-            let end = (0..count).fold(0, |end, _| end_of_name(folder, end));
-            rows.entry(&folder[..end]).or_default().add(*sum);
+    pub(crate) fn rows_at_depth(&self, depth: usize) -> Vec<(Vec<u8>, KeyUsage)> {
+        let mut rows: BTreeMap<&[u8], KeyUsage> = BTreeMap::new();
+        for (dir, usage) in &self.0 {
+            let end = (0..depth).fold(0, |end, _| segment_end(dir, end));
+            rows.entry(&dir[..end]).or_default().add(*usage);
         }
-        let rows = rows.into_iter().map(|(prefix, sum)| (prefix.to_vec(), sum));
+        let rows = rows
+            .into_iter()
+            .map(|(prefix, usage)| (prefix.to_vec(), usage));
         let mut rows: Vec<_> = rows.collect();
-        rows.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.all_bytes()));
+        rows.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.all_bytes()));
         rows
     }
 
     /// The sums of the next level below a prefix, and of the keys directly in it.
-    fn parts(&self, prefix: &[u8]) -> BTreeMap<Vec<u8>, Sum> {
-        let mut parts: BTreeMap<Vec<u8>, Sum> = BTreeMap::new();
+    fn children(&self, prefix: &[u8]) -> BTreeMap<Vec<u8>, KeyUsage> {
+        let mut children: BTreeMap<Vec<u8>, KeyUsage> = BTreeMap::new();
         let below = self
             .0
             .range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-        for (folder, sum) in below.take_while(|(folder, _)| folder.starts_with(prefix)) {
-            let end = end_of_name(folder, prefix.len());
-            parts.entry(folder[..end].to_vec()).or_default().add(*sum);
+        for (dir, usage) in below.take_while(|(dir, _)| dir.starts_with(prefix)) {
+            let end = segment_end(dir, prefix.len());
+            children.entry(dir[..end].to_vec()).or_default().add(*usage);
         }
-        parts
+        children
     }
 }
 
 /// The end of the path segment that begins at `start`, including its slash.
-fn end_of_name(folder: &[u8], start: usize) -> usize {
-    let rest = &folder[start..];
+fn segment_end(dir: &[u8], start: usize) -> usize {
+    let rest = &dir[start..];
     // Leading slashes belong to the segment.
     let name = rest.iter().take_while(|byte| **byte == b'/').count();
     let length = rest[name..].iter().take_while(|byte| **byte != b'/');
-    (start + name + length.count() + 1).min(folder.len())
+    (start + name + length.count() + 1).min(dir.len())
 }
 
 /// The sum of several prefixes.
-pub(crate) fn total(rows: &[(Vec<u8>, Sum)]) -> Sum {
-    let mut total = Sum::default();
-    for (_, sum) in rows {
-        total.add(*sum);
+pub(crate) fn total(rows: &[(Vec<u8>, KeyUsage)]) -> KeyUsage {
+    let mut total = KeyUsage::default();
+    for (_, usage) in rows {
+        total.add(*usage);
     }
     total
 }
@@ -155,18 +157,18 @@ mod tests {
     use super::*;
 
     fn prefixes(keys: &[(&str, u64)]) -> Vec<String> {
-        let mut folders = Folders::default();
+        let mut dirs = UsageByDir::default();
         for (key, bytes) in keys {
-            let sum = Sum {
+            let usage = KeyUsage {
                 keys: 1,
                 bytes: *bytes,
-                ..Sum::default()
+                ..KeyUsage::default()
             };
-            folders.add(key.as_bytes(), sum);
+            dirs.add(key.as_bytes(), usage);
         }
-        let rows = folders.rows();
+        let rows = dirs.rows();
         assert_eq!(total(&rows).keys, keys.len() as u64);
-        let sizes: Vec<u64> = rows.iter().map(|(_, sum)| sum.bytes).collect();
+        let sizes: Vec<u64> = rows.iter().map(|(_, usage)| usage.bytes).collect();
         assert!(sizes.is_sorted_by(|left, right| left >= right), "{sizes:?}");
         let names = rows.into_iter().map(|(name, _)| String::from_utf8(name));
         let mut names: Vec<String> = names.collect::<Result<_, _>>().expect("text");
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_are_split_until_they_say_something() {
+    fn dominant_prefixes_are_split() {
         let of = |keys: &[&str]| prefixes(&keys.iter().map(|key| (*key, 1)).collect::<Vec<_>>());
         let (pods, secrets) = ("/registry/pods/", "/registry/secrets/");
         let keys = [
@@ -194,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn the_first_names_of_keys_do_not_depend_on_sizes() {
-        let mut folders = Folders::default();
+    fn fixed_depth_prefixes_do_not_depend_on_sizes() {
+        let mut dirs = UsageByDir::default();
         for (key, bytes) in [
             ("k", 1),
             ("/a/k", 2),
@@ -203,22 +205,22 @@ mod tests {
             ("/a/b/c/d", 4),
             ("x/y/z/k", 3),
         ] {
-            let sum = Sum {
+            let usage = KeyUsage {
                 bytes,
-                ..Sum::default()
+                ..KeyUsage::default()
             };
-            folders.add(key.as_bytes(), sum);
+            dirs.add(key.as_bytes(), usage);
         }
-        let rows = folders.with_names(2).into_iter();
+        let rows = dirs.rows_at_depth(2).into_iter();
         let rows: Vec<_> = rows
-            .map(|(name, sum)| (String::from_utf8(name).expect("text"), sum.bytes))
+            .map(|(name, usage)| (String::from_utf8(name).expect("text"), usage.bytes))
             .collect();
         let expected = [("/a/b/", 13), ("x/y/", 3), ("/a/", 2), ("", 1)];
         assert_eq!(rows, expected.map(|(name, bytes)| (name.to_owned(), bytes)));
     }
 
     #[test]
-    fn one_key_beside_all_others_hides_nothing() {
+    fn stray_key_does_not_prevent_splitting() {
         let keys = [
             ("k", 20),
             ("/registry/pods/a/x", 600),

@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use consensus::Index;
 use mvcc::View;
-use state_machine::{Alarms, Auth, Downgrade, Leases, Members, Position, StateMachine};
+use state_machine::{Alarms, Auth, Downgrade, Leases, LogPosition, Members, StateMachine};
 use tokio::sync::watch;
 
 /// Everything that readers see at one moment.
-pub struct State {
+pub struct AppliedState {
     /// The key space.
     pub view: View,
     /// The last entry applied to it.
-    pub applied: Position,
+    pub applied: LogPosition,
     /// Users and roles.
     pub auth: Arc<Auth>,
     /// All leases.
@@ -33,17 +33,17 @@ pub struct State {
 
 /// Pages freed by a commit are reused one commit later than in etcd, and even a defragmentation leaves some. This
 /// many free bytes do not count against the quota, which may itself be only a few pages.
-const FREE_BYTES_LEFT: u64 = 256 << 10;
+const QUOTA_ALLOWANCE_BYTES: u64 = 256 << 10;
 
-impl State {
+impl AppliedState {
     /// The size that the quota limits.
     pub(crate) fn size_against_quota(&self) -> u64 {
-        self.size - FREE_BYTES_LEFT.min(self.size - self.size_in_use)
+        self.size - QUOTA_ALLOWANCE_BYTES.min(self.size - self.size_in_use)
     }
 
-    pub(crate) fn of(machine: &mut StateMachine) -> State {
+    pub(crate) fn from_machine(machine: &mut StateMachine) -> AppliedState {
         let view = machine.view();
-        State {
+        AppliedState {
             applied: machine.applied(),
             auth: machine.auth(),
             leases: machine.leases().clone(),
@@ -57,26 +57,26 @@ impl State {
     }
 }
 
-/// The latest [`State`]. Only `apply_thread` stores it; all others load it without waiting.
+/// The latest [`AppliedState`]. Only `apply_thread` stores it; all others load it without waiting.
 pub struct Views {
-    latest: ArcSwap<State>,
+    latest: ArcSwap<AppliedState>,
     /// For callers that wait for an entry.
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<ApplyProgress>,
 }
 
-struct Progress {
+struct ApplyProgress {
     /// Index of the last entry applied.
     applied: u64,
     /// There will be no later state.
-    has_ended: bool,
+    is_closed: bool,
 }
 
 impl Views {
     /// Starts with the state found at startup.
-    pub fn new(state: State) -> Views {
-        let progress = Progress {
+    pub fn new(state: AppliedState) -> Views {
+        let progress = ApplyProgress {
             applied: state.applied.index,
-            has_ended: false,
+            is_closed: false,
         };
         Views {
             progress: watch::Sender::new(progress),
@@ -85,17 +85,17 @@ impl Views {
     }
 
     /// The latest state, for a short read.
-    pub fn load(&self) -> Guard<Arc<State>> {
+    pub fn load(&self) -> Guard<Arc<AppliedState>> {
         self.latest.load()
     }
 
     /// The latest state, to be kept for longer.
-    pub fn load_full(&self) -> Arc<State> {
+    pub fn load_full(&self) -> Arc<AppliedState> {
         self.latest.load_full()
     }
 
     /// Waits for a state that has applied `index`; `None` if there will be none.
-    pub(crate) async fn applied(&self, index: Index) -> Option<Arc<State>> {
+    pub(crate) async fn wait_applied(&self, index: Index) -> Option<Arc<AppliedState>> {
         let state = self.load();
         if state.applied.index >= index.0 {
             return Some(Guard::into_inner(state));
@@ -104,19 +104,19 @@ impl Views {
         let mut progress = self.progress.subscribe();
         // The sender belongs to `self`, so it cannot be gone.
         let _ = progress
-            .wait_for(|progress| progress.applied >= index.0 || progress.has_ended)
+            .wait_for(|progress| progress.applied >= index.0 || progress.is_closed)
             .await;
         let state = self.load_full();
         (state.applied.index >= index.0).then_some(state)
     }
 
     /// Notifies waiters that there will be no later state.
-    pub(crate) fn end(&self) {
+    pub(crate) fn close(&self) {
         self.progress
-            .send_modify(|progress| progress.has_ended = true);
+            .send_modify(|progress| progress.is_closed = true);
     }
 
-    pub(crate) fn publish(&self, state: State) {
+    pub(crate) fn publish(&self, state: AppliedState) {
         let applied = state.applied.index;
         self.latest.store(Arc::new(state));
         self.progress.send_if_modified(|before| {
@@ -170,18 +170,18 @@ impl ConsensusState {
     }
 
     /// Everything up to this index is applied.
-    pub(crate) fn has_applied(&self, index: Index) {
+    pub(crate) fn set_applied(&self, index: Index) {
         self.applied.store(index.0, Ordering::Release);
     }
 
     /// Whether this member leads as the only member, with no membership change in progress.
-    pub fn leads_alone(&self) -> bool {
+    pub fn is_sole_leader(&self) -> bool {
         self.local_reads_from.load(Ordering::Acquire) != 0
     }
 
     /// Whether a state at `applied` includes every write acknowledged so far by any member: this member is the sole
     /// leader, and the state has everything committed while other members could still acknowledge writes.
-    pub(crate) fn is_complete(&self, applied: Position) -> bool {
+    pub(crate) fn can_read_locally(&self, applied: LogPosition) -> bool {
         (1..=applied.index).contains(&self.local_reads_from.load(Ordering::Acquire))
     }
 
@@ -191,7 +191,7 @@ impl ConsensusState {
     }
 
     /// Subscribes to the id of the leader; 0 for none.
-    pub(crate) fn leaders(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_leader(&self) -> watch::Receiver<u64> {
         self.leaders.subscribe()
     }
 
@@ -217,14 +217,14 @@ mod tests {
     /// [L5] The other of two members has acknowledged a write and is removed, all in one batch that is still being
     /// applied here.
     #[test]
-    fn local_reads_need_everything_committed_before_they_began() {
-        let at = |index| Position { index, term: 3 };
+    fn local_reads_wait_for_earlier_commits() {
+        let at = |index| LogPosition { index, term: 3 };
         let state = ConsensusState::default();
-        assert!(!state.is_complete(at(9)));
+        assert!(!state.can_read_locally(at(9)));
         state.set_local_reads(Some(Index(9)));
-        assert!(!state.is_complete(at(5)));
-        assert!(state.is_complete(at(9)));
+        assert!(!state.can_read_locally(at(5)));
+        assert!(state.can_read_locally(at(9)));
         state.set_local_reads(None);
-        assert!(!state.is_complete(at(9)));
+        assert!(!state.can_read_locally(at(9)));
     }
 }

@@ -12,16 +12,16 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Wake, Waker};
 use std::thread::{self, Thread};
 
-use mvcc::{Changed, Revision, View};
+use mvcc::{Revision, RevisionEvents, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use watchers::{Limits, Stream, Watchers};
+use watchers::{Limits, WatcherStream, Watchers};
 
 use crate::metrics::Metrics;
 
 /// The watchers of the member, and the thread that delivers to them.
-pub struct Watches {
+pub struct WatchHub {
     watchers: Arc<Watchers>,
-    /// Set when [`Watches::run`] has begun.
+    /// Set when [`WatchHub::run`] has begun.
     thread: OnceLock<Thread>,
     is_stopped: AtomicBool,
     /// One permit for each core: after a restart, thousands of streams read history at once.
@@ -38,11 +38,11 @@ impl Wake for Unpark {
     }
 }
 
-impl Watches {
+impl WatchHub {
     /// Starts after `revision`.
-    pub fn new(revision: Revision, limits: Limits, metrics: Arc<Metrics>) -> Watches {
+    pub fn new(revision: Revision, limits: Limits, metrics: Arc<Metrics>) -> WatchHub {
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        Watches {
+        WatchHub {
             watchers: Arc::new(Watchers::new(revision, limits)),
             thread: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
@@ -52,7 +52,7 @@ impl Watches {
     }
 
     /// Queues the changes that were applied; never waits for a watcher.
-    pub(crate) fn publish(&self, view: View, changes: Vec<Changed>) {
+    pub(crate) fn publish(&self, view: View, changes: Vec<RevisionEvents>) {
         self.watchers.publish(view, changes);
     }
 
@@ -61,21 +61,21 @@ impl Watches {
         self.watchers.skip_to(from, revision);
     }
 
-    /// The body of the `watch` thread: runs until [`Watches::stop`].
+    /// The body of the `watch` thread: runs until [`WatchHub::stop`].
     pub fn run(&self) {
         self.thread.get_or_init(thread::current);
         // Pairs with the fence in `stop`: either `stop` sees this thread, or this thread sees the stop flag.
         fence(Ordering::SeqCst);
         let waker = Waker::from(Arc::new(Unpark(thread::current())));
         while !self.is_stopped.load(Ordering::Acquire) {
-            let Some(taken) = self.watchers.take(&waker) else {
+            let Some(batch) = self.watchers.take(&waker) else {
                 // Returns immediately if the waker has fired in the meantime.
                 thread::park();
                 continue;
             };
-            let told = self.watchers.deliver(taken);
-            self.metrics.watch.events.inc_by(told.events as u64);
-            if let Some(fault) = told.fault {
+            let stats = self.watchers.deliver(batch);
+            self.metrics.watch.events.inc_by(stats.events as u64);
+            if let Some(fault) = stats.fault {
                 tracing::error!(%fault, "cannot read the pair before an event");
             }
         }
@@ -93,8 +93,8 @@ impl Watches {
     }
 
     /// Opens a client's stream.
-    pub(crate) fn open(&self) -> Stream {
-        Stream::open(self.watchers.clone())
+    pub(crate) fn open(&self) -> WatcherStream {
+        WatcherStream::open(self.watchers.clone())
     }
 
     /// Waits for a permit to read history.
@@ -109,10 +109,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_thread_ends_whenever_it_is_stopped() {
+    fn stop_racing_with_start_ends_the_thread() {
         let metrics = Arc::new(Metrics::new());
         for _ in 0..2_000 {
-            let watches = Watches::new(Revision(1), Limits::default(), metrics.clone());
+            let watches = WatchHub::new(Revision(1), Limits::default(), metrics.clone());
             thread::scope(|scope| {
                 scope.spawn(|| watches.run());
                 watches.stop();

@@ -1,6 +1,6 @@
 //! Converts results to protobuf messages.
 
-use mvcc::{Event, EventKind, KeyValue, RangeAnswer, Revision};
+use mvcc::{Event, EventKind, KeyValue, RangeResult, Revision};
 use prost::Message;
 use proto::etcdserverpb::response_op::Response as Operation;
 use proto::etcdserverpb::{
@@ -8,9 +8,11 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb;
 use proto::mvccpb::event::EventType;
-use state_machine::{Answer, Applied, DeleteRangeAnswer, OperationAnswer, PutAnswer, TxnAnswer};
+use state_machine::{
+    AppliedEntry, CommandResult, DeleteRangeResult, OperationResult, PutResult, TxnResult,
+};
 
-pub(crate) fn pair(pair: &KeyValue) -> mvccpb::KeyValue {
+pub(crate) fn key_value(pair: &KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: pair.key_bytes(),
         create_revision: pair.create_revision.0,
@@ -28,67 +30,67 @@ pub(crate) fn event(event: &Event) -> mvccpb::Event {
     };
     mvccpb::Event {
         r#type: kind.into(),
-        kv: Some(pair(&event.pair)),
+        kv: Some(key_value(&event.pair)),
         prev_kv: None,
     }
 }
 
-pub(crate) fn range(answer: &RangeAnswer, header: Option<ResponseHeader>) -> RangeResponse {
+pub(crate) fn range(result: &RangeResult, header: Option<ResponseHeader>) -> RangeResponse {
     RangeResponse {
         header,
-        kvs: answer.pairs.iter().map(pair).collect(),
-        more: answer.more,
-        count: i64::try_from(answer.count).expect("fewer keys than 2^63"),
+        kvs: result.pairs.iter().map(key_value).collect(),
+        more: result.more,
+        count: i64::try_from(result.count).expect("fewer keys than 2^63"),
     }
 }
 
-pub(crate) fn put(answer: &PutAnswer, header: Option<ResponseHeader>) -> PutResponse {
+pub(crate) fn put(result: &PutResult, header: Option<ResponseHeader>) -> PutResponse {
     PutResponse {
         header,
-        prev_kv: answer.previous.as_ref().map(pair),
+        prev_kv: result.previous.as_ref().map(key_value),
     }
 }
 
 pub(crate) fn delete_range(
-    answer: &DeleteRangeAnswer,
+    result: &DeleteRangeResult,
     header: Option<ResponseHeader>,
 ) -> DeleteRangeResponse {
     DeleteRangeResponse {
         header,
-        deleted: i64::try_from(answer.deleted).expect("fewer keys than 2^63"),
-        prev_kvs: answer.previous.iter().map(pair).collect(),
+        deleted: i64::try_from(result.deleted).expect("fewer keys than 2^63"),
+        prev_kvs: result.previous.iter().map(key_value).collect(),
     }
 }
 
-pub(crate) fn txn(answer: &TxnAnswer, header: Option<ResponseHeader>) -> TxnResponse {
-    let responses = answer.operations.iter().map(operation).collect();
+pub(crate) fn txn(result: &TxnResult, header: Option<ResponseHeader>) -> TxnResponse {
+    let responses = result.operations.iter().map(operation).collect();
     TxnResponse {
         header,
-        succeeded: answer.succeeded,
+        succeeded: result.succeeded,
         responses,
     }
 }
 
 /// Headers inside a transaction hold only a revision; those of a nested one are empty.
-fn operation(answer: &OperationAnswer) -> ResponseOp {
+fn operation(result: &OperationResult) -> ResponseOp {
     let at = |revision: &Revision| {
         Some(ResponseHeader {
             revision: revision.0,
             ..ResponseHeader::default()
         })
     };
-    let response = match answer {
-        OperationAnswer::Range(answer) => {
-            Operation::ResponseRange(range(answer, at(&answer.revision)))
+    let response = match result {
+        OperationResult::Range(result) => {
+            Operation::ResponseRange(range(result, at(&result.revision)))
         }
         // The caller gets an error instead.
-        OperationAnswer::SkippedRange => Operation::ResponseRange(RangeResponse::default()),
-        OperationAnswer::Put(answer, revision) => Operation::ResponsePut(put(answer, at(revision))),
-        OperationAnswer::DeleteRange(answer, revision) => {
-            Operation::ResponseDeleteRange(delete_range(answer, at(revision)))
+        OperationResult::SkippedRange => Operation::ResponseRange(RangeResponse::default()),
+        OperationResult::Put(result, revision) => Operation::ResponsePut(put(result, at(revision))),
+        OperationResult::DeleteRange(result, revision) => {
+            Operation::ResponseDeleteRange(delete_range(result, at(revision)))
         }
-        OperationAnswer::Txn(answer) => {
-            Operation::ResponseTxn(txn(answer, Some(ResponseHeader::default())))
+        OperationResult::Txn(result) => {
+            Operation::ResponseTxn(txn(result, Some(ResponseHeader::default())))
         }
     };
     ResponseOp {
@@ -98,15 +100,15 @@ fn operation(answer: &OperationAnswer) -> ResponseOp {
 
 /// Encoded size of the response to a put, deletion or transaction, with the revision in its header; `None` for
 /// anything else.
-pub(crate) fn response_size(applied: &Applied) -> Option<usize> {
+pub(crate) fn response_size(applied: &AppliedEntry) -> Option<usize> {
     let header = Some(ResponseHeader {
         revision: applied.revision.0,
         ..Default::default()
     });
     match applied.result.as_ref().ok()? {
-        Answer::Put(answer) => Some(put(answer, header).encoded_len()),
-        Answer::DeleteRange(answer) => Some(delete_range(answer, header).encoded_len()),
-        Answer::Txn(answer) => Some(txn(answer, header).encoded_len()),
+        CommandResult::Put(result) => Some(put(result, header).encoded_len()),
+        CommandResult::DeleteRange(result) => Some(delete_range(result, header).encoded_len()),
+        CommandResult::Txn(result) => Some(txn(result, header).encoded_len()),
         _ => None,
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::tools::EtcdVersion;
 
@@ -16,17 +16,17 @@ const CLIENTS: [Option<&str>; 3] = [None, Some("stranger"), Some("client")];
 const HOSTS: [&str; 2] = ["127.0.0.1", "[::1]"];
 
 /// A server started with such a configuration.
-struct Started {
+struct ConfiguredServer {
     member: Member,
     port: u16,
     scheme: &'static str,
 }
 
-impl Started {
+impl ConfiguredServer {
     /// The admitted clients, as soon as the one that must be admitted succeeds.
-    async fn admits(&self, certificates: &Certificates) -> Vec<String> {
+    async fn admitted_clients(&self, certificates: &Certificates) -> Vec<String> {
         let mut waited = 0;
-        while !self.answers(certificates, HOSTS[0], Some("client")) {
+        while !self.accepts(certificates, HOSTS[0], Some("client")) {
             let log = self.member.log();
             assert!(waited < 300, "no response; {log}");
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -35,24 +35,24 @@ impl Started {
         let all = HOSTS
             .iter()
             .flat_map(|host| CLIENTS.map(|client| (*host, client)));
-        let admitted = all.filter(|(host, client)| self.answers(certificates, host, *client));
+        let admitted = all.filter(|(host, client)| self.accepts(certificates, host, *client));
         admitted
             .map(|(host, client)| format!("{} from {host}", client.unwrap_or("nobody")))
             .collect()
     }
 
-    fn answers(&self, certificates: &Certificates, host: &str, client: Option<&str>) -> bool {
+    fn accepts(&self, certificates: &Certificates, host: &str, client: Option<&str>) -> bool {
         let url = format!("{}://{host}:{}/version", self.scheme, self.port);
-        let arguments = certificates.trusting("ca", client);
+        let arguments = certificates.curl_tls_args("ca", client);
         let mut arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         arguments.push(&url);
-        try_curl(&arguments).is_some_and(|answer| answer.status == 200)
+        try_curl(&arguments).is_some_and(|response| response.status == 200)
     }
 }
 
 fn certificates() -> Certificates {
     let certificates = Certificates::new();
-    certificates.authority("other");
+    certificates.create_ca("other");
     let hosts = "IP:127.0.0.1,IP:::1,DNS:localhost";
     for (name, authority) in [("server", "ca"), ("client", "ca"), ("stranger", "other")] {
         certificates.issue_for(name, authority, name, hosts);
@@ -79,16 +79,16 @@ async fn compare(
     etcd: EtcdVersion,
     certificates: &Certificates,
     expected: &[&str],
-    start: impl Fn(Product) -> Started,
+    start: impl Fn(Product) -> ConfiguredServer,
 ) {
     for product in [Product::subject(), Product::Etcd(etcd)] {
-        let admitted = start(product).admits(certificates).await;
+        let admitted = start(product).admitted_clients(certificates).await;
         assert_eq!(admitted, expected, "{what}: {product:?}");
     }
 }
 
 /// The keys of etcd's sample file with their values; only the addresses, folders and file names differ.
-fn sample(version: EtcdVersion, folder: &Folder, port: u16, tls: &str) -> String {
+fn sample(version: EtcdVersion, dir: &MemberDir, port: u16, tls: &str) -> String {
     let scheme = match tls.is_empty() {
         true => "http",
         false => "https",
@@ -97,7 +97,7 @@ fn sample(version: EtcdVersion, folder: &Folder, port: u16, tls: &str) -> String
         format!("{scheme}://127.0.0.1:{port},{scheme}://[::1]:{port}"),
         format!("http://127.0.0.1:{}", free_port()),
     );
-    let data = folder.data();
+    let data = dir.data();
     let data = data.display();
     let of_3_5 = match version {
         EtcdVersion::V3_5 => {
@@ -122,7 +122,7 @@ fn sample(version: EtcdVersion, folder: &Folder, port: u16, tls: &str) -> String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcds_sample_configuration_opens_the_same_doors() {
+async fn etcd_sample_config_admits_same_clients_as_etcd() {
     if !has_ipv6() {
         return;
     }
@@ -159,12 +159,12 @@ async fn etcds_sample_configuration_opens_the_same_doors() {
     ];
     for (version, tls, expected) in &cases {
         let start = |product| {
-            let (folder, port) = (Folder::new(), free_port());
-            let file = folder.beside("etcd.conf.yml");
-            std::fs::write(&file, sample(*version, &folder, port, tls)).expect("written");
+            let (dir, port) = (MemberDir::new(), free_port());
+            let file = dir.sibling_path("etcd.conf.yml");
+            std::fs::write(&file, sample(*version, &dir, port, tls)).expect("written");
             let file = file.to_str().expect("text").to_owned();
-            Started {
-                member: Member::spawn(product, folder, &["--config-file", &file]),
+            ConfiguredServer {
+                member: Member::spawn(product, dir, &["--config-file", &file]),
                 port,
                 scheme: if tls.is_empty() { "http" } else { "https" },
             }
@@ -176,7 +176,7 @@ async fn etcds_sample_configuration_opens_the_same_doors() {
 
 /// The flags of kubeadm's static pod, and those that it wrote for etcd 3.5; Kubernetes 1.34 to 1.37 use no others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kubeadms_flags_open_the_same_doors() {
+async fn kubeadm_flags_admit_same_clients_as_etcd() {
     if !has_ipv6() {
         return;
     }
@@ -220,8 +220,8 @@ async fn kubeadms_flags_open_the_same_doors() {
             ];
             flags.extend(own.map(str::to_owned));
             let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-            Started {
-                member: Member::spawn(product, Folder::new(), &flags),
+            ConfiguredServer {
+                member: Member::spawn(product, MemberDir::new(), &flags),
                 port,
                 scheme: "https",
             }
@@ -233,12 +233,12 @@ async fn kubeadms_flags_open_the_same_doors() {
 
 /// The cookbook writes flags with one dash, an empty `-wal-dir`, and `-client-cert-auth` only if it is enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_chef_cookbooks_flags_open_the_same_doors() {
+async fn chef_cookbook_flags_admit_same_clients_as_etcd() {
     if !has_ipv6() {
         return;
     }
     let certificates = certificates();
-    for asks in [true, false] {
+    for requires_cert in [true, false] {
         let start = |product| {
             let (port, peer_port) = (free_port(), free_port());
             let path = |flag: &str, name: &str| format!("-{flag}={}", certificates.path(name));
@@ -262,12 +262,12 @@ async fn the_chef_cookbooks_flags_open_the_same_doors() {
                 "-snapshot-count=10000".to_owned(),
                 "-wal-dir=".to_owned(),
             ];
-            if asks {
+            if requires_cert {
                 flags.push(path("trusted-ca-file", "ca.crt"));
             }
             let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-            Started {
-                member: Member::spawn(product, Folder::new(), &flags),
+            ConfiguredServer {
+                member: Member::spawn(product, MemberDir::new(), &flags),
                 port,
                 scheme: "https",
             }
@@ -281,9 +281,9 @@ async fn the_chef_cookbooks_flags_open_the_same_doors() {
             "client from [::1]",
         ];
         let own = ["client from 127.0.0.1", "client from [::1]"];
-        let expected = if asks { &own[..] } else { &everybody };
+        let expected = if requires_cert { &own[..] } else { &everybody };
         compare(
-            &format!("asks: {asks}"),
+            &format!("asks: {requires_cert}"),
             EtcdVersion::V3_5,
             &certificates,
             expected,

@@ -37,17 +37,17 @@ async fn try_call(
         .header(header.0, header.1)
         .body(())
         .expect("a request");
-    let (answer, mut sending) = client.ready().await?.send_request(request, false)?;
+    let (response, mut sending) = client.ready().await?.send_request(request, false)?;
     drop(sending.send_data(Bytes::copy_from_slice(body), true));
-    answer.await
+    response.await
 }
 
 /// Like [`try_call`]; returns the status and its message.
 async fn call(member: &Member, path: &str, body: &[u8], header: (&str, &str)) -> (String, String) {
-    let answer = try_call(member, path, body, header).await;
-    let answer = answer.unwrap_or_else(|error| panic!("no response from {path}: {error}"));
-    assert_eq!(answer.status(), 200, "{path}");
-    let (head, mut body) = answer.into_parts();
+    let response = try_call(member, path, body, header).await;
+    let response = response.unwrap_or_else(|error| panic!("no response from {path}: {error}"));
+    assert_eq!(response.status(), 200, "{path}");
+    let (head, mut body) = response.into_parts();
     let mut headers = head.headers;
     if !headers.contains_key("grpc-status") {
         while let Some(data) = body.data().await {
@@ -60,15 +60,15 @@ async fn call(member: &Member, path: &str, body: &[u8], header: (&str, &str)) ->
         let value = headers.get(name).map(|value| value.to_str().expect("text"));
         value.unwrap_or("").to_owned()
     };
-    let said = text("grpc-message")
+    let message = text("grpc-message")
         .replace("%20", " ")
         .replace("%22", "\"");
-    (text("grpc-status"), said)
+    (text("grpc-status"), message)
 }
 
 /// [GR-2], [GR-6], [GR-1]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_that_make_no_sense_have_a_clear_status() {
+async fn malformed_calls_return_a_clear_status() {
     for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_5)] {
         let member = Member::start(product).await;
         let plain = ("x-nothing", "1");
@@ -95,10 +95,10 @@ async fn calls_that_make_no_sense_have_a_clear_status() {
 
 /// [GR-3], [GR-4], [GR-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_that_say_nothing_or_nonsense_do_not_disturb_others() {
+async fn idle_and_garbage_connections_do_not_affect_others() {
     let member = Member::start(Product::subject()).await;
     member.client().put("a", "1").await.expect("a put");
-    let before = member.resident();
+    let before = member.resident_bytes();
     let mut held = Vec::new();
     for number in 0..300 {
         let mut stream = TcpStream::connect(member.endpoint()).expect("the server listens");
@@ -117,7 +117,7 @@ async fn connections_that_say_nothing_or_nonsense_do_not_disturb_others() {
         held.push(stream);
     }
     member.client().put("a", "2").await.expect("a put");
-    let more = member.resident().saturating_sub(before);
+    let more = member.resident_bytes().saturating_sub(before);
     assert!(
         more < MEMORY_BYTES_MAX,
         "{more} more bytes for 300 connections"
@@ -128,7 +128,7 @@ async fn connections_that_say_nothing_or_nonsense_do_not_disturb_others() {
 async fn floods_of_headers_and_bytes_are_cut_off() {
     let member = Member::start(Product::subject()).await;
     member.client().put("a", "1").await.expect("a put");
-    let before = member.resident();
+    let before = member.resident_bytes();
     for _ in 0..20 {
         let mut stream = TcpStream::connect(member.endpoint()).expect("the server listens");
         stream
@@ -150,11 +150,11 @@ async fn floods_of_headers_and_bytes_are_cut_off() {
     }
     let huge = "x".repeat(200_000);
     let header = ("x-huge", huge.as_str());
-    let answer = try_call(&member, "/etcdserverpb.KV/Put", &framed(b""), header).await;
+    let response = try_call(&member, "/etcdserverpb.KV/Put", &framed(b""), header).await;
     // The server either responds with 431 or closes the connection.
-    let refused = answer.map_or(true, |answer| answer.status() == 431);
+    let refused = response.map_or(true, |response| response.status() == 431);
     assert!(refused, "a header of 200 kB is rejected");
-    let more = member.resident().saturating_sub(before);
+    let more = member.resident_bytes().saturating_sub(before);
     assert!(more < MEMORY_BYTES_MAX, "{more} more bytes after the flood");
     member.client().put("a", "2").await.expect("a put");
 }
@@ -200,7 +200,7 @@ async fn a_transaction_of_very_many_ranges_is_refused() {
 
 /// Deeply nested JSON, and bodies without an end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_gateway_refuses_what_is_no_request() {
+async fn gateway_rejects_malformed_json() {
     let member = Member::start(Product::subject()).await;
     let url = format!("{}/v3/kv/txn", member.url());
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
@@ -217,9 +217,9 @@ async fn the_gateway_refuses_what_is_no_request() {
     ] {
         std::fs::write(file.path(), &body).expect("written");
         let data = format!("@{}", file.path().display());
-        let answer = curl(&["--data-binary", &data, &url]);
-        assert_eq!(answer.status, 400, "{:.40}", body);
-        assert_eq!(answer.json()["code"], 3, "{:.40}", body);
+        let response = curl(&["--data-binary", &data, &url]);
+        assert_eq!(response.status, 400, "{:.40}", body);
+        assert_eq!(response.json()["code"], 3, "{:.40}", body);
     }
     member.client().put("a", "1").await.expect("a put");
 }

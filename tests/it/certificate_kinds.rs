@@ -3,11 +3,11 @@
 use std::fs;
 
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::tools::EtcdVersion;
 
-use crate::tls::{Certificates, Secure};
+use crate::tls::{Certificates, TlsMember};
 
 const P256: [&str; 4] = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"];
 const RSA_1024: [&str; 2] = ["-newkey", "rsa:1024"];
@@ -55,10 +55,10 @@ fn signed(certificates: &Certificates, name: &str, authority: &str, extensions: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_certificates_count_as_with_etcd() {
+async fn client_certificates_are_validated_like_etcd() {
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
-    certificates.authority("foreign");
+    certificates.create_ca("foreign");
     self_signed(&certificates, "old-ca", &RSA_1024);
     self_signed(&certificates, "own", &P256);
     let signed =
@@ -97,14 +97,18 @@ async fn clients_certificates_count_as_with_etcd() {
     ];
     let unknown = "x509: certificate signed by unknown authority";
     for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_5)] {
-        let secure = Secure::start(product, &flags);
+        let secure = TlsMember::start(product, &flags);
         secure
-            .ask_until(&certificates.trusting("ca", Some("version-1")), "/version")
+            .request_with_retry(
+                &certificates.curl_tls_args("ca", Some("version-1")),
+                "/version",
+            )
             .await;
         for name in ["authority", "any-usage", "by-1024-bits", "own", "known"] {
-            let answer = secure.ask(&certificates.trusting("ca", Some(name)), "/version");
+            let response =
+                secure.request(&certificates.curl_tls_args("ca", Some(name)), "/version");
             assert!(
-                answer.is_some(),
+                response.is_some(),
                 "{product:?}: {name}: {}",
                 secure.member.log()
             );
@@ -120,20 +124,24 @@ async fn clients_certificates_count_as_with_etcd() {
             ("ended", "x509: certificate has expired or is not yet valid"),
         ] {
             let before = secure.member.log().len();
-            let answer = secure.ask(&certificates.trusting("ca", Some(name)), "/version");
-            assert!(answer.is_none(), "{product:?}: {name}");
-            let told = secure.member.logged("rejected connection", before).await;
-            assert!(told.contains(why), "{product:?}: {name}: {told}");
+            let response =
+                secure.request(&certificates.curl_tls_args("ca", Some(name)), "/version");
+            assert!(response.is_none(), "{product:?}: {name}");
+            let log_line = secure
+                .member
+                .wait_for_log_line("rejected connection", before)
+                .await;
+            assert!(log_line.contains(why), "{product:?}: {name}: {log_line}");
             assert!(
-                told.contains("\"remote-addr\":\"127.0.0.1:"),
-                "{product:?}: {told}"
+                log_line.contains("\"remote-addr\":\"127.0.0.1:"),
+                "{product:?}: {log_line}"
             );
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_keys_are_of_any_kind() {
+async fn all_server_key_types_are_supported() {
     let certificates = Certificates::new();
     let kinds = [
         (
@@ -151,16 +159,16 @@ async fn servers_keys_are_of_any_kind() {
         self_signed(&certificates, name, key);
         let path = |end: &str| certificates.path(&format!("{name}.{end}"));
         let flags = ["--cert-file", &path("crt"), "--key-file", &path("key")];
-        let secure = Secure::start(Product::subject(), &flags);
-        let client = certificates.trusting(name, None);
-        let answer = secure.ask_until(&client, "/version");
-        assert_eq!(answer.await.status, 200, "{name}");
+        let secure = TlsMember::start(Product::subject(), &flags);
+        let client = certificates.curl_tls_args(name, None);
+        let response = secure.request_with_retry(&client, "/version");
+        assert_eq!(response.await.status, 200, "{name}");
     }
 }
 
 /// A data directory with etcd's generated certificate and its P-521 key, which stay in use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_folder_of_an_etcd_that_made_its_certificates_is_served_as_it_is() {
+async fn etcd_auto_tls_certificate_is_reused() {
     let url = format!("https://127.0.0.1:{}", free_port());
     let flags = [
         "--auto-tls",
@@ -170,21 +178,21 @@ async fn the_folder_of_an_etcd_that_made_its_certificates_is_served_as_it_is() {
         &url,
     ];
     let page = format!("{url}/version");
-    let answered = async |member: &Member| {
+    let wait_until_serving = async |member: &Member| {
         for _ in 0..300 {
-            if try_curl(&["--insecure", &page]).is_some_and(|answer| answer.status == 200) {
+            if try_curl(&["--insecure", &page]).is_some_and(|response| response.status == 200) {
                 return;
             }
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }
         panic!("no response: {}", member.log());
     };
-    let etcd = Member::spawn(Product::Etcd(EtcdVersion::V3_5), Folder::new(), &flags);
-    answered(&etcd).await;
-    let folder = etcd.stop();
-    let made = folder.data().join("fixtures/client/cert.pem");
+    let etcd = Member::spawn(Product::Etcd(EtcdVersion::V3_5), MemberDir::new(), &flags);
+    wait_until_serving(&etcd).await;
+    let dir = etcd.stop();
+    let made = dir.data().join("fixtures/client/cert.pem");
     let before = fs::read(&made).expect("a certificate");
-    let ours = Member::spawn(Product::subject(), folder, &flags);
-    answered(&ours).await;
+    let ours = Member::spawn(Product::subject(), dir, &flags);
+    wait_until_serving(&ours).await;
     assert_eq!(fs::read(&made).expect("a certificate"), before);
 }

@@ -4,8 +4,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use holdfast_tests::client::Client;
-use holdfast_tests::clocks::Clocks;
-use holdfast_tests::cluster::{Cluster, Surroundings, retry};
+use holdfast_tests::clocks::FakeClocks;
+use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
 use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::run;
@@ -45,8 +45,8 @@ async fn incarnation(client: Client) -> u64 {
     position.expect("a position").into_inner().incarnation
 }
 
-async fn make_leader(cluster: &Cluster, place: usize) {
-    let status = cluster.members[place].client().status().await;
+async fn make_leader(cluster: &Cluster, index: usize) {
+    let status = cluster.members[index].client().status().await;
     let target_id = status.header.expect("a header").member_id;
     retry(async || {
         let mut leader = cluster.leader().await.client().maintenance;
@@ -56,7 +56,7 @@ async fn make_leader(cluster: &Cluster, place: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn times_and_incarnation_outlive_the_replacement_of_all_members() {
+async fn times_and_incarnation_survive_replacing_all_members() {
     let flags = [
         "--snapshot-count=1",
         "--snapshot-catchup-entries=1",
@@ -66,10 +66,10 @@ async fn times_and_incarnation_outlive_the_replacement_of_all_members() {
     let before = incarnation(cluster.members[0].client()).await;
     let (second, revision) = write_and_wait(&cluster.members[0]).await;
     write_and_wait(&cluster.members[0]).await;
-    for place in 0..2 {
-        cluster.replace(place, Surroundings::default()).await;
-        let member = &cluster.members[place];
-        member.logged("applied snapshot", 0).await;
+    for index in 0..2 {
+        cluster.replace(index, ClusterOptions::default()).await;
+        let member = &cluster.members[index];
+        member.wait_for_log_line("applied snapshot", 0).await;
         assert_eq!(revision_at(member, second).await, Ok(revision));
         assert_eq!(incarnation(member.client()).await, before);
         // The history shows only the member's own records.
@@ -92,7 +92,7 @@ async fn times_and_incarnation_outlive_the_replacement_of_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forced_cluster_is_a_new_incarnation_and_time_under_etcd_is_unknown() {
+async fn etcd_leaves_time_gap_and_forcing_changes_incarnation() {
     let member = Member::start(Product::Holdfast).await;
     let first = incarnation(member.client()).await;
     let (before, revision) = write_and_wait(&member).await;
@@ -115,7 +115,7 @@ async fn a_forced_cluster_is_a_new_incarnation_and_time_under_etcd_is_unknown() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn under_a_leader_that_runs_etcd_the_member_that_was_furthest_decides() {
+async fn with_etcd_leader_times_come_from_most_advanced_member() {
     let flags = ["--election-timeout=5000", "--heartbeat-interval=100"];
     let mut cluster = Cluster::start(&[Product::Holdfast, Product::Holdfast, ETCD], &flags).await;
     make_leader(&cluster, 2).await;
@@ -125,21 +125,21 @@ async fn under_a_leader_that_runs_etcd_the_member_that_was_furthest_decides() {
     write_and_wait(&cluster.members[0]).await;
     cluster.members[1].signal(Signal::SIGCONT);
     assert_eq!(revision_at(&cluster.members[1], second).await, Ok(revision));
-    cluster.members[0].end_at_once();
+    cluster.members[0].kill_process();
     let unknown = revision_at(&cluster.members[1], second).await;
     assert_eq!(unknown, Err(PastUnknown::TooFewMembers));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn seconds_on_a_wrong_clock_are_refused_and_the_others_stay_exact() {
-    let Some(clocks) = FileSystem::or_pass_over(Clocks::new(1), "a clock that is stepped") else {
+async fn clock_step_invalidates_only_the_affected_times() {
+    let Some(clocks) = FileSystem::or_skip(FakeClocks::new(1), "a clock that is stepped") else {
         return;
     };
-    let surroundings = Surroundings {
+    let options = ClusterOptions {
         clocks: Some(&clocks),
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[Product::Holdfast], &[], surroundings).await;
+    let cluster = Cluster::start_in(&[Product::Holdfast], &[], options).await;
     let member = &cluster.members[0];
     let (before, revision) = write_and_wait(member).await;
     write_and_wait(member).await;
@@ -155,11 +155,8 @@ async fn seconds_on_a_wrong_clock_are_refused_and_the_others_stay_exact() {
             "--endpoints",
             &member.endpoint(),
         ];
-        let refusal = run(undo).refusal(1);
-        assert!(
-            refusal.contains("the clock of the cluster shows"),
-            "{refusal}"
-        );
+        let error = run(undo).failure(1);
+        assert!(error.contains("the clock of the cluster shows"), "{error}");
         clocks.set(0, 0);
         let (after, newest) = write_and_wait(member).await;
         assert_eq!(revision_at(member, before).await, Ok(revision));
@@ -173,15 +170,15 @@ async fn seconds_on_a_wrong_clock_are_refused_and_the_others_stay_exact() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_wrong_clock_stamps_the_time_of_the_majority() {
-    let Some(clocks) = FileSystem::or_pass_over(Clocks::new(2), "a wrong clock") else {
+    let Some(clocks) = FileSystem::or_skip(FakeClocks::new(2), "a wrong clock") else {
         return;
     };
-    let surroundings = Surroundings {
+    let options = ClusterOptions {
         clocks: Some(&clocks),
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
     // etcd applies the entries that mark the steps, too.
-    let mut cluster = Cluster::start_in(&[Product::Holdfast; 2], &[], surroundings).await;
+    let mut cluster = Cluster::start_in(&[Product::Holdfast; 2], &[], options).await;
     cluster.join(ETCD).await;
     make_leader(&cluster, 0).await;
     clocks.set(0, 1);
@@ -198,5 +195,5 @@ async fn a_leader_with_a_wrong_clock_stamps_the_time_of_the_majority() {
     for member in &cluster.members[..2] {
         assert_eq!(revision_at(member, second).await, Ok(revision));
     }
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
 }

@@ -5,12 +5,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::{EtcdVersion, checkout, etcd_program};
 
 /// Runs etcdctl and returns its output, whether it succeeds or not.
-fn say(version: EtcdVersion, endpoint: &str, line: &str, input: &str) -> String {
+fn run_etcdctl(version: EtcdVersion, endpoint: &str, line: &str, input: &str) -> String {
     let mut child = Command::new(etcd_program(version, "etcdctl"))
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", endpoint])
@@ -37,7 +37,7 @@ fn say(version: EtcdVersion, endpoint: &str, line: &str, input: &str) -> String 
 }
 
 /// Replaces values that always differ between two servers: ids, addresses, sizes and times.
-fn comparable(text: &str, member: &Member) -> String {
+fn normalize(text: &str, member: &Member) -> String {
     let mut plain = text.replace(&member.endpoint(), "ENDPOINT");
     for times in ["took = ", "took: "] {
         while let Some(at) = plain.find(times) {
@@ -62,11 +62,11 @@ fn comparable(text: &str, member: &Member) -> String {
     // Ids with leading zeros are printed with spaces instead.
     let shown = shown.replace("  ID ", " ID ");
     let lines = shown.split_inclusive('\n');
-    lines.map(members_in_order).collect()
+    lines.map(sort_members).collect()
 }
 
 /// Sorts the members: they are listed by id, which depends on the time of their creation.
-fn members_in_order(line: &str) -> String {
+fn sort_members(line: &str) -> String {
     let Some(list) = line.strip_prefix("ETCD_INITIAL_CLUSTER=\"") else {
         return line.to_owned();
     };
@@ -77,12 +77,12 @@ fn members_in_order(line: &str) -> String {
 
 /// Runs every command of etcdctl against both servers and compares the output.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_finds_no_difference() {
+async fn etcdctl_output_matches_etcd() {
     for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
         let cheap = ["--bcrypt-cost", "4"];
-        let ours = Member::start_on(Product::subject(), Folder::new(), &cheap).await;
+        let ours = Member::start_on(Product::subject(), MemberDir::new(), &cheap).await;
         let theirs = Product::Etcd(EtcdVersion::V3_5);
-        let theirs = Member::start_on(theirs, Folder::new(), &cheap).await;
+        let theirs = Member::start_on(theirs, MemberDir::new(), &cheap).await;
         let lines = [
             "put a 1",
             "put a 2 --prev-kv",
@@ -147,8 +147,11 @@ async fn etcdctl_finds_no_difference() {
                 Some("user") => "newpw\n",
                 _ => "from standard input",
             };
-            let own = comparable(&say(version, &ours.endpoint(), line, input), &ours);
-            let other = comparable(&say(version, &theirs.endpoint(), line, input), &theirs);
+            let own = normalize(&run_etcdctl(version, &ours.endpoint(), line, input), &ours);
+            let other = normalize(
+                &run_etcdctl(version, &theirs.endpoint(), line, input),
+                &theirs,
+            );
             assert_eq!(own, other, "etcdctl {version:?}: {line}");
         }
     }
@@ -156,7 +159,7 @@ async fn etcdctl_finds_no_difference() {
 
 /// The commands that keep running: watch, lock, elect, make-mirror, snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctls_long_commands_work() {
+async fn etcdctl_long_running_commands_work() {
     let member = Member::start(Product::subject()).await;
     let other = Member::start(Product::Etcd(EtcdVersion::V3_5)).await;
     let endpoint = member.endpoint();
@@ -185,10 +188,10 @@ async fn etcdctls_long_commands_work() {
         for child in [&mut watch, &mut elect, &mut mirror] {
             child.kill().expect("it runs");
         }
-        let told = watch.wait_with_output().expect("ended").stdout;
-        let told = String::from_utf8_lossy(&told).into_owned();
+        let events = watch.wait_with_output().expect("ended").stdout;
+        let events = String::from_utf8_lossy(&events).into_owned();
         assert_eq!(
-            told, "PUT\nm/key\nmirrored\nDELETE\nm/key\n\nPUT\nm/key\nagain\n",
+            events, "PUT\nm/key\nmirrored\nDELETE\nm/key\n\nPUT\nm/key\nagain\n",
             "{version:?}"
         );
         let elected = elect.wait_with_output().expect("ended").stdout;
@@ -208,7 +211,7 @@ async fn etcdctls_long_commands_work() {
 }
 
 /// Runs a program from `tests/clients`, which prints `ok` at its end.
-async fn script(program: PathBuf, name: &str) {
+async fn run_client_script(program: PathBuf, name: &str) {
     assert!(
         program.exists(),
         "{} is missing: `make clients` installs it",
@@ -225,16 +228,16 @@ async fn script(program: PathBuf, name: &str) {
             )
             .output()
             .expect("the client can be run");
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "{product:?}: {said}{errors}");
-        assert!(said.ends_with("ok\n"), "{product:?}: {said}{errors}");
+        assert!(output.status.success(), "{product:?}: {printed}{errors}");
+        assert!(printed.ends_with("ok\n"), "{product:?}: {printed}{errors}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pythons_client_works() {
-    script(
+async fn python_client_works() {
+    run_client_script(
         checkout().join("target/clients/python/bin/python"),
         "client.py",
     )
@@ -242,8 +245,8 @@ async fn pythons_client_works() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pythons_gateway_client_works() {
-    script(
+async fn python_gateway_client_works() {
+    run_client_script(
         checkout().join("target/clients/python/bin/python"),
         "gateway_client.py",
     )
@@ -251,11 +254,11 @@ async fn pythons_gateway_client_works() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_client_works() {
+async fn node_client_works() {
     let path = std::env::var_os("PATH").expect("a path");
-    let node = std::env::split_paths(&path).map(|folder| folder.join("node"));
+    let node = std::env::split_paths(&path).map(|dir| dir.join("node"));
     let node = node.into_iter().find(|path| path.exists());
-    script(
+    run_client_script(
         node.unwrap_or_else(|| PathBuf::from("/usr/bin/node")),
         "client.js",
     )
@@ -264,7 +267,7 @@ async fn nodes_client_works() {
 
 /// [HT-17]: Prometheus' own tool accepts the metrics.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn promtool_is_content_with_the_metrics() {
+async fn promtool_accepts_the_metrics() {
     let member = Member::start(Product::subject()).await;
     member.client().put("a", "1").await.expect("a put");
     let page = holdfast_tests::http::request("GET", &member.endpoint(), "/metrics").body;
@@ -280,9 +283,9 @@ async fn promtool_is_content_with_the_metrics() {
     pipe.write_all(page.as_bytes()).expect("promtool reads");
     drop(pipe);
     let output = child.wait_with_output().expect("promtool ends");
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     // Some of etcd's metric names violate Prometheus' conventions; they are kept.
-    let errors: Vec<&str> = said
+    let errors: Vec<&str> = printed
         .lines()
         .filter(|line| !line.contains("should not have") && !line.contains("should have"))
         .filter(|line| !line.contains("use base unit"))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast_tests::cluster::{Cluster, retry};
-use holdfast_tests::etcdctl::{Running, etcdctl};
+use holdfast_tests::etcdctl::{EtcdctlProcess, etcdctl};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::Value;
@@ -18,7 +18,7 @@ const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
 
 /// [LE-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_are_kept_through_every_member() {
+async fn leases_can_be_renewed_through_every_member() {
     for products in [[OURS, OURS, OURS], [OURS, ETCD, OURS]] {
         let cluster = Cluster::start(&products, &[]).await;
         let clients = cluster.clients();
@@ -39,19 +39,19 @@ async fn leases_are_kept_through_every_member() {
         for round in 0..8 {
             let client = &clients[round % 3];
             let renewals = tokio_stream::iter([LeaseKeepAliveRequest { id: 77 }]);
-            let answers = client.lease.clone().lease_keep_alive(renewals).await;
-            let mut answers = answers.expect("a stream").into_inner();
-            let answer = answers
+            let responses = client.lease.clone().lease_keep_alive(renewals).await;
+            let mut responses = responses.expect("a stream").into_inner();
+            let response = responses
                 .message()
                 .await
                 .expect("no error")
                 .expect("a response");
-            assert_eq!(answer.ttl, 3, "through {products:?} {}", round % 3);
+            assert_eq!(response.ttl, 3, "through {products:?} {}", round % 3);
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
         for client in &clients {
-            let asked = LeaseTimeToLiveRequest { id: 77, keys: true };
-            let left = client.lease.clone().lease_time_to_live(asked).await;
+            let request = LeaseTimeToLiveRequest { id: 77, keys: true };
+            let left = client.lease.clone().lease_time_to_live(request).await;
             let left = left.expect("an existing lease").into_inner();
             assert!(left.ttl >= 1 && left.granted_ttl == 3, "{left:?}");
             assert_eq!(left.keys, ["leased"]);
@@ -71,7 +71,7 @@ async fn leases_are_kept_through_every_member() {
             }
         };
         retry(gone).await;
-        cluster.same_hash().await;
+        cluster.wait_for_same_hash().await;
         let revoked = LeaseRevokeRequest { id: 77 };
         let revoked = clients[2].lease.clone().lease_revoke(revoked).await;
         let text = revoked.expect_err("it is gone").message().to_owned();
@@ -80,7 +80,7 @@ async fn leases_are_kept_through_every_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_runs_a_cluster() {
+async fn etcdctl_cluster_commands_work() {
     let mut cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster
         .members
@@ -90,25 +90,25 @@ async fn etcdctl_runs_a_cluster() {
     let all = endpoints.join(",");
     // A new connection between members counts as healthy only after some seconds.
     let mut calls = cluster.members[0].client().cluster;
-    let try_out = MemberAddRequest {
+    let probe = MemberAddRequest {
         peer_urls: vec!["http://127.0.0.1:3".to_owned()],
         is_learner: true,
     };
-    let added = retry(async || calls.clone().member_add(try_out.clone()).await).await;
+    let added = retry(async || calls.clone().member_add(probe.clone()).await).await;
     let id = added.into_inner().member.expect("the new member").id;
     let removed = calls.member_remove(MemberRemoveRequest { id }).await;
     removed.expect("a learner can always be removed");
     for version in [EtcdVersion::V3_4, EtcdVersion::V3_5] {
-        let say = |line: &str| etcdctl(version, &endpoints[0], line.split(' '));
+        let run = |line: &str| etcdctl(version, &endpoints[0], line.split(' '));
         let json = |line: &str| -> Value {
             // With --cluster, etcdctl 3.4 sends a server name that HTTP/2 forbids, and h2 rejects it.
             let text = match version {
                 EtcdVersion::V3_4 => etcdctl(version, &all, format!("{line} -w json").split(' ')),
-                _ => say(&format!("{line} --cluster -w json")),
+                _ => run(&format!("{line} --cluster -w json")),
             };
             serde_json::from_str(&text).expect("JSON")
         };
-        assert_eq!(say("put k v").trim(), "OK");
+        assert_eq!(run("put k v").trim(), "OK");
         let health = json("endpoint health");
         let healthy = health.as_array().expect("a list").iter();
         assert_eq!(healthy.filter(|one| one["health"] == true).count(), 3);
@@ -134,7 +134,7 @@ async fn etcdctl_runs_a_cluster() {
         );
 
         // Transfers leadership to the next member.
-        let list = || -> Value { serde_json::from_str(&say("member list -w json")).expect("JSON") };
+        let list = || -> Value { serde_json::from_str(&run("member list -w json")).expect("JSON") };
         let members = list();
         let members = members["members"].as_array().expect("a list");
         let next = members
@@ -152,7 +152,7 @@ async fn etcdctl_runs_a_cluster() {
             EtcdVersion::V3_4 => "http://127.0.0.1:4",
             _ => "http://127.0.0.1:5",
         };
-        let added = say(&format!("member add n9 --learner --peer-urls {url}"));
+        let added = run(&format!("member add n9 --learner --peer-urls {url}"));
         assert!(
             added.contains(&format!("n9={url}")) && added.contains("n3=http://"),
             "{added}"
@@ -165,15 +165,15 @@ async fn etcdctl_runs_a_cluster() {
         let new = new
             .and_then(|member| member["ID"].as_u64())
             .expect("the learner");
-        say(&format!(
+        run(&format!(
             "member update {new:x} --peer-urls http://127.0.0.1:2"
         ));
-        let removed = say(&format!("member remove {new:x}"));
+        let removed = run(&format!("member remove {new:x}"));
         assert!(removed.contains("removed from cluster"), "{removed}");
-        assert_eq!(say("del k").trim(), "1");
+        assert_eq!(run("del k").trim(), "1");
     }
     cluster.wait_until_ready().await;
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
 }
 
 /// Commands of etcdctl that consist of several calls, some of which block.
@@ -185,9 +185,9 @@ async fn etcdctl_locks_elects_and_mirrors_with_a_cluster() {
     let client = cluster.members[0].client();
 
     // 1. A client that waits for a lock through another member gets it when the first one releases it.
-    let mut holds = Running::etcdctl(VERSION, &endpoints[0], ["lock", "door"]);
-    assert!(holds.line().starts_with("door/"));
-    let mut waits = Running::etcdctl(VERSION, &endpoints[1], ["lock", "door"]);
+    let mut holder = EtcdctlProcess::etcdctl(VERSION, &endpoints[0], ["lock", "door"]);
+    assert!(holder.line().starts_with("door/"));
+    let mut waiter = EtcdctlProcess::etcdctl(VERSION, &endpoints[1], ["lock", "door"]);
     let both = RangeRequest {
         key: "door/".into(),
         range_end: "door0".into(),
@@ -198,26 +198,27 @@ async fn etcdctl_locks_elects_and_mirrors_with_a_cluster() {
         _ => Err(tonic::Status::unknown("no client waits")),
     };
     retry(two_keys).await;
-    holds.interrupt();
-    assert!(waits.line().starts_with("door/"));
-    waits.interrupt();
-    let said = etcdctl(VERSION, &endpoints[2], ["lock", "door", "echo", "mine"]);
-    assert_eq!(said.trim(), "mine");
+    holder.interrupt();
+    assert!(waiter.line().starts_with("door/"));
+    waiter.interrupt();
+    let output = etcdctl(VERSION, &endpoints[2], ["lock", "door", "echo", "mine"]);
+    assert_eq!(output.trim(), "mine");
 
     // 2. An observer on another member sees the elected leader.
-    let mut elected = Running::etcdctl(VERSION, &endpoints[0], ["elect", "chair", "one"]);
+    let mut elected = EtcdctlProcess::etcdctl(VERSION, &endpoints[0], ["elect", "chair", "one"]);
     assert!(elected.line().starts_with("chair/"));
     assert_eq!(elected.line(), "one");
-    let mut listens = Running::etcdctl(VERSION, &endpoints[1], ["elect", "-l", "chair"]);
-    assert!(listens.line().starts_with("chair/"));
-    assert_eq!(listens.line(), "one");
+    let mut observer = EtcdctlProcess::etcdctl(VERSION, &endpoints[1], ["elect", "-l", "chair"]);
+    assert!(observer.line().starts_with("chair/"));
+    assert_eq!(observer.line(), "one");
     elected.interrupt();
 
     // 3. A mirror receives existing and new keys.
     let other = Member::start(OURS).await;
     client.put("m/before", "1").await.expect("a put");
     let to = other.endpoint();
-    let _mirrors = Running::etcdctl(VERSION, &endpoints[2], ["make-mirror", "--prefix=m/", &to]);
+    let _mirrors =
+        EtcdctlProcess::etcdctl(VERSION, &endpoints[2], ["make-mirror", "--prefix=m/", &to]);
     for key in ["m/before", "m/after"] {
         client.put(key, "2").await.expect("a put");
         let is_there = async || match other.client().value_of(key).await {
@@ -230,7 +231,7 @@ async fn etcdctl_locks_elects_and_mirrors_with_a_cluster() {
 
 /// The speed depends on the machine, so the tool may report that it is too low.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn etcdctl_measures_a_cluster_and_cleans_up_behind_itself() {
+async fn etcdctl_check_perf_runs_and_cleans_up() {
     let cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::endpoint).collect();
     let arguments = [
@@ -241,7 +242,7 @@ async fn etcdctl_measures_a_cluster_and_cleans_up_behind_itself() {
         "--auto-defrag",
     ];
     let all = endpoints.join(",");
-    let measured = Running::etcdctl(EtcdVersion::V3_5, &all, arguments).output();
+    let measured = EtcdctlProcess::etcdctl(EtcdVersion::V3_5, &all, arguments).output();
     for done in [
         "Compacted with revision",
         "Defragmented",
@@ -250,18 +251,18 @@ async fn etcdctl_measures_a_cluster_and_cleans_up_behind_itself() {
     ] {
         assert!(measured.contains(done), "{done}: {measured}");
     }
-    assert_eq!(cluster.members[1].client().everything().await.kvs.len(), 0);
-    cluster.same_hash().await;
+    assert_eq!(cluster.members[1].client().all_keys().await.kvs.len(), 0);
+    cluster.wait_for_same_hash().await;
 }
 
 /// [KV-47], [KV-48]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_calls_end_with_their_time() {
+async fn calls_time_out_without_a_quorum() {
     let mut cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
     let client = cluster.members[0].client();
     client.put("k", "v").await.expect("a put");
-    for place in [1, 2] {
-        cluster.members[place].end_at_once();
+    for index in [1, 2] {
+        cluster.members[index].kill_process();
     }
     let request = RangeRequest {
         key: "k".into(),

@@ -5,57 +5,57 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::clocks::Clocks;
-use holdfast_tests::cluster::{Cluster, Surroundings, retry};
+use holdfast_tests::clocks::FakeClocks;
+use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
 use holdfast_tests::file_system::FileSystem;
-use holdfast_tests::losing_file_system::LosingFileSystem;
+use holdfast_tests::losing_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product};
 use proto::etcdserverpb::{
     DefragmentRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, MoveLeaderRequest, PutRequest,
 };
 
-use crate::faults::{END_SECONDS_MAX, EXIT_STORAGE, FULL, wait_for_next_segment};
+use crate::faults::{EXIT_SECONDS_MAX, EXIT_STORAGE, NO_SPACE_MESSAGE, wait_for_next_segment};
 
 const THREE: [Product; 3] = [Product::Holdfast; 3];
 /// The member with the fault.
 const VICTIM: usize = 0;
 const OTHERS: [usize; 2] = [1, 2];
 /// Enough space for the database to grow once or twice, but not for a segment of the log.
-const ROOM_LEFT_BYTES: u64 = 8 << 20;
+const FREE_BYTES: u64 = 8 << 20;
 /// Far more than is written while a member starts, even on a slow machine.
 const DISK_MEBIBYTES: u64 = 4096;
 const WRITERS: usize = 8;
 const VALUE_BYTES: usize = 40_000;
 /// The interval between retries of a put that failed because there was no leader.
-const AGAIN_AFTER: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// [D19]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_with_a_full_disk_ends_and_catches_up_when_it_has_space() {
-    a_full_disk(1).await;
+async fn follower_exits_on_full_disk_and_later_catches_up() {
+    check_full_disk(1).await;
 }
 
 /// [D19]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_with_a_full_disk_ends_and_catches_up_when_it_has_space() {
-    a_full_disk(VICTIM).await;
+async fn leader_exits_on_full_disk_and_later_catches_up() {
+    check_full_disk(VICTIM).await;
 }
 
-async fn a_full_disk(leader: usize) {
+async fn check_full_disk(leader: usize) {
     let images = tempfile::tempdir().expect("a temporary folder");
     let made = FileSystem::ext4(&images.path().join("image"), DISK_MEBIBYTES);
-    let Some(disk) = FileSystem::or_pass_over(made, "a full disk in a cluster") else {
+    let Some(disk) = FileSystem::or_skip(made, "a full disk in a cluster") else {
         return;
     };
     let data = disk.path().join("data");
-    let surroundings = Surroundings {
+    let options = ClusterOptions {
         data: Some((VICTIM, &data)),
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
-    let mut cluster = Cluster::start_in(&THREE, &[], surroundings).await;
-    lead(&cluster, leader).await;
+    let mut cluster = Cluster::start_in(&THREE, &[], options).await;
+    make_leader(&cluster, leader).await;
     wait_for_next_segment(&data.join("member/wal")).await;
-    let filler = disk.fill_up_to(ROOM_LEFT_BYTES);
+    let filler = disk.fill_up_to(FREE_BYTES);
     let load = Load::start(&OTHERS.map(|other| cluster.members[other].client()));
 
     // The member logs the cause and exits.
@@ -63,16 +63,16 @@ async fn a_full_disk(leader: usize) {
     while victim.client().try_status().await.is_ok() {
         load.wait_for_more(1).await;
     }
-    let ended = victim.wait_for_end(END_SECONDS_MAX).code();
+    let ended = victim.wait_for_exit(EXIT_SECONDS_MAX).code();
     let log = victim.log();
     let last = log.lines().last().expect("the log has the cause");
     assert_eq!(ended, Some(EXIT_STORAGE), "{last}");
-    for told in [
+    for expected in [
         "the member has stopped",
         data.to_str().expect("plain"),
-        FULL,
+        NO_SPACE_MESSAGE,
     ] {
-        assert!(last.contains(told), "{told}: {last}");
+        assert!(last.contains(expected), "{expected}: {last}");
     }
 
     // The other members continue and get far ahead.
@@ -82,9 +82,9 @@ async fn a_full_disk(leader: usize) {
     cluster.wait_until_ready().await;
     load.wait_for_more(100).await;
     let written = load.stop().await;
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
     for client in cluster.clients() {
-        let found = client.everything().await.kvs;
+        let found = client.all_keys().await.kvs;
         let found: Vec<&[u8]> = found.iter().map(|pair| &pair.key[..]).collect();
         let lost = written
             .iter()
@@ -95,60 +95,60 @@ async fn a_full_disk(leader: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_with_a_slow_disk_holds_nobody_up_and_catches_up() {
-    a_slow_disk(1).await;
+async fn slow_follower_does_not_block_writes_and_catches_up() {
+    check_slow_disk(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_slow_disk_loses_nothing() {
-    a_slow_disk(VICTIM).await;
+    check_slow_disk(VICTIM).await;
 }
 
-async fn a_slow_disk(leader: usize) {
+async fn check_slow_disk(leader: usize) {
     /// Much longer than any commit of the other members, but shorter than the election timeout.
     const SYNC: Duration = Duration::from_millis(300);
-    let made = LosingFileSystem::new();
-    let Some(disk) = FileSystem::or_pass_over(made, "a slow disk in a cluster") else {
+    let made = LossyFileSystem::new();
+    let Some(disk) = FileSystem::or_skip(made, "a slow disk in a cluster") else {
         return;
     };
     let data = disk.path().join("data");
-    let surroundings = Surroundings {
+    let options = ClusterOptions {
         data: Some((VICTIM, &data)),
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&THREE, &[], surroundings).await;
-    lead(&cluster, leader).await;
+    let cluster = Cluster::start_in(&THREE, &[], options).await;
+    make_leader(&cluster, leader).await;
     disk.slow_down(SYNC);
     let load = Load::start(&OTHERS.map(|other| cluster.members[other].client()));
     load.wait_for_more(100).await;
     disk.slow_down(Duration::ZERO);
     load.wait_for_more(100).await;
     let written = load.stop().await;
-    cluster.same_hash().await;
-    let found = cluster.members[VICTIM].client().everything().await.kvs;
+    cluster.wait_for_same_hash().await;
+    let found = cluster.members[VICTIM].client().all_keys().await.kvs;
     assert_eq!(found.len(), written.len());
 }
 
 /// [E8] Clocks that are a day ahead or behind, and then change: leases expire neither early nor late, there is no
 /// election, and all members serve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wall_clocks_that_jump_move_no_lease_and_no_leader() {
+async fn wall_clock_jumps_do_not_affect_leases_or_leader() {
     /// The shortest TTL that the timeouts below allow.
     const SHORT_SECONDS: i64 = 8;
     const HOUR_SECONDS: i64 = 3600;
-    let made = Clocks::new(THREE.len());
-    let Some(clocks) = FileSystem::or_pass_over(made, "wall clocks that jump") else {
+    let made = FakeClocks::new(THREE.len());
+    let Some(clocks) = FileSystem::or_skip(made, "wall clocks that jump") else {
         return;
     };
-    let surroundings = Surroundings {
+    let options = ClusterOptions {
         clocks: Some(&clocks),
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
     // Longer than the pauses of a loaded machine.
-    let patient = ["--heartbeat-interval", "100", "--election-timeout", "5000"];
-    let cluster = Cluster::start_in(&THREE, &patient, surroundings).await;
+    let long_timeouts = ["--heartbeat-interval", "100", "--election-timeout", "5000"];
+    let cluster = Cluster::start_in(&THREE, &long_timeouts, options).await;
     let clients = cluster.clients();
-    let leader = cluster.leader_place().await;
+    let leader = cluster.leader_index().await;
     let term = clients[leader].status().await.raft_term;
     grant(&clients[0], 1, HOUR_SECONDS).await;
     put_on(&clients[0], "long", 1).await;
@@ -160,7 +160,7 @@ async fn wall_clocks_that_jump_move_no_lease_and_no_leader() {
         for (member, days) in days.iter().enumerate() {
             clocks.set(member, *days);
         }
-        clocks_are_in_order(&cluster.members, days).await;
+        assert_clock_order(&cluster.members, days).await;
         for (client, key) in clients.iter().zip(["a", "b", "c"]) {
             client.put(key, "served").await.expect("a put");
         }
@@ -179,14 +179,14 @@ async fn wall_clocks_that_jump_move_no_lease_and_no_leader() {
             );
         }
     }
-    assert_eq!(cluster.leader_place().await, leader);
+    assert_eq!(cluster.leader_index().await, leader);
     assert_eq!(clients[leader].status().await.raft_term, term);
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
 }
 
 /// Checks the clocks: members log the same event one after the other, in descending order of their clocks, so the
 /// timestamps must descend.
-async fn clocks_are_in_order(members: &[Member], days: [i64; 3]) {
+async fn assert_clock_order(members: &[Member], days: [i64; 3]) {
     let mut order: Vec<usize> = (0..days.len()).collect();
     order.sort_by_key(|member| -days[*member]);
     let mut times = Vec::new();
@@ -197,7 +197,7 @@ async fn clocks_are_in_order(members: &[Member], days: [i64; 3]) {
             .defragment(DefragmentRequest {})
             .await
             .expect("a defragmentation");
-        let line = members[member].logged("", before).await;
+        let line = members[member].wait_for_log_line("", before).await;
         let line: serde_json::Value = serde_json::from_str(&line).expect("JSON");
         times.push((
             line["ts"].as_str().expect("a time").to_owned(),
@@ -265,7 +265,7 @@ async fn put_until(
         let key = format!("{writer}/{:06}", written.len());
         let value = vec![b'v'; VALUE_BYTES];
         while client.put(key.clone(), value.clone()).await.is_err() {
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
         written.push(key);
         done.fetch_add(1, Ordering::Relaxed);
@@ -274,8 +274,8 @@ async fn put_until(
 }
 
 /// Transfers leadership to a member.
-async fn lead(cluster: &Cluster, place: usize) {
-    let wanted = cluster.members[place].client().status().await;
+async fn make_leader(cluster: &Cluster, index: usize) {
+    let wanted = cluster.members[index].client().status().await;
     let target_id = wanted.header.expect("a header").member_id;
     let led = async || {
         let mut maintenance = cluster.leader().await.client().maintenance.clone();
@@ -283,10 +283,10 @@ async fn lead(cluster: &Cluster, place: usize) {
             .move_leader(MoveLeaderRequest { target_id })
             .await
     };
-    if cluster.leader_place().await != place {
+    if cluster.leader_index().await != index {
         retry(led).await;
     }
-    assert_eq!(cluster.leader_place().await, place);
+    assert_eq!(cluster.leader_index().await, index);
 }
 
 async fn grant(client: &Client, id: i64, ttl: i64) {
@@ -309,7 +309,7 @@ async fn put_on(client: &Client, key: &'static str, lease: i64) {
 
 /// The remaining TTL of a lease in seconds, or -1 if it does not exist.
 async fn time_to_live(client: &Client, id: i64) -> i64 {
-    let asked = LeaseTimeToLiveRequest { id, keys: false };
-    let left = client.lease.clone().lease_time_to_live(asked).await;
+    let request = LeaseTimeToLiveRequest { id, keys: false };
+    let left = client.lease.clone().lease_time_to_live(request).await;
     left.expect("a response").into_inner().ttl
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::dice::Dice;
+use holdfast_tests::dice::Rng;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::{Watching, watch};
+use holdfast_tests::watching::{WatchSession, watch};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
@@ -26,11 +26,11 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 /// After this time, a call that has not returned counts as blocked.
-const SILENCE: Duration = Duration::from_secs(1);
+const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 /// The time limit for a change on a busy host.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn both() -> [Product; 2] {
+fn both_products() -> [Product; 2] {
     [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
 }
 
@@ -46,17 +46,17 @@ async fn grant(client: &Client, id: i64) {
 
 async fn lock(client: &Client, name: &str, lease: i64) -> Result<LockResponse, Status> {
     let name = name.to_owned().into();
-    let answer = client
+    let response = client
         .lock
         .clone()
         .lock(LockRequest { name, lease })
         .await?;
-    Ok(answer.into_inner())
+    Ok(response.into_inner())
 }
 
 async fn unlock(client: &Client, key: Bytes) -> i64 {
-    let answer = client.lock.clone().unlock(UnlockRequest { key }).await;
-    answer
+    let response = client.lock.clone().unlock(UnlockRequest { key }).await;
+    response
         .expect("unlocked")
         .into_inner()
         .header
@@ -88,22 +88,22 @@ async fn proclaim(client: &Client, leader: Option<LeaderKey>, value: &str) -> Re
         leader,
         value: value.to_owned().into(),
     };
-    let answer = client
+    let response = client
         .election
         .clone()
         .proclaim(request)
         .await?
         .into_inner();
-    Ok(answer.header.expect("a header").revision)
+    Ok(response.header.expect("a header").revision)
 }
 
 async fn resign(client: &Client, leader: Option<LeaderKey>) -> Result<i64, Status> {
-    let answer = client
+    let response = client
         .election
         .clone()
         .resign(ResignRequest { leader })
         .await?;
-    Ok(answer.into_inner().header.expect("a header").revision)
+    Ok(response.into_inner().header.expect("a header").revision)
 }
 
 fn assert_unknown<T: std::fmt::Debug>(result: Result<T, Status>, text: &str) {
@@ -113,8 +113,8 @@ fn assert_unknown<T: std::fmt::Debug>(result: Result<T, Status>, text: &str) {
 
 /// [LO-1], [LO-2], [LO-3], [LO-4], [LO-5], [EL-6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_goes_to_whoever_came_first() {
-    for product in both() {
+async fn lock_is_granted_in_fifo_order() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         for lease in [0x1f, 0x2f, 0x3f, -0x4f] {
@@ -131,29 +131,29 @@ async fn a_lock_goes_to_whoever_came_first() {
             let client = member.client();
             async move { lock(&client, "l", 0x2f).await }
         });
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(BLOCKED_AFTER).await;
         // A client that cancels its call leaves the queue.
-        let gives_up = timeout(SILENCE, lock(&client, "l", -0x4f)).await;
-        assert!(gives_up.is_err(), "{product:?}");
-        let left = timeout(PATIENCE, async {
-            while client.everything().await.kvs.len() > 2 {
-                tokio::time::sleep(SILENCE / 10).await;
+        let cancelled = timeout(BLOCKED_AFTER, lock(&client, "l", -0x4f)).await;
+        assert!(cancelled.is_err(), "{product:?}");
+        let left = timeout(TIMEOUT, async {
+            while client.all_keys().await.kvs.len() > 2 {
+                tokio::time::sleep(BLOCKED_AFTER / 10).await;
             }
         });
         assert!(left.await.is_ok(), "{product:?}: the key still exists");
-        let keys = client.everything().await.kvs;
+        let keys = client.all_keys().await.kvs;
         let keys: Vec<&Bytes> = keys.iter().map(|pair| &pair.key).collect();
         assert_eq!(keys, ["l/1f", "l/2f"], "{product:?}");
         let third = tokio::spawn({
             let client = member.client();
             async move { lock(&client, "l", 0x3f).await }
         });
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(BLOCKED_AFTER).await;
         assert!(!second.is_finished() && !third.is_finished(), "{product:?}");
         unlock(&client, first.key).await;
         let second = second.await.expect("no panic").expect("the lock");
         assert_eq!(second.key, "l/2f", "{product:?}");
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(BLOCKED_AFTER).await;
         assert!(!third.is_finished(), "{product:?}");
         unlock(&client, second.key).await;
         let third = third.await.expect("no panic").expect("the lock");
@@ -183,8 +183,8 @@ async fn a_lock_goes_to_whoever_came_first() {
 
 /// [LO-3]: a client whose key is deleted while it waits does not get the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_whose_lease_ended_while_waiting_is_lost() {
-    for product in both() {
+async fn waiter_with_deleted_key_does_not_get_the_lock() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         grant(&client, 1).await;
@@ -194,7 +194,7 @@ async fn a_lock_whose_lease_ended_while_waiting_is_lost() {
             let client = member.client();
             async move { lock(&client, "l", 2).await }
         });
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(BLOCKED_AFTER).await;
         unlock(&client, "l/2".into()).await;
         unlock(&client, first.key).await;
         let lost = second.await.expect("no panic");
@@ -205,7 +205,7 @@ async fn a_lock_whose_lease_ended_while_waiting_is_lost() {
 /// [E7] A later key of the same lease has its own place in the queue: it does not replace the lost one. etcd would
 /// grant both locks.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_is_not_granted_for_a_key_that_came_later() {
+async fn recreated_key_does_not_revive_an_earlier_waiter() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     for lease in [1, 2, 3] {
@@ -216,7 +216,7 @@ async fn a_lock_is_not_granted_for_a_key_that_came_later() {
         tokio::spawn(async move { lock(&client, "l", lease).await })
     };
     let queued = async |keys: usize| {
-        while client.everything().await.kvs.len() < keys {
+        while client.all_keys().await.kvs.len() < keys {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -244,7 +244,7 @@ type Owners = BTreeMap<i64, Option<Bytes>>;
 async fn owners_and_writes(client: &Client) -> (Owners, Vec<(i64, Bytes)>) {
     let last = client.put("end", "").await.expect("a put");
     let last = last.header.expect("a header").revision;
-    let mut watching = Watching::open(client, watch("\0", "\0", 2)).await;
+    let mut watching = WatchSession::open(client, watch("\0", "\0", 2)).await;
     watching.created().await;
     let (mut owners, mut writes) = (Owners::new(), Vec::new());
     let mut queue: BTreeMap<i64, Bytes> = BTreeMap::new();
@@ -271,7 +271,7 @@ fn owner_at(owners: &Owners, revision: i64) -> Option<&Bytes> {
 /// [E7] Leases expire while their clients wait for a lock, or sleep while they hold it. A granted lock is held at the
 /// revision of its response. A write on the condition that the lock's key exists succeeds only for the holder.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_writes_under_a_lock_on_condition_of_its_key_holds_it() {
+async fn fenced_write_succeeds_only_for_the_lock_holder() {
     const CLIENTS: i64 = 8;
     const ROUNDS: i64 = 6;
     let member = Member::start(Product::subject()).await;
@@ -279,24 +279,24 @@ async fn whoever_writes_under_a_lock_on_condition_of_its_key_holds_it() {
     for number in 0..CLIENTS {
         let client = member.client();
         clients.spawn(async move {
-            let mut dice = Dice::new(number as u64);
+            let mut rng = Rng::new(number as u64);
             let mut granted = Vec::new();
             let (mut expired, mut late) = (0, 0);
             for round in 0..ROUNDS {
                 let lease = 1 + number * ROUNDS + round;
-                let (id, ttl) = (lease, dice.between(1, 3));
+                let (id, ttl) = (lease, rng.between(1, 3));
                 let request = LeaseGrantRequest { id, ttl };
                 let granted_lease = client.lease.clone().lease_grant(request).await;
                 granted_lease.expect("granted");
-                let Ok(answer) = lock(&client, "l", lease).await else {
+                let Ok(response) = lock(&client, "l", lease).await else {
                     expired += 1;
                     continue;
                 };
-                let key = answer.key;
-                granted.push((answer.header.expect("a header").revision, key.clone()));
-                let pause = dice.pick(&[0, 0, 0, 100, 500, 3500]);
+                let key = response.key;
+                granted.push((response.header.expect("a header").revision, key.clone()));
+                let pause = rng.pick(&[0, 0, 0, 100, 500, 3500]);
                 tokio::time::sleep(Duration::from_millis(pause)).await;
-                match write_under(&client, &key).await {
+                match write_if_lock_held(&client, &key).await {
                     true => drop(unlock(&client, key).await),
                     false => late += 1,
                 }
@@ -330,7 +330,7 @@ async fn whoever_writes_under_a_lock_on_condition_of_its_key_holds_it() {
 }
 
 /// Writes on the condition that the lock's key still exists, unchanged since the lock was granted.
-async fn write_under(client: &Client, key: &Bytes) -> bool {
+async fn write_if_lock_held(client: &Client, key: &Bytes) -> bool {
     let get = RangeRequest {
         key: key.clone(),
         ..Default::default()
@@ -358,14 +358,14 @@ async fn write_under(client: &Client, key: &Bytes) -> bool {
         }],
         failure: Vec::new(),
     };
-    let answer = client.kv.clone().txn(txn).await.expect("a transaction");
-    answer.into_inner().succeeded
+    let response = client.kv.clone().txn(txn).await.expect("a transaction");
+    response.into_inner().succeeded
 }
 
 /// [EL-1], [EL-2], [EL-3], [EL-4], [EL-6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_has_one_leader_at_a_time() {
-    for product in both() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         grant(&client, 0x1f).await;
@@ -385,9 +385,9 @@ async fn an_election_has_one_leader_at_a_time() {
             .await
             .expect("still the leader");
         assert_eq!(again.header.expect("a header").revision, 2, "{product:?}");
-        let told = leader(&client).await.expect("a leader").kv.expect("a pair");
+        let response = leader(&client).await.expect("a leader").kv.expect("a pair");
         assert_eq!(
-            (told.value, told.create_revision),
+            (response.value, response.create_revision),
             ("uno".into(), 2),
             "{product:?}"
         );
@@ -396,7 +396,7 @@ async fn an_election_has_one_leader_at_a_time() {
             let client = member.client();
             async move { campaign(&client, 0x2f, "two").await }
         });
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(BLOCKED_AFTER).await;
         assert!(!second.is_finished(), "{product:?}");
         assert_eq!(
             proclaim(&client, Some(own.clone()), "still")
@@ -426,8 +426,8 @@ async fn an_election_has_one_leader_at_a_time() {
         );
         let second = second.await.expect("no panic").expect("the lock");
         assert_eq!(second.leader.expect("a key").key, "e/2f", "{product:?}");
-        let told = leader(&client).await.expect("a leader").kv.expect("a pair");
-        assert_eq!(told.value, "two", "{product:?}");
+        let response = leader(&client).await.expect("a leader").kv.expect("a pair");
+        assert_eq!(response.value, "two", "{product:?}");
         assert_unknown(
             campaign(&client, 99, "x").await,
             "etcdserver: requested lease not found",
@@ -438,7 +438,7 @@ async fn an_election_has_one_leader_at_a_time() {
 /// [EL-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_observer_sees_every_leader() {
-    for product in both() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         grant(&client, 1).await;
@@ -451,18 +451,18 @@ async fn an_observer_sees_every_leader() {
                 stream.expect("a stream").into_inner()
             }
         });
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(BLOCKED_AFTER).await;
         let first = campaign(&client, 1, "one").await.expect("elected").leader;
         let mut observed = observing.await.expect("no panic");
         let mut next = async || {
-            let told = timeout(Duration::from_secs(20), observed.message()).await;
-            let told = told
+            let response = timeout(Duration::from_secs(20), observed.message()).await;
+            let response = response
                 .expect("in time")
                 .expect("no error")
                 .expect("the stream is open");
-            let kv = told.kv.expect("a pair");
+            let kv = response.kv.expect("a pair");
             let value = String::from_utf8(kv.value.to_vec()).expect("text");
-            (value, told.header.expect("a header").revision)
+            (value, response.header.expect("a header").revision)
         };
         assert_eq!(next().await, ("one".to_owned(), 2), "{product:?}");
         proclaim(&client, first.clone(), "uno")
@@ -470,7 +470,7 @@ async fn an_observer_sees_every_leader() {
             .expect("the leader");
         assert_eq!(next().await, ("uno".to_owned(), 3), "{product:?}");
         resign(&client, first).await.expect("resigned");
-        tokio::time::sleep(SILENCE).await;
+        tokio::time::sleep(BLOCKED_AFTER).await;
         campaign(&client, 2, "two").await.expect("elected");
         assert_eq!(next().await, ("two".to_owned(), 5), "{product:?}");
     }

@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Product, free_port};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::MemberListRequest;
@@ -16,9 +16,9 @@ const START_MAX: Duration = Duration::from_secs(60);
 
 /// The settings that a server reports for a file.
 #[derive(Debug, PartialEq)]
-enum Seen {
-    Ended,
-    Serves { name: String, quota: i64 },
+enum StartOutcome {
+    Exited,
+    Serving { name: String, quota: i64 },
 }
 
 /// A server process that is killed when the value is dropped.
@@ -34,9 +34,9 @@ impl Drop for Server {
 
 /// Starts a server with a file that consists of its ports and these lines, in which `$CLIENT` and `$PEER` stand for
 /// the ports.
-async fn start(product: Product, lines: &str, encode: fn(&str) -> Vec<u8>) -> Seen {
-    let folder = Folder::new();
-    let home = folder.beside("home");
+async fn start(product: Product, lines: &str, encode: fn(&str) -> Vec<u8>) -> StartOutcome {
+    let dir = MemberDir::new();
+    let home = dir.sibling_path("home");
     fs::create_dir(&home).expect("a folder");
     let (client, peer) = (free_port(), free_port());
     let lines = lines
@@ -46,11 +46,11 @@ async fn start(product: Product, lines: &str, encode: fn(&str) -> Vec<u8>) -> Se
         "data-dir: {}\nlisten-client-urls: http://127.0.0.1:{client}\n\
          advertise-client-urls: http://127.0.0.1:{client}\nlisten-peer-urls: http://127.0.0.1:{peer}\n\
          initial-advertise-peer-urls: http://127.0.0.1:{peer}\n{lines}\n",
-        folder.data().display(),
+        dir.data().display(),
     );
-    let path = folder.beside("etcd.yml");
+    let path = dir.sibling_path("etcd.yml");
     fs::write(&path, encode(&text)).expect("a file");
-    let log = File::create(folder.beside("log")).expect("a file");
+    let log = File::create(dir.sibling_path("log")).expect("a file");
     let mut command = Command::new(product.program());
     let environment = std::env::vars_os().map(|(name, _)| name);
     for name in environment.filter(|name| name.to_string_lossy().starts_with("ETCD")) {
@@ -60,16 +60,16 @@ async fn start(product: Product, lines: &str, encode: fn(&str) -> Vec<u8>) -> Se
     command.stdout(Stdio::null()).stderr(log);
     let mut server = Server(command.spawn().expect("the server's program can be run"));
 
-    let asked = Client::new(&format!("http://127.0.0.1:{client}"));
+    let api = Client::new(&format!("http://127.0.0.1:{client}"));
     let started = tokio::time::Instant::now();
-    while !asked.answers().await {
+    while !api.is_serving().await {
         if server
             .0
             .try_wait()
             .expect("the exit status of a child")
             .is_some()
         {
-            return Seen::Ended;
+            return StartOutcome::Exited;
         }
         assert!(
             started.elapsed() < START_MAX,
@@ -78,11 +78,11 @@ async fn start(product: Product, lines: &str, encode: fn(&str) -> Vec<u8>) -> Se
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let list = MemberListRequest { linearizable: true };
-    let listed = asked.cluster.clone().member_list(list).await;
+    let listed = api.cluster.clone().member_list(list).await;
     let members = listed.expect("a list").into_inner().members;
-    Seen::Serves {
+    StartOutcome::Serving {
         name: members[0].name.clone(),
-        quota: asked.status().await.db_size_quota,
+        quota: api.status().await.db_size_quota,
     }
 }
 
@@ -96,8 +96,8 @@ fn as_utf_16(text: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_file_means_what_it_means_to_etcd() {
-    if !EtcdVersion::V3_7.is_there() {
+async fn config_file_is_interpreted_like_etcd() {
+    if !EtcdVersion::V3_7.is_installed() {
         return;
     }
     // Keys in other letter case, repeated keys, and other notations of numbers and booleans.
@@ -150,7 +150,7 @@ async fn published_configurations_start() {
         "auth-token-ttl: 315360000\nmax-request-bytes: 4294967296\nmax-learners: 9999",
     ];
     for lines in files {
-        let seen = start(Product::Holdfast, lines, as_utf_8).await;
-        assert_ne!(seen, Seen::Ended, "{lines}");
+        let outcome = start(Product::Holdfast, lines, as_utf_8).await;
+        assert_ne!(outcome, StartOutcome::Exited, "{lines}");
     }
 }

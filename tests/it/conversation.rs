@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_tests::calls::{call, with_token};
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::{Watching, watch};
+use holdfast_tests::watching::{WatchSession, watch};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::response_op::Response as Outcome;
@@ -38,22 +38,22 @@ pub(crate) enum Request {
 
 /// A response, without values that always differ between two clusters.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Answer {
+pub(crate) enum CallResponse {
     Range(RangeResponse),
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
     Txn(TxnResponse),
     Compact(CompactionResponse),
     HashKv(HashKvResponse),
-    Told(Value),
-    Refused { code: tonic::Code, message: String },
+    Json(Value),
+    Failed { code: tonic::Code, message: String },
 }
 
-impl Answer {
+impl CallResponse {
     /// The message of an error.
-    pub(crate) fn refusal(&self) -> Option<&str> {
+    pub(crate) fn error_message(&self) -> Option<&str> {
         match self {
-            Answer::Refused { message, .. } => Some(message),
+            CallResponse::Failed { message, .. } => Some(message),
             _ => None,
         }
     }
@@ -61,51 +61,51 @@ impl Answer {
 
 impl Request {
     /// Sends it to one server.
-    pub(crate) async fn send(&self, client: &Client, token: &str) -> Answer {
+    pub(crate) async fn send(&self, client: &Client, token: &str) -> CallResponse {
         let mut kv = client.kv.clone();
-        let answer = match self.clone() {
+        let response = match self.clone() {
             Request::Range(request) => kv
                 .range(with_token(request, token))
                 .await
-                .map(|a| Answer::Range(a.into_inner())),
+                .map(|a| CallResponse::Range(a.into_inner())),
             Request::Put(request) => kv
                 .put(with_token(request, token))
                 .await
-                .map(|a| Answer::Put(a.into_inner())),
+                .map(|a| CallResponse::Put(a.into_inner())),
             Request::DeleteRange(request) => kv
                 .delete_range(with_token(request, token))
                 .await
-                .map(|a| Answer::DeleteRange(a.into_inner())),
+                .map(|a| CallResponse::DeleteRange(a.into_inner())),
             Request::Txn(request) => kv
                 .txn(with_token(request, token))
                 .await
-                .map(|a| Answer::Txn(a.into_inner())),
+                .map(|a| CallResponse::Txn(a.into_inner())),
             Request::Compact(request) => kv
                 .compact(with_token(request, token))
                 .await
-                .map(|a| Answer::Compact(a.into_inner())),
+                .map(|a| CallResponse::Compact(a.into_inner())),
             Request::HashKv(revision) => {
                 let request = with_token(HashKvRequest { revision }, token);
-                let answer = client.maintenance.clone().hash_kv(request).await;
-                answer.map(|a| Answer::HashKv(a.into_inner()))
+                let response = client.maintenance.clone().hash_kv(request).await;
+                response.map(|a| CallResponse::HashKv(a.into_inner()))
             }
-            Request::Call(path, message) => {
-                call(client, path, message, token).await.map(Answer::Told)
-            }
+            Request::Call(path, message) => call(client, path, message, token)
+                .await
+                .map(CallResponse::Json),
         };
-        answer.unwrap_or_else(|status| refused(&status))
+        response.unwrap_or_else(|status| error_response(&status))
     }
 }
 
-fn refused(status: &Status) -> Answer {
-    Answer::Refused {
+fn error_response(status: &Status) -> CallResponse {
+    CallResponse::Failed {
         code: status.code(),
         message: status.message().to_owned(),
     }
 }
 
 /// The server under test and real etcd, both new, at the same revision.
-pub(crate) struct Pair {
+pub(crate) struct ServerPair {
     ours: Member,
     theirs: Member,
     release: EtcdVersion,
@@ -114,26 +114,26 @@ pub(crate) struct Pair {
     /// The tokens of each user on both servers.
     tokens: HashMap<String, [String; 2]>,
     /// The watch stream on each server.
-    watching: Option<[Observed; 2]>,
+    watching: Option<[WatchRecorder; 2]>,
     transcript: Vec<String>,
 }
 
 /// The number of earlier requests that are printed with a difference.
 const TRANSCRIPT_LINES_SHOWN: usize = 40;
 
-impl Pair {
-    pub(crate) async fn start() -> Pair {
-        Pair::start_beside(EtcdVersion::V3_5).await
+impl ServerPair {
+    pub(crate) async fn start() -> ServerPair {
+        ServerPair::start_with_release(EtcdVersion::V3_5).await
     }
 
     /// Compares with this release of etcd.
-    pub(crate) async fn start_beside(release: EtcdVersion) -> Pair {
+    pub(crate) async fn start_with_release(release: EtcdVersion) -> ServerPair {
         // These tests have no power loss, so they skip slow syncs; a low cost speeds up password hashing.
         let flags = ["--unsafe-no-fsync", "--bcrypt-cost", "4"];
-        let ours = Member::start_on(Product::subject(), Folder::new(), &flags).await;
+        let ours = Member::start_on(Product::subject(), MemberDir::new(), &flags).await;
         let theirs = Product::Etcd(release);
-        let theirs = Member::start_on(theirs, Folder::new(), &flags).await;
-        Pair {
+        let theirs = Member::start_on(theirs, MemberDir::new(), &flags).await;
+        ServerPair {
             our_client: ours.client(),
             their_client: theirs.client(),
             ours,
@@ -146,28 +146,34 @@ impl Pair {
     }
 
     /// Sends a request to both servers. `Err` contains the difference and the preceding requests.
-    pub(crate) async fn ask(&mut self, request: &Request) -> Result<Answer, String> {
-        self.ask_as("", request).await
+    pub(crate) async fn send_to_both(&mut self, request: &Request) -> Result<CallResponse, String> {
+        self.send_to_both_as("", request).await
     }
 
     /// Like [`ServerPair::send_to_both`], as a user who has authenticated on both servers.
-    pub(crate) async fn ask_as(&mut self, user: &str, request: &Request) -> Result<Answer, String> {
+    pub(crate) async fn send_to_both_as(
+        &mut self,
+        user: &str,
+        request: &Request,
+    ) -> Result<CallResponse, String> {
         let tokens = self.tokens.get(user).cloned().unwrap_or_default();
         let (ours, theirs) = tokio::join!(
             request.send(&self.our_client, &tokens[0]),
             request.send(&self.their_client, &tokens[1])
         );
-        let own_token = |answer: &Answer| match answer {
-            Answer::Told(told) => told.get("token").and_then(Value::as_str).map(str::to_owned),
+        let own_token = |response: &CallResponse| match response {
+            CallResponse::Json(json) => {
+                json.get("token").and_then(Value::as_str).map(str::to_owned)
+            }
             _ => None,
         };
         if let (Some(own), Some(other)) = (own_token(&ours), own_token(&theirs)) {
             self.tokens.insert("latest".to_owned(), [own, other]);
         }
-        for (answer, member) in [(&ours, &self.ours), (&theirs, &self.theirs)] {
+        for (response, member) in [(&ours, &self.ours), (&theirs, &self.theirs)] {
             let gone = matches!(
-                answer,
-                Answer::Refused {
+                response,
+                CallResponse::Failed {
                     code: tonic::Code::Unavailable,
                     ..
                 }
@@ -175,12 +181,12 @@ impl Pair {
             // Two servers that are down would agree on every later response.
             assert!(
                 !gone,
-                "{:?} does not respond to {request:?}: {answer:?}",
+                "{:?} does not respond to {request:?}: {response:?}",
                 member.product()
             );
         }
-        let ours = comparable(request, ours);
-        let theirs = comparable(request, theirs);
+        let ours = normalize(request, ours);
+        let theirs = normalize(request, theirs);
         self.transcript
             .push(format!("{user:?} asks {request:?}\n      -> {theirs:?}"));
         let explained = || explained_difference(self.release, request, &ours, &theirs).is_some();
@@ -205,7 +211,7 @@ impl Pair {
     }
 
     /// Deletes every key and brings both servers to the same revision, so that one difference does not cause others.
-    pub(crate) async fn fall_into_step(&mut self) {
+    pub(crate) async fn resync(&mut self) {
         self.transcript.clear();
         let (ours, theirs) = self.revisions().await;
         let behind = if ours < theirs {
@@ -230,8 +236,8 @@ impl Pair {
 
     async fn revisions(&self) -> (i64, i64) {
         let of = |found: RangeResponse| found.header.map_or(0, |header| header.revision);
-        let ours = of(self.our_client.everything().await);
-        let theirs = of(self.their_client.everything().await);
+        let ours = of(self.our_client.all_keys().await);
+        let theirs = of(self.their_client.all_keys().await);
         (ours, theirs)
     }
 }
@@ -240,8 +246,8 @@ impl Pair {
 fn explained_difference(
     release: EtcdVersion,
     request: &Request,
-    ours: &Answer,
-    theirs: &Answer,
+    ours: &CallResponse,
+    theirs: &CallResponse,
 ) -> Option<&'static str> {
     match release {
         EtcdVersion::V3_7 => difference_from_3_7(ours, theirs),
@@ -249,12 +255,12 @@ fn explained_difference(
     }
 }
 
-fn difference_from_3_7(ours: &Answer, theirs: &Answer) -> Option<&'static str> {
+fn difference_from_3_7(ours: &CallResponse, theirs: &CallResponse) -> Option<&'static str> {
     (without_leases_of_bare_keys(ours.clone()) == *theirs)
         .then_some("for keys_only, etcd 3.7 reads only its index, which does not have the leases")
 }
 
-fn without_leases_of_bare_keys(mut answer: Answer) -> Answer {
+fn without_leases_of_bare_keys(mut response: CallResponse) -> CallResponse {
     fn of_txn(found: &mut TxnResponse) {
         for response in &mut found.responses {
             match &mut response.response {
@@ -268,22 +274,22 @@ fn without_leases_of_bare_keys(mut answer: Answer) -> Answer {
         let bare = found.kvs.iter_mut().filter(|pair| pair.value.is_empty());
         bare.for_each(|pair| pair.lease = 0);
     }
-    match &mut answer {
-        Answer::Range(found) => of_range(found),
-        Answer::Txn(found) => of_txn(found),
+    match &mut response {
+        CallResponse::Range(found) => of_range(found),
+        CallResponse::Txn(found) => of_txn(found),
         _ => {}
     }
-    answer
+    response
 }
 
 /// 3.5 and 3.6 differ in these points from 3.7, which Holdfast follows.
 fn difference_from_older(
     request: &Request,
-    ours: &Answer,
-    theirs: &Answer,
+    ours: &CallResponse,
+    theirs: &CallResponse,
 ) -> Option<&'static str> {
-    let refusals = [ours.refusal(), theirs.refusal()];
-    if let (Request::HashKv(_), [Some(own), Some(other)]) = (request, refusals)
+    let errors = [ours.error_message(), theirs.error_message()];
+    if let (Request::HashKv(_), [Some(own), Some(other)]) = (request, errors)
         && own.strip_prefix("etcdserver: ") == other.strip_prefix("auth: ")
     {
         return Some(
@@ -291,35 +297,35 @@ fn difference_from_older(
         );
     }
     if let Request::Call(path, _) = request {
-        let asks_root = [
+        let needs_root = [
             "etcdserverpb.Auth/AuthStatus",
             "etcdserverpb.Maintenance/Alarm",
         ];
-        if asks_root.contains(path) && theirs.refusal().is_some() {
+        if needs_root.contains(path) && theirs.error_message().is_some() {
             return Some("AU-18: etcd 3.5 requires root for calls that need any user, or none");
         }
-        if *path == "etcdserverpb.Auth/RoleGet" && ours.refusal().is_none() {
+        if *path == "etcdserverpb.Auth/RoleGet" && ours.error_message().is_none() {
             return Some("AU-3: 3.5 does not return the permissions of the role root");
         }
     }
-    let sorts_oddly = ours.refusal() == Some("etcdserver: invalid sort option");
-    if sorts_oddly && has_invalid_sort(request) {
+    let is_sort_error = ours.error_message() == Some("etcdserver: invalid sort option");
+    if is_sort_error && has_invalid_sort(request) {
         return Some(
             "KV-8: etcd checks sort options from 3.6 on, and we report that version or a later one",
         );
     }
-    let either = [ours.refusal(), theirs.refusal()];
+    let either = [ours.error_message(), theirs.error_message()];
     if matches!(request, Request::Txn(_))
         && either
             .iter()
-            .all(|refusal| refusal.is_some_and(|text| FOUND_BEFORE_APPLYING.contains(&text)))
+            .all(|refusal| refusal.is_some_and(|text| TXN_PRECHECK_ERRORS.contains(&text)))
     {
         return Some(
             "KV-37: which of several faults is named. etcd 3.5 looks at all puts first; 3.6 takes \
              the operations in order, and 3.7 a put's lease before its key, as holdfast does",
         );
     }
-    if let (Request::HashKv(_), Answer::HashKv(ours), Answer::HashKv(theirs)) =
+    if let (Request::HashKv(_), CallResponse::HashKv(ours), CallResponse::HashKv(theirs)) =
         (request, ours, theirs)
     {
         let without = HashKvResponse {
@@ -334,7 +340,7 @@ fn difference_from_older(
 }
 
 /// Errors of a transaction after its compares and before its first change.
-const FOUND_BEFORE_APPLYING: [&str; 4] = [
+const TXN_PRECHECK_ERRORS: [&str; 4] = [
     "etcdserver: key not found",
     "etcdserver: requested lease not found",
     "etcdserver: mvcc: required revision has been compacted",
@@ -364,44 +370,44 @@ fn has_invalid_sort(request: &Request) -> bool {
 }
 
 /// The response without the fields that may differ between two members.
-pub(crate) fn comparable(request: &Request, mut answer: Answer) -> Answer {
-    match (request, &mut answer) {
-        (Request::Range(request), Answer::Range(found)) => comparable_range(request, found),
-        (Request::Txn(request), Answer::Txn(found)) => comparable_txn(request, found),
-        (_, Answer::Put(found)) => comparable_header(&mut found.header),
-        (_, Answer::DeleteRange(found)) => comparable_header(&mut found.header),
-        (_, Answer::Compact(found)) => comparable_header(&mut found.header),
-        (_, Answer::HashKv(found)) => comparable_header(&mut found.header),
-        (Request::Call(path, _), Answer::Told(told)) => comparable_call(path, told),
+pub(crate) fn normalize(request: &Request, mut response: CallResponse) -> CallResponse {
+    match (request, &mut response) {
+        (Request::Range(request), CallResponse::Range(found)) => normalize_range(request, found),
+        (Request::Txn(request), CallResponse::Txn(found)) => normalize_txn(request, found),
+        (_, CallResponse::Put(found)) => normalize_header(&mut found.header),
+        (_, CallResponse::DeleteRange(found)) => normalize_header(&mut found.header),
+        (_, CallResponse::Compact(found)) => normalize_header(&mut found.header),
+        (_, CallResponse::HashKv(found)) => normalize_header(&mut found.header),
+        (Request::Call(path, _), CallResponse::Json(json)) => normalize_call(path, json),
         _ => {}
     }
-    answer
+    response
 }
 
 /// Removes the parts that may differ between two servers: identity, time, and the order of unordered lists.
-fn comparable_call(path: &str, told: &mut Value) {
-    if let Some(Value::Object(header)) = told.get_mut("header") {
+fn normalize_call(path: &str, json: &mut Value) {
+    if let Some(Value::Object(header)) = json.get_mut("header") {
         for name in ["cluster_id", "member_id", "raft_term"] {
             header.remove(name);
         }
     }
-    let Value::Object(told) = told else {
+    let Value::Object(json) = json else {
         return;
     };
-    if told.contains_key("token") {
-        told.insert("token".to_owned(), Value::from("a token"));
+    if json.contains_key("token") {
+        json.insert("token".to_owned(), Value::from("a token"));
     }
     match path {
         "etcdserverpb.Lease/LeaseTimeToLive" => {
             // A second may pass between the two responses.
-            if told.get("TTL").is_some_and(|ttl| ttl != "-1") {
-                told.remove("TTL");
+            if json.get("TTL").is_some_and(|ttl| ttl != "-1") {
+                json.remove("TTL");
             }
-            sort(told.get_mut("keys"));
+            sort(json.get_mut("keys"));
         }
-        "etcdserverpb.Lease/LeaseLeases" => sort(told.get_mut("leases")),
+        "etcdserverpb.Lease/LeaseLeases" => sort(json.get_mut("leases")),
         "etcdserverpb.Cluster/MemberList" => {
-            let members = told.get_mut("members").and_then(Value::as_array_mut);
+            let members = json.get_mut("members").and_then(Value::as_array_mut);
             for member in members
                 .into_iter()
                 .flatten()
@@ -423,14 +429,14 @@ fn sort(list: Option<&mut Value>) {
 }
 
 /// Whether a response is only a progress notification.
-fn is_progress(answer: &WatchResponse) -> bool {
-    answer.watch_id == -1 && !answer.created && answer.events.is_empty()
+fn is_progress(response: &WatchResponse) -> bool {
+    response.watch_id == -1 && !response.created && response.events.is_empty()
 }
 
 /// A watch stream, and the events of each watcher since the last comparison.
-struct Observed {
-    stream: Watching,
-    told: BTreeMap<i64, Vec<String>>,
+struct WatchRecorder {
+    stream: WatchSession,
+    received: BTreeMap<i64, Vec<String>>,
     /// Watchers that were created and not cancelled.
     live: BTreeSet<i64>,
     /// Watchers whose revision was compacted. The response to our cancellation may arrive at any time.
@@ -438,50 +444,53 @@ struct Observed {
 }
 
 /// A watcher that stays open all the time.
-const ALWAYS: i64 = 1_000_000;
+const PERMANENT_WATCH_ID: i64 = 1_000_000;
 
-impl Observed {
-    async fn open(client: &Client) -> Observed {
+impl WatchRecorder {
+    async fn open(client: &Client) -> WatchRecorder {
         let first = WatchCreateRequest {
-            watch_id: ALWAYS,
+            watch_id: PERMANENT_WATCH_ID,
             ..watch("always", "", 0)
         };
-        let mut stream = Watching::open(client, first).await;
+        let mut stream = WatchSession::open(client, first).await;
         // Otherwise the creation of this watcher could be taken for that of the next one.
         stream.created().await;
-        Observed {
+        WatchRecorder {
             stream,
-            told: BTreeMap::new(),
+            received: BTreeMap::new(),
             live: BTreeSet::new(),
             compacted: BTreeSet::new(),
         }
     }
 
-    fn note(&mut self, answer: &WatchResponse) {
+    fn record(&mut self, response: &WatchResponse) {
         // A surplus progress notification contains nothing new.
-        if is_progress(answer) {
+        if is_progress(response) {
             return;
         }
-        if answer.canceled && self.compacted.remove(&answer.watch_id) {
+        if response.canceled && self.compacted.remove(&response.watch_id) {
             return;
         }
-        match (answer.created, answer.canceled) {
-            (true, false) => drop(self.live.insert(answer.watch_id)),
-            (false, true) => drop(self.live.remove(&answer.watch_id)),
+        match (response.created, response.canceled) {
+            (true, false) => drop(self.live.insert(response.watch_id)),
+            (false, true) => drop(self.live.remove(&response.watch_id)),
             _ => {}
         }
-        let told = self.told.entry(answer.watch_id).or_default();
-        if answer.created || answer.canceled {
-            told.push(format!(
+        let received = self.received.entry(response.watch_id).or_default();
+        if response.created || response.canceled {
+            received.push(format!(
                 "created {} canceled {} compact_revision {} reason {:?}",
-                answer.created, answer.canceled, answer.compact_revision, answer.cancel_reason
+                response.created,
+                response.canceled,
+                response.compact_revision,
+                response.cancel_reason
             ));
         }
-        told.extend(answer.events.iter().map(|event| format!("{event:?}")));
-        if answer.compact_revision > 0 {
+        received.extend(response.events.iter().map(|event| format!("{event:?}")));
+        if response.compact_revision > 0 {
             // There is no progress notification until the client has cancelled this watcher.
-            self.compacted.insert(answer.watch_id);
-            self.stream.cancel(answer.watch_id);
+            self.compacted.insert(response.watch_id);
+            self.stream.cancel(response.watch_id);
         }
     }
 
@@ -489,25 +498,25 @@ impl Observed {
     async fn cancel(&mut self, id: i64) {
         self.stream.cancel(id);
         while self.live.contains(&id) {
-            let answer = self.stream.next().await;
-            self.note(&answer);
+            let response = self.stream.next().await;
+            self.record(&response);
         }
     }
 
     /// Receives all events up to a revision.
-    async fn settle(&mut self, revision: i64) {
+    async fn receive_until(&mut self, revision: i64) {
         let started = tokio::time::Instant::now();
         loop {
             assert!(
                 started.elapsed().as_secs() < 60,
                 "no progress to {revision}; received before: {:#?}",
-                self.told
+                self.received
             );
-            self.stream.ask_progress();
-            while let Some(answer) = self.stream.next_within(Duration::from_millis(50)).await {
-                self.note(&answer);
-                let header = answer.header.as_ref();
-                if is_progress(&answer) && header.is_some_and(|it| it.revision >= revision) {
+            self.stream.request_progress();
+            while let Some(response) = self.stream.next_within(Duration::from_millis(50)).await {
+                self.record(&response);
+                let header = response.header.as_ref();
+                if is_progress(&response) && header.is_some_and(|it| it.revision >= revision) {
                     return;
                 }
             }
@@ -515,12 +524,12 @@ impl Observed {
     }
 }
 
-impl Pair {
+impl ServerPair {
     /// Opens a watch stream on each server, before authentication is enabled.
-    pub(crate) async fn begin_to_watch(&mut self) {
+    pub(crate) async fn open_watch_streams(&mut self) {
         let (ours, theirs) = tokio::join!(
-            Observed::open(&self.our_client),
-            Observed::open(&self.their_client)
+            WatchRecorder::open(&self.our_client),
+            WatchRecorder::open(&self.their_client)
         );
         self.watching = Some([ours, theirs]);
     }
@@ -528,12 +537,12 @@ impl Pair {
     /// Creates a watcher on both servers and waits for both responses: etcd may send later events first.
     pub(crate) async fn watch(&mut self, create: &WatchCreateRequest) {
         self.transcript.push(format!("watch {create:?}"));
-        for observed in self.watching.iter_mut().flatten() {
-            observed.stream.create(create.clone());
+        for recorder in self.watching.iter_mut().flatten() {
+            recorder.stream.create(create.clone());
             loop {
-                let answer = observed.stream.next().await;
-                observed.note(&answer);
-                if answer.created {
+                let response = recorder.stream.next().await;
+                recorder.record(&response);
+                if response.created {
                     break;
                 }
             }
@@ -544,8 +553,8 @@ impl Pair {
     pub(crate) async fn cancel(&mut self, id: i64, revision: i64) -> Result<(), String> {
         self.compare_watchers(revision).await?;
         self.transcript.push(format!("cancel {id}"));
-        for observed in self.watching.iter_mut().flatten() {
-            observed.cancel(id).await;
+        for recorder in self.watching.iter_mut().flatten() {
+            recorder.cancel(id).await;
         }
         Ok(())
     }
@@ -555,10 +564,10 @@ impl Pair {
         let Some([ours, theirs]) = &mut self.watching else {
             return Ok(());
         };
-        tokio::join!(ours.settle(revision), theirs.settle(revision));
+        tokio::join!(ours.receive_until(revision), theirs.receive_until(revision));
         let (ours, theirs) = (
-            std::mem::take(&mut ours.told),
-            std::mem::take(&mut theirs.told),
+            std::mem::take(&mut ours.received),
+            std::mem::take(&mut theirs.received),
         );
         if ours == theirs {
             return Ok(());
@@ -579,7 +588,7 @@ impl Pair {
     }
 
     /// Waits until a lease has ended on both servers.
-    pub(crate) async fn wait_for_end_of_lease(&self, id: i64, user: &str) -> Result<(), String> {
+    pub(crate) async fn wait_for_lease_expiry(&self, id: i64, user: &str) -> Result<(), String> {
         let tokens = self.tokens.get(user).cloned().unwrap_or_default();
         let started = tokio::time::Instant::now();
         for (client, token) in [&self.our_client, &self.their_client]
@@ -589,8 +598,8 @@ impl Pair {
             loop {
                 let request = LeaseTimeToLiveRequest { id, keys: false };
                 let mut lease = client.lease.clone();
-                let told = lease.lease_time_to_live(with_token(request, &token)).await;
-                if told.is_ok_and(|told| told.get_ref().ttl == -1) {
+                let response = lease.lease_time_to_live(with_token(request, &token)).await;
+                if response.is_ok_and(|told| told.get_ref().ttl == -1) {
                     break;
                 }
                 if started.elapsed().as_secs() > 30 {
@@ -603,14 +612,14 @@ impl Pair {
     }
 
     /// Stores the latest tokens as those of a user.
-    pub(crate) fn is_let_in(&mut self, user: &str) {
+    pub(crate) fn save_tokens(&mut self, user: &str) {
         if let Some(tokens) = self.tokens.remove("latest") {
             self.tokens.insert(user.to_owned(), tokens);
         }
     }
 }
 
-fn comparable_header(header: &mut Option<ResponseHeader>) {
+fn normalize_header(header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
         // Zero stays zero, because fields that etcd omits must be omitted.
         header.cluster_id = header.cluster_id.min(1);
@@ -619,8 +628,8 @@ fn comparable_header(header: &mut Option<ResponseHeader>) {
     }
 }
 
-fn comparable_txn(request: &TxnRequest, found: &mut TxnResponse) {
-    comparable_header(&mut found.header);
+fn normalize_txn(request: &TxnRequest, found: &mut TxnResponse) {
+    normalize_header(&mut found.header);
     let branch = if found.succeeded {
         &request.success
     } else {
@@ -629,14 +638,14 @@ fn comparable_txn(request: &TxnRequest, found: &mut TxnResponse) {
     for (RequestOp { request }, ResponseOp { response }) in branch.iter().zip(&mut found.responses)
     {
         match (request, response) {
-            (Some(Operation::RequestRange(asked)), Some(Outcome::ResponseRange(found))) => {
-                comparable_range(asked, found);
+            (Some(Operation::RequestRange(inner)), Some(Outcome::ResponseRange(found))) => {
+                normalize_range(inner, found);
             }
-            (Some(Operation::RequestTxn(asked)), Some(Outcome::ResponseTxn(found))) => {
-                comparable_txn(asked, found);
+            (Some(Operation::RequestTxn(inner)), Some(Outcome::ResponseTxn(found))) => {
+                normalize_txn(inner, found);
             }
-            (_, Some(Outcome::ResponsePut(found))) => comparable_header(&mut found.header),
-            (_, Some(Outcome::ResponseDeleteRange(found))) => comparable_header(&mut found.header),
+            (_, Some(Outcome::ResponsePut(found))) => normalize_header(&mut found.header),
+            (_, Some(Outcome::ResponseDeleteRange(found))) => normalize_header(&mut found.header),
             _ => {}
         }
     }
@@ -644,8 +653,8 @@ fn comparable_txn(request: &TxnRequest, found: &mut TxnResponse) {
 
 /// KV-14: the order of pairs with equal sort keys is unspecified, and with a limit also which of them are returned.
 /// Then only the sequence of sort keys is compared.
-fn comparable_range(request: &RangeRequest, found: &mut RangeResponse) {
-    comparable_header(&mut found.header);
+fn normalize_range(request: &RangeRequest, found: &mut RangeResponse) {
+    normalize_header(&mut found.header);
     let Ok(target) = SortTarget::try_from(request.sort_target) else {
         return;
     };
@@ -672,10 +681,14 @@ fn assert_sorted(request: &RangeRequest, target: SortTarget, pairs: &[KeyValue])
     let Ok(order) = SortOrder::try_from(request.sort_order) else {
         return;
     };
-    let falls = order == SortOrder::Descend;
+    let descending = order == SortOrder::Descend;
     let in_order = pairs.windows(2).all(|pair| {
         let (one, other) = (sort_key(target, &pair[0]), sort_key(target, &pair[1]));
-        if falls { one >= other } else { one <= other }
+        if descending {
+            one >= other
+        } else {
+            one <= other
+        }
     });
     assert!(in_order, "{request:?} is out of order: {pairs:?}");
 }

@@ -16,18 +16,18 @@ const OURS: Product = Product::Holdfast;
 
 /// Starts three members with some pairs and flips a bit in the data of a follower, where no checksum covers it. Returns
 /// that member's index and id.
-async fn one_is_damaged(flags: &[&str]) -> (Cluster, usize, u64) {
+async fn start_with_corrupt_follower(flags: &[&str]) -> (Cluster, usize, u64) {
     let mut cluster = Cluster::start(&[OURS, OURS, OURS], flags).await;
     let client = cluster.members[0].client();
     for number in 0..100 {
         let value = format!("the value with number {number:08}");
         client.put(format!("{number}"), value).await.expect("a put");
     }
-    cluster.same_hash().await;
-    let place = (cluster.leader_place().await + 1) % 3;
-    let status = cluster.members[place].client().status().await;
-    cluster.members[place].terminate();
-    let file = cluster.members[place].folder().database();
+    cluster.wait_for_same_hash().await;
+    let index = (cluster.leader_index().await + 1) % 3;
+    let status = cluster.members[index].client().status().await;
+    cluster.members[index].terminate();
+    let file = cluster.members[index].dir().database();
     let mut bytes = fs::read(&file).expect("the database");
     let needle = b"the value with number 00000042";
     let mut found = 0;
@@ -39,9 +39,9 @@ async fn one_is_damaged(flags: &[&str]) -> (Cluster, usize, u64) {
     }
     assert!(found > 0, "the file contains the value");
     fs::write(&file, bytes).expect("written");
-    cluster.members[place].launch();
+    cluster.members[index].launch();
     cluster.wait_until_ready().await;
-    (cluster, place, status.header.expect("a header").member_id)
+    (cluster, index, status.header.expect("a header").member_id)
 }
 
 /// Waits for alarms and returns them.
@@ -51,8 +51,8 @@ async fn alarms(client: &Client) -> Vec<AlarmMember> {
             action: AlarmAction::Get.into(),
             ..Default::default()
         };
-        let answer = client.maintenance.clone().alarm(request).await?;
-        let alarms = answer.into_inner().alarms;
+        let response = client.maintenance.clone().alarm(request).await?;
+        let alarms = response.into_inner().alarms;
         match alarms.is_empty() {
             true => Err(Status::unknown("no alarm yet")),
             false => Ok(alarms),
@@ -63,9 +63,9 @@ async fn alarms(client: &Client) -> Vec<AlarmMember> {
 
 /// [D20], [MT-23], [MT-24] The leader detects the member whose history differs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_data_were_damaged_is_named() {
+async fn periodic_check_raises_alarm_for_corrupt_member() {
     let checks = ["--experimental-corrupt-check-time", "1s"];
-    let (mut cluster, place, damaged) = one_is_damaged(&checks).await;
+    let (mut cluster, index, damaged) = start_with_corrupt_follower(&checks).await;
     let leader = cluster.leader().await.client();
     let alarms = alarms(&leader).await;
     assert_eq!(alarms.len(), 1, "{alarms:?}");
@@ -75,25 +75,25 @@ async fn a_member_whose_data_were_damaged_is_named() {
     assert_eq!(refused.message(), "etcdserver: corrupt cluster");
 
     // With a check at startup, the member does not even begin to serve.
-    cluster.members[place].terminate();
-    let damaged = cluster.members.remove(place);
-    let flags = damaged.flags_and(&["--experimental-initial-corrupt-check"]);
+    cluster.members[index].terminate();
+    let damaged = cluster.members.remove(index);
+    let flags = damaged.flags_with(&["--experimental-initial-corrupt-check"]);
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let mut looks = Member::spawn(OURS, damaged.into_folder(), &flags);
-    assert_eq!(looks.wait_for_end(30).code(), Some(3));
-    let log = looks.log();
+    let mut restarted = Member::spawn(OURS, damaged.into_dir(), &flags);
+    assert_eq!(restarted.wait_for_exit(30).code(), Some(3));
+    let log = restarted.log();
     assert!(log.contains("one of the two is corrupted"), "{log}");
 }
 
 /// [D20] The same with the hashes of compactions, which need no extra work of the members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_compaction_tells_whose_data_were_damaged() {
+async fn compaction_hash_check_finds_corrupt_member() {
     let checks = [
         "--experimental-compact-hash-check-enabled",
         "--experimental-compact-hash-check-time",
         "1s",
     ];
-    let (cluster, _, damaged) = one_is_damaged(&checks).await;
+    let (cluster, _, damaged) = start_with_corrupt_follower(&checks).await;
     let leader = cluster.leader().await.client();
     let newest = leader.put("k", "v").await.expect("there is no alarm yet");
     let request = CompactionRequest {
@@ -109,16 +109,16 @@ async fn a_compaction_tells_whose_data_were_damaged() {
 
 /// [D20] If another cluster now listens at a member's address, its different data is not corruption.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_cluster_in_the_place_of_a_member_is_no_damage() {
+async fn foreign_cluster_at_peer_url_raises_no_alarm() {
     let other = Cluster::start(&[OURS], &[]).await;
     let other = other.members[0].client();
     for number in 0..200 {
         other.put(format!("{number}"), "x").await.expect("a put");
     }
     let mut cluster = Cluster::start(&[OURS, OURS, OURS], &CORRUPTION_CHECKS).await;
-    let place = (cluster.leader_place().await + 1) % 3;
-    let gone = cluster.members[place].client().status().await;
-    cluster.members[place].terminate();
+    let index = (cluster.leader_index().await + 1) % 3;
+    let gone = cluster.members[index].client().status().await;
+    cluster.members[index].terminate();
     let leader = cluster.leader().await.client();
     let list = MemberListRequest::default();
     let others = other.cluster.clone().member_list(list).await;
@@ -135,7 +135,7 @@ async fn another_cluster_in_the_place_of_a_member_is_no_damage() {
         .expect("updated");
     // Long enough for three checks.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    cluster.members.remove(place);
-    cluster.no_alarm().await;
+    cluster.members.remove(index);
+    cluster.assert_no_alarm().await;
     leader.put("k", "v").await.expect("writes still succeed");
 }

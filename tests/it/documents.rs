@@ -1,6 +1,6 @@
 //! Checks the documentation: commands, settings, flags, links and names in README and docs must exist.
 //!
-//! Commands are in blocks of type `sh`. Those in [`ON_A_MEMBER`] and [`ON_ITS_DATA`] are executed, in a temporary
+//! Commands are in blocks of type `sh`. Those in [`ONLINE_COMMANDS`] and [`OFFLINE_COMMANDS`] are executed, in a temporary
 //! folder and on a separate member. For all others, the program, its subcommands and its flags are looked up in the
 //! output of `--help`. Blocks of type `toml` are host configurations, which `provision render` must accept.
 
@@ -16,7 +16,7 @@ use holdfast_tests::offline_tool;
 use holdfast_tests::tools::{self, EtcdVersion, checkout, etcd_program};
 
 /// Commands that are executed on a running member.
-const ON_A_MEMBER: [&str; 4] = [
+const ONLINE_COMMANDS: [&str; 4] = [
     "etcdctl put greeting hello",
     "etcdctl get greeting",
     "curl http://localhost:2379/health",
@@ -24,7 +24,7 @@ const ON_A_MEMBER: [&str; 4] = [
 ];
 
 /// Commands that are executed on the data of that member after it has stopped, or that need no member.
-const ON_ITS_DATA: [&str; 9] = [
+const OFFLINE_COMMANDS: [&str; 9] = [
     "holdfast --help",
     "holdfast snapshot status backup.db -w table",
     "holdfast check --data-dir /var/lib/holdfast",
@@ -37,7 +37,7 @@ const ON_ITS_DATA: [&str; 9] = [
 ];
 
 /// System programs that commands may call; their arguments are not checked.
-const OF_THE_SYSTEM: [&str; 11] = [
+const SYSTEM_PROGRAMS: [&str; 11] = [
     "apt",
     "cat",
     "curl",
@@ -79,7 +79,7 @@ fn all_commands(pages: &[Page]) -> Vec<(String, String)> {
         for (line, span) in &page.spans {
             let program = span.split(' ').next().unwrap_or_default();
             let has_words = span.len() > program.len();
-            if has_words && (OURS.contains(&program) || program.contains('=')) {
+            if has_words && (CHECKED_PROGRAMS.contains(&program) || program.contains('=')) {
                 all.push((format!("{path}:{line}"), span.clone()));
             }
         }
@@ -88,26 +88,26 @@ fn all_commands(pages: &[Page]) -> Vec<(String, String)> {
     all
 }
 
-const OURS: [&str; 5] = ["holdfast", "provision", "etcdctl", "make", "cargo"];
+const CHECKED_PROGRAMS: [&str; 5] = ["holdfast", "provision", "etcdctl", "make", "cargo"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn documented_commands_work() {
     let pages = pages();
     let known: BTreeSet<String> = all_commands(&pages).into_iter().map(|(_, c)| c).collect();
-    for command in ON_A_MEMBER.iter().chain(&ON_ITS_DATA) {
+    for command in ONLINE_COMMANDS.iter().chain(&OFFLINE_COMMANDS) {
         assert!(
             known.contains(*command),
             "no page contains the command {command}"
         );
     }
-    let lab = tempfile::tempdir().expect("a temporary folder");
+    let work_dir = tempfile::tempdir().expect("a temporary folder");
     let programs = [
         ("holdfast", tools::holdfast()),
         ("provision", tools::provision()),
         ("etcdctl", etcd_program(EtcdVersion::V3_5, "etcdctl")),
     ];
     for (name, program) in programs {
-        std::os::unix::fs::symlink(program, lab.path().join(name)).expect("a link");
+        std::os::unix::fs::symlink(program, work_dir.path().join(name)).expect("a link");
     }
     let member = Member::start(Product::Holdfast).await;
     let url = member.url();
@@ -116,29 +116,29 @@ async fn documented_commands_work() {
             .replace("http://localhost:2379", &url)
             .replace("/var/lib/holdfast", &data.display().to_string())
             .replace("/etc/holdfast/", "");
-        let output = shell(lab.path(), &url, &here);
+        let output = shell(work_dir.path(), &url, &here);
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{here}\n{text}{errors}");
         text
     };
-    let printed = ON_A_MEMBER.map(|command| run(command, Path::new("")));
+    let printed = ONLINE_COMMANDS.map(|command| run(command, Path::new("")));
     assert!(printed[1].contains("hello"), "{printed:?}");
     assert!(printed[2].contains(r#""health":"true""#), "{printed:?}");
     assert!(printed[3].contains("aGVsbG8="), "{printed:?}");
     let save = format!("holdfast snapshot save backup.db --endpoints {url}");
     run(&save, Path::new(""));
-    let folder = member.stop();
-    for command in ON_ITS_DATA {
-        run(command, &folder.data());
+    let dir = member.stop();
+    for command in OFFLINE_COMMANDS {
+        run(command, &dir.data());
     }
 }
 
 /// Runs a command in `work_dir`, whose programs come first in `PATH`.
-fn shell(lab: &Path, url: &str, command: &str) -> Output {
+fn shell(work_dir: &Path, url: &str, command: &str) -> Output {
     let path = format!(
         "{}:{}",
-        lab.display(),
+        work_dir.display(),
         std::env::var("PATH").expect("a path")
     );
     let mut shell = Command::new("sh");
@@ -149,7 +149,7 @@ fn shell(lab: &Path, url: &str, command: &str) -> Output {
     }
     shell
         .args(["-c", command])
-        .current_dir(lab)
+        .current_dir(work_dir)
         .env("PATH", path)
         .env("ETCDCTL_ENDPOINTS", url)
         .output()
@@ -158,12 +158,12 @@ fn shell(lab: &Path, url: &str, command: &str) -> Output {
 
 #[test]
 fn documented_programs_subcommands_and_flags_exist() {
-    let help = Help::default();
+    let help = HelpCache::default();
     let mut wrong = Vec::new();
-    for (place, line) in all_commands(&pages()) {
+    for (location, line) in all_commands(&pages()) {
         for words in simple_commands(&line) {
             if let Err(reason) = help.check(&words) {
-                wrong.push(format!("{place}: {line}\n    {reason}"));
+                wrong.push(format!("{location}: {line}\n    {reason}"));
             }
         }
     }
@@ -172,16 +172,16 @@ fn documented_programs_subcommands_and_flags_exist() {
 
 /// The cached output of `--help`.
 #[derive(Default)]
-struct Help {
+struct HelpCache {
     texts: RefCell<BTreeMap<Vec<String>, String>>,
 }
 
-impl Help {
+impl HelpCache {
     /// Checks a command without running it.
     fn check(&self, words: &[String]) -> Result<(), String> {
         let is_variable = |word: &&String| {
             let name = word.split_once('=').map(|(name, _)| name);
-            name.is_some_and(|name| !name.is_empty() && name.chars().all(is_of_variable))
+            name.is_some_and(|name| !name.is_empty() && name.chars().all(is_variable_char))
         };
         let variables: Vec<&String> = words.iter().take_while(is_variable).collect();
         for variable in &variables {
@@ -197,7 +197,7 @@ impl Help {
             "make" => check_make(arguments),
             "cargo" => check_cargo(arguments),
             "holdfast" | "provision" | "etcdctl" => self.check_flags(program, arguments),
-            other if OF_THE_SYSTEM.contains(&other) => Ok(()),
+            other if SYSTEM_PROGRAMS.contains(&other) => Ok(()),
             other => Err(format!("{other} is an unknown program")),
         }
     }
@@ -206,7 +206,7 @@ impl Help {
         let mut called = vec![program.to_owned()];
         let mut rest = arguments;
         while let Some((word, after)) = rest.split_first() {
-            let subcommands = subcommands(&self.of(&called));
+            let subcommands = subcommands(&self.text_for(&called));
             if word.starts_with('-') || subcommands.is_empty() {
                 break;
             }
@@ -216,7 +216,7 @@ impl Help {
             called.push(word.clone());
             rest = after;
         }
-        let help = self.of(&called);
+        let help = self.text_for(&called);
         // Arguments after `--` belong to another program.
         let own = rest.iter().take_while(|word| *word != "--");
         for flag in own.filter(|word| word.starts_with('-')) {
@@ -229,7 +229,7 @@ impl Help {
     }
 
     /// The output of `--help`.
-    fn of(&self, called: &[String]) -> String {
+    fn text_for(&self, called: &[String]) -> String {
         if let Some(text) = self.texts.borrow().get(called) {
             return text.clone();
         }
@@ -278,7 +278,7 @@ fn has_word(text: &str, word: &str) -> bool {
     })
 }
 
-fn is_of_variable(letter: char) -> bool {
+fn is_variable_char(letter: char) -> bool {
     letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_'
 }
 
@@ -342,16 +342,16 @@ fn tree() -> &'static [PathBuf] {
     TREE.get_or_init(|| {
         let top = checkout();
         let mut found = Vec::new();
-        let mut folders = vec![top.clone()];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(&folder).expect("a folder").flatten() {
+        let mut dirs = vec![top.clone()];
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(&dir).expect("a folder").flatten() {
                 let name = entry.file_name();
                 if name == "target" || name.to_string_lossy().starts_with('.') {
                     continue;
                 }
                 let path = entry.path();
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    folders.push(path.clone());
+                    dirs.push(path.clone());
                 }
                 let relative = path.strip_prefix(&top).expect("below the top");
                 found.push(relative.to_path_buf());
@@ -386,9 +386,9 @@ fn documented_configurations_are_accepted() {
                 .arg(root.path().join("rendered"))
                 .output()
                 .expect("it can be run");
-            let place = format!("{}:{}", page.path.display(), block.line);
+            let location = format!("{}:{}", page.path.display(), block.line);
             let errors = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{place}: {errors}");
+            assert!(output.status.success(), "{location}: {errors}");
             seen += 1;
         }
     }
@@ -396,12 +396,12 @@ fn documented_configurations_are_accepted() {
 }
 
 #[test]
-fn every_block_says_what_it_is() {
+fn every_code_block_has_a_known_language() {
     for page in pages() {
         for block in &page.blocks {
             let known = ["sh", "toml", "yaml", "ini", "text"].contains(&&block.language[..]);
-            let place = format!("{}:{}", page.path.display(), block.line);
-            assert!(known, "{place}: a block of {:?}", block.language);
+            let location = format!("{}:{}", page.path.display(), block.line);
+            assert!(known, "{location}: a block of {:?}", block.language);
         }
     }
 }
@@ -415,19 +415,19 @@ fn links_lead_to_pages_and_headings() {
             if link.starts_with("https://") {
                 continue;
             }
-            let place = format!("{}:{line}: {link}", page.path.display());
+            let location = format!("{}:{line}: {link}", page.path.display());
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let folder = page.path.parent().expect("a file");
+            let dir = page.path.parent().expect("a file");
             let target = match file {
                 "" => page.path.clone(),
-                file => folder.join(file),
+                file => dir.join(file),
             };
-            assert!(top.join(&target).is_file(), "{place}: no such file");
+            assert!(top.join(&target).is_file(), "{location}: no such file");
             if !anchor.is_empty() {
                 let linked = pages.iter().find(|page| same_file(&page.path, &target));
-                let linked = linked.unwrap_or_else(|| panic!("{place}: no page"));
+                let linked = linked.unwrap_or_else(|| panic!("{location}: no page"));
                 let found = linked.anchors.iter().any(|known| known == anchor);
-                assert!(found, "{place}: no such heading");
+                assert!(found, "{location}: no such heading");
             }
         }
     }
@@ -442,7 +442,7 @@ fn same_file(one: &Path, other: &Path) -> bool {
 /// Checks the files, folders, units, settings, flags and metrics that the text names.
 #[test]
 fn names_in_the_text_exist() {
-    let help = Help::default();
+    let help = HelpCache::default();
     let explained = Command::new(tools::provision())
         .arg("explain")
         .output()
@@ -462,12 +462,12 @@ fn names_in_the_text_exist() {
     let mut wrong = Vec::new();
     for page in pages() {
         for (line, span) in &page.spans {
-            let exists = match Name::of(span, &sections) {
-                Name::Path => has_path(span),
-                Name::Flag(flag) => has_word(&flags, flag),
-                Name::Setting => explained.contains(&span[..]),
-                Name::Metric => source().contains(&format!("\"{span}")),
-                Name::Other => true,
+            let exists = match SpanKind::classify(span, &sections) {
+                SpanKind::Path => has_path(span),
+                SpanKind::Flag(flag) => has_word(&flags, flag),
+                SpanKind::Setting => explained.contains(&span[..]),
+                SpanKind::Metric => source().contains(&format!("\"{span}")),
+                SpanKind::Other => true,
             };
             if !exists {
                 wrong.push(format!("{}:{line}: {span}", page.path.display()));
@@ -482,7 +482,7 @@ fn names_in_the_text_exist() {
 }
 
 /// What a piece of inline code names.
-enum Name<'a> {
+enum SpanKind<'a> {
     Path,
     Flag(&'a str),
     Setting,
@@ -490,8 +490,8 @@ enum Name<'a> {
     Other,
 }
 
-impl Name<'_> {
-    fn of<'a>(span: &'a str, sections: &BTreeSet<&str>) -> Name<'a> {
+impl SpanKind<'_> {
+    fn classify<'a>(span: &'a str, sections: &BTreeSet<&str>) -> SpanKind<'a> {
         let is_one_word = !span.contains([' ', '*', '=', '(', '<', '{', '…']);
         let (first, rest) = span.split_once(['/', '.']).unwrap_or((span, ""));
         let is_file = [".rs", ".md", ".toml", ".service", ".timer", ".hcl", ".yml"]
@@ -503,15 +503,17 @@ impl Name<'_> {
         };
         match span {
             _ if span.starts_with("--") => {
-                Name::Flag(span.split([' ', '=']).next().unwrap_or_default())
+                SpanKind::Flag(span.split([' ', '=']).next().unwrap_or_default())
             }
-            _ if !is_one_word || span.starts_with(['/', '.']) => Name::Other,
-            _ if is_file || (span.contains('/') && checkout().join(first).is_dir()) => Name::Path,
-            _ if span.starts_with("etcd_") || span.starts_with("holdfast_") => Name::Metric,
+            _ if !is_one_word || span.starts_with(['/', '.']) => SpanKind::Other,
+            _ if is_file || (span.contains('/') && checkout().join(first).is_dir()) => {
+                SpanKind::Path
+            }
+            _ if span.starts_with("etcd_") || span.starts_with("holdfast_") => SpanKind::Metric,
             _ if sections.contains(first) && is_key(rest) && !span.ends_with(".db") => {
-                Name::Setting
+                SpanKind::Setting
             }
-            _ => Name::Other,
+            _ => SpanKind::Other,
         }
     }
 }
@@ -528,11 +530,11 @@ fn has_path(span: &str) -> bool {
 }
 
 /// The help texts of all commands.
-fn all_flags(help: &Help) -> String {
+fn all_flags(help: &HelpCache) -> String {
     let mut texts = Vec::new();
     let mut open = vec![vec!["holdfast".to_owned()], vec!["provision".to_owned()]];
     while let Some(called) = open.pop() {
-        let text = help.of(&called);
+        let text = help.text_for(&called);
         for word in subcommands(&text).into_iter().filter(|word| word != "help") {
             open.push(called.iter().cloned().chain([word]).collect());
         }
@@ -549,7 +551,7 @@ fn the_readme_is_one_screen_and_a_table() {
 
 /// Checks the pages that other files name: alerts, help texts, error messages.
 #[test]
-fn pages_that_programs_name_exist() {
+fn doc_pages_referenced_in_code_exist() {
     let top = checkout();
     for rest in source().split("docs/").skip(1) {
         let name: String = rest

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use holdfast_tests::acknowledged::{Record, Writers, compact_until_refused};
+use holdfast_tests::acknowledged::{WriteLedger, Writers, compact_until_failure};
 use holdfast_tests::cluster::retry;
-use holdfast_tests::dice::{self, Dice};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::dice::{self, Rng};
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 
 const KILLS: u64 = 25;
@@ -18,7 +18,7 @@ const VALUE_BYTES_MAX: u64 = 600;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_acknowledged_write_survives_kill_9() {
     let seed = dice::seed(9);
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     // Small enough for several raft snapshots during the run.
     let flags = [
         "--snapshot-count",
@@ -26,28 +26,28 @@ async fn every_acknowledged_write_survives_kill_9() {
         "--backend-batch-interval",
         "30ms",
     ];
-    let mut member = Member::start_on(Product::subject(), Folder::new(), &flags).await;
-    let mut record = Record::default();
+    let mut member = Member::start_on(Product::subject(), MemberDir::new(), &flags).await;
+    let mut ledger = WriteLedger::default();
     for round in 0..KILLS {
         let writers = Writers::start(&member, &format!("{round:02}"), VALUE_BYTES_MAX);
-        let compactor = tokio::spawn(compact_until_refused(member.client()));
-        writers.wait_for(dice.below(WRITES_BEFORE_KILL_MAX)).await;
-        member.end_at_once();
-        record.add(writers.refused().await);
+        let compactor = tokio::spawn(compact_until_failure(member.client()));
+        writers.wait_for(rng.below(WRITES_BEFORE_KILL_MAX)).await;
+        member.kill_process();
+        ledger.add(writers.join().await);
         compactor.await.expect("the compactor does not panic");
         member.launch();
-        if dice.one_in(4) {
+        if rng.one_in(4) {
             // Recovery itself is interrupted, after a random time.
-            std::thread::sleep(Duration::from_millis(dice.below(60)));
-            member.end_at_once();
+            std::thread::sleep(Duration::from_millis(rng.below(60)));
+            member.kill_process();
             member.launch();
         }
         member.wait_until_ready().await;
-        let found = member.client().everything().await;
-        record.check(&found, &format!("TEST_SEED={seed}, kill {round}"));
+        let found = member.client().all_keys().await;
+        ledger.check(&found, &format!("TEST_SEED={seed}, kill {round}"));
     }
     assert!(
-        record.acknowledged() as u64 > KILLS * 50,
+        ledger.acknowledged() as u64 > KILLS * 50,
         "too few writes were acknowledged"
     );
     member.stop();
@@ -55,27 +55,27 @@ async fn every_acknowledged_write_survives_kill_9() {
 
 /// A leader may send a database that the member no longer needs when it arrives; each is as large as the member's own.
 #[tokio::test]
-async fn databases_of_leaders_that_were_not_needed_go_while_the_member_runs() {
+async fn stale_snapshot_databases_are_removed_at_runtime() {
     let member = Member::start_on(
         Product::Holdfast,
-        Folder::new(),
+        MemberDir::new(),
         &["--snapshot-count", "20"],
     )
     .await;
-    let folder = member.folder().data().join("member/snap");
-    let [passed, coming] =
-        ["0000000000000003.snap.db", "00000000000fffff.snap.db"].map(|name| folder.join(name));
-    for path in [&passed, &coming] {
+    let dir = member.dir().data().join("member/snap");
+    let [stale, future] =
+        ["0000000000000003.snap.db", "00000000000fffff.snap.db"].map(|name| dir.join(name));
+    for path in [&stale, &future] {
         std::fs::write(path, "a database").expect("written");
     }
     let client = member.client();
     let is_gone = async || {
         client.put("k", "v").await?;
-        match passed.exists() {
+        match stale.exists() {
             true => Err(tonic::Status::unknown("still there")),
             false => Ok(()),
         }
     };
     retry(is_gone).await;
-    assert!(coming.exists());
+    assert!(future.exists());
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
 use holdfast_tests::watching::watch;
@@ -20,7 +20,7 @@ const LARGE_WINDOW: u32 = 1 << 30;
 /// A member with keys below `k/`.
 async fn member_with(keys: usize, value_bytes: usize, flags: &[&str]) -> (Member, Client) {
     let flags = [flags, &["--max-txn-ops=5000"]].concat();
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     let client = member.client();
     let value = Bytes::from(vec![b'v'; value_bytes]);
     let numbers: Vec<usize> = (0..keys).collect();
@@ -161,10 +161,10 @@ async fn a_get_overtakes_long_reads_on_its_connection() {
 
 /// [X4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn responses_to_writes_are_not_built_before_they_have_memory() {
+async fn write_responses_wait_for_memory_budget() {
     let (member, client) = member_with(10, MIB, &["--answer-memory-bytes=33554432"]).await;
-    client.everything().await;
-    let before = member.resident();
+    client.all_keys().await;
+    let before = member.resident_bytes();
     let mut raw = RawGrpc::connect(&member.endpoint(), 0);
     let page = RangeRequest {
         limit: 500,
@@ -177,7 +177,7 @@ async fn responses_to_writes_are_not_built_before_they_have_memory() {
     // It is applied, and its response is built, after the others.
     let last = raw.call("KV/Txn", &txn([put("last", Bytes::new())]));
     raw.wait_for(HEADERS, last);
-    let more = member.resident().saturating_sub(before);
+    let more = member.resident_bytes().saturating_sub(before);
     assert!(
         more < 200 << 20,
         "{more} bytes for 60 unread responses of 10 MiB"
@@ -200,8 +200,8 @@ async fn unread_small_responses_are_refused_past_the_limit() {
         }
         // Without a window, only errors can end a call.
         let mut frames = std::iter::repeat_with(|| raw.next_frame());
-        let refusal = frames.find(|frame| frame.is_last).expect("a frame");
-        assert_eq!(refusal.kind, HEADERS);
+        let error_frame = frames.find(|frame| frame.is_last).expect("a frame");
+        assert_eq!(error_frame.kind, HEADERS);
         assert!(client.value_of("k/0").await.is_some(), "others are served");
     }
 }
@@ -234,7 +234,7 @@ async fn an_unread_range_stream_lets_the_database_shrink() {
 
 /// [X5] Without the limit, every member would hold 100 million pairs while it applies the entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_that_reads_too_many_keys_writes_and_gets_an_error() {
+async fn txn_reading_too_many_keys_writes_but_returns_error() {
     // The request timeout grows with the election timeout.
     let (_member, mut client) = member_with(25_000, 1, &["--election-timeout=20000"]).await;
     let ranges = vec![Operation::RequestRange(list()); 4_000];

@@ -6,13 +6,13 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use holdfast_tests::acknowledged::{Record, Writers, compact_until_refused};
+use holdfast_tests::acknowledged::{WriteLedger, Writers, compact_until_failure};
 use holdfast_tests::client::Client;
-use holdfast_tests::dice::{self, Dice};
+use holdfast_tests::dice::{self, Rng};
 use holdfast_tests::file_system::FileSystem;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::losing_disk::Loss;
-use holdfast_tests::losing_file_system::LosingFileSystem;
+use holdfast_tests::losing_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool;
 use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashRequest};
@@ -21,89 +21,89 @@ use tonic::Code;
 /// The exit code after a disk failure; a service manager does not restart the member.
 pub(crate) const EXIT_STORAGE: i32 = 3;
 /// A member that cannot continue must exit within this time after its last response.
-pub(crate) const END_SECONDS_MAX: u64 = 2;
+pub(crate) const EXIT_SECONDS_MAX: u64 = 2;
 const SMALL_VALUES: u64 = 600;
 const PAGE_BYTES: usize = 4096;
 /// A few thousand values of this size fill a segment of the log.
 const LARGE_VALUES: u64 = 40_000;
-pub(crate) const FULL: &str = "No space left on device";
+pub(crate) const NO_SPACE_MESSAGE: &str = "No space left on device";
 
 /// [D19] The disk has no space for the database to grow.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_under_the_database_ends_the_member_and_loses_nothing() {
+async fn full_database_disk_stops_member_without_data_loss() {
     let images = tempfile::tempdir().expect("a temporary folder");
     let made = FileSystem::ext4(&images.path().join("image"), 256);
-    let Some(disk) = FileSystem::or_pass_over(made, "a full disk under the database") else {
+    let Some(disk) = FileSystem::or_skip(made, "a full disk under the database") else {
         return;
     };
-    let folder = Folder::with_data_at(disk.path().join("data"));
-    let database = folder.database();
-    let mut case = Case::start(folder, &[]).await;
+    let dir = MemberDir::with_data_at(disk.path().join("data"));
+    let database = dir.database();
+    let mut fixture = Fixture::start(dir, &[]).await;
 
     // The remaining space is enough for the database to grow a few times, but not for a segment of the log.
-    wait_for_next_segment(&case.wal).await;
+    wait_for_next_segment(&fixture.wal).await;
     let filler = disk.fill_up_to(16 << 20);
-    let last = case.write_until_it_ends("filling").await;
+    let last = fixture.write_until_exit("filling").await;
     assert!(last.contains(text(&database)), "{last}");
-    assert!(last.contains(FULL), "{last}");
-    case.try_to_start_while_it_is_full().await;
+    assert!(last.contains(NO_SPACE_MESSAGE), "{last}");
+    fixture.start_on_full_disk().await;
 
     fs::remove_file(filler).expect("the filler exists");
-    case.works_again().await;
+    fixture.assert_recovers().await;
 }
 
 /// [D19] The disk has no space for the next segment of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_under_the_log_ends_the_member_and_loses_nothing() {
+async fn full_wal_disk_stops_member_without_data_loss() {
     let made = FileSystem::in_memory(100);
-    let Some(disk) = FileSystem::or_pass_over(made, "a full disk under the log") else {
+    let Some(disk) = FileSystem::or_skip(made, "a full disk under the log") else {
         return;
     };
     let wal = disk.path().join("wal");
-    let mut case = Case::start(Folder::new(), &["--wal-dir", text(&wal)]).await;
+    let mut fixture = Fixture::start(MemberDir::new(), &["--wal-dir", text(&wal)]).await;
 
-    let last = case.write_until_it_ends("filling").await;
+    let last = fixture.write_until_exit("filling").await;
     assert!(last.contains(text(&wal)), "{last}");
-    assert!(last.contains(FULL), "{last}");
-    case.try_to_start_while_it_is_full().await;
+    assert!(last.contains(NO_SPACE_MESSAGE), "{last}");
+    fixture.start_on_full_disk().await;
 
     disk.resize(400);
-    case.works_again().await;
+    fixture.assert_recovers().await;
 }
 
 /// [D14] The underlying disk has no block for data that the file system has accepted: one sync fails, and the next one
 /// would report success.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_sync_of_the_log_ends_the_member_and_loses_nothing() {
-    let Some((below, mut disk)) = failing_disk(24, "a failed sync of the log") else {
+async fn failed_wal_sync_stops_member_without_data_loss() {
+    let Some((backing, mut disk)) = failing_disk(24, "a failed sync of the log") else {
         return;
     };
     let wal = disk.path().join("wal");
-    let mut case = Case::start(Folder::new(), &["--wal-dir", text(&wal)]).await;
-    let last = case.write_until_it_ends("failing").await;
-    assert!(tells_failure(&last, &wal), "{last}");
-    mend(&below, &mut disk);
-    case.works_again().await;
+    let mut fixture = Fixture::start(MemberDir::new(), &["--wal-dir", text(&wal)]).await;
+    let last = fixture.write_until_exit("failing").await;
+    assert!(reports_io_failure(&last, &wal), "{last}");
+    repair_disk(&backing, &mut disk);
+    fixture.assert_recovers().await;
 }
 
 /// [D14] The same for the database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_sync_of_the_database_ends_the_member_and_loses_nothing() {
-    let Some((below, mut disk)) = failing_disk(16, "a failed sync of the database") else {
+async fn failed_database_sync_stops_member_without_data_loss() {
+    let Some((backing, mut disk)) = failing_disk(16, "a failed sync of the database") else {
         return;
     };
-    let folder = Folder::with_data_at(disk.path().join("data"));
-    let (database, wal) = (folder.database(), folder.beside("wal"));
-    let mut case = Case::start(folder, &["--wal-dir", text(&wal)]).await;
-    let last = case.write_until_it_ends("failing").await;
-    assert!(tells_failure(&last, &database), "{last}");
-    mend(&below, &mut disk);
-    case.works_again().await;
+    let dir = MemberDir::with_data_at(disk.path().join("data"));
+    let (database, wal) = (dir.database(), dir.sibling_path("wal"));
+    let mut fixture = Fixture::start(dir, &["--wal-dir", text(&wal)]).await;
+    let last = fixture.write_until_exit("failing").await;
+    assert!(reports_io_failure(&last, &database), "{last}");
+    repair_disk(&backing, &mut disk);
+    fixture.assert_recovers().await;
 }
 
 /// A page is damaged while the member runs: after that, no other data from the file can be trusted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_reads_a_damaged_page_ends_and_names_the_file() {
+async fn damaged_page_stops_member_and_logs_the_file() {
     const VALUE: &[u8] = b"the value that will be damaged";
     let mut member = Member::start(Product::subject()).await;
     let client = member.client();
@@ -114,7 +114,7 @@ async fn a_member_that_reads_a_damaged_page_ends_and_names_the_file() {
     // The hash covers committed data; after it, the value is read from the file.
     let hash = client.maintenance.clone().hash(HashRequest {}).await;
     hash.expect("an intact file");
-    let path = member.folder().database();
+    let path = member.dir().database();
     let content = fs::read(&path).expect("a database");
     let file = fs::File::options().write(true).open(&path);
     let file = file.expect("a database");
@@ -129,7 +129,7 @@ async fn a_member_that_reads_a_damaged_page_ends_and_names_the_file() {
     }
     let refused = client.maintenance.clone().hash(HashRequest {}).await;
     assert_eq!(refused.expect_err("damaged").code(), Code::DataLoss);
-    let status = member.wait_for_end(END_SECONDS_MAX);
+    let status = member.wait_for_exit(EXIT_SECONDS_MAX);
     assert_eq!(status.code(), Some(EXIT_STORAGE));
     let log = member.log();
     let last = log.lines().last().unwrap_or_default();
@@ -143,142 +143,142 @@ async fn every_acknowledged_write_survives_a_power_loss() {
     const ROUNDS: u64 = 5;
     let images = tempfile::tempdir().expect("a temporary folder");
     let made = FileSystem::ext4(&images.path().join("image"), 400);
-    let Some(mut disk) = FileSystem::or_pass_over(made, "a power loss") else {
+    let Some(mut disk) = FileSystem::or_skip(made, "a power loss") else {
         return;
     };
     let seed = dice::seed(2);
-    let mut dice = Dice::new(seed);
-    let folder = Folder::with_data_at(disk.path().join("data"));
+    let mut rng = Rng::new(seed);
+    let dir = MemberDir::with_data_at(disk.path().join("data"));
     // Small enough for several raft snapshots, which create new files.
     let flags = ["--snapshot-count", "300"];
-    let mut case = Case::start(folder, &flags).await;
+    let mut fixture = Fixture::start(dir, &flags).await;
     for round in 0..ROUNDS {
-        let writers = Writers::start(&case.member, &format!("{round}"), SMALL_VALUES);
-        let compactor = tokio::spawn(compact_until_refused(case.member.client()));
-        writers.wait_for(dice.below(800)).await;
+        let writers = Writers::start(&fixture.member, &format!("{round}"), SMALL_VALUES);
+        let compactor = tokio::spawn(compact_until_failure(fixture.member.client()));
+        writers.wait_for(rng.below(800)).await;
         disk.lose_power();
-        case.record.add(writers.refused().await);
+        fixture.ledger.add(writers.join().await);
         compactor.await.expect("the compactor does not panic");
-        let last = case.last_words();
+        let last = fixture.last_log_line();
         assert!(last.contains(text(disk.path())), "{last}");
         disk.unmount();
-        disk.mount_again();
-        case.member.launch();
-        case.member.wait_until_ready().await;
-        let found = case.member.client().everything().await;
+        disk.remount();
+        fixture.member.launch();
+        fixture.member.wait_until_ready().await;
+        let found = fixture.member.client().all_keys().await;
         let when = format!("TEST_SEED={seed}, power loss {round}");
-        case.record.check(&found, &when);
+        fixture.ledger.check(&found, &when);
     }
-    case.member.end_at_once();
-    case.works_again().await;
+    fixture.member.kill_process();
+    fixture.assert_recovers().await;
 }
 
 /// [D2], [D10], [D11] The same on a disk that keeps a random part of the unsynced data: nothing, or some pages and some
 /// file names, in any order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_acknowledged_write_survives_the_loss_of_what_was_not_synced() {
+async fn acknowledged_writes_survive_loss_of_unsynced_data() {
     const ROUNDS: u64 = 12;
-    let made = LosingFileSystem::new();
-    let Some(mut disk) = FileSystem::or_pass_over(made, "the loss of what was not synced") else {
+    let made = LossyFileSystem::new();
+    let Some(mut disk) = FileSystem::or_skip(made, "the loss of what was not synced") else {
         return;
     };
     let seed = dice::seed(4);
-    let mut dice = Dice::new(seed);
-    let folder = Folder::with_data_at(disk.path().join("data"));
+    let mut rng = Rng::new(seed);
+    let dir = MemberDir::with_data_at(disk.path().join("data"));
     let flags = [
         "--snapshot-count",
         "300",
         "--backend-batch-interval",
         "20ms",
     ];
-    let mut case = Case::start(folder, &flags).await;
+    let mut fixture = Fixture::start(dir, &flags).await;
     let mut pages_lost = 0;
     for round in 0..ROUNDS {
-        let writers = Writers::start(&case.member, &format!("{round}"), SMALL_VALUES);
-        let compactor = tokio::spawn(compact_until_refused(case.member.client()));
-        writers.wait_for(dice.below(800)).await;
+        let writers = Writers::start(&fixture.member, &format!("{round}"), SMALL_VALUES);
+        let compactor = tokio::spawn(compact_until_failure(fixture.member.client()));
+        writers.wait_for(rng.below(800)).await;
         disk.lose_power_at_next_sync();
-        case.record.add(writers.refused().await);
+        fixture.ledger.add(writers.join().await);
         compactor.await.expect("the compactor does not panic");
-        let last = case.last_words();
+        let last = fixture.last_log_line();
         assert!(last.contains(text(disk.path())), "{last}");
-        let loss = match dice.one_in(3) {
+        let loss = match rng.one_in(3) {
             true => Loss::Everything,
-            false => Loss::ByChance(Dice::new(dice.word())),
+            false => Loss::Random(Rng::new(rng.next_u64())),
         };
         let when = format!("TEST_SEED={seed}, loss {round}: {loss:?}");
-        pages_lost += disk.lose(loss).pages;
-        case.check_files();
-        case.member.launch();
-        case.member.wait_until_ready().await;
-        let found = case.member.client().everything().await;
-        case.record.check(&found, &when);
+        pages_lost += disk.crash_and_remount(loss).pages;
+        fixture.check_files();
+        fixture.member.launch();
+        fixture.member.wait_until_ready().await;
+        let found = fixture.member.client().all_keys().await;
+        fixture.ledger.check(&found, &when);
     }
     assert!(
         pages_lost > 0,
         "there was no unsynced data at any power loss"
     );
-    case.member.end_at_once();
-    case.works_again().await;
+    fixture.member.kill_process();
+    fixture.assert_recovers().await;
 }
 
 /// [D3] The member is killed during a defragmentation, a compaction and writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_acknowledged_write_survives_kill_9_of_a_member_that_defragments() {
+async fn acknowledged_writes_survive_kill_9_during_defrag() {
     const KILLS: u64 = 8;
     const GARBAGE: i64 = 40;
     let seed = dice::seed(3);
-    let mut dice = Dice::new(seed);
-    let mut case = Case::start(Folder::new(), &["--backend-batch-interval", "20ms"]).await;
+    let mut rng = Rng::new(seed);
+    let mut fixture = Fixture::start(MemberDir::new(), &["--backend-batch-interval", "20ms"]).await;
     let mut defragmented = 0;
     for round in 0..KILLS {
-        let client = case.member.client();
+        let client = fixture.member.client();
         for number in 0..GARBAGE {
             let value = vec![number as u8; 100_000];
             client.put("garbage", value).await.expect("a put");
         }
         delete(&client, "garbage", "").await;
-        case.record.add_others(GARBAGE + 1);
+        fixture.ledger.add_others(GARBAGE + 1);
 
-        let writers = Writers::start(&case.member, &format!("{round}"), SMALL_VALUES);
-        let compactor = tokio::spawn(compact_until_refused(case.member.client()));
-        let defragmenter = tokio::spawn(defragment_until_refused(case.member.client()));
-        writers.wait_for(dice.below(600)).await;
-        case.member.end_at_once();
-        case.record.add(writers.refused().await);
+        let writers = Writers::start(&fixture.member, &format!("{round}"), SMALL_VALUES);
+        let compactor = tokio::spawn(compact_until_failure(fixture.member.client()));
+        let defragmenter = tokio::spawn(defragment_until_failure(fixture.member.client()));
+        writers.wait_for(rng.below(600)).await;
+        fixture.member.kill_process();
+        fixture.ledger.add(writers.join().await);
         compactor.await.expect("the compactor does not panic");
         defragmented += defragmenter.await.expect("no panic");
-        case.check_files();
+        fixture.check_files();
 
-        case.member.launch();
-        case.member.wait_until_ready().await;
-        let found = case.member.client().everything().await;
+        fixture.member.launch();
+        fixture.member.wait_until_ready().await;
+        let found = fixture.member.client().all_keys().await;
         let when = format!("TEST_SEED={seed}, kill {round}");
-        case.record.check(&found, &when);
+        fixture.ledger.check(&found, &when);
     }
     assert!(defragmented > 0, "no defragmentation was completed");
-    case.member.end_at_once();
-    case.works_again().await;
+    fixture.member.kill_process();
+    fixture.assert_recovers().await;
 }
 
 /// A member with a fault, and the writes that it acknowledged before.
-struct Case {
+struct Fixture {
     member: Member,
-    record: Record,
+    ledger: WriteLedger,
     data: PathBuf,
     wal: PathBuf,
 }
 
-impl Case {
-    async fn start(folder: Folder, flags: &[&str]) -> Case {
-        let data = folder.data();
+impl Fixture {
+    async fn start(dir: MemberDir, flags: &[&str]) -> Fixture {
+        let data = dir.data();
         let wal = match flags {
             ["--wal-dir", wal] => PathBuf::from(wal),
             _ => data.join("member/wal"),
         };
-        Case {
-            member: Member::start_on(Product::Holdfast, folder, flags).await,
-            record: Record::default(),
+        Fixture {
+            member: Member::start_on(Product::Holdfast, dir, flags).await,
+            ledger: WriteLedger::default(),
             data,
             wal,
         }
@@ -286,19 +286,19 @@ impl Case {
 
     /// Writes until the member exits, and returns the last line of its log. A write acknowledged after the fault would
     /// be missing later.
-    async fn write_until_it_ends(&mut self, round: &str) -> String {
+    async fn write_until_exit(&mut self, round: &str) -> String {
         let writers = Writers::start(&self.member, round, LARGE_VALUES);
-        self.record.add(writers.refused().await);
+        self.ledger.add(writers.join().await);
         assert!(
-            self.record.acknowledged() > 100,
+            self.ledger.acknowledged() > 100,
             "too few writes were acknowledged"
         );
-        self.last_words()
+        self.last_log_line()
     }
 
     /// The last log line of a member that exits because of its disk.
-    fn last_words(&mut self) -> String {
-        let ended = self.member.wait_for_end(END_SECONDS_MAX);
+    fn last_log_line(&mut self) -> String {
+        let ended = self.member.wait_for_exit(EXIT_SECONDS_MAX);
         let log = self.member.log();
         let last = log
             .lines()
@@ -312,28 +312,28 @@ impl Case {
     }
 
     /// While the disk is full, the member either serves its data or exits as before, without damaging anything.
-    async fn try_to_start_while_it_is_full(&mut self) {
+    async fn start_on_full_disk(&mut self) {
         for _ in 0..2 {
             self.member.launch();
-            match self.member.wait_until_ready_or_ended().await {
+            match self.member.wait_until_ready_or_exit().await {
                 Some(_) => {
-                    let last = self.last_words();
-                    assert!(last.contains(FULL), "{last}");
+                    let last = self.last_log_line();
+                    assert!(last.contains(NO_SPACE_MESSAGE), "{last}");
                 }
-                None => self.member.end_at_once(),
+                None => self.member.kill_process(),
             }
             self.check_files();
         }
     }
 
     /// Starts the member, checks its data, and tests that everything works again.
-    async fn works_again(mut self) {
+    async fn assert_recovers(mut self) {
         self.check_files();
         self.member.launch();
         self.member.wait_until_ready().await;
         let client = self.member.client();
-        self.record
-            .check(&client.everything().await, "after the fault");
+        self.ledger
+            .check(&client.all_keys().await, "after the fault");
         client.put("zz", "after").await.expect("a put");
         let revision = delete(&client, "0", "zz").await;
         let compaction = CompactionRequest {
@@ -345,7 +345,7 @@ impl Case {
         defragment(&client).await.expect("a defragmentation");
         let status = client.status().await;
         assert!(status.db_size < 1 << 20, "{status:?}");
-        let left = client.everything().await.kvs;
+        let left = client.all_keys().await.kvs;
         assert_eq!(left.len(), 1, "{left:?}");
         self.member.terminate();
         self.check_files();
@@ -359,25 +359,25 @@ impl Case {
 
 /// An ext4 file system on a disk that fails after `mebibytes` MiB, and that disk.
 fn failing_disk(mebibytes: u64, test: &str) -> Option<(FileSystem, FileSystem)> {
-    let below = FileSystem::or_pass_over(FileSystem::in_memory(mebibytes), test)?;
-    let made = FileSystem::ext4(&below.path().join("image"), 512);
-    let disk = FileSystem::or_pass_over(made, test)?;
-    Some((below, disk))
+    let backing = FileSystem::or_skip(FileSystem::in_memory(mebibytes), test)?;
+    let made = FileSystem::ext4(&backing.path().join("image"), 512);
+    let disk = FileSystem::or_skip(made, test)?;
+    Some((backing, disk))
 }
 
 /// The first call that fails varies: a sync, or, after a failed sync of the thread that prepares the log, a write,
 /// because the file system is then read-only.
-fn tells_failure(last: &str, path: &Path) -> bool {
+fn reports_io_failure(last: &str, path: &Path) -> bool {
     ["sync", "write"]
         .iter()
         .any(|call| last.contains(&format!("cannot {call} {}", text(path))))
 }
 
 /// Repairs the disk, after the kernel has dropped its cached content.
-fn mend(below: &FileSystem, disk: &mut FileSystem) {
+fn repair_disk(backing: &FileSystem, disk: &mut FileSystem) {
     disk.unmount();
-    below.resize(600);
-    disk.mount_again();
+    backing.resize(600);
+    disk.remount();
 }
 
 /// Waits for the next segment of the log, which a separate thread creates in advance with all its space.
@@ -417,7 +417,7 @@ async fn defragment(client: &Client) -> Result<(), tonic::Status> {
 }
 
 /// Defragments until the server stops; returns the number of completed defragmentations.
-async fn defragment_until_refused(client: Client) -> u32 {
+async fn defragment_until_failure(client: Client) -> u32 {
     let mut ended = 0;
     while defragment(&client).await.is_ok() {
         ended += 1;

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::dice::{self, Dice};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::dice::{self, Rng};
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
@@ -20,9 +20,9 @@ use proto::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthenticateRequest, LeaseKeepAliveRequest, PutRequest, TxnRequest,
 };
 
-use crate::conversation::{Answer, Request, comparable};
+use crate::conversation::{CallResponse, Request, normalize};
 use crate::random_requests::{
-    any_auth_call, any_key, any_lease_call, any_request, encoded, removes, revision_of,
+    any_auth_call, any_key, any_lease_call, any_request, contains_delete, encoded, revision_of,
 };
 
 const REQUESTS: usize = 3_000;
@@ -40,46 +40,51 @@ struct Servers {
 
 impl Servers {
     /// Sends a request to etcd and to our next member, and compares the responses.
-    async fn ask(&mut self, user: &str, request: &Request) -> Answer {
+    async fn send_to_both(&mut self, user: &str, request: &Request) -> CallResponse {
         self.sent += 1;
-        let place = self.sent % self.clients.len();
+        let index = self.sent % self.clients.len();
         if reads_local_state(request) {
-            self.catch_up(place);
+            self.catch_up(index);
         }
         let [our_token, their_token] = self.tokens.get(user).cloned().unwrap_or_default();
         let (ours, theirs) = tokio::join!(
-            request.send(&self.clients[place], &our_token),
+            request.send(&self.clients[index], &our_token),
             request.send(&self.etcd, &their_token)
         );
-        if let (Request::Call(AUTHENTICATE, message), Answer::Told(ours), Answer::Told(theirs)) =
-            (request, &ours, &theirs)
+        if let (
+            Request::Call(AUTHENTICATE, message),
+            CallResponse::Json(ours),
+            CallResponse::Json(theirs),
+        ) = (request, &ours, &theirs)
         {
-            let who = AuthenticateRequest::decode(&message[..]).expect("our own");
-            let token = |told: &serde_json::Value| told["token"].as_str().expect("text").to_owned();
-            self.tokens.insert(who.name, [token(ours), token(theirs)]);
+            let login = AuthenticateRequest::decode(&message[..]).expect("our own");
+            let token = |json: &serde_json::Value| json["token"].as_str().expect("text").to_owned();
+            self.tokens.insert(login.name, [token(ours), token(theirs)]);
         }
-        let (ours, theirs) = (comparable(request, ours), comparable(request, theirs));
+        let (ours, theirs) = (normalize(request, ours), normalize(request, theirs));
         let sent = self.sent;
         assert_eq!(
             ours, theirs,
-            "request {sent}, of {user:?} to member {place}: {request:?}"
+            "request {sent}, of {user:?} to member {index}: {request:?}"
         );
         // As in etcd, a member takes the auth revision of a request from its own state.
-        if ours.refusal().is_none() && changes_permissions(request) {
-            (0..self.clients.len()).for_each(|place| self.catch_up(place));
+        if ours.error_message().is_none() && changes_permissions(request) {
+            (0..self.clients.len()).for_each(|index| self.catch_up(index));
         }
         ours
     }
 
-    fn catch_up(&self, place: usize) {
-        let endpoint = self.cluster.members[place].endpoint();
+    fn catch_up(&self, index: usize) {
+        let endpoint = self.cluster.members[index].endpoint();
         let ready = http::request("GET", &endpoint, "/readyz/linearizable_read");
         assert_eq!(ready.status, 200, "{ready:?}");
     }
 
     async fn call(&mut self, path: &'static str, message: &impl Message) {
-        let answer = self.ask("", &Request::Call(path, encoded(message))).await;
-        assert_eq!(answer.refusal(), None, "{path}");
+        let response = self
+            .send_to_both("", &Request::Call(path, encoded(message)))
+            .await;
+        assert_eq!(response.error_message(), None, "{path}");
     }
 
     /// Enables authentication. The users `u` and `v` may each use some of the keys.
@@ -159,12 +164,12 @@ fn with_values(txn: &mut TxnRequest) {
     }
 }
 
-fn any_call(dice: &mut Dice, revision: i64) -> Request {
-    let lease = dice.pick(&[1, 2, 3]);
-    match dice.below(100) {
-        0..55 => any_request(dice, revision),
+fn any_call(rng: &mut Rng, revision: i64) -> Request {
+    let lease = rng.pick(&[1, 2, 3]);
+    match rng.below(100) {
+        0..55 => any_request(rng, revision),
         55..65 => Request::Put(PutRequest {
-            key: any_key(dice),
+            key: any_key(rng),
             value: Bytes::from_static(b"leased"),
             lease,
             ..Default::default()
@@ -173,16 +178,16 @@ fn any_call(dice: &mut Dice, revision: i64) -> Request {
             let renewal = encoded(&LeaseKeepAliveRequest { id: lease });
             Request::Call("etcdserverpb.Lease/LeaseKeepAlive", renewal)
         }
-        72..88 => any_lease_call(dice),
+        72..88 => any_lease_call(rng),
         88..92 => {
-            let user = dice.pick(&["root", "u", "v"]);
+            let user = rng.pick(&["root", "u", "v"]);
             let login = AuthenticateRequest {
                 name: user.into(),
                 password: user.into(),
             };
             Request::Call(AUTHENTICATE, encoded(&login))
         }
-        _ => any_auth_call(dice, true),
+        _ => any_auth_call(rng, true),
     }
 }
 
@@ -199,7 +204,7 @@ async fn three_members_in_turn_respond_like_etcd() {
     let products = [Product::subject(); 3];
     let (cluster, etcd) = tokio::join!(
         Cluster::start(&products, &flags),
-        Member::start_on(Product::Etcd(EtcdVersion::V3_7), Folder::new(), &flags)
+        Member::start_on(Product::Etcd(EtcdVersion::V3_7), MemberDir::new(), &flags)
     );
     let mut servers = Servers {
         clients: cluster.clients(),
@@ -209,18 +214,20 @@ async fn three_members_in_turn_respond_like_etcd() {
         sent: 0,
     };
     servers.enable_auth().await;
-    let mut dice = Dice::new(dice::seed(20_261_225));
+    let mut rng = Rng::new(dice::seed(20_261_225));
     let (mut revision, mut denied) = (1, 0);
     // etcd breaks when it compacts at 0, or at a revision that deleted a key and put it again.
-    let mut spoiled = vec![0];
+    let mut unsafe_revisions = vec![0];
     for number in 0..REQUESTS {
-        let user = dice.pick(&["root", "root", "root", "u", "u", "v", "v", ""]);
-        let mut request = any_call(&mut dice, revision);
+        let user = rng.pick(&["root", "root", "root", "u", "u", "v", "v", ""]);
+        let mut request = any_call(&mut rng, revision);
         let is_early = number < REQUESTS * 4 / 5;
         match &mut request {
             Request::Range(range) => range.keys_only = false,
             Request::Txn(txn) => with_values(txn),
-            Request::Compact(compaction) if spoiled.contains(&compaction.revision) => continue,
+            Request::Compact(compaction) if unsafe_revisions.contains(&compaction.revision) => {
+                continue;
+            }
             // Most requests would be denied after these.
             Request::Call(path, _)
                 if is_early && (path.ends_with("Delete") || path.ends_with("RevokeRole")) =>
@@ -229,16 +236,16 @@ async fn three_members_in_turn_respond_like_etcd() {
             }
             _ => {}
         }
-        let answer = servers.ask(user, &request).await;
-        revision = revision_of(&answer).unwrap_or(revision);
-        denied += usize::from(answer.refusal() == Some("etcdserver: permission denied"));
-        if matches!(&request, Request::Txn(txn) if removes(txn)) {
-            spoiled.push(revision);
+        let response = servers.send_to_both(user, &request).await;
+        revision = revision_of(&response).unwrap_or(revision);
+        denied += usize::from(response.error_message() == Some("etcdserver: permission denied"));
+        if matches!(&request, Request::Txn(txn) if contains_delete(txn)) {
+            unsafe_revisions.push(revision);
         }
     }
     assert!(revision as usize > REQUESTS / 20, "{revision} revisions");
     assert!(denied > REQUESTS / 20, "{denied} requests were denied");
     for _ in 0..servers.clients.len() {
-        servers.ask("root", &Request::HashKv(0)).await;
+        servers.send_to_both("root", &Request::HashKv(0)).await;
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use holdfast_tests::cluster::{Cluster, Surroundings, retry};
+use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
@@ -15,14 +15,14 @@ use proto::etcdserverpb::{
 use proto::v3lockpb::LockRequest;
 use tonic::Status;
 
-use crate::lease_and_leader::{grant, put_on, renew};
+use crate::lease_and_leader::{grant, put_with_lease, renew};
 
 const OURS: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_7);
 
 /// The client ports of the connections to a member's peer port, including recently closed ones.
 fn peer_connections(member: &Member) -> BTreeSet<String> {
-    let endpoint = member.folder().peer_endpoint();
+    let endpoint = member.dir().peer_endpoint();
     let port = endpoint.rsplit(':').next().expect("a port");
     let port = format!(":{:04X}", port.parse::<u16>().expect("a number"));
     let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
@@ -34,8 +34,8 @@ fn peer_connections(member: &Member) -> BTreeSet<String> {
     others.collect()
 }
 
-async fn make_leader(cluster: &Cluster, place: usize) {
-    let status = cluster.members[place].client().status().await;
+async fn make_leader(cluster: &Cluster, index: usize) {
+    let status = cluster.members[index].client().status().await;
     let target_id = status.header.expect("a header").member_id;
     retry(async || {
         let mut calls = cluster.leader().await.client().maintenance;
@@ -55,12 +55,12 @@ async fn renewals_reuse_connections_also_after_a_restart_of_the_leader() {
 
 async fn renew_through_a_follower(https: bool) {
     const RENEWALS: usize = 300;
-    let surroundings = Surroundings {
+    let options = ClusterOptions {
         https,
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
     let flags = ["--peer-auto-tls"];
-    let mut cluster = Cluster::start_in(&[OURS, OURS, ETCD], &flags, surroundings).await;
+    let mut cluster = Cluster::start_in(&[OURS, OURS, ETCD], &flags, options).await;
     let follower = cluster.members[0].client();
     grant(&follower, 7, 600).await.expect("granted");
     grant(&follower, 8, 800).await.expect("granted");
@@ -68,7 +68,7 @@ async fn renew_through_a_follower(https: bool) {
     for leader in [1, 2] {
         for restarted in [false, true] {
             if restarted {
-                cluster.members[leader].end_at_once();
+                cluster.members[leader].kill_process();
                 cluster.members[leader].launch();
                 cluster.wait_until_ready().await;
             }
@@ -91,19 +91,13 @@ async fn only_the_leader_renews_a_batch() {
         .await
         .expect("granted");
     let batch = [7i64, 8].map(i64::to_be_bytes).concat();
-    let post = |member: &Member| {
-        http::post(
-            &member.folder().peer_endpoint(),
-            "/leases/batch",
-            &[],
-            &batch,
-        )
-    };
+    let post =
+        |member: &Member| http::post(&member.dir().peer_endpoint(), "/leases/batch", &[], &batch);
     let ttls = retry(async || {
-        let leader = cluster.leader_place().await;
+        let leader = cluster.leader_index().await;
         // Waits until the leader has applied the grant.
         renew(&cluster.members[leader].client(), &[7]).await?;
-        let [renewed, refused] = [leader, 1 - leader].map(|place| post(&cluster.members[place]));
+        let [renewed, refused] = [leader, 1 - leader].map(|index| post(&cluster.members[index]));
         match (renewed.status, refused.status) {
             (200, 500) => Ok(renewed.body),
             other => Err(Status::unknown(format!("{other:?}"))),
@@ -122,7 +116,7 @@ async fn every_member_lists_megabytes_of_keys_of_a_lease() {
     grant(&leader, 7, 600).await.expect("granted");
     let keys: Vec<String> = (0..200).map(|n| format!("{n:03}").repeat(8_000)).collect();
     for key in &keys {
-        put_on(&leader, key.clone(), 7).await;
+        put_with_lease(&leader, key.clone(), 7).await;
     }
     for client in cluster.clients() {
         let mut lease = client.lease.max_decoding_message_size(usize::MAX);
@@ -136,7 +130,7 @@ async fn every_member_lists_megabytes_of_keys_of_a_lease() {
 async fn a_promotion_through_a_follower_lists_the_new_voter() {
     let mut cluster = Cluster::start(&[OURS; 2], &[]).await;
     let (_learner, id) = cluster.join_as_learner(OURS).await;
-    let mut follower = cluster.members[1 - cluster.leader_place().await].client();
+    let mut follower = cluster.members[1 - cluster.leader_index().await].client();
     let members = retry(async || {
         let request = MemberPromoteRequest { id };
         match follower.cluster.member_promote(request).await {
@@ -158,9 +152,9 @@ async fn a_promotion_through_a_follower_lists_the_new_voter() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deposed_leader_forwards_lease_calls() {
     let cluster = Cluster::start(&[OURS; 3], &[]).await;
-    let place = cluster.leader_place().await;
-    let deposed = &cluster.members[place];
-    let (client, other) = (deposed.client(), cluster.members[(place + 1) % 3].client());
+    let index = cluster.leader_index().await;
+    let deposed = &cluster.members[index];
+    let (client, other) = (deposed.client(), cluster.members[(index + 1) % 3].client());
     retry(async || grant(&client, 7, 600).await).await;
     retry(async || grant(&client, 8, 600).await).await;
     deposed.signal(Signal::SIGSTOP);
@@ -191,10 +185,10 @@ async fn a_deposed_leader_forwards_lease_calls() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopping_follower_deletes_the_keys_of_its_waiting_locks() {
     let mut cluster = Cluster::start(&[OURS; 3], &["--election-timeout=2000"]).await;
-    let place = (cluster.leader_place().await + 1) % 3;
+    let index = (cluster.leader_index().await + 1) % 3;
     let (client, mut waiter) = (
         cluster.leader().await.client(),
-        cluster.members[place].client().lock,
+        cluster.members[index].client().lock,
     );
     let request = LockRequest {
         name: "lock".into(),
@@ -203,14 +197,14 @@ async fn a_stopping_follower_deletes_the_keys_of_its_waiting_locks() {
     let held = client.lock.clone().lock(request.clone()).await;
     held.expect("the lock is free");
     let waiting = tokio::spawn(async move { waiter.lock(request).await });
-    let follower = cluster.members[place].client();
-    while follower.everything().await.count < 2 {
+    let follower = cluster.members[index].client();
+    while follower.all_keys().await.count < 2 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert!(cluster.members[place].terminate_meanwhile().await.success());
+    assert!(cluster.members[index].terminate_async().await.success());
     waiting
         .await
         .expect("no panic")
         .expect_err("the member has stopped");
-    assert_eq!(client.everything().await.count, 1);
+    assert_eq!(client.all_keys().await.count, 1);
 }

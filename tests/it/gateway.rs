@@ -4,29 +4,29 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
-use holdfast_tests::curl::{Curled, curl};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::curl::{CurlResponse, curl};
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::{Value, json};
 
-fn both() -> [Product; 2] {
+fn both_products() -> [Product; 2] {
     [Product::subject(), etcd()]
 }
 
 /// The newest etcd release, because older ones have a different gateway. Falls back to Debian's 3.5, which is available
 /// without Go.
 fn etcd() -> Product {
-    let newest = EtcdVersion::chosen(&[EtcdVersion::V3_7]);
+    let newest = EtcdVersion::selected(&[EtcdVersion::V3_7]);
     Product::Etcd(newest.first().copied().unwrap_or(EtcdVersion::V3_5))
 }
 
-fn post(member: &Member, path: &str, body: &str) -> Curled {
+fn post(member: &Member, path: &str, body: &str) -> CurlResponse {
     curl(&["--data", body, &format!("{}{path}", member.url())])
 }
 
 /// Removes values that differ between two clusters, and the additional field `error` of releases up to 3.5.
-fn comparable(mut answer: Value) -> Value {
+fn comparable(mut response: Value) -> Value {
     fn clean(value: &mut Value) {
         if let Value::Object(members) = value {
             for name in [
@@ -49,13 +49,13 @@ fn comparable(mut answer: Value) -> Value {
             _ => {}
         }
     }
-    clean(&mut answer);
-    answer
+    clean(&mut response);
+    response
 }
 
 /// [HT-1], [HT-2], [HT-3], [HT-4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_gateway_answers_as_etcds_does() {
+async fn gateway_responses_match_etcd() {
     let ours = Member::start(Product::subject()).await;
     let theirs = Member::start(etcd()).await;
     let requests = [
@@ -181,33 +181,33 @@ async fn the_gateway_answers_as_etcds_does() {
 
 /// [HT-5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_paths_and_methods_are_refused_in_json() {
+async fn unknown_paths_and_methods_return_json_errors() {
     let member = Member::start(Product::Holdfast).await;
-    let answer = post(&member, "/v3/kv/nonsense", "{}");
+    let response = post(&member, "/v3/kv/nonsense", "{}");
     assert_eq!(
-        (answer.status, answer.text()),
+        (response.status, response.text()),
         (404, r#"{"code":5,"message":"Not Found"}"#)
     );
-    let answer = curl(&[&format!("{}/v3/kv/range", member.url())]);
+    let response = curl(&[&format!("{}/v3/kv/range", member.url())]);
     let expected = r#"{"code":12,"message":"Method Not Allowed"}"#;
-    assert_eq!((answer.status, answer.text()), (501, expected));
+    assert_eq!((response.status, response.text()), (501, expected));
     let off = ["--enable-grpc-gateway=false"];
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &off).await;
-    let answer = post(&member, "/v3/kv/range", "{}");
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &off).await;
+    let response = post(&member, "/v3/kv/range", "{}");
     assert_eq!(
-        (answer.status, answer.text()),
+        (response.status, response.text()),
         (404, "404 page not found\n")
     );
 }
 
 /// A raw HTTP request whose response is read line by line.
-struct Lines {
+struct StreamingResponse {
     stream: TcpStream,
     text: String,
 }
 
-impl Lines {
-    fn open(member: &Member, path: &str, body: &str) -> Lines {
+impl StreamingResponse {
+    fn open(member: &Member, path: &str, body: &str) -> StreamingResponse {
         let mut stream = TcpStream::connect(member.endpoint()).expect("the server listens");
         let timeout = Some(Duration::from_secs(20));
         stream.set_read_timeout(timeout).expect("a time-out");
@@ -217,7 +217,7 @@ impl Lines {
         );
         stream.write_all(head.as_bytes()).expect("sent");
         stream.write_all(b"0\r\n\r\n").expect("sent");
-        Lines {
+        StreamingResponse {
             stream,
             text: String::new(),
         }
@@ -244,11 +244,11 @@ impl Lines {
 
 /// [HT-6], [HT-7], [WA-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_are_lines_of_json() {
-    for product in both() {
+async fn streams_are_newline_delimited_json() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let create = r#"{"create_request":{"key":"Zm9v"}}"#;
-        let mut watch = Lines::open(&member, "/v3/watch", create);
+        let mut watch = StreamingResponse::open(&member, "/v3/watch", create);
         let created = comparable(watch.next());
         assert_eq!(
             created,
@@ -270,7 +270,7 @@ async fn streams_are_lines_of_json() {
 
         post(&member, "/v3/lease/grant", r#"{"TTL":"100","ID":"7"}"#);
         let ids = r#"{"ID":"7"} {"ID":"7"}{"ID":7}"#;
-        let mut renewals = Lines::open(&member, "/v3/lease/keepalive", ids);
+        let mut renewals = StreamingResponse::open(&member, "/v3/lease/keepalive", ids);
         let renewed = json!({"result":{"header":{"revision":"3"},"TTL":"100"}});
         for _ in 0..3 {
             assert_eq!(comparable(renewals.next()), renewed, "{product:?}");
@@ -280,10 +280,10 @@ async fn streams_are_lines_of_json() {
 
 /// [HT-6], [HT-9], [AU-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_come_in_through_the_gateway() {
-    for product in both() {
+async fn gateway_supports_token_authentication() {
+    for product in both_products() {
         let cheap = ["--bcrypt-cost", "4"];
-        let member = Member::start_on(product, Folder::new(), &cheap).await;
+        let member = Member::start_on(product, MemberDir::new(), &cheap).await;
         post(
             &member,
             "/v3/auth/user/add",
@@ -295,12 +295,15 @@ async fn users_come_in_through_the_gateway() {
             r#"{"user":"root","role":"root"}"#,
         );
         post(&member, "/v3/auth/enable", "{}");
-        let answer = post(
+        let response = post(
             &member,
             "/v3/auth/authenticate",
             r#"{"name":"root","password":"pw"}"#,
         );
-        let token = answer.json()["token"].as_str().expect("a token").to_owned();
+        let token = response.json()["token"]
+            .as_str()
+            .expect("a token")
+            .to_owned();
         let url = format!("{}/v3/kv/put", member.url());
         let put = |header: &str| curl(&["--header", header, "--data", r#"{"key":"YQ=="}"#, &url]);
         assert_eq!(
@@ -331,10 +334,10 @@ async fn users_come_in_through_the_gateway() {
 
 /// [HT-8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_websocket_is_a_stream_too() {
+async fn watch_works_over_websocket() {
     use futures_util::{SinkExt, StreamExt};
     use tokio_tungstenite::tungstenite::Message;
-    for product in both() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let url = format!("ws://{}/v3/watch", member.endpoint());
         let stream = tokio::net::TcpStream::connect(member.endpoint())
@@ -364,7 +367,7 @@ async fn a_websocket_is_a_stream_too() {
 
 /// [HT-8] Unary calls work, too. (etcd's gateway never detects the end of a single request.)
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_websocket_takes_calls_of_one_answer_too() {
+async fn unary_call_works_over_websocket() {
     use futures_util::{SinkExt, StreamExt};
     use tokio_tungstenite::tungstenite::Message;
     let member = Member::start(Product::subject()).await;
@@ -375,20 +378,23 @@ async fn a_websocket_takes_calls_of_one_answer_too() {
     let (mut socket, _) = opened.expect("a WebSocket");
     let get = Message::text(r#"{"key":"Zm9v"}"#);
     socket.send(get).await.expect("sent");
-    let answer = tokio::time::timeout(Duration::from_secs(20), socket.next()).await;
-    let answer = answer
+    let response = tokio::time::timeout(Duration::from_secs(20), socket.next()).await;
+    let response = response
         .expect("in time")
         .expect("a response")
         .expect("no error");
-    assert!(answer.to_text().expect("text").contains("YmFy"), "{answer}");
+    assert!(
+        response.to_text().expect("text").contains("YmFy"),
+        "{response}"
+    );
 }
 
 /// [HT-11], [HT-12], [HT-13], [A11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_and_origins_are_checked_as_they_were_set() {
-    for product in both() {
+async fn host_whitelist_and_cors_are_enforced() {
+    for product in both_products() {
         let flags = ["--host-whitelist", "good", "--cors", "http://friend:80"];
-        let member = Member::start_on(product, Folder::new(), &flags).await;
+        let member = Member::start_on(product, MemberDir::new(), &flags).await;
         let url = format!("{}/version", member.url());
         let good = ["--header", "Host: good:1234"];
         let bad = curl(&["--header", "Host: evil", &url]);
@@ -447,23 +453,23 @@ async fn hosts_and_origins_are_checked_as_they_were_set() {
 /// [HT-14], [HT-15], [HT-16], [HT-17] are checked page by page in the server's own tests, and against real etcd in
 /// `service.rs`. This test covers the remaining page.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn variables_of_the_process_are_told() {
-    for product in both() {
+async fn debug_vars_reports_process_variables() {
+    for product in both_products() {
         let member = Member::start(product).await;
-        let answer = curl(&[&format!("{}/debug/vars", member.url())]);
-        assert_eq!(answer.status, 200, "{product:?}");
+        let response = curl(&[&format!("{}/debug/vars", member.url())]);
+        assert_eq!(response.status, 200, "{product:?}");
         assert_eq!(
-            answer.header("content-type"),
+            response.header("content-type"),
             Some("application/json; charset=utf-8")
         );
-        let told = answer.json();
+        let vars = response.json();
         assert!(
-            told["cmdline"].is_array() && told["memstats"].is_object(),
+            vars["cmdline"].is_array() && vars["memstats"].is_object(),
             "{product:?}"
         );
-        assert!(told["file_descriptor_limit"].is_number(), "{product:?}");
+        assert!(vars["file_descriptor_limit"].is_number(), "{product:?}");
         assert_eq!(
-            told["raft.status"]["raftState"], "StateLeader",
+            vars["raft.status"]["raftState"], "StateLeader",
             "{product:?}"
         );
         let gone = curl(&[
@@ -477,26 +483,26 @@ async fn variables_of_the_process_are_told() {
 
 /// [GR-5]: separate listeners for HTTP and gRPC.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn http_may_have_a_listener_of_its_own() {
-    for product in both() {
+async fn http_can_use_a_separate_listener() {
+    for product in both_products() {
         let http = format!("http://127.0.0.1:{}", holdfast_tests::member::free_port());
         let flags = ["--listen-client-http-urls", &http];
-        let member = Member::start_on(product, Folder::new(), &flags).await;
+        let member = Member::start_on(product, MemberDir::new(), &flags).await;
         member.client().put("a", "1").await.expect("a put");
         assert_eq!(
             curl(&[&format!("{http}/version")]).status,
             200,
             "{product:?}"
         );
-        let answer = curl(&[
+        let response = curl(&[
             "--data",
             r#"{"key":"YQ=="}"#,
             &format!("{http}/v3/kv/range"),
         ]);
-        assert_eq!(answer.json()["count"], "1", "{product:?}");
-        let answer = holdfast_tests::curl::try_curl(&[&format!("{}/version", member.url())]);
+        assert_eq!(response.json()["count"], "1", "{product:?}");
+        let response = holdfast_tests::curl::try_curl(&[&format!("{}/version", member.url())]);
         assert!(
-            answer.is_none_or(|answer| answer.status != 200),
+            response.is_none_or(|response| response.status != 200),
             "{product:?}"
         );
     }
@@ -511,7 +517,7 @@ async fn half_closed_requests_get_their_response() {
         format!("--listen-metrics-urls=http://{metrics}"),
     ];
     let flags = flags.each_ref().map(String::as_str);
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     let client = member.endpoint();
     let put = "POST /v3/kv/put HTTP/1.1\r\nHost: x\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
     let requests = [
@@ -535,18 +541,19 @@ async fn half_closed_requests_get_their_response() {
 
 /// [HT-20]
 #[tokio::test]
-async fn waiting_requests_end_with_their_client() {
+async fn blocked_requests_end_on_client_disconnect() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     assert_eq!(
         post(&member, "/v3/lock/lock", r#"{"name":"bA=="}"#).status,
         200
     );
-    let mut watch = Lines::open(&member, "/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
+    let mut watch =
+        StreamingResponse::open(&member, "/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#);
     watch.next();
-    let lock = Lines::open(&member, "/v3/lock/lock", r#"{"name":"bA=="}"#);
+    let lock = StreamingResponse::open(&member, "/v3/lock/lock", r#"{"name":"bA=="}"#);
     let wait_for_keys = async |count: usize| {
-        while client.everything().await.kvs.len() != count {
+        while client.all_keys().await.kvs.len() != count {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -563,9 +570,9 @@ async fn waiting_requests_end_with_their_client() {
 async fn unclean_paths_are_redirected() {
     let member = Member::start(Product::Holdfast).await;
     let check = |path: &str, expected: Option<&str>| {
-        let answer = curl(&["--path-as-is", &format!("{}{path}", member.url())]);
-        assert_eq!(answer.header("location"), expected, "{path}");
-        assert_eq!(answer.status == 307, expected.is_some(), "{path}");
+        let response = curl(&["--path-as-is", &format!("{}{path}", member.url())]);
+        assert_eq!(response.header("location"), expected, "{path}");
+        assert_eq!(response.status == 307, expected.is_some(), "{path}");
     };
     check(
         "//health?serializable=true",

@@ -42,15 +42,15 @@ const RENEW: &str = "/etcdserverpb.Lease/LeaseKeepAlive stream";
 /// Number of concurrent calls. This many large values exceed the connection's flow-control window.
 const CALLS: u32 = 48;
 const LARGE_BYTES: usize = 512 << 10;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_of_grpc_go_end_early_and_leave_nothing() {
+async fn aborted_grpc_go_calls_leak_nothing() {
     check(Command::new(grpc_client("go/caller"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_of_grpc_java_end_early_and_leave_nothing() {
+async fn aborted_grpc_java_calls_leak_nothing() {
     let classes = format!("{0}:{0}/*", grpc_client("java").display());
     let mut java = Command::new("java");
     java.args(["-cp", &classes, "Caller"]);
@@ -58,7 +58,7 @@ async fn calls_of_grpc_java_end_early_and_leave_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_of_grpc_python_end_early_and_leave_nothing() {
+async fn aborted_grpc_python_calls_leak_nothing() {
     let mut python = Command::new(checkout().join("target/clients/python/bin/python"));
     python.arg(checkout().join("tests/clients/grpc/caller.py"));
     check(python).await;
@@ -68,9 +68,9 @@ async fn calls_of_grpc_python_end_early_and_leave_nothing() {
 async fn check(program: Command) {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
-    let (answered, endless) = (answered_calls(), endless_calls(&client).await);
-    let mut caller = Caller::start(program, one_connection_to(&member).await);
-    caller.expect_answers(&answered);
+    let (unary, endless) = (unary_calls(), endless_calls(&client).await);
+    let mut caller = ClientDriver::start(program, single_connection_proxy(&member).await);
+    caller.expect_responses(&unary);
 
     // Abort times range from before the request is sent until after the response arrives: up to a second, mostly early.
     let early: Vec<_> = (1..=CALLS)
@@ -80,11 +80,11 @@ async fn check(program: Command) {
         ("deadline", Code::DeadlineExceeded),
         ("cancel", Code::Cancelled),
     ] {
-        for (method, message, bytes_min) in &answered {
+        for (method, message, bytes_min) in &unary {
             for (code, bytes) in caller.call(method, message, ending, &early) {
-                let is_whole = code == Code::Ok && bytes >= *bytes_min;
+                let is_complete = code == Code::Ok && bytes >= *bytes_min;
                 assert!(
-                    is_whole || code == expected,
+                    is_complete || code == expected,
                     "{method}, {ending}: {code:?} with {bytes} bytes"
                 );
             }
@@ -94,13 +94,13 @@ async fn check(program: Command) {
                 assert_eq!(code, expected, "{method}, {ending}");
             }
         }
-        caller.expect_answers(&answered);
-        retry(async || nothing_is_left(&member, &client).await).await;
+        caller.expect_responses(&unary);
+        retry(async || check_no_leaks(&member, &client).await).await;
     }
 }
 
 /// Methods and request messages, with the minimum response size.
-fn answered_calls() -> [(&'static str, Vec<u8>, usize); 5] {
+fn unary_calls() -> [(&'static str, Vec<u8>, usize); 5] {
     let put = |key: &'static str, bytes| PutRequest {
         key: key.into(),
         value: vec![b'v'; bytes].into(),
@@ -152,7 +152,7 @@ fn range(key: &'static str, end: &'static str) -> RangeRequest {
 }
 
 /// Fails while the member still holds resources for any call.
-async fn nothing_is_left(member: &Member, client: &Client) -> Result<(), Status> {
+async fn check_no_leaks(member: &Member, client: &Client) -> Result<(), Status> {
     let candidates = client.range(range("lock/", "lock0")).await?.count;
     let page = http::request("GET", &member.endpoint(), "/metrics").body;
     let sum = |name: &str| {
@@ -176,7 +176,7 @@ async fn nothing_is_left(member: &Member, client: &Client) -> Result<(), Status>
 
 /// A proxy to the member that accepts a single connection. Otherwise libraries would hide a broken connection by
 /// reconnecting.
-async fn one_connection_to(member: &Member) -> SocketAddr {
+async fn single_connection_proxy(member: &Member) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let endpoint = member.endpoint();
@@ -192,24 +192,20 @@ async fn one_connection_to(member: &Member) -> SocketAddr {
 }
 
 /// A running driver from `tests/clients/grpc`.
-struct Caller {
+struct ClientDriver {
     child: Child,
     output: BufReader<ChildStdout>,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Caller {
-    fn start(mut program: Command, address: SocketAddr) -> Caller {
-        let folder = TempDir::new().expect("a folder");
-        program.arg(address.to_string()).current_dir(&folder);
+impl ClientDriver {
+    fn start(mut program: Command, address: SocketAddr) -> ClientDriver {
+        let dir = TempDir::new().expect("a folder");
+        program.arg(address.to_string()).current_dir(&dir);
         let child = program.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = child.expect("the caller runs: `make clients grpc-clients` installs it");
         let output = BufReader::new(child.stdout.take().expect("a pipe"));
-        Caller {
-            child,
-            output,
-            folder,
-        }
+        ClientDriver { child, output, dir }
     }
 
     /// Makes one call for each of `times`. Returns the status codes and response sizes.
@@ -220,7 +216,7 @@ impl Caller {
         ending: &str,
         times: &[Duration],
     ) -> Vec<(Code, usize)> {
-        fs::write(self.folder.path().join("message"), message).expect("a file");
+        fs::write(self.dir.path().join("message"), message).expect("a file");
         let words: Vec<_> = times.iter().map(|it| it.as_micros().to_string()).collect();
         let input = self.child.stdin.as_mut().expect("a pipe");
         writeln!(input, "{method} {ending} {}", words.join(" ")).expect("the caller reads");
@@ -236,9 +232,9 @@ impl Caller {
     }
 
     /// Asserts that calls with a long deadline get complete responses.
-    fn expect_answers(&mut self, calls: &[(&str, Vec<u8>, usize)]) {
+    fn expect_responses(&mut self, calls: &[(&str, Vec<u8>, usize)]) {
         for (method, message, bytes_min) in calls {
-            let times = [PATIENCE; CALLS as usize];
+            let times = [TIMEOUT; CALLS as usize];
             for (code, bytes) in self.call(method, message, "deadline", &times) {
                 assert_eq!(code, Code::Ok, "{method}");
                 assert!(bytes >= *bytes_min, "{method}: {bytes} bytes");
@@ -247,7 +243,7 @@ impl Caller {
     }
 }
 
-impl Drop for Caller {
+impl Drop for ClientDriver {
     fn drop(&mut self) {
         // It may have exited already.
         let _ = self.child.kill();

@@ -1,7 +1,7 @@
 //! Protocol behaviour that gRPC libraries expect from a server, beyond the etcd API.
 
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::door::{Door, framed};
+use holdfast_tests::door::{DynamicClient, framed};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
 use holdfast_tests::tools::EtcdVersion;
@@ -11,7 +11,7 @@ use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, StatusReq
 use proto::holdfastpb::PastLogRequest;
 use tonic::codec::CompressionEncoding::Gzip;
 
-fn both() -> [Product; 2] {
+fn both_products() -> [Product; 2] {
     [Product::subject(), Product::Etcd(EtcdVersion::V3_7)]
 }
 
@@ -32,7 +32,7 @@ fn get() -> RangeRequest {
 
 /// Makes a call with one extra metadata field and returns the response.
 async fn call_with(
-    door: &Door,
+    connection: &DynamicClient,
     path: &str,
     field: (&str, &str),
     message: &impl Message,
@@ -42,14 +42,14 @@ async fn call_with(
         ("te", "trailers"),
         field,
     ];
-    let response = door.try_send(path, &headers, framed(0, &message.encode_to_vec()));
+    let response = connection.try_send(path, &headers, framed(0, &message.encode_to_vec()));
     response.await.expect("a response")
 }
 
 /// [GR-10] gRPC's C library sends its whole target.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_authority_is_accepted_and_calls_need_no_half_close() {
-    for product in both() {
+    for product in both_products() {
         let member = Member::start(product).await;
         for authority in [
             "127.0.0.1:1,127.0.0.1:2",
@@ -92,12 +92,18 @@ async fn calls_end_at_their_deadline() {
     assert_ne!(last.expect("a frame").kind, DATA);
     // Without a quorum, these would fail only after the member's own timeout, and as `Unavailable`.
     cluster.members[1].signal(Signal::SIGSTOP);
-    let door = Door::open(&member.endpoint()).await;
+    let connection = DynamicClient::connect(&member.endpoint()).await;
     let grant = LeaseGrantRequest { id: 0, ttl: 5 };
     let responses = [
-        call_with(&door, "/etcdserverpb.KV/Put", timeout, &put(1)).await,
-        call_with(&door, "/etcdserverpb.KV/Range", timeout, &get()).await,
-        call_with(&door, "/etcdserverpb.Lease/LeaseGrant", timeout, &grant).await,
+        call_with(&connection, "/etcdserverpb.KV/Put", timeout, &put(1)).await,
+        call_with(&connection, "/etcdserverpb.KV/Range", timeout, &get()).await,
+        call_with(
+            &connection,
+            "/etcdserverpb.Lease/LeaseGrant",
+            timeout,
+            &grant,
+        )
+        .await,
     ];
     cluster.members[1].signal(Signal::SIGCONT);
     for response in responses {
@@ -107,17 +113,17 @@ async fn calls_end_at_their_deadline() {
 
 /// [GR-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_malformed_or_expired_timeout_is_refused() {
-    for product in both() {
+async fn malformed_or_expired_timeout_is_rejected() {
+    for product in both_products() {
         let member = Member::start(product).await;
-        let door = Door::open(&member.endpoint()).await;
+        let connection = DynamicClient::connect(&member.endpoint()).await;
         for (timeout, http, grpc) in [
             ("1x", 400, "13"),
             ("123456789S", 400, "13"),
             ("0S", 200, "4"),
         ] {
             let field = ("grpc-timeout", timeout);
-            let response = call_with(&door, "/etcdserverpb.KV/Put", field, &put(1)).await;
+            let response = call_with(&connection, "/etcdserverpb.KV/Put", field, &put(1)).await;
             assert_eq!(response.status(), http, "{product:?}, {timeout}");
             assert_eq!(
                 response.headers()["grpc-status"],
@@ -132,7 +138,7 @@ async fn a_malformed_or_expired_timeout_is_refused() {
 /// [GR-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_are_compressed_if_the_request_is() {
-    for product in both() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         client.kv.clone().put(put(1 << 20)).await.expect("a put");
@@ -149,14 +155,14 @@ async fn responses_are_compressed_if_the_request_is() {
             "{product:?}"
         );
         assert_eq!(compressed.into_inner(), plain.into_inner());
-        let pieces = compressing.range_stream(get()).await.expect("a stream");
+        let chunks = compressing.range_stream(get()).await.expect("a stream");
         assert!(
-            pieces.metadata().contains_key("grpc-encoding"),
+            chunks.metadata().contains_key("grpc-encoding"),
             "{product:?}"
         );
-        let piece = pieces.into_inner().message().await.expect("a piece");
+        let chunk = chunks.into_inner().message().await.expect("a piece");
         assert_eq!(
-            piece.and_then(|it| it.range_response).map(|it| it.count),
+            chunk.and_then(|it| it.range_response).map(|it| it.count),
             Some(1)
         );
         let mut maintenance = client
@@ -178,11 +184,23 @@ async fn responses_are_compressed_if_the_request_is() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_metadata_fails_only_its_own_call() {
     let member = Member::start(Product::Holdfast).await;
-    let door = Door::open(&member.endpoint()).await;
+    let connection = DynamicClient::connect(&member.endpoint()).await;
     let large = "~".repeat(100_000);
-    let response = call_with(&door, "/etcdserverpb.KV/Put", ("x-large", &large), &put(1)).await;
+    let response = call_with(
+        &connection,
+        "/etcdserverpb.KV/Put",
+        ("x-large", &large),
+        &put(1),
+    )
+    .await;
     assert_eq!(response.status(), 431);
-    let response = call_with(&door, "/etcdserverpb.KV/Put", ("x-small", "1"), &put(1)).await;
+    let response = call_with(
+        &connection,
+        "/etcdserverpb.KV/Put",
+        ("x-small", "1"),
+        &put(1),
+    )
+    .await;
     assert_eq!(response.status(), 200);
 }
 
@@ -190,14 +208,14 @@ async fn oversized_metadata_fails_only_its_own_call() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_log_after_the_highest_index_does_not_panic() {
     let member = Member::start(Product::Holdfast).await;
-    let door = Door::open(&member.endpoint()).await;
+    let connection = DynamicClient::connect(&member.endpoint()).await;
     let request = PastLogRequest {
         after_index: u64::MAX,
         after_term: u64::MAX,
         after_checksum: 0,
     };
     let response = call_with(
-        &door,
+        &connection,
         "/holdfastpb.Past/Log",
         ("grpc-timeout", "1S"),
         &request,

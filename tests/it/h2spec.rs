@@ -13,7 +13,7 @@ const EXPECTED_FAILURE: &str = "2: Sends invalid connection preface";
 const RUNS_MAX: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_cases_pass_but_that_of_the_preface() {
+async fn all_cases_pass_except_invalid_preface() {
     let member = Member::start(Product::subject()).await;
     let mut failed = failures(&member);
     for _ in 1..RUNS_MAX {
@@ -22,7 +22,7 @@ async fn all_cases_pass_but_that_of_the_preface() {
         }
     }
     assert_eq!(Vec::from_iter(failed), [EXPECTED_FAILURE]);
-    assert!(member.client().answers().await);
+    assert!(member.client().is_serving().await);
 }
 
 /// The cases that fail in one run.
@@ -33,8 +33,8 @@ fn failures(member: &Member) -> BTreeSet<String> {
         .args(["--host", host, "--port", port])
         .output()
         .expect("h2spec can be run");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.contains("145 tests, "), "{said}");
-    let failed = said.lines().filter_map(|line| line.split_once("× "));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("145 tests, "), "{stdout}");
+    let failed = stdout.lines().filter_map(|line| line.split_once("× "));
     failed.map(|(_, case)| case.to_owned()).collect()
 }

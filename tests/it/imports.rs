@@ -7,28 +7,28 @@ use crate::tidy::{files, read};
 
 /// Without cycles, a change to a module affects only the modules above it.
 #[test]
-fn no_imports_of_the_server_run_in_a_circle() {
-    let imports = without_circles("server/src");
+fn server_has_no_import_cycles() {
+    let imports = acyclic_imports("server/src");
     assert!(imports["node"].contains("apply_thread"), "{imports:?}");
 }
 
 #[test]
-fn no_imports_of_the_provisioner_run_in_a_circle() {
-    let imports = without_circles("provision/src");
+fn provisioner_has_no_import_cycles() {
+    let imports = acyclic_imports("provision/src");
     assert!(imports["plan"].contains("host"), "{imports:?}");
 }
 
-fn ships(path: &Path) -> bool {
+fn is_production_code(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
     !name.is_some_and(|name| name.ends_with("tests.rs") || name == "fake.rs")
 }
 
 /// Returns the import graph of the modules in a directory, and asserts that it is acyclic.
 #[track_caller]
-fn without_circles(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn acyclic_imports(dir: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut imports: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for path in files(|path| path.starts_with(folder) && ships(path)) {
-        let below = path.strip_prefix(folder).expect("it is below");
+    for path in files(|path| path.starts_with(dir) && is_production_code(path)) {
+        let below = path.strip_prefix(dir).expect("it is below");
         let module = below.iter().next().expect("not the folder itself");
         let module = module.to_string_lossy().trim_end_matches(".rs").to_owned();
         if module == "lib" || module == "main" {
@@ -36,7 +36,7 @@ fn without_circles(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
         }
         let text = read(&path);
         let code = text.split("#[cfg(test)]\nmod tests {").next();
-        let found = imported(code.unwrap_or_default());
+        let found = imported_modules(code.unwrap_or_default());
         let others = found.into_iter().filter(|other| *other != module);
         imports.entry(module.clone()).or_default().extend(others);
     }
@@ -58,7 +58,7 @@ fn without_circles(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 /// The modules that follow `crate::` in code.
-fn imported(code: &str) -> Vec<String> {
+fn imported_modules(code: &str) -> Vec<String> {
     let lines = code.lines().map(|line| line.split("//").next());
     let code: String = lines.flatten().collect();
     let mut found = Vec::new();
@@ -81,5 +81,5 @@ fn imported(code: &str) -> Vec<String> {
 fn imports_are_found_in_each_form() {
     let code =
         "use crate::clock;\nuse crate::{api, watch};\n// crate::no\nlet a = crate::wire::put();";
-    assert_eq!(imported(code), ["clock", "api", "watch", "wire"]);
+    assert_eq!(imported_modules(code), ["clock", "api", "watch", "wire"]);
 }

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product, free_port};
 
@@ -29,7 +29,7 @@ async fn probes_overtake_queued_client_requests() {
     ];
     let flags = flags.each_ref().map(String::as_str);
     let one_worker = [("TOKIO_WORKER_THREADS", "1")];
-    let mut member = Member::spawn_in(Product::Holdfast, Folder::new(), &flags, &one_worker);
+    let mut member = Member::spawn_in(Product::Holdfast, MemberDir::new(), &flags, &one_worker);
     member.wait_until_ready().await;
 
     // Parsing all of these takes the only worker much longer than all probes need.
@@ -80,15 +80,15 @@ fn served_connection(endpoint: &str) -> Option<TcpStream> {
 #[test]
 fn connection_limit_refuses_clients_but_not_peers_or_monitoring() {
     const FILES: usize = 200;
-    let folder = Folder::new();
+    let dir = MemberDir::new();
     let [client, peer, metrics] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
-    let log = folder.beside("log");
+    let log = dir.sibling_path("log");
     let mut command = Command::new("sh");
     command
         .args(["-c", &format!("ulimit -n {FILES} && exec \"$@\""), "-"])
         .arg(Product::Holdfast.program())
         .arg("--data-dir")
-        .arg(folder.data())
+        .arg(dir.data())
         .arg(format!("--listen-client-urls=http://{client}"))
         .arg(format!("--advertise-client-urls=http://{client}"))
         .arg(format!("--listen-peer-urls=http://{peer}"))

@@ -10,7 +10,7 @@ use proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::conversation::{Pair, Request};
+use crate::conversation::{Request, ServerPair};
 
 const EMPTY_KEY: &str = "etcdserver: key is not provided";
 const KEY_NOT_FOUND: &str = "etcdserver: key not found";
@@ -30,23 +30,23 @@ type Step = (Request, Option<&'static str>);
 type Case = (&'static str, &'static str, fn(base: i64) -> Vec<Step>);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_rule_of_kv_is_answered_as_etcd_answers_it() {
-    let mut pair = Pair::start().await;
+async fn kv_responses_match_etcd() {
+    let mut pair = ServerPair::start().await;
     let mut found = Vec::new();
     for (label, what, steps) in CASES {
         let base = pair.revision().await;
-        for (number, (request, refusal)) in steps(base).into_iter().enumerate() {
-            let wrong = match pair.ask(&request).await {
+        for (number, (request, error)) in steps(base).into_iter().enumerate() {
+            let wrong = match pair.send_to_both(&request).await {
                 Err(difference) => Some(difference),
-                Ok(answer) if answer.refusal() == refusal => None,
-                Ok(answer) => Some(format!("{request:?}: {answer:?} instead of {refusal:?}")),
+                Ok(response) if response.error_message() == error => None,
+                Ok(response) => Some(format!("{request:?}: {response:?} instead of {error:?}")),
             };
             if let Some(wrong) = wrong {
                 found.push(format!("{label}, step {number}: {what}\n{wrong}"));
                 break;
             }
         }
-        pair.fall_into_step().await;
+        pair.resync().await;
     }
     let count = found.len();
     assert!(
@@ -60,7 +60,7 @@ async fn every_rule_of_kv_is_answered_as_etcd_answers_it() {
 /// In etcd, the check before a transaction finds the key, but the later put does not, and the process exits; this
 /// repeats at every start, because the request is in the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_txn_that_removes_a_key_whose_value_it_keeps_changes_nothing_and_ends_nobody() {
+async fn txn_ignore_value_after_delete_fails_without_crash() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     client.put("a", "1").await.expect("a put");
@@ -83,13 +83,13 @@ async fn a_txn_that_removes_a_key_whose_value_it_keeps_changes_nothing_and_ends_
             success,
             ..Default::default()
         };
-        let refusal = client
+        let error = client
             .kv
             .clone()
             .txn(txn)
             .await
             .expect_err("the value was deleted");
-        assert_eq!(refusal.message(), KEY_NOT_FOUND);
+        assert_eq!(error.message(), KEY_NOT_FOUND);
     }
     // In the opposite order, the key still exists when the put keeps its value.
     let success = vec![nested_keep(), nested_delete()];
@@ -104,14 +104,14 @@ async fn a_txn_that_removes_a_key_whose_value_it_keeps_changes_nothing_and_ends_
         .await
         .expect("the key exists when its value is kept");
     client.put("a", "3").await.expect("the member is running");
-    let before = client.everything().await.kvs;
+    let before = client.all_keys().await.kvs;
     let again = Member::start_on(Product::Holdfast, member.kill(), &[]).await;
-    assert_eq!(again.client().everything().await.kvs, before);
+    assert_eq!(again.client().all_keys().await.kvs, before);
 }
 
 /// etcd 3.5 loses such a key, and exits when it is read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_removed_and_put_in_one_revision_survives_a_compaction_at_it() {
+async fn key_deleted_and_put_in_one_txn_survives_compaction() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     client.put("a", "1").await.expect("a put");
@@ -120,14 +120,14 @@ async fn a_key_removed_and_put_in_one_revision_survives_a_compaction_at_it() {
         success,
         ..Default::default()
     };
-    let answer = client
+    let response = client
         .kv
         .clone()
         .txn(txn)
         .await
         .expect("a txn")
         .into_inner();
-    let revision = answer.header.expect("a header").revision;
+    let revision = response.header.expect("a header").revision;
     client.put("b", "4").await.expect("a put");
     let compaction = CompactionRequest {
         revision,
@@ -139,20 +139,20 @@ async fn a_key_removed_and_put_in_one_revision_survives_a_compaction_at_it() {
         .compact(compaction)
         .await
         .expect("a compaction");
-    let before = client.everything().await.kvs;
+    let before = client.all_keys().await.kvs;
     let values: Vec<&[u8]> = before.iter().map(|pair| &pair.value[..]).collect();
     assert_eq!(values, [b"2", b"4"]);
     let hash = client.hash_kv(0).await.hash;
     let again = Member::start_on(Product::Holdfast, member.stop(), &[]).await;
-    assert_eq!(again.client().everything().await.kvs, before);
+    assert_eq!(again.client().all_keys().await.kvs, before);
     assert_eq!(again.client().hash_kv(0).await.hash, hash);
 }
 
 /// KV-37 and KV-41, on separate servers: etcd remembers the hash of a compaction at 0, and later returns it for every
 /// request for the hash at 0, which should be the newest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_zero_everything_counts_as_compacted_before_the_first_compaction_too() {
-    let mut pair = Pair::start().await;
+async fn negative_revisions_are_compacted_on_a_fresh_store() {
+    let mut pair = ServerPair::start().await;
     let txn_at = |revision| {
         let read = RangeRequest {
             key: "a".into(),
@@ -170,27 +170,27 @@ async fn below_zero_everything_counts_as_compacted_before_the_first_compaction_t
     let steps = [
         ok(put("a", "1")),
         ok(txn_at(-1)),
-        no(txn_at(-2), COMPACTED),
-        no(txn_at(i64::MIN), COMPACTED),
-        no(compact(-1), COMPACTED),
-        no(compact(i64::MIN), COMPACTED),
+        fails(txn_at(-2), COMPACTED),
+        fails(txn_at(i64::MIN), COMPACTED),
+        fails(compact(-1), COMPACTED),
+        fails(compact(i64::MIN), COMPACTED),
         ok(compact(0)),
-        no(compact(0), COMPACTED),
-        no(compact(-1), COMPACTED),
+        fails(compact(0), COMPACTED),
+        fails(compact(-1), COMPACTED),
         ok(range("\0", "\0")),
     ];
-    for (request, refusal) in steps {
-        let answer = pair
-            .ask(&request)
+    for (request, error) in steps {
+        let response = pair
+            .send_to_both(&request)
             .await
             .unwrap_or_else(|difference| panic!("{difference}"));
-        assert_eq!(answer.refusal(), refusal, "{request:?}");
+        assert_eq!(response.error_message(), error, "{request:?}");
     }
 }
 
 /// KV-8. etcd 3.5 accepts any number as a sort order; 3.6 and later reject unknown ones, as holdfast does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unknown_sort_order_or_target_is_refused() {
+async fn unknown_sort_order_or_target_is_rejected() {
     let member = Member::start(Product::subject()).await;
     let refuses = member.product() == Product::Holdfast;
     for (sort_order, sort_target) in [(3, 0), (-1, 0), (0, 5), (1, -1), (7, 7)] {
@@ -201,8 +201,8 @@ async fn an_unknown_sort_order_or_target_is_refused() {
             sort_target,
             ..Default::default()
         };
-        let refusal = member.client().range(request).await.err();
-        let message = refusal.map(|status| status.message().to_owned());
+        let error = member.client().range(request).await.err();
+        let message = error.map(|status| status.message().to_owned());
         let expected = refuses.then(|| "etcdserver: invalid sort option".to_owned());
         assert_eq!(
             message, expected,
@@ -313,9 +313,9 @@ const CASES: &[Case] = &[
     ),
     ("KV-8", "an empty key is rejected", |_| {
         vec![
-            no(get(""), EMPTY_KEY),
-            no(range("", "\0"), EMPTY_KEY),
-            no(delete("", ""), EMPTY_KEY),
+            fails(get(""), EMPTY_KEY),
+            fails(range("", "\0"), EMPTY_KEY),
+            fails(delete("", ""), EMPTY_KEY),
         ]
     }),
     (
@@ -332,8 +332,8 @@ const CASES: &[Case] = &[
                 ok(at(range("\0", "\0"), base + 2)),
                 ok(at(range("\0", "\0"), base + 3)),
                 ok(at(range("\0", "\0"), base + 4)),
-                no(at(range("\0", "\0"), base + 5), FUTURE_REVISION),
-                no(at(get("missing"), i64::MAX), FUTURE_REVISION),
+                fails(at(range("\0", "\0"), base + 5), FUTURE_REVISION),
+                fails(at(get("missing"), i64::MAX), FUTURE_REVISION),
                 ok(at(get("b"), 0)),
                 ok(at(get("b"), -1)),
                 ok(at(get("b"), i64::MIN)),
@@ -418,11 +418,11 @@ const CASES: &[Case] = &[
             steps
         },
     ),
-    ("KV-14", "every order with every target", |_| sorted(0)),
+    ("KV-14", "every order with every target", |_| sort_steps(0)),
     (
         "KV-15",
         "a limit without an order sorts only the first keys",
-        |_| sorted(3),
+        |_| sort_steps(3),
     ),
     (
         "KV-16",
@@ -443,19 +443,19 @@ const CASES: &[Case] = &[
         "contradictory puts are rejected before any lookup",
         |_| {
             vec![
-                no(put("", "x"), EMPTY_KEY),
-                no(
-                    put_as("a", "x", |put| put.ignore_value = true),
+                fails(put("", "x"), EMPTY_KEY),
+                fails(
+                    put_with("a", "x", |put| put.ignore_value = true),
                     VALUE_PROVIDED,
                 ),
-                no(
-                    put_as("a", "", |put| {
+                fails(
+                    put_with("a", "", |put| {
                         put.ignore_lease = true;
                         put.lease = 5;
                     }),
                     LEASE_PROVIDED,
                 ),
-                no(put_as("", "x", |put| put.ignore_value = true), EMPTY_KEY),
+                fails(put_with("", "x", |put| put.ignore_value = true), EMPTY_KEY),
             ]
         },
     ),
@@ -464,16 +464,16 @@ const CASES: &[Case] = &[
         "a value or lease to keep must exist, and so must a new lease",
         |_| {
             vec![
-                no(
-                    put_as("a", "", |put| put.ignore_value = true),
+                fails(
+                    put_with("a", "", |put| put.ignore_value = true),
                     KEY_NOT_FOUND,
                 ),
-                no(
-                    put_as("a", "", |put| put.ignore_lease = true),
+                fails(
+                    put_with("a", "", |put| put.ignore_lease = true),
                     KEY_NOT_FOUND,
                 ),
-                no(put_as("a", "x", |put| put.lease = 12345), LEASE_NOT_FOUND),
-                no(put_as("a", "x", |put| put.lease = -1), LEASE_NOT_FOUND),
+                fails(put_with("a", "x", |put| put.lease = 12345), LEASE_NOT_FOUND),
+                fails(put_with("a", "x", |put| put.lease = -1), LEASE_NOT_FOUND),
                 ok(range("\0", "\0")),
             ]
         },
@@ -484,20 +484,20 @@ const CASES: &[Case] = &[
         |_| {
             vec![
                 ok(put("a", "old")),
-                ok(put_as("a", "", |put| put.ignore_value = true)),
+                ok(put_with("a", "", |put| put.ignore_value = true)),
                 ok(get("a")),
-                ok(put_as("a", "new", |put| put.ignore_lease = true)),
+                ok(put_with("a", "new", |put| put.ignore_lease = true)),
                 ok(get("a")),
             ]
         },
     ),
     ("KV-25", "prev_kv is the pair before the put", |_| {
         vec![
-            ok(put_as("a", "1", |put| put.prev_kv = true)),
-            ok(put_as("a", "2", |put| put.prev_kv = true)),
-            ok(put_as("a", "", |put| put.prev_kv = true)),
+            ok(put_with("a", "1", |put| put.prev_kv = true)),
+            ok(put_with("a", "2", |put| put.prev_kv = true)),
+            ok(put_with("a", "", |put| put.prev_kv = true)),
             ok(delete("a", "")),
-            ok(put_as("a", "3", |put| put.prev_kv = true)),
+            ok(put_with("a", "3", |put| put.prev_kv = true)),
         ]
     }),
     (
@@ -539,12 +539,12 @@ const CASES: &[Case] = &[
             let compares = |count: usize| vec![version_is("a", 0); count];
             vec![
                 ok(txn(vec![], puts(128), vec![])),
-                no(txn(vec![], puts(129), vec![]), TOO_MANY_OPERATIONS),
-                no(txn(vec![], vec![], puts(129)), TOO_MANY_OPERATIONS),
+                fails(txn(vec![], puts(129), vec![]), TOO_MANY_OPERATIONS),
+                fails(txn(vec![], vec![], puts(129)), TOO_MANY_OPERATIONS),
                 ok(txn(compares(128), vec![], vec![])),
-                no(txn(compares(129), vec![], vec![]), TOO_MANY_OPERATIONS),
+                fails(txn(compares(129), vec![], vec![]), TOO_MANY_OPERATIONS),
                 ok(txn(vec![], vec![op_txn(vec![], puts(127), vec![])], vec![])),
-                no(
+                fails(
                     txn(vec![], vec![op_txn(vec![], puts(128), vec![])], vec![]),
                     TOO_MANY_OPERATIONS,
                 ),
@@ -553,8 +553,8 @@ const CASES: &[Case] = &[
     ),
     ("KV-30", "a compare needs a key", |_| {
         vec![
-            no(txn(vec![version_is("", 0)], vec![], vec![]), EMPTY_KEY),
-            no(
+            fails(txn(vec![version_is("", 0)], vec![], vec![]), EMPTY_KEY),
+            fails(
                 txn(
                     vec![],
                     vec![op_txn(vec![version_is("", 0)], vec![], vec![])],
@@ -579,17 +579,17 @@ const CASES: &[Case] = &[
             };
             let empty = RequestOp { request: None };
             vec![
-                no(txn(vec![], vec![op_range("", "")], vec![]), EMPTY_KEY),
-                no(txn(vec![], vec![op_put("", "")], vec![]), EMPTY_KEY),
-                no(txn(vec![], vec![op_delete("", "")], vec![]), EMPTY_KEY),
-                no(txn(vec![], vec![], vec![op_put("", "")]), EMPTY_KEY),
-                no(
+                fails(txn(vec![], vec![op_range("", "")], vec![]), EMPTY_KEY),
+                fails(txn(vec![], vec![op_put("", "")], vec![]), EMPTY_KEY),
+                fails(txn(vec![], vec![op_delete("", "")], vec![]), EMPTY_KEY),
+                fails(txn(vec![], vec![], vec![op_put("", "")]), EMPTY_KEY),
+                fails(
                     txn(vec![], vec![contradictory.clone()], vec![]),
                     VALUE_PROVIDED,
                 ),
-                no(txn(vec![], vec![], vec![contradictory]), VALUE_PROVIDED),
-                no(txn(vec![], vec![empty.clone()], vec![]), KEY_NOT_FOUND),
-                no(
+                fails(txn(vec![], vec![], vec![contradictory]), VALUE_PROVIDED),
+                fails(txn(vec![], vec![empty.clone()], vec![]), KEY_NOT_FOUND),
+                fails(
                     txn(vec![], vec![op_txn(vec![], vec![empty], vec![])], vec![]),
                     KEY_NOT_FOUND,
                 ),
@@ -603,14 +603,14 @@ const CASES: &[Case] = &[
             let put_a = || op_put("a", "x");
             let nested = |success, failure| op_txn(vec![], success, failure);
             vec![
-                no(txn(vec![], vec![put_a(), put_a()], vec![]), DUPLICATE_KEY),
-                no(txn(vec![], vec![], vec![put_a(), put_a()]), DUPLICATE_KEY),
+                fails(txn(vec![], vec![put_a(), put_a()], vec![]), DUPLICATE_KEY),
+                fails(txn(vec![], vec![], vec![put_a(), put_a()]), DUPLICATE_KEY),
                 ok(txn(vec![], vec![put_a()], vec![put_a()])),
-                no(
+                fails(
                     txn(vec![], vec![put_a(), op_delete("a", "")], vec![]),
                     DUPLICATE_KEY,
                 ),
-                no(
+                fails(
                     txn(vec![], vec![op_delete("a", "b"), put_a()], vec![]),
                     DUPLICATE_KEY,
                 ),
@@ -620,11 +620,11 @@ const CASES: &[Case] = &[
                     vec![op_delete("a", "b"), op_delete("a", "")],
                     vec![],
                 )),
-                no(
+                fails(
                     txn(vec![], vec![put_a(), nested(vec![put_a()], vec![])], vec![]),
                     DUPLICATE_KEY,
                 ),
-                no(
+                fails(
                     txn(vec![], vec![nested(vec![], vec![put_a()]), put_a()], vec![]),
                     DUPLICATE_KEY,
                 ),
@@ -633,7 +633,7 @@ const CASES: &[Case] = &[
                     vec![nested(vec![put_a()], vec![put_a()])],
                     vec![],
                 )),
-                no(
+                fails(
                     txn(
                         vec![],
                         vec![nested(vec![put_a()], vec![]), nested(vec![], vec![put_a()])],
@@ -641,7 +641,7 @@ const CASES: &[Case] = &[
                     ),
                     DUPLICATE_KEY,
                 ),
-                no(
+                fails(
                     txn(
                         vec![],
                         vec![op_delete("a", ""), nested(vec![put_a()], vec![])],
@@ -657,7 +657,7 @@ const CASES: &[Case] = &[
                     ],
                     vec![],
                 )),
-                no(
+                fails(
                     txn(
                         vec![],
                         vec![
@@ -750,7 +750,7 @@ const CASES: &[Case] = &[
         "an operand of another type counts as zero, and an unknown relation holds",
         |_| {
             use {CompareResult as R, CompareTarget as T, TargetUnion as U};
-            let ask = |compare: Compare| ok(txn(vec![compare], vec![op_range("a", "")], vec![]));
+            let step = |compare: Compare| ok(txn(vec![compare], vec![op_range("a", "")], vec![]));
             let mut steps = vec![ok(put("a", "1"))];
             for result in [R::Equal, R::Greater, R::Less, R::NotEqual] {
                 for target in [T::Version, T::Create, T::Mod, T::Value, T::Lease] {
@@ -761,22 +761,22 @@ const CASES: &[Case] = &[
                         U::Value("1".into()),
                         U::Lease(1),
                     ] {
-                        steps.push(ask(compare("a", target, union, result)));
+                        steps.push(step(compare("a", target, union, result)));
                     }
                 }
             }
             let mut none = version_is("a", 0);
             none.target_union = None;
-            steps.push(ask(none.clone()));
+            steps.push(step(none.clone()));
             none.target = T::Value.into();
-            steps.push(ask(none));
+            steps.push(step(none));
             for odd in [4, -1, 99] {
                 let mut relation = version_is("a", 77);
                 relation.result = odd;
-                steps.push(ask(relation));
+                steps.push(step(relation));
                 let mut target = version_is("a", 77);
                 target.target = odd + 1;
-                steps.push(ask(target));
+                steps.push(step(target));
             }
             steps
         },
@@ -808,9 +808,9 @@ const CASES: &[Case] = &[
             )
         };
         vec![
-            no(then(lease), LEASE_NOT_FOUND),
-            no(then(keep), KEY_NOT_FOUND),
-            no(then(future), FUTURE_REVISION),
+            fails(then(lease), LEASE_NOT_FOUND),
+            fails(then(keep), KEY_NOT_FOUND),
+            fails(then(future), FUTURE_REVISION),
             ok(range("\0", "\0")),
         ]
     }),
@@ -885,16 +885,16 @@ const CASES: &[Case] = &[
                 ok(put("a", "1")),
                 ok(put("a", "2")),
                 ok(put("a", "3")),
-                no(compact(base + 4), FUTURE_REVISION),
+                fails(compact(base + 4), FUTURE_REVISION),
                 ok(compact(base + 2)),
-                no(compact(base + 2), COMPACTED),
-                no(compact(base + 1), COMPACTED),
-                no(compact(0), COMPACTED),
-                no(compact(-1), COMPACTED),
-                no(at(get("a"), base + 1), COMPACTED),
+                fails(compact(base + 2), COMPACTED),
+                fails(compact(base + 1), COMPACTED),
+                fails(compact(0), COMPACTED),
+                fails(compact(-1), COMPACTED),
+                fails(at(get("a"), base + 1), COMPACTED),
                 ok(at(get("a"), base + 2)),
                 ok(at(get("a"), base + 3)),
-                no(
+                fails(
                     txn(
                         vec![],
                         vec![
@@ -935,9 +935,9 @@ const CASES: &[Case] = &[
                 ok(Request::HashKv(base + 3)),
                 ok(physical(base + 4)),
                 ok(Request::HashKv(0)),
-                no(physical(base + 4), COMPACTED),
-                no(Request::HashKv(base + 3), COMPACTED),
-                no(Request::HashKv(base + 99), FUTURE_REVISION),
+                fails(physical(base + 4), COMPACTED),
+                fails(Request::HashKv(base + 3), COMPACTED),
+                fails(Request::HashKv(base + 99), FUTURE_REVISION),
                 ok(range("\0", "\0")),
                 ok(put("b", "4")),
                 ok(Request::HashKv(0)),
@@ -975,7 +975,7 @@ const CASES: &[Case] = &[
         |_| {
             vec![
                 ok(put("a", "x".repeat(1_572_000))),
-                no(put("a", "y".repeat(1_572_864)), TOO_LARGE),
+                fails(put("a", "y".repeat(1_572_864)), TOO_LARGE),
                 ok(with(get("a"), |range| range.keys_only = true)),
             ]
         },
@@ -985,7 +985,7 @@ const CASES: &[Case] = &[
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// Pairs whose order differs for every target, then ranges with every order and target.
-fn sorted(limit: i64) -> Vec<Step> {
+fn sort_steps(limit: i64) -> Vec<Step> {
     let mut steps = vec![
         ok(put("c", "1")),
         ok(put("a", "5")),
@@ -998,15 +998,15 @@ fn sorted(limit: i64) -> Vec<Step> {
     ];
     for order in [SortOrder::None, SortOrder::Ascend, SortOrder::Descend] {
         for target in 0..=SortTarget::Value as i32 {
-            let ask = |key_range: Request| {
+            let with_sort = |key_range: Request| {
                 with(key_range, |range| {
                     range.sort_order = order.into();
                     range.sort_target = target;
                     range.limit = limit;
                 })
             };
-            steps.push(ok(ask(range("a", "z"))));
-            steps.push(ok(with(ask(range("a", "z")), |range| {
+            steps.push(ok(with_sort(range("a", "z"))));
+            steps.push(ok(with(with_sort(range("a", "z")), |range| {
                 range.min_create_revision = 2;
             })));
         }
@@ -1018,15 +1018,15 @@ fn ok(request: Request) -> Step {
     (request, None)
 }
 
-fn no(request: Request, refusal: &'static str) -> Step {
-    (request, Some(refusal))
+fn fails(request: Request, error: &'static str) -> Step {
+    (request, Some(error))
 }
 
 fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Request {
-    put_as(key, value, |_| {})
+    put_with(key, value, |_| {})
 }
 
-fn put_as(
+fn put_with(
     key: impl Into<Bytes>,
     value: impl Into<Bytes>,
     change: impl FnOnce(&mut PutRequest),

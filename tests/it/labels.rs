@@ -39,8 +39,8 @@ fn every_label_in_a_test_is_a_rule() {
             if rules.iter().any(|rule| rule.label == label) {
                 continue;
             }
-            let alike = rules.iter().rfind(|rule| rule.kind() == kind(&label));
-            let last = alike.map_or("", |rule| &rule.line);
+            let same_kind = rules.iter().rfind(|rule| rule.kind() == kind(&label));
+            let last = same_kind.map_or("", |rule| &rule.line);
             unknown.push(format!(
                 "{}:{number}: [{label}] is not a rule in {PAGE}; the last one of its kind is\n  {last}",
                 file.display()
@@ -51,7 +51,7 @@ fn every_label_in_a_test_is_a_rule() {
 }
 
 #[test]
-fn rules_are_numbered_once_and_labels_are_found_wherever_they_stand() {
+fn rule_labels_are_unique_and_parsed_in_any_position() {
     let rules = rules();
     let labels: BTreeSet<&str> = rules.iter().map(|rule| &rule.label[..]).collect();
     assert_eq!(labels.len(), rules.len(), "{PAGE} contains a label twice");
@@ -141,17 +141,17 @@ fn tests_in(file: &Path) -> String {
 fn files_with_tests() -> Vec<PathBuf> {
     let mut found = Vec::new();
     let root = checkout();
-    let mut folders = vec![
+    let mut dirs = vec![
         root.join("server"),
         root.join("tests").join("it"),
         root.join("tests").join("sim"),
     ];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("readable") {
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).expect("readable") {
             let path = entry.expect("readable").path();
             let is_this = path.file_name().is_some_and(|name| name == "labels.rs");
             if path.is_dir() && !path.ends_with("target") {
-                folders.push(path);
+                dirs.push(path);
             } else if path.extension() == Some(Path::new("rs").as_os_str()) && !is_this {
                 found.push(path);
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use nix::sys::signal::Signal;
 use prost::Message;
@@ -19,7 +19,7 @@ use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
     RequestHeader, RequestOp, TxnRequest,
 };
-use state_machine::{Position, Settings, StateMachine};
+use state_machine::{LogPosition, StateMachine, StateMachineSettings};
 use storage::Store;
 use storage::disk::simulated::SimulatedDisk;
 use tokio::task::JoinSet;
@@ -63,10 +63,10 @@ async fn grant_all(client: &Client, count: i64, ttl: i64) -> Result<(), Status> 
 
 /// [LE-7], [LE-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_leader_does_not_postpone_many_leases() {
+async fn new_leader_does_not_extend_ttls_of_many_leases() {
     const LEASES: i64 = 1_600;
     let flags = ["--unsafe-no-fsync"];
-    let mut member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let mut member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     grant_all(&member.client(), LEASES, 600)
         .await
         .expect("granted");
@@ -85,11 +85,11 @@ async fn a_new_leader_does_not_postpone_many_leases() {
 
 /// [LE-4] At 1,000 revocations a second, the expired leases would outlive a new one in every attempt.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn thousands_of_expired_leases_end_before_a_new_one() {
+async fn mass_expiry_finishes_before_new_lease_expires() {
     const LEASES: i64 = 6_000;
     const NEW: i64 = LEASES + 1;
     let flags = ["--unsafe-no-fsync"];
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     let client = member.client();
     let mut ttl = 2;
     retry(async || {
@@ -120,7 +120,7 @@ async fn thousands_of_expired_leases_end_before_a_new_one() {
 #[test]
 fn leases_and_roles_do_not_keep_log_entries_in_memory() {
     let store = Store::create(Arc::new(SimulatedDisk::new()), Path::new("/db")).expect("a store");
-    let settings = Settings {
+    let settings = StateMachineSettings {
         lease_ttl_min: 1,
         persist_lease_checkpoints: false,
         learners_max: 1,
@@ -155,7 +155,7 @@ fn leases_and_roles_do_not_keep_log_entries_in_memory() {
         };
         fill(&mut request);
         let entry = Bytes::from(request.encode_to_vec());
-        let applied = machine.apply(Position { index, term: 1 }, &entry);
+        let applied = machine.apply(LogPosition { index, term: 1 }, &entry);
         let result = applied.expect("no fault").expect("new").result;
         result.expect("not refused");
         assert!(entry.is_unique(), "{request:?}");
@@ -164,7 +164,7 @@ fn leases_and_roles_do_not_keep_log_entries_in_memory() {
 
 /// [E3]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn renewals_overtake_a_long_entry_but_not_their_revocation() {
+async fn keepalive_overtakes_slow_entry_but_not_revocation() {
     let flags = ["--unsafe-no-fsync", "--election-timeout=1000"];
     let cluster = Cluster::start(&[Product::Holdfast; 2], &flags).await;
     let client = cluster.leader().await.client();
@@ -192,7 +192,7 @@ async fn renewals_overtake_a_long_entry_but_not_their_revocation() {
     let mut id = 0;
     retry(async || {
         let client = cluster.leader().await.client();
-        let follower = cluster.members[1 - cluster.leader_place().await].client();
+        let follower = cluster.members[1 - cluster.leader_index().await].client();
         let (kept, revoked) = (id + 1, id + 2);
         id += 2;
         grant(&client, kept, 600).await?;

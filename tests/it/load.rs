@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use holdfast_tests::client::Client;
 use holdfast_tests::curl::curl;
-use holdfast_tests::dice::Dice;
-use holdfast_tests::door::{Call, Door, Way, all_methods, framed, read_more};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::dice::Rng;
+use holdfast_tests::door::{Call, CallProtocol, DynamicClient, all_methods, framed, read_more};
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product, free_port};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -20,44 +20,42 @@ use proto::etcdserverpb::PutRequest;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::tls::{Certificates, Secure};
+use crate::tls::{Certificates, TlsMember};
 
 /// Allowed growth of the server's memory use.
 const MEMORY_BYTES_MAX: u64 = 64 << 20;
 /// Longer than any timeout of the server.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const GRPC: [(&str, &str); 2] = [("content-type", "application/grpc"), ("te", "trailers")];
 
-async fn start(flags: &[&str]) -> (Member, Door) {
-    let member = Member::start_on(Product::Holdfast, Folder::new(), flags).await;
+async fn start(flags: &[&str]) -> (Member, DynamicClient) {
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), flags).await;
     member.client().put("a", "1").await.expect("a put");
-    let door = Door::open(&member.endpoint()).await;
-    (member, door)
+    let connection = DynamicClient::connect(&member.endpoint()).await;
+    (member, connection)
 }
 
 fn connect(endpoint: &str) -> TcpStream {
     let stream = TcpStream::connect(endpoint).expect("the server listens");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a time-out");
-    stream
-        .set_write_timeout(Some(PATIENCE))
-        .expect("a time-out");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
+    stream.set_write_timeout(Some(TIMEOUT)).expect("a time-out");
     stream
 }
 
 /// Reads until the server closes the connection; returns what it sent.
 fn read_to_end(mut stream: TcpStream) -> Vec<u8> {
-    let mut said = Vec::new();
-    match stream.read_to_end(&mut said) {
-        Ok(_) => said,
-        Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => said,
+    let mut data = Vec::new();
+    match stream.read_to_end(&mut data) {
+        Ok(_) => data,
+        Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => data,
         Err(error) => panic!("the server does not close: {error}"),
     }
 }
 
 /// The status code of a failed call, from its headers or trailers.
-async fn status_of(answer: http::Response<h2::RecvStream>) -> String {
-    let (head, mut body) = answer.into_parts();
+async fn status_of(response: http::Response<h2::RecvStream>) -> String {
+    let (head, mut body) = response.into_parts();
     let mut headers = head.headers;
     if !headers.contains_key("grpc-status") {
         while read_more(&mut body, &mut BytesMut::new()).await {}
@@ -70,7 +68,7 @@ async fn status_of(answer: http::Response<h2::RecvStream>) -> String {
 
 /// [X1]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn handshakes_that_never_end_keep_nobody_out() {
+async fn stalled_handshakes_do_not_block_other_clients() {
     const CONNECTIONS: usize = 10_000;
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("a higher limit");
@@ -84,23 +82,23 @@ async fn handshakes_that_never_end_keep_nobody_out() {
         certificates.path("server.crt"),
         certificates.path("server.key"),
     );
-    let secure = Secure::start(
+    let secure = TlsMember::start(
         Product::Holdfast,
         &["--cert-file", &certificate, "--key-file", &key],
     );
-    let trusting = certificates.trusting("ca", None);
-    secure.ask_until(&trusting, "/version").await;
-    let before = secure.member.resident();
+    let trusting = certificates.curl_tls_args("ca", None);
+    secure.request_with_retry(&trusting, "/version").await;
+    let before = secure.member.resident_bytes();
     let endpoint = secure.url.trim_start_matches("https://").to_owned();
     let mut silent = Vec::new();
     for number in 1..=CONNECTIONS {
         silent.push(connect(&endpoint));
         if number % 2_000 == 0 {
-            let answer = secure.ask(&trusting, "/version").expect("served");
-            assert_eq!(answer.status, 200, "after {number} connections");
+            let response = secure.request(&trusting, "/version").expect("served");
+            assert_eq!(response.status, 200, "after {number} connections");
         }
     }
-    let more = secure.member.resident().saturating_sub(before);
+    let more = secure.member.resident_bytes().saturating_sub(before);
     assert!(
         more < MEMORY_BYTES_MAX,
         "{more} more bytes for idle connections"
@@ -115,15 +113,15 @@ async fn handshakes_that_never_end_keep_nobody_out() {
 
 /// Rejected messages must release their share of the connection's flow-control window.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refused_messages_do_not_use_up_the_connection() {
-    let (_member, door) = start(&[]).await;
+async fn rejected_messages_release_flow_control_window() {
+    let (_member, connection) = start(&[]).await;
     let refused = framed(0, &[0; 16_000]);
     let all = async {
         // Twice the window.
         for _ in 0..2_200 {
             let path = "/etcdserverpb.Lease/LeaseKeepAlive";
-            let answer = door.try_send(path, &GRPC, refused.clone()).await;
-            assert_eq!(answer.expect("an answer").status(), 200);
+            let response = connection.try_send(path, &GRPC, refused.clone()).await;
+            assert_eq!(response.expect("an answer").status(), 200);
         }
     };
     let ended = tokio::time::timeout(Duration::from_secs(60), all).await;
@@ -132,12 +130,12 @@ async fn refused_messages_do_not_use_up_the_connection() {
 
 /// [X2]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_never_get_through_are_ended() {
-    let (member, door) = start(&[]).await;
+async fn incomplete_requests_time_out() {
+    let (member, connection) = start(&[]).await;
     let endpoint = member.endpoint();
-    let send = |said: &[u8]| {
+    let send = |data: &[u8]| {
         let mut stream = connect(&endpoint);
-        stream.write_all(said).expect("sent");
+        stream.write_all(data).expect("sent");
         stream
     };
     let nothing = send(b"");
@@ -146,8 +144,8 @@ async fn requests_that_never_get_through_are_ended() {
     let body = send(b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nContent-Length: 99\r\n\r\n{");
     let stream = send(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: 99\r\n\r\n{");
     let part: Bytes = framed(0, &[0; 100]).slice(..50);
-    let unfinished = door.try_send_part("/etcdserverpb.KV/Put", &GRPC, part.clone());
-    let of_stream = door.try_send_part("/etcdserverpb.Watch/Watch", &GRPC, part);
+    let unfinished = connection.try_send_part("/etcdserverpb.KV/Put", &GRPC, part.clone());
+    let of_stream = connection.try_send_part("/etcdserverpb.Watch/Watch", &GRPC, part);
     let (unfinished, of_stream) = tokio::join!(unfinished, of_stream);
     assert_eq!(status_of(unfinished.expect("a response")).await, "4");
     assert_eq!(status_of(of_stream.expect("a response")).await, "4");
@@ -155,9 +153,9 @@ async fn requests_that_never_get_through_are_ended() {
         assert_eq!(read_to_end(nothing), b"");
         assert_eq!(read_to_end(preface), b"");
         read_to_end(headers);
-        let said = read_to_end(body);
-        let said = String::from_utf8_lossy(&said);
-        assert!(said.starts_with("HTTP/1.1 504 "), "{said}");
+        let data = read_to_end(body);
+        let data = String::from_utf8_lossy(&data);
+        assert!(data.starts_with("HTTP/1.1 504 "), "{data}");
         read_to_end(stream);
     })
     .await
@@ -167,11 +165,11 @@ async fn requests_that_never_get_through_are_ended() {
 
 /// [X2]: a request that announces a too large size is rejected before its body is sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bodies_over_the_limit_are_refused_early() {
+async fn oversized_bodies_are_rejected_early() {
     let peer = format!("127.0.0.1:{}", free_port());
     let peer_url = format!("http://{peer}");
     let (member, _) = start(&["--listen-peer-urls", &peer_url]).await;
-    let before = member.resident();
+    let before = member.resident_bytes();
     let status = member.client().status().await;
     let cluster = status.header.expect("a header").cluster_id;
     let of_peer = |path: &str, length: u64| {
@@ -190,22 +188,22 @@ async fn bodies_over_the_limit_are_refused_early() {
         (peer.clone(), of_peer("/raft", tebibyte).into_bytes(), "400"),
         (peer, snapshot, "400"),
     ];
-    for (endpoint, said, expected) in cases {
+    for (endpoint, data, expected) in cases {
         let mut stream = connect(&endpoint);
-        stream.write_all(&said).expect("sent");
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer).expect("a response");
-        let answer = String::from_utf8_lossy(&answer).into_owned();
-        assert_eq!(answer, format!("HTTP/1.1 {expected}"));
+        stream.write_all(&data).expect("sent");
+        let mut response = [0; 12];
+        stream.read_exact(&mut response).expect("a response");
+        let response = String::from_utf8_lossy(&response).into_owned();
+        assert_eq!(response, format!("HTTP/1.1 {expected}"));
     }
-    let more = member.resident().saturating_sub(before);
+    let more = member.resident_bytes().saturating_sub(before);
     assert!(more < MEMORY_BYTES_MAX, "{more} bytes");
 }
 
 /// Some clients end a request with a separate frame, and large messages span several frames.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_comes_in_any_pieces() {
-    let (member, door) = start(&[]).await;
+async fn message_can_be_split_across_frames() {
+    let (member, connection) = start(&[]).await;
     let client = member.client();
     for (bytes, cuts) in [(20, 40), (200_000, 3)] {
         for cut in 0..cuts {
@@ -217,10 +215,10 @@ async fn a_message_comes_in_any_pieces() {
             };
             let body = framed(0, &put.encode_to_vec());
             let at = body.len().min(cut * bytes / 20);
-            let pieces = [body.slice(..at), body.slice(at..)];
-            let answer = door.try_send_pieces("/etcdserverpb.KV/Put", &GRPC, &pieces);
-            let answer = answer.await.expect("an answer");
-            assert_eq!(status_of(answer).await, "0", "{bytes} bytes cut at {at}");
+            let chunks = [body.slice(..at), body.slice(at..)];
+            let response = connection.try_send_chunks("/etcdserverpb.KV/Put", &GRPC, &chunks);
+            let response = response.await.expect("an answer");
+            assert_eq!(status_of(response).await, "0", "{bytes} bytes cut at {at}");
             let found = client.value_of("pieces").await;
             assert_eq!(found.as_deref(), Some(&value[..]), "cut at {at}");
         }
@@ -261,7 +259,7 @@ fn flood(endpoint: &str, frames: impl Iterator<Item = Vec<u8>>) -> bool {
 
 /// [X3]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn floods_of_frames_end_their_connection() {
+async fn frame_floods_close_the_connection() {
     const HEADERS: u8 = 1;
     const RESET: u8 = 3;
     const CONTINUATION: u8 = 9;
@@ -269,7 +267,7 @@ async fn floods_of_frames_end_their_connection() {
     /// The headers: POST, http, /, and an authority.
     const BLOCK: &[u8] = b"\x83\x86\x84\x41\x01x";
     let (member, _) = start(&[]).await;
-    let before = member.resident();
+    let before = member.resident_bytes();
     let streams = || (0u32..).map(|number| 2 * number + 1);
     // A thousand frames in each write, so that they arrive together.
     let rapid = (0..1_000u32).map(|batch| {
@@ -296,20 +294,20 @@ async fn floods_of_frames_end_their_connection() {
     assert!(flood(&endpoint, rapid), "a million streams were reset");
     assert!(flood(&endpoint, large), "the server read 160 MB of headers");
     assert!(flood(&endpoint, empty), "the server read endless headers");
-    let more = member.resident().saturating_sub(before);
+    let more = member.resident_bytes().saturating_sub(before);
     assert!(more < MEMORY_BYTES_MAX, "{more} more bytes after floods");
     member.client().put("a", "2").await.expect("a put");
 }
 
 /// [X4]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_answers_wait_for_room_in_memory() {
+async fn large_responses_wait_for_memory_budget() {
     const VALUE_BYTES: usize = 512 << 10;
     const VALUES: usize = 8;
     /// Enough for two responses, but not for three.
-    const ROOM: u64 = 10 << 20;
-    let room = ROOM.to_string();
-    let (member, _) = start(&["--answer-memory-bytes", &room]).await;
+    const BUDGET_BYTES: u64 = 10 << 20;
+    let budget = BUDGET_BYTES.to_string();
+    let (member, _) = start(&["--answer-memory-bytes", &budget]).await;
     let client = member.client();
     for number in 0..VALUES {
         let value = vec![b'v'; VALUE_BYTES];
@@ -320,34 +318,35 @@ async fn large_answers_wait_for_room_in_memory() {
     }
     let all = json!({"key": "aw==", "range_end": "bA=="});
     // Loads the database into memory before the measurement.
-    let door = Door::open(&member.endpoint()).await;
+    let connection = DynamicClient::connect(&member.endpoint()).await;
     assert!(
-        door.ask(&Call::new("etcdserverpb.KV/Range", &all))
+        connection
+            .call(&Call::new("etcdserverpb.KV/Range", &all))
             .await
-            .is_good
+            .is_ok
     );
     let txn = json!({"success": [{"request_range": all}]});
-    let before = member.resident();
+    let before = member.resident_bytes();
     let cases = [
-        (Way::Grpc, 100, "etcdserverpb.KV/Range", &all),
-        (Way::Grpc, 100, "etcdserverpb.KV/Txn", &txn),
-        (Way::Json, 100, "etcdserverpb.KV/Range", &all),
+        (CallProtocol::Grpc, 100, "etcdserverpb.KV/Range", &all),
+        (CallProtocol::Grpc, 100, "etcdserverpb.KV/Txn", &txn),
+        (CallProtocol::Json, 100, "etcdserverpb.KV/Range", &all),
     ];
-    for (way, readers, method, request) in cases {
-        let most = read_slowly(&member, way, readers, method, request).await;
-        let more = most.saturating_sub(before);
+    for (protocol, readers, method, request) in cases {
+        let peak = read_slowly(&member, protocol, readers, method, request).await;
+        let more = peak.saturating_sub(before);
         // In addition, one response may be encoded while another is being sent.
-        let bound = ROOM + 2 * MEMORY_BYTES_MAX;
+        let bound = BUDGET_BYTES + 2 * MEMORY_BYTES_MAX;
         assert!(
             more < bound,
-            "{more} more bytes for {readers} readers of {method}, {way:?}"
+            "{more} more bytes for {readers} readers of {method}, {protocol:?}"
         );
     }
 }
 
 /// [X4] Otherwise a stalled or malicious client would block the large reads of all others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_takes_nothing_gives_its_room_to_those_who_wait() {
+async fn stalled_reader_loses_its_memory_budget_to_waiters() {
     let (member, _) = start(&["--answer-memory-bytes", &(4 << 20).to_string()]).await;
     let client = member.client();
     for number in 0..6 {
@@ -358,23 +357,25 @@ async fn a_client_that_takes_nothing_gives_its_room_to_those_who_wait() {
             .expect("a put");
     }
     let all = json!({"key": "aw==", "range_end": "bA=="});
-    for way in [Way::Grpc, Way::Json] {
+    for protocol in [CallProtocol::Grpc, CallProtocol::Json] {
         let mut call = Call::new("etcdserverpb.KV/Range", &all);
-        call.way = way;
-        let stalled = Door::open(&member.endpoint()).await;
-        let untaken = stalled.begin(&call).await;
-        let other = Door::open(&member.endpoint()).await;
-        assert!(other.ask(&call).await.is_good, "{way:?}");
+        call.protocol = protocol;
+        let stalled = DynamicClient::connect(&member.endpoint()).await;
+        let untaken = stalled.start_call(&call).await;
+        let other = DynamicClient::connect(&member.endpoint()).await;
+        assert!(other.call(&call).await.is_ok, "{protocol:?}");
         drop(untaken);
     }
-    member.logged("too slowly while others wait", 0).await;
+    member
+        .wait_for_log_line("too slowly while others wait", 0)
+        .await;
 }
 
 /// Starts readers that read nothing until two of them have a response; then all continue. Returns the highest memory
 /// use of the server.
 async fn read_slowly(
     member: &Member,
-    way: Way,
+    protocol: CallProtocol,
     readers: usize,
     method: &'static str,
     request: &Value,
@@ -383,21 +384,21 @@ async fn read_slowly(
     let go = std::sync::Arc::new(tokio::sync::Notify::new());
     let mut reading = JoinSet::new();
     for _ in 0..readers {
-        let door = Door::open(&member.endpoint()).await;
+        let connection = DynamicClient::connect(&member.endpoint()).await;
         let (request, begun, go) = (request.clone(), begun.clone(), go.clone());
         reading.spawn(async move {
             let mut call = Call::new(method, &request);
-            call.way = way;
-            let answer = door.begin(&call).await;
+            call.protocol = protocol;
+            let response = connection.start_call(&call).await;
             begun.send(()).expect("the receiver exists");
             go.notified().await;
             go.notify_one();
-            let mut body = answer.into_body();
+            let mut body = response.into_body();
             let mut bytes = 0;
-            let mut piece = BytesMut::new();
-            while read_more(&mut body, &mut piece).await {
-                bytes += piece.len();
-                piece.clear();
+            let mut chunk = BytesMut::new();
+            while read_more(&mut body, &mut chunk).await {
+                bytes += chunk.len();
+                chunk.clear();
             }
             bytes
         });
@@ -407,17 +408,17 @@ async fn read_slowly(
     }
     // Small requests are served while large responses wait.
     member.client().put("a", "3").await.expect("a put");
-    let mut most = member.resident();
+    let mut peak = member.resident_bytes();
     go.notify_one();
     let mut whole = 0;
     while let Some(bytes) = reading.join_next().await {
-        most = most.max(member.resident());
+        peak = peak.max(member.resident_bytes());
         let bytes = bytes.expect("no panic");
         assert!(bytes > 4 << 20, "{bytes} bytes of a response");
         whole += 1;
     }
     assert_eq!(whole, readers);
-    most
+    peak
 }
 
 /// A transaction with `count` empty operations of two bytes each.
@@ -427,9 +428,9 @@ fn empty_operations(count: usize) -> Bytes {
 
 /// [X5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_are_measured_before_they_are_made() {
+async fn txn_limits_are_checked_before_decoding() {
     const DEPTH_MAX: usize = 40;
-    let (mut member, door) = start(&[]).await;
+    let (mut member, connection) = start(&[]).await;
     let put = json!({"request_put": {"key": "eA==", "value": "eQ=="}});
     let nested = |depth: usize| {
         (0..depth).fold(
@@ -437,18 +438,18 @@ async fn transactions_are_measured_before_they_are_made() {
             |txn, _| json!({"success": [{"request_txn": txn}]}),
         )
     };
-    for way in [Way::Grpc, Way::Json] {
+    for protocol in [CallProtocol::Grpc, CallProtocol::Json] {
         let ask = async |request: &Value| {
             let mut call = Call::new("etcdserverpb.KV/Txn", request);
-            call.way = way;
-            door.ask(&call).await
+            call.protocol = protocol;
+            connection.call(&call).await
         };
         let deep = ask(&nested(DEPTH_MAX)).await;
-        assert!(deep.is_good, "{way:?}: {}", deep.text);
+        assert!(deep.is_ok, "{protocol:?}: {}", deep.text);
         let refused = ask(&nested(DEPTH_MAX + 1)).await;
         assert!(
             refused.text.contains("too many operations in txn request"),
-            "{way:?}: {}",
+            "{protocol:?}: {}",
             refused.text
         );
         let list: Vec<&Value> = vec![&put; 100];
@@ -456,34 +457,36 @@ async fn transactions_are_measured_before_they_are_made() {
         let refused = ask(&json!({"success": wide})).await;
         assert!(
             refused.text.contains("too many operations in txn request"),
-            "{way:?}: {}",
+            "{protocol:?}: {}",
             refused.text
         );
     }
-    let before = member.resident();
+    let before = member.resident_bytes();
     let mut calls = JoinSet::new();
     for _ in 0..20 {
-        let door = Door::open(&member.endpoint()).await;
+        let connection = DynamicClient::connect(&member.endpoint()).await;
         calls.spawn(async move {
             let many = empty_operations(1_000_000);
-            let answer = door.try_send("/etcdserverpb.KV/Txn", &GRPC, many).await;
-            assert_eq!(status_of(answer.expect("a response")).await, "3");
+            let response = connection
+                .try_send("/etcdserverpb.KV/Txn", &GRPC, many)
+                .await;
+            assert_eq!(status_of(response.expect("a response")).await, "3");
             let many = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(1_000_000));
             let json = [("content-type", "application/json")];
-            let answer = door.try_send("/v3/kv/txn", &json, many.into()).await;
-            assert_eq!(answer.expect("a response").status(), 400);
+            let response = connection.try_send("/v3/kv/txn", &json, many.into()).await;
+            assert_eq!(response.expect("a response").status(), 400);
         });
     }
     while let Some(done) = calls.join_next().await {
         done.expect("no panic");
     }
-    let more = member.resident().saturating_sub(before);
+    let more = member.resident_bytes().saturating_sub(before);
     assert!(
         more < 3 * MEMORY_BYTES_MAX,
         "{more} more bytes for rejected requests"
     );
     // Every accepted request can be read from the log again.
-    member.end_at_once();
+    member.kill_process();
     member.launch();
     member.wait_until_ready().await;
     let value = member.client().value_of("x").await;
@@ -491,19 +494,19 @@ async fn transactions_are_measured_before_they_are_made() {
 }
 
 /// Bytes that look like a message, with random fields.
-fn odd_message(dice: &mut Dice, depth: u32) -> Vec<u8> {
+fn random_message(rng: &mut Rng, depth: u32) -> Vec<u8> {
     let mut message = Vec::new();
-    for _ in 0..dice.below(5) {
-        let field = dice.pick(&[1u8, 2, 3, 4, 5, 6, 7, 11, 15]);
-        match dice.below(6) {
+    for _ in 0..rng.below(5) {
+        let field = rng.pick(&[1u8, 2, 3, 4, 5, 6, 7, 11, 15]);
+        match rng.below(6) {
             0..2 => {
                 message.push(field << 3);
-                let number = dice.pick(&[0, 1, 2, 9, 77, u64::MAX, 1 << 31, 1 << 63]);
+                let number = rng.pick(&[0, 1, 2, 9, 77, u64::MAX, 1 << 31, 1 << 63]);
                 prost::encoding::encode_varint(number, &mut message);
             }
             2..5 => {
-                let inner = match dice.below(3) {
-                    0 if depth > 0 => odd_message(dice, depth - 1),
+                let inner = match rng.below(3) {
+                    0 if depth > 0 => random_message(rng, depth - 1),
                     1 => b"\xff\xfe\0".to_vec(),
                     _ => b"name".to_vec(),
                 };
@@ -512,7 +515,7 @@ fn odd_message(dice: &mut Dice, depth: u32) -> Vec<u8> {
                 message.extend(inner);
             }
             _ => {
-                message.push(field << 3 | dice.pick(&[1, 3, 5, 6, 7]));
+                message.push(field << 3 | rng.pick(&[1, 3, 5, 6, 7]));
                 message.extend([0xff; 8]);
             }
         }
@@ -536,9 +539,9 @@ fn call_series(member: &Member) -> Vec<String> {
 
 /// [X6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn odd_messages_and_odd_metadata_bring_nothing_down() {
-    let (member, door) = start(&["--bcrypt-cost", "4"]).await;
-    let mut dice = Dice::new(holdfast_tests::dice::seed(20_261_127));
+async fn malformed_messages_and_metadata_do_not_crash() {
+    let (member, connection) = start(&["--bcrypt-cost", "4"]).await;
+    let mut rng = Rng::new(holdfast_tests::dice::seed(20_261_127));
     let odd = [
         ("token", &b"\xff\xfe"[..]),
         ("authorization", b"Bearer \xff"),
@@ -558,18 +561,18 @@ async fn odd_messages_and_odd_metadata_bring_nothing_down() {
     let mut before = Vec::new();
     for round in 0..15 {
         for method in &methods {
-            let message = framed(0, &odd_message(&mut dice, 3));
+            let message = framed(0, &random_message(&mut rng, 3));
             let mut headers: Vec<(&str, &[u8])> = vec![("te", b"trailers")];
-            if !dice.one_in(20) {
+            if !rng.one_in(20) {
                 headers.push(("content-type", b"application/grpc"));
             }
-            if dice.one_in(2) {
-                headers.push(dice.pick(&odd));
+            if rng.one_in(2) {
+                headers.push(rng.pick(&odd));
             }
-            let answer = door
+            let response = connection
                 .try_send(&format!("/{method}"), &headers, message)
                 .await;
-            answer.unwrap_or_else(|error| panic!("{method}: {error}"));
+            response.unwrap_or_else(|error| panic!("{method}: {error}"));
         }
         if round == 0 {
             before = call_series(&member);
@@ -582,12 +585,12 @@ async fn odd_messages_and_odd_metadata_bring_nothing_down() {
     );
     assert!(!before.iter().any(|name| name.contains("Odd")));
     assert!(!member.log().contains("panic"), "{}", member.log());
-    end_alarms(&member.client()).await;
+    clear_alarms(&member.client()).await;
     member.client().put("a", "2").await.expect("a put");
 }
 
 /// Clears the alarms that random messages have raised.
-async fn end_alarms(client: &Client) {
+async fn clear_alarms(client: &Client) {
     let mut maintenance = client.maintenance.clone();
     let listed = maintenance.alarm(proto::etcdserverpb::AlarmRequest::default());
     for alarm in listed.await.expect("listed").into_inner().alarms {
@@ -602,22 +605,22 @@ async fn end_alarms(client: &Client) {
 
 /// [X9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_that_unpack_to_very_much_are_refused() {
+async fn decompression_bombs_are_rejected() {
     let packed = Command::new("sh")
         .args(["-c", "head -c 268435456 /dev/zero | gzip"])
         .output();
     let bomb = packed.expect("a shell can be run").stdout;
     assert!(bomb.len() < 1 << 20, "{}", bomb.len());
     let (member, _) = start(&[]).await;
-    let before = member.resident();
+    let before = member.resident_bytes();
     for method in all_methods() {
-        let door = Door::open(&member.endpoint()).await;
+        let connection = DynamicClient::connect(&member.endpoint()).await;
         let headers = [GRPC[0], GRPC[1], ("grpc-encoding", "gzip")];
         let message = framed(1, &bomb);
-        let answer = door
+        let response = connection
             .try_send(&format!("/{method}"), &headers, message)
             .await;
-        let status = status_of(answer.expect("a response")).await;
+        let status = status_of(response.expect("a response")).await;
         // The health service accepts no compressed messages.
         let expected = match method.starts_with("grpc.health") {
             true => "12",
@@ -630,9 +633,9 @@ async fn messages_that_unpack_to_very_much_are_refused() {
     let data = format!("@{}", file.path().display());
     let url = format!("{}/v3/kv/put", member.url());
     let packed = ["--header", "Content-Encoding: gzip", "--data-binary"];
-    let answer = curl(&[packed[0], packed[1], packed[2], &data, &url]);
-    assert_eq!(answer.status, 400, "compressed JSON is rejected");
-    let more = member.resident().saturating_sub(before);
+    let response = curl(&[packed[0], packed[1], packed[2], &data, &url]);
+    assert_eq!(response.status, 400, "compressed JSON is rejected");
+    let more = member.resident_bytes().saturating_sub(before);
     assert!(
         more < MEMORY_BYTES_MAX,
         "{more} more bytes for decompression bombs"

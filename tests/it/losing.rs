@@ -5,50 +5,50 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use holdfast_tests::dice::Dice;
+use holdfast_tests::dice::Rng;
 use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::losing_disk::Loss;
-use holdfast_tests::losing_file_system::LosingFileSystem;
+use holdfast_tests::losing_file_system::LossyFileSystem;
 
 const PAGE: usize = 4096;
 
 #[test]
-fn what_was_synced_stays_and_nothing_else() {
-    let Some(mut disk) = mounted("synced data") else {
+fn only_synced_data_survives() {
+    let Some(mut disk) = mount_or_skip("synced data") else {
         return;
     };
-    let folder = disk.path().join("folder");
-    fs::create_dir(&folder).expect("a folder");
+    let dir = disk.path().join("folder");
+    fs::create_dir(&dir).expect("a folder");
     sync(disk.path());
-    let kept = write(&folder.join("kept"), b"first");
+    let kept = write(&dir.join("kept"), b"first");
     kept.sync_data().expect("a sync");
-    write(&folder.join("old"), b"moved")
+    write(&dir.join("old"), b"moved")
         .sync_all()
         .expect("a sync");
-    sync(&folder);
+    sync(&dir);
 
     kept.write_all_at(b"later", 3).expect("a write");
-    fs::rename(folder.join("old"), folder.join("new")).expect("a rename");
-    write(&folder.join("unnamed"), b"content")
+    fs::rename(dir.join("old"), dir.join("new")).expect("a rename");
+    write(&dir.join("unnamed"), b"content")
         .sync_all()
         .expect("a sync");
-    assert_eq!(names(&folder), ["kept", "new", "unnamed"]);
+    assert_eq!(names(&dir), ["kept", "new", "unnamed"]);
     drop(kept);
-    let lost = disk.lose(Loss::Everything);
+    let lost = disk.crash_and_remount(Loss::Everything);
     assert_eq!((lost.pages, lost.changes), (1, 2));
-    assert_eq!(names(&folder), ["kept", "old"]);
-    assert_eq!(fs::read(folder.join("kept")).expect("a read"), b"first");
-    assert_eq!(fs::read(folder.join("old")).expect("a read"), b"moved");
+    assert_eq!(names(&dir), ["kept", "old"]);
+    assert_eq!(fs::read(dir.join("kept")).expect("a read"), b"first");
+    assert_eq!(fs::read(dir.join("old")).expect("a read"), b"moved");
 
-    fs::remove_file(folder.join("old")).expect("a removal");
-    sync(&folder);
-    disk.lose(Loss::Everything);
-    assert_eq!(names(&folder), ["kept"]);
+    fs::remove_file(dir.join("old")).expect("a removal");
+    sync(&dir);
+    disk.crash_and_remount(Loss::Everything);
+    assert_eq!(names(&dir), ["kept"]);
 }
 
 #[test]
-fn a_file_that_was_cut_and_grew_again_has_no_old_bytes_in_between() {
-    let Some(mut disk) = mounted("a truncated file") else {
+fn truncated_and_regrown_file_has_no_stale_bytes() {
+    let Some(mut disk) = mount_or_skip("a truncated file") else {
         return;
     };
     let path = disk.path().join("file");
@@ -59,15 +59,15 @@ fn a_file_that_was_cut_and_grew_again_has_no_old_bytes_in_between() {
     file.set_len(4 * PAGE as u64).expect("a growth");
     file.sync_data().expect("a sync");
     drop(file);
-    disk.lose(Loss::Everything);
+    disk.crash_and_remount(Loss::Everything);
     let mut expected = vec![1; PAGE + 10];
     expected.resize(4 * PAGE, 0);
     assert_eq!(fs::read(&path).expect("a read"), expected);
 }
 
 #[test]
-fn pages_that_were_not_synced_are_lost_each_for_itself() {
-    let Some(mut disk) = mounted("a random loss of pages") else {
+fn unsynced_pages_are_lost_independently() {
+    let Some(mut disk) = mount_or_skip("a random loss of pages") else {
         return;
     };
     let path = disk.path().join("file");
@@ -79,7 +79,7 @@ fn pages_that_were_not_synced_are_lost_each_for_itself() {
         let file = File::options().write(true).open(&path).expect("a file");
         file.write_all_at(&[2; 8 * PAGE], 0).expect("a write");
         drop(file);
-        let lost = disk.lose(Loss::ByChance(Dice::new(seed))).pages;
+        let lost = disk.crash_and_remount(Loss::Random(Rng::new(seed))).pages;
         let found = fs::read(&path).expect("a read");
         let pages: Vec<u8> = found.chunks(PAGE).map(|page| page[0]).collect();
         assert!(
@@ -93,8 +93,8 @@ fn pages_that_were_not_synced_are_lost_each_for_itself() {
     assert!(seen.len() > 10, "{seen:?}");
 }
 
-fn mounted(test: &str) -> Option<LosingFileSystem> {
-    FileSystem::or_pass_over(LosingFileSystem::new(), test)
+fn mount_or_skip(test: &str) -> Option<LossyFileSystem> {
+    FileSystem::or_skip(LossyFileSystem::new(), test)
 }
 
 /// Writes a file with this content, which may exist already.
@@ -103,13 +103,13 @@ fn write(path: &Path, content: &[u8]) -> File {
     File::options().write(true).open(path).expect("a file")
 }
 
-fn sync(folder: &Path) {
-    let folder = File::open(folder).expect("a folder");
-    folder.sync_all().expect("a sync");
+fn sync(dir: &Path) {
+    let dir = File::open(dir).expect("a folder");
+    dir.sync_all().expect("a sync");
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).expect("a folder can be read");
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).expect("a folder can be read");
     let name = |entry: std::io::Result<fs::DirEntry>| entry.expect("an entry").file_name();
     let mut names: Vec<String> = entries
         .map(|entry| name(entry).to_string_lossy().into_owned())

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_tests::calls::call;
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use prost::Message;
@@ -25,7 +25,7 @@ const GET: i32 = 0;
 const ACTIVATE: i32 = 1;
 const DEACTIVATE: i32 = 2;
 
-fn both() -> [Product; 2] {
+fn both_products() -> [Product; 2] {
     [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
 }
 
@@ -35,16 +35,16 @@ async fn alarm(client: &Client, action: i32, member_id: u64, alarm: i32) -> Vec<
         member_id,
         alarm,
     };
-    let answer = client.maintenance.clone().alarm(request).await;
-    let answer: AlarmResponse = answer.expect("a response").into_inner();
-    let alarms = answer.alarms.iter();
+    let response = client.maintenance.clone().alarm(request).await;
+    let response: AlarmResponse = response.expect("a response").into_inner();
+    let alarms = response.alarms.iter();
     alarms.map(|alarm| (alarm.member_id, alarm.alarm)).collect()
 }
 
 /// Sends one request of each kind that an alarm may block, and returns the errors.
-async fn ask_all(client: &Client) -> Vec<(&'static str, String)> {
-    fn said<T>(answer: Result<T, Status>) -> String {
-        match answer {
+async fn try_all_requests(client: &Client) -> Vec<(&'static str, String)> {
+    fn outcome<T>(response: Result<T, Status>) -> String {
+        match response {
             Ok(_) => "ok".to_owned(),
             Err(status) => status.message().to_owned(),
         }
@@ -77,37 +77,37 @@ async fn ask_all(client: &Client) -> Vec<(&'static str, String)> {
         physical: false,
     };
     vec![
-        ("put", said(kv.put(put.clone()).await)),
-        ("delete", said(kv.delete_range(delete.clone()).await)),
-        ("range", said(kv.range(range.clone()).await)),
+        ("put", outcome(kv.put(put.clone()).await)),
+        ("delete", outcome(kv.delete_range(delete.clone()).await)),
+        ("range", outcome(kv.range(range.clone()).await)),
         (
             "txn of a put",
-            said(kv.txn(txn(Operation::RequestPut(put))).await),
+            outcome(kv.txn(txn(Operation::RequestPut(put))).await),
         ),
         (
             "txn of a delete",
-            said(kv.txn(txn(Operation::RequestDeleteRange(delete))).await),
+            outcome(kv.txn(txn(Operation::RequestDeleteRange(delete))).await),
         ),
         (
             "txn of a range",
-            said(kv.txn(txn(Operation::RequestRange(range))).await),
+            outcome(kv.txn(txn(Operation::RequestRange(range))).await),
         ),
-        ("grant", said(lease.lease_grant(grant).await)),
-        ("revoke", said(lease.lease_revoke(revoke).await)),
-        ("compact", said(kv.compact(compact).await)),
+        ("grant", outcome(lease.lease_grant(grant).await)),
+        ("revoke", outcome(lease.lease_revoke(revoke).await)),
+        ("compact", outcome(kv.compact(compact).await)),
     ]
 }
 
 /// [MT-1], [MT-2], [MT-3], [ERR-1]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn alarms_stop_what_they_must_until_they_are_cleared() {
+async fn alarms_block_requests_until_cleared() {
     let no_lease = "etcdserver: requested lease not found";
     let future = "etcdserver: mvcc: required revision is a future revision";
-    for product in both() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         let expect = async |refused: &[(&str, &str)]| {
-            for (what, answer) in ask_all(&client).await {
+            for (what, response) in try_all_requests(&client).await {
                 let usual = match what {
                     "revoke" => no_lease,
                     "compact" => future,
@@ -115,7 +115,7 @@ async fn alarms_stop_what_they_must_until_they_are_cleared() {
                 };
                 let alarmed = refused.iter().find(|(name, _)| *name == what);
                 let expected = alarmed.map_or(usual, |(_, text)| text);
-                assert_eq!(answer, expected, "{product:?}: {what}");
+                assert_eq!(response, expected, "{product:?}: {what}");
             }
         };
         expect(&[]).await;
@@ -183,10 +183,10 @@ async fn alarms_stop_what_they_must_until_they_are_cleared() {
 
 /// [MT-9], [MT-10], [KV-28]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_database_that_reaches_its_quota_raises_the_alarm_by_itself() {
-    for product in both() {
+async fn reaching_quota_raises_nospace_alarm() {
+    for product in both_products() {
         let quota = ["--quota-backend-bytes", "1000000"];
-        let member = Member::start_on(product, Folder::new(), &quota).await;
+        let member = Member::start_on(product, MemberDir::new(), &quota).await;
         let client = member.client();
         let mut writes = 0;
         let refused = loop {
@@ -203,12 +203,7 @@ async fn a_database_that_reaches_its_quota_raises_the_alarm_by_itself() {
             (Code::ResourceExhausted, NO_SPACE)
         );
         let alarms = alarm(&client, GET, 0, 0).await;
-        let own = client
-            .everything()
-            .await
-            .header
-            .expect("a header")
-            .member_id;
+        let own = client.all_keys().await.header.expect("a header").member_id;
         assert_eq!(alarms, [(own, NOSPACE_ALARM)], "{product:?}");
         // The quota is checked before everything else, and deletions still work.
         let empty = client
@@ -228,11 +223,11 @@ async fn a_database_that_reaches_its_quota_raises_the_alarm_by_itself() {
 
 /// Even with a quota of a few pages, a small key fits once there is free space again. [MT-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_quota_lets_puts_in_again_after_space_was_made() {
+async fn small_quota_allows_puts_after_defrag() {
     let quota = (13 * 4096).to_string();
     let flags = ["--quota-backend-bytes", quota.as_str()];
-    for product in both() {
-        let member = Member::start_on(product, Folder::new(), &flags).await;
+    for product in both_products() {
+        let member = Member::start_on(product, MemberDir::new(), &flags).await;
         let client = member.client();
         for round in 0..5 {
             let refused = loop {
@@ -241,7 +236,7 @@ async fn a_small_quota_lets_puts_in_again_after_space_was_made() {
                 }
             };
             assert_eq!(refused.message(), NO_SPACE, "{product:?}");
-            let header = client.everything().await.header.expect("a header");
+            let header = client.all_keys().await.header.expect("a header");
             let request = CompactionRequest {
                 revision: header.revision,
                 physical: true,
@@ -260,8 +255,8 @@ async fn a_small_quota_lets_puts_in_again_after_space_was_made() {
 
 /// [MT-11], [MT-12]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_tells_how_a_member_is() {
-    for product in both() {
+async fn status_reports_member_state() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         client.put("a", "1").await.expect("a put");
@@ -292,14 +287,14 @@ async fn status_tells_how_a_member_is() {
             "memberID:5 alarm:NOSPACE",
             "{product:?}"
         );
-        let answer = call(
+        let response = call(
             &client,
             "etcdserverpb.Maintenance/Defragment",
             bytes::Bytes::new(),
             "",
         );
         assert_eq!(
-            answer.await.expect("done"),
+            response.await.expect("done"),
             serde_json::json!({}),
             "{product:?}: no header"
         );
@@ -308,18 +303,19 @@ async fn status_tells_how_a_member_is() {
 
 /// [KV-6], [KV-17], [KV-44]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn headers_tell_the_revision_that_an_answer_is_of() {
-    for product in both() {
+async fn response_headers_carry_the_revision() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         let revision = async |path: &str, message: Vec<u8>| {
-            let answer = call(&client, path, message.into(), "").await;
-            let answer = answer.unwrap_or_else(|status| panic!("{product:?}, {path}: {status:?}"));
-            let header = &answer["header"];
+            let response = call(&client, path, message.into(), "").await;
+            let response =
+                response.unwrap_or_else(|status| panic!("{product:?}, {path}: {status:?}"));
+            let header = &response["header"];
             let has_ids = header["cluster_id"].is_string() && header["member_id"].is_string();
             assert!(
                 has_ids && header["raft_term"].is_string(),
-                "{product:?}, {path}: {answer}"
+                "{product:?}, {path}: {response}"
             );
             header["revision"]
                 .as_str()
@@ -398,22 +394,22 @@ async fn headers_tell_the_revision_that_an_answer_is_of() {
 
 /// [GR-7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_health_service_knows_the_whole_server_only() {
+async fn health_service_rejects_named_services() {
     use proto::grpc::health::v1::HealthCheckRequest;
-    for product in both() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
-        let ask = async |service: &str| {
+        let check_health = async |service: &str| {
             let service = service.to_owned();
             let request = HealthCheckRequest { service }.encode_to_vec();
             call(&client, "grpc.health.v1.Health/Check", request.into(), "").await
         };
         assert_eq!(
-            ask("").await.expect("healthy")["status"],
+            check_health("").await.expect("healthy")["status"],
             "SERVING",
             "{product:?}"
         );
-        let refused = ask("etcdserverpb.KV")
+        let refused = check_health("etcdserverpb.KV")
             .await
             .expect_err("an unknown service");
         let expected = (Code::NotFound, "unknown service");
@@ -424,8 +420,8 @@ async fn the_health_service_knows_the_whole_server_only() {
 /// Each snapshot uses a thread and keeps old pages in use. Without a limit, frequent backups over a slow connection
 /// would use up both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_so_many_snapshots_are_sent_at_a_time_and_others_wait() {
-    const AT_A_TIME: usize = 4;
+async fn concurrent_snapshots_are_limited() {
+    const CONCURRENT_MAX: usize = 4;
     let member = Member::start(Product::subject()).await;
     for number in 0..16 {
         let client = member.client();
@@ -438,19 +434,19 @@ async fn only_so_many_snapshots_are_sent_at_a_time_and_others_wait() {
         let stream = client.maintenance.snapshot(SnapshotRequest {}).await;
         (stream.expect("a snapshot").into_inner(), client)
     };
-    let mut under_way = Vec::new();
-    for _ in 0..AT_A_TIME {
-        under_way.push(begin().await);
+    let mut in_flight = Vec::new();
+    for _ in 0..CONCURRENT_MAX {
+        in_flight.push(begin().await);
     }
     let mut one_more = std::pin::pin!(begin());
     // Without the limit, the snapshot would start well within this time; on a slow host the test only becomes weaker.
     let at_once = tokio::time::timeout(Duration::from_secs(1), one_more.as_mut()).await;
     assert!(at_once.is_err(), "a fifth snapshot has started");
-    under_way.pop();
+    in_flight.pop();
     let (mut stream, _client) = one_more.await;
     let mut bytes = 0;
-    while let Some(piece) = stream.message().await.expect("a piece") {
-        bytes += piece.blob.len();
+    while let Some(chunk) = stream.message().await.expect("a piece") {
+        bytes += chunk.blob.len();
     }
     assert!(bytes > 16 << 20, "{bytes}");
 }

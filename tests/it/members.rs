@@ -19,41 +19,41 @@ const PEER_URL_EXISTS: &str = "etcdserver: Peer URLs already exists";
 const NOT_ENOUGH_STARTED: &str =
     "etcdserver: re-configuration failed due to not enough started members";
 
-fn both() -> [Product; 2] {
+fn both_products() -> [Product; 2] {
     [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
 }
 
-fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
+fn assert_error<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
     let status = result.expect_err("an error");
     assert_eq!((status.code(), status.message()), (code, text));
 }
 
 async fn list(client: &Client, linearizable: bool) -> Vec<MemberMessage> {
     let request = MemberListRequest { linearizable };
-    let answer = client.cluster.clone().member_list(request).await;
-    let answer = answer.expect("a list").into_inner();
-    assert_eq!(answer.header.expect("a header").revision, 0);
-    answer.members
+    let response = client.cluster.clone().member_list(request).await;
+    let response = response.expect("a list").into_inner();
+    assert_eq!(response.header.expect("a header").revision, 0);
+    response.members
 }
 
 /// Runs a membership change and waits until the next one can be accepted. etcd responds slightly before that point and
 /// silently drops a change that arrives too early, so its caller hangs. A linearizable read completes only after that
 /// point.
-async fn settled<T>(client: &Client, change: impl Future<Output = T>) -> T {
-    let answer = change.await;
+async fn run_and_settle<T>(client: &Client, change: impl Future<Output = T>) -> T {
+    let response = change.await;
     list(client, true).await;
-    answer
+    response
 }
 
 async fn add(client: &Client, urls: &[&str], is_learner: bool) -> Result<MemberMessage, Status> {
-    settled(client, add_at_once(client, urls, is_learner)).await
+    run_and_settle(client, add_without_settling(client, urls, is_learner)).await
 }
 
 async fn remove(client: &Client, id: u64) -> Result<Vec<MemberMessage>, Status> {
-    settled(client, remove_at_once(client, id)).await
+    run_and_settle(client, remove_without_settling(client, id)).await
 }
 
-async fn add_at_once(
+async fn add_without_settling(
     client: &Client,
     urls: &[&str],
     is_learner: bool,
@@ -62,21 +62,21 @@ async fn add_at_once(
         peer_urls: urls.iter().map(ToString::to_string).collect(),
         is_learner,
     };
-    let answer = client
+    let response = client
         .cluster
         .clone()
         .member_add(request)
         .await?
         .into_inner();
-    let added = answer.member.expect("a member");
-    assert!(answer.members.contains(&added));
+    let added = response.member.expect("a member");
+    assert!(response.members.contains(&added));
     Ok(added)
 }
 
-async fn remove_at_once(client: &Client, id: u64) -> Result<Vec<MemberMessage>, Status> {
+async fn remove_without_settling(client: &Client, id: u64) -> Result<Vec<MemberMessage>, Status> {
     let request = MemberRemoveRequest { id };
-    let answer = client.cluster.clone().member_remove(request).await?;
-    Ok(answer.into_inner().members)
+    let response = client.cluster.clone().member_remove(request).await?;
+    Ok(response.into_inner().members)
 }
 
 async fn update(client: &Client, id: u64, url: &str) -> Result<Vec<MemberMessage>, Status> {
@@ -85,21 +85,21 @@ async fn update(client: &Client, id: u64, url: &str) -> Result<Vec<MemberMessage
         peer_urls: vec![url.to_owned()],
     };
     let mut cluster = client.cluster.clone();
-    let answer = settled(client, cluster.member_update(request)).await?;
-    Ok(answer.into_inner().members)
+    let response = run_and_settle(client, cluster.member_update(request)).await?;
+    Ok(response.into_inner().members)
 }
 
 async fn promote(client: &Client, id: u64) -> Result<(), Status> {
     let request = MemberPromoteRequest { id };
     let mut cluster = client.cluster.clone();
-    settled(client, cluster.member_promote(request)).await?;
+    run_and_settle(client, cluster.member_promote(request)).await?;
     Ok(())
 }
 
 /// A client may request the next change as soon as the previous one is acknowledged, even under CPU contention, when
 /// threads are preempted at arbitrary points.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_change_one_after_the_other() {
+async fn back_to_back_membership_changes_succeed() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     let is_over = Arc::new(AtomicBool::new(false));
@@ -110,8 +110,8 @@ async fn members_change_one_after_the_other() {
     let changing = async {
         for port in 1..=200 {
             let url = format!("http://127.0.0.1:{port}");
-            let learner = add_at_once(&client, &[&url], true).await?;
-            remove_at_once(&client, learner.id).await?;
+            let learner = add_without_settling(&client, &[&url], true).await?;
+            remove_without_settling(&client, learner.id).await?;
         }
         Ok::<(), Status>(())
     };
@@ -122,8 +122,8 @@ async fn members_change_one_after_the_other() {
 
 /// [CL-1], [CL-2], [CL-4], [CL-5], [CL-6], [CL-7], [CL-8], [CL-9], [KV-49], [ERR-3]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_change_as_far_as_one_voter_goes() {
-    for product in both() {
+async fn membership_api_matches_etcd_with_one_voter() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         let alone = list(&client, true).await;
@@ -140,13 +140,13 @@ async fn members_change_as_far_as_one_voter_goes() {
             &["http://a"],
             &["http://a:1/b"],
         ] {
-            assert_refused(add(&client, urls, false).await, Code::InvalidArgument, bad);
+            assert_error(add(&client, urls, false).await, Code::InvalidArgument, bad);
         }
         let taken = [own.peer_urls[0].as_str()];
         let refused = add(&client, &taken, true).await;
-        assert_refused(refused, Code::FailedPrecondition, PEER_URL_EXISTS);
+        assert_error(refused, Code::FailedPrecondition, PEER_URL_EXISTS);
 
-        assert_refused(
+        assert_error(
             remove(&client, own.id).await,
             Code::Unknown,
             NOT_ENOUGH_STARTED,
@@ -159,10 +159,10 @@ async fn members_change_as_far_as_one_voter_goes() {
                 promote(&client, id).await.map(drop),
             ];
             for change in changes {
-                assert_refused(change, Code::NotFound, MEMBER_NOT_FOUND);
+                assert_error(change, Code::NotFound, MEMBER_NOT_FOUND);
             }
         }
-        assert_refused(
+        assert_error(
             promote(&client, own.id).await,
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member",
@@ -185,19 +185,19 @@ async fn members_change_as_far_as_one_voter_goes() {
         assert!(ids.is_sorted(), "{product:?}");
         ids.retain(|id| *id != own.id);
         assert_eq!(ids, [learner.id], "{product:?}");
-        assert_refused(
+        assert_error(
             add(&client, &["http://127.0.0.1:2"], true).await,
             Code::FailedPrecondition,
             "etcdserver: too many learner members in cluster",
         );
-        assert_refused(
+        assert_error(
             promote(&client, learner.id).await,
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member which is in sync with leader",
         );
         let own_url = &own.peer_urls[0];
         let refused = update(&client, learner.id, own_url).await;
-        assert_refused(refused, Code::FailedPrecondition, PEER_URL_EXISTS);
+        assert_error(refused, Code::FailedPrecondition, PEER_URL_EXISTS);
         let updated = update(&client, learner.id, "http://127.0.0.1:3")
             .await
             .expect("updated");
@@ -209,14 +209,14 @@ async fn members_change_as_far_as_one_voter_goes() {
         client.put("still", "works").await.expect("a put");
 
         // It is still a learner after a restart, and can be removed.
-        let folder = member.stop();
-        let member = Member::start_on(product, folder, &[]).await;
+        let dir = member.stop();
+        let member = Member::start_on(product, dir, &[]).await;
         let client = member.client();
         assert_eq!(list(&client, false).await.len(), 2, "{product:?}");
         let left = remove(&client, learner.id).await.expect("removed");
         let left: Vec<u64> = left.iter().map(|member| member.id).collect();
         assert_eq!(left, [own.id], "{product:?}");
-        assert_refused(
+        assert_error(
             remove(&client, learner.id).await,
             Code::NotFound,
             MEMBER_NOT_FOUND,
@@ -228,45 +228,45 @@ async fn members_change_as_far_as_one_voter_goes() {
 /// [MT-13]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_stays_with_the_only_voter() {
-    for product in both() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         let own = list(&client, true).await[0].id;
         let learner = add(&client, &["http://127.0.0.1:1"], true)
             .await
             .expect("added");
-        let ask = async |target_id| {
+        let move_leader = async |target_id| {
             let request = MoveLeaderRequest { target_id };
             client.maintenance.clone().move_leader(request).await
         };
-        let answer = ask(own)
+        let response = move_leader(own)
             .await
             .expect("it is the leader already")
             .into_inner();
-        assert_eq!(answer.header, None, "{product:?}");
+        assert_eq!(response.header, None, "{product:?}");
         for target in [0, 77, learner.id] {
             let text = "etcdserver: bad leader transferee";
-            assert_refused(ask(target).await, Code::FailedPrecondition, text);
+            assert_error(move_leader(target).await, Code::FailedPrecondition, text);
         }
     }
 }
 
 /// [MT-14], [ERR-4], with the error texts of etcd 3.6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_downgrade_is_checked_begun_and_called_off() {
+async fn downgrade_validate_enable_and_cancel() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
-    let ask = async |action: i32, version: &str| {
+    let downgrade = async |action: i32, version: &str| {
         let version = version.to_owned();
         let request = DowngradeRequest { action, version };
-        let answer = client
+        let response = client
             .maintenance
             .clone()
             .downgrade(request)
             .await?
             .into_inner();
-        assert_eq!(answer.header.expect("a header").revision, 1);
-        Ok::<_, Status>(answer.version)
+        assert_eq!(response.header.expect("a header").revision, 1);
+        Ok::<_, Status>(response.version)
     };
     let [validate, enable, cancel] = [
         DowngradeAction::Validate,
@@ -276,43 +276,58 @@ async fn a_downgrade_is_checked_begun_and_called_off() {
     .map(i32::from);
     let format = "etcdserver: wrong downgrade target version format";
     for version in ["", "3", "x.y", "3.4.0.0"] {
-        assert_refused(ask(validate, version).await, Code::InvalidArgument, format);
+        assert_error(
+            downgrade(validate, version).await,
+            Code::InvalidArgument,
+            format,
+        );
     }
     let target = "etcdserver: invalid downgrade target version";
     for version in ["3.7.0", "3.8", "3.5.0", "2.4.0"] {
-        assert_refused(ask(validate, version).await, Code::InvalidArgument, target);
-        assert_refused(ask(enable, version).await, Code::InvalidArgument, target);
+        assert_error(
+            downgrade(validate, version).await,
+            Code::InvalidArgument,
+            target,
+        );
+        assert_error(
+            downgrade(enable, version).await,
+            Code::InvalidArgument,
+            target,
+        );
     }
-    assert_refused(
-        ask(7, "3.6.0").await,
+    assert_error(
+        downgrade(7, "3.6.0").await,
         Code::Unknown,
         "etcdserver: unknown method",
     );
-    assert_eq!(ask(validate, "3.6.9").await.expect("a downgrade"), "3.7");
     assert_eq!(
-        ask(cancel, "").await.expect("no downgrade to cancel"),
+        downgrade(validate, "3.6.9").await.expect("a downgrade"),
         "3.7"
     );
-    assert_eq!(ask(enable, "3.6").await.expect("begun"), "3.7");
-    let in_progress = "etcdserver: cluster has a downgrade job in progress";
-    assert_refused(
-        ask(enable, "3.5").await,
-        Code::FailedPrecondition,
-        in_progress,
-    );
-    assert_refused(
-        ask(validate, "3.5").await,
-        Code::FailedPrecondition,
-        in_progress,
-    );
-    let told = client.status().await.downgrade_info.expect("the info");
     assert_eq!(
-        (told.enabled, told.target_version.as_str()),
+        downgrade(cancel, "").await.expect("no downgrade to cancel"),
+        "3.7"
+    );
+    assert_eq!(downgrade(enable, "3.6").await.expect("begun"), "3.7");
+    let in_progress = "etcdserver: cluster has a downgrade job in progress";
+    assert_error(
+        downgrade(enable, "3.5").await,
+        Code::FailedPrecondition,
+        in_progress,
+    );
+    assert_error(
+        downgrade(validate, "3.5").await,
+        Code::FailedPrecondition,
+        in_progress,
+    );
+    let info = client.status().await.downgrade_info.expect("the info");
+    assert_eq!(
+        (info.enabled, info.target_version.as_str()),
         (true, "3.6.0")
     );
 
-    let folder = member.stop();
-    let member = Member::start_on(Product::Holdfast, folder, &[]).await;
+    let dir = member.stop();
+    let member = Member::start_on(Product::Holdfast, dir, &[]).await;
     let client = member.client();
     assert!(client.status().await.downgrade_info.expect("there").enabled);
     let request = DowngradeRequest {
@@ -325,20 +340,20 @@ async fn a_downgrade_is_checked_begun_and_called_off() {
         .downgrade(request)
         .await
         .expect("cancelled");
-    let told = client.status().await.downgrade_info.expect("the info");
-    assert_eq!((told.enabled, told.target_version.as_str()), (false, ""));
+    let info = client.status().await.downgrade_info.expect("the info");
+    assert_eq!((info.enabled, info.target_version.as_str()), (false, ""));
 }
 
 /// [MT-16]: the hash is the same for the same content, and different for other content.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_hash_of_a_database_follows_its_content() {
-    for product in both() {
+async fn database_hash_depends_on_content() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         let hash = async || {
-            let answer = client.maintenance.clone().hash(HashRequest {}).await;
-            let answer = answer.expect("a hash").into_inner();
-            (answer.hash, answer.header.expect("a header").revision)
+            let response = client.maintenance.clone().hash(HashRequest {}).await;
+            let response = response.expect("a hash").into_inner();
+            (response.hash, response.header.expect("a header").revision)
         };
         let (before, revision) = hash().await;
         assert_eq!(revision, 1, "{product:?}");

@@ -5,12 +5,12 @@ use std::time::Duration;
 use consensus::{ConfigurationChange, ConfigurationChangeKind, NodeId};
 use futures_util::future::join_all;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{Cluster, retry, retry_end};
+use holdfast_tests::cluster::{Cluster, retry, retry_delete};
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::raft_door::propose_change;
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::Watching;
+use holdfast_tests::watching::WatchSession;
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
@@ -19,7 +19,7 @@ use proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-const OURS: Product = Product::Holdfast;
+const HOLDFAST: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
 /// Flags that keep the log short, so that a lagging member soon needs a raft snapshot.
 const SMALL_LOG: [&str; 4] = [
@@ -34,8 +34,8 @@ async fn add(client: &Client, url: &str, is_learner: bool) -> Result<MemberAddRe
         peer_urls: vec![url.to_owned()],
         is_learner,
     };
-    let answer = client.cluster.clone().member_add(request).await;
-    answer.map(tonic::Response::into_inner)
+    let response = client.cluster.clone().member_add(request).await;
+    response.map(tonic::Response::into_inner)
 }
 
 async fn id_of(member: &Member) -> u64 {
@@ -46,17 +46,17 @@ async fn id_of(member: &Member) -> u64 {
 /// [M2], [M4] While one of three members is down, not even a learner can be added. A learner gets no vote before it has
 /// caught up with the leader, and every member returns that error. [CL-6], [CL-7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_gets_a_vote_only_when_it_has_what_the_leader_has() {
-    let mut cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
+async fn learner_is_promoted_only_when_in_sync() {
+    let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
     for number in 0..50 {
         let client = cluster.members[0].client();
         client.put(format!("{number}"), "x").await.expect("a put");
     }
-    let place = cluster.leader_place().await;
-    let down = (place + 1) % 3;
-    cluster.members[down].end_at_once();
-    let leader = cluster.members[place].client();
-    let follower = cluster.members[(place + 2) % 3].client();
+    let index = cluster.leader_index().await;
+    let down = (index + 1) % 3;
+    cluster.members[down].kill_process();
+    let leader = cluster.members[index].client();
+    let follower = cluster.members[(index + 2) % 3].client();
     for is_learner in [false, true] {
         let refused = add(&leader, "http://127.0.0.1:1", is_learner).await;
         let refused = refused.expect_err("a fourth voting member would cost the quorum");
@@ -69,12 +69,12 @@ async fn a_learner_gets_a_vote_only_when_it_has_what_the_leader_has() {
 
     for (client, of) in [(&leader, "leader"), (&follower, "follower")] {
         let promote = async |id| {
-            let answer = client
+            let response = client
                 .cluster
                 .clone()
                 .member_promote(MemberPromoteRequest { id })
                 .await;
-            let status = answer.expect_err("an error");
+            let status = response.expect_err("an error");
             (status.code(), status.message().to_owned())
         };
         let not_ready =
@@ -83,29 +83,29 @@ async fn a_learner_gets_a_vote_only_when_it_has_what_the_leader_has() {
         assert_eq!(promote(id).await, expected, "{of}");
         let expected = (Code::NotFound, "etcdserver: member not found".to_owned());
         assert_eq!(promote(7).await, expected, "{of}");
-        let voter = id_of(&cluster.members[place]).await;
+        let voter = id_of(&cluster.members[index]).await;
         let not_learner = "etcdserver: can only promote a learner member";
         let expected = (Code::FailedPrecondition, not_learner.to_owned());
         assert_eq!(promote(voter).await, expected, "{of}");
     }
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
 }
 
 /// A member that has just returned cannot be removed for five seconds, as in etcd, because other members may have
 /// failed unnoticed. [CL-6]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_has_just_come_back_stays() {
-    for product in [OURS, Product::Etcd(EtcdVersion::V3_7)] {
+async fn recently_reconnected_member_cannot_be_removed() {
+    for product in [HOLDFAST, Product::Etcd(EtcdVersion::V3_7)] {
         loop {
             let mut cluster = Cluster::start(&[product; 3], &[]).await;
-            let leader = cluster.leader_place().await;
-            let place = (leader + 1) % 3;
-            let id = id_of(&cluster.members[place]).await;
+            let leader = cluster.leader_index().await;
+            let index = (leader + 1) % 3;
+            let id = id_of(&cluster.members[index]).await;
             let client = cluster.members[leader].client();
-            cluster.members[place].end_at_once();
+            cluster.members[index].kill_process();
             let began = tokio::time::Instant::now();
-            cluster.members[place].launch();
-            cluster.members[place].wait_until_ready().await;
+            cluster.members[index].launch();
+            cluster.members[index].wait_until_ready().await;
             // A member that the leader considers down could be removed, so wait for the connection.
             let name = format!("Remote=\"{id:x}\"}} 1");
             let leader_url = cluster.members[leader].endpoint();
@@ -131,14 +131,14 @@ async fn a_member_that_has_just_come_back_stays() {
 
 /// [MT-11]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_says_that_it_is_one() {
-    let mut cluster = Cluster::start(&[OURS, ETCD, OURS], &[]).await;
-    let (learner, _) = cluster.join_as_learner(OURS).await;
-    let says = async || match learner.client().try_status().await? {
+async fn learner_status_reports_is_learner() {
+    let mut cluster = Cluster::start(&[HOLDFAST, ETCD, HOLDFAST], &[]).await;
+    let (learner, _) = cluster.join_as_learner(HOLDFAST).await;
+    let reports_learner = async || match learner.client().try_status().await? {
         status if status.is_learner => Ok(()),
         status => Err(Status::unknown(format!("{status:?}"))),
     };
-    retry(says).await;
+    retry(reports_learner).await;
     for client in cluster.clients() {
         assert!(!client.status().await.is_learner);
     }
@@ -147,9 +147,9 @@ async fn a_learner_says_that_it_is_one() {
 /// etcd 3.5 exits with "removed all voters", on every member and at every later start. The last voting member must also
 /// stay if the API does not check the change, however it gets into the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_member_with_a_vote_stays() {
+async fn last_voter_cannot_be_removed() {
     let flags = ["--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start(&[OURS], &flags).await;
+    let mut cluster = Cluster::start(&[HOLDFAST], &flags).await;
     let own = id_of(&cluster.members[0]).await;
     let client = cluster.members[0].client();
     add(&client, "http://127.0.0.1:1", true)
@@ -177,7 +177,7 @@ async fn the_last_member_with_a_vote_stays() {
     let listed = client.cluster.clone().member_list(list).await;
     let listed = listed.expect("a list").into_inner().members;
     assert_eq!(listed.len(), 2, "{listed:?}");
-    cluster.members[0].end_at_once();
+    cluster.members[0].kill_process();
     cluster.members[0].launch();
     cluster.wait_until_ready().await;
     let value = cluster.members[0].client().value_of("k").await;
@@ -186,16 +186,16 @@ async fn the_last_member_with_a_vote_stays() {
 
 /// In etcd, the second client waits for a change that was dropped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_changes_at_once_one_comes_about_and_the_others_are_told_why_not() {
-    let cluster = Cluster::start(&[OURS], &["--max-learners", "1000"]).await;
+async fn concurrent_membership_changes_fail_with_unavailable() {
+    let cluster = Cluster::start(&[HOLDFAST], &["--max-learners", "1000"]).await;
     let client = cluster.members[0].client();
     let mut refused = 0;
     for round in 0.. {
         let urls = (0..16).map(|number| format!("http://127.0.0.1:{}", 1 + round * 16 + number));
         let urls: Vec<String> = urls.collect();
-        let answers = join_all(urls.iter().map(|url| add(&client, url, true))).await;
-        assert!(answers.iter().any(Result::is_ok), "{answers:?}");
-        for status in answers.into_iter().filter_map(Result::err) {
+        let responses = join_all(urls.iter().map(|url| add(&client, url, true))).await;
+        assert!(responses.iter().any(Result::is_ok), "{responses:?}");
+        for status in responses.into_iter().filter_map(Result::err) {
             refused += 1;
             let text = "etcdserver: another membership change is not applied yet";
             assert_eq!((status.code(), status.message()), (Code::Unavailable, text));
@@ -208,14 +208,14 @@ async fn of_changes_at_once_one_comes_about_and_the_others_are_told_why_not() {
 
 /// [M3] Each of the members can continue alone, as the only member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_goes_on_by_force_goes_on_alone() {
-    let mut cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
+async fn force_new_cluster_leaves_a_single_member() {
+    let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
     let client = cluster.leader().await.client();
     client.put("k", "v").await.expect("a put");
     retry(async || add(&client, "http://127.0.0.1:1", true).await).await;
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
     for member in std::mem::take(&mut cluster.members) {
-        let mut alone = Member::start_on(OURS, member.kill(), &["--force-new-cluster"]).await;
+        let mut alone = Member::start_on(HOLDFAST, member.kill(), &["--force-new-cluster"]).await;
         let client = alone.client();
         assert_eq!(client.value_of("k").await, Some("v".into()));
         let list = MemberListRequest { linearizable: true };
@@ -225,45 +225,45 @@ async fn whoever_goes_on_by_force_goes_on_alone() {
         client.put("k", "alone").await.expect("a put");
         // It is still alone after a restart.
         alone.terminate();
-        let alone = Member::start_on(OURS, alone.into_folder(), &[]).await;
+        let alone = Member::start_on(HOLDFAST, alone.into_dir(), &[]).await;
         assert_eq!(alone.client().value_of("k").await, Some("alone".into()));
     }
 }
 
 /// [M7], [CL-9]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_that_comes_back_with_its_old_data_is_turned_away() {
-    for products in [[OURS, OURS, OURS], [ETCD, ETCD, OURS]] {
+async fn removed_member_cannot_rejoin_with_old_data() {
+    for products in [[HOLDFAST, HOLDFAST, HOLDFAST], [ETCD, ETCD, HOLDFAST]] {
         let mut cluster = Cluster::start(&products, &[]).await;
         let removed = id_of(&cluster.members[2]).await;
-        cluster.members[2].end_at_once();
+        cluster.members[2].kill_process();
         let client = cluster.members[0].client();
         let removal = MemberRemoveRequest { id: removed };
         let mut calls = client.cluster.clone();
-        retry_end(async || calls.member_remove(removal).await).await;
+        retry_delete(async || calls.member_remove(removal).await).await;
         let mut back = cluster.members.remove(2);
         back.launch();
-        assert!(back.wait_for_end(30).success(), "{products:?}");
+        assert!(back.wait_for_exit(30).success(), "{products:?}");
         let log = back.log();
         assert!(
             log.contains("permanently removed from the cluster"),
             "{log}"
         );
         client.put("k", "v").await.expect("a put");
-        cluster.same_hash().await;
+        cluster.wait_for_same_hash().await;
     }
 }
 
 /// [WA-23], [W2], [W6], [D4] The events that a member's watchers wait for happen while the member is paused, and arrive
 /// with a snapshot from the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_of_a_member_that_is_sent_the_state_miss_nothing() {
+async fn watchers_miss_no_events_across_snapshot_install() {
     // More entries than the leader sends without an acknowledgement, and than it keeps in memory.
     const PUTS: i64 = 1200;
-    let cluster = Cluster::start(&[OURS, OURS, OURS], &SMALL_LOG).await;
-    let place = cluster.leader_place().await;
-    let away = &cluster.members[(place + 1) % 3];
-    let client = cluster.members[place].client();
+    let cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG).await;
+    let index = cluster.leader_index().await;
+    let lagging = &cluster.members[(index + 1) % 3];
+    let client = cluster.members[index].client();
     let first = client.put("w/0", "0").await.expect("a put");
     let first = first.header.expect("a header").revision;
     let create = |watch_id, start_revision| WatchCreateRequest {
@@ -273,7 +273,7 @@ async fn watchers_of_a_member_that_is_sent_the_state_miss_nothing() {
         watch_id,
         ..Default::default()
     };
-    let mut watching = Watching::open(&away.client(), create(1, first)).await;
+    let mut watching = WatchSession::open(&lagging.client(), create(1, first)).await;
     watching.created().await;
     // A future revision that the member receives only as part of the snapshot.
     let future = first + 200;
@@ -284,23 +284,23 @@ async fn watchers_of_a_member_that_is_sent_the_state_miss_nothing() {
     watching.create(create(3, later));
     watching.created().await;
 
-    away.signal(Signal::SIGSTOP);
-    until_it_is_missed().await;
+    lagging.signal(Signal::SIGSTOP);
+    wait_until_considered_inactive().await;
     for number in 1..=PUTS {
         let key = format!("w/{}", number % 7);
         client.put(key, format!("{number}")).await.expect("a put");
     }
-    away.signal(Signal::SIGCONT);
+    lagging.signal(Signal::SIGCONT);
     let mut seen = [(first, Vec::new()), (future, Vec::new())];
     while seen
         .iter()
         .any(|(_, events)| events.last() != Some(&(first + PUTS)))
     {
-        let answer = watching.next().await;
-        assert!(!answer.canceled, "{answer:?}");
-        let (_, events) = &mut seen[answer.watch_id as usize - 1];
+        let response = watching.next().await;
+        assert!(!response.canceled, "{response:?}");
+        let (_, events) = &mut seen[response.watch_id as usize - 1];
         events.extend(
-            answer
+            response
                 .events
                 .iter()
                 .map(|event| event.kv.as_ref().expect("a pair").mod_revision),
@@ -315,32 +315,32 @@ async fn watchers_of_a_member_that_is_sent_the_state_miss_nothing() {
         client.put(key, "later").await.expect("a put");
     }
     let from_later = loop {
-        let answer = watching.next().await;
-        if answer.watch_id == 3 {
-            break answer;
+        let response = watching.next().await;
+        if response.watch_id == 3 {
+            break response;
         }
     };
     let begins = from_later.events[0].kv.as_ref().expect("a pair");
     assert_eq!(begins.mod_revision, later);
-    away.logged("applied snapshot", 0).await;
-    cluster.same_hash().await;
+    lagging.wait_for_log_line("applied snapshot", 0).await;
+    cluster.wait_for_same_hash().await;
 }
 
 /// [D7] etcd #20271: a follower was defragmented while it opened the database from its leader, and its later writes
 /// went to a deleted file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_defragmented_while_it_takes_the_state_in_loses_nothing() {
+async fn defrag_during_snapshot_install_loses_no_data() {
     // More entries than the leader sends without an acknowledgement, and than it keeps in memory.
     const PUTS: usize = 1200;
     // More entries than between two raft snapshots.
     const PUTS_AFTER: usize = 120;
-    let mut cluster = Cluster::start(&[OURS, OURS, OURS], &SMALL_LOG).await;
+    let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &SMALL_LOG).await;
     for round in 0..4 {
-        let leader = cluster.leader_place().await;
-        let away = (leader + 1) % 3;
+        let leader = cluster.leader_index().await;
+        let lagging = (leader + 1) % 3;
         let client = cluster.members[leader].client();
-        cluster.members[away].signal(Signal::SIGSTOP);
-        until_it_is_missed().await;
+        cluster.members[lagging].signal(Signal::SIGSTOP);
+        wait_until_considered_inactive().await;
         let mut revision = 0;
         for number in 0..PUTS {
             // Some keys are overwritten, so that there is space to reclaim.
@@ -356,49 +356,52 @@ async fn a_member_that_is_defragmented_while_it_takes_the_state_in_loses_nothing
         compacted.expect("a compaction");
 
         let defragmenting: Vec<_> = (0..4)
-            .map(|_| tokio::spawn(defragment_for_ever(cluster.members[away].client())))
+            .map(|_| tokio::spawn(defragment_forever(cluster.members[lagging].client())))
             .collect();
-        cluster.members[away].signal(Signal::SIGCONT);
+        cluster.members[lagging].signal(Signal::SIGCONT);
         // In every second round, the member is killed after it has received the snapshot, before or soon after it uses
         // it.
         let step = match round % 2 {
             0 => "applied snapshot",
             _ => "received a snapshot",
         };
-        let is_there = async || match cluster.members[away].log().matches(step).count() > round / 2
-        {
-            true => Ok(()),
-            false => Err(Status::unknown("not yet")),
-        };
+        let is_there =
+            async || match cluster.members[lagging].log().matches(step).count() > round / 2 {
+                true => Ok(()),
+                false => Err(Status::unknown("not yet")),
+            };
         retry(is_there).await;
         if round % 2 == 1 {
-            cluster.members[away].end_at_once();
-            cluster.members[away].launch();
+            cluster.members[lagging].kill_process();
+            cluster.members[lagging].launch();
         }
         for number in 0..PUTS_AFTER {
             let key = format!("after {number}");
             client.put(key, format!("{round}")).await.expect("a put");
         }
-        cluster.same_hash().await;
+        cluster.wait_for_same_hash().await;
         for task in defragmenting {
             task.abort();
         }
-        cluster.members[away].end_at_once();
-        cluster.members[away].launch();
+        cluster.members[lagging].kill_process();
+        cluster.members[lagging].launch();
         cluster.wait_until_ready().await;
-        let last = cluster.members[away].client().value_of("after 119").await;
+        let last = cluster.members[lagging]
+            .client()
+            .value_of("after 119")
+            .await;
         assert_eq!(last, Some(format!("{round}").into()));
-        cluster.same_hash().await;
+        cluster.wait_for_same_hash().await;
     }
 }
 
 /// Waits until the leader no longer keeps entries for a member: it does so for two election timeouts after the member's
 /// last response.
-async fn until_it_is_missed() {
+async fn wait_until_considered_inactive() {
     tokio::time::sleep(Duration::from_millis(2500)).await;
 }
 
-async fn defragment_for_ever(client: Client) {
+async fn defragment_forever(client: Client) {
     let mut maintenance = client.maintenance;
     loop {
         // The member may be down or busy.
@@ -411,10 +414,10 @@ async fn defragment_for_ever(client: Client) {
 /// [E1] A paused leader loses its leadership. Leases that are renewed through its successor survive, whatever the old
 /// leader does when it resumes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_slept_revokes_no_lease_that_lives() {
-    let cluster = Cluster::start(&[OURS, OURS, OURS], &[]).await;
-    let place = cluster.leader_place().await;
-    let other = cluster.members[(place + 1) % 3].client();
+async fn paused_leader_does_not_revoke_live_leases() {
+    let cluster = Cluster::start(&[HOLDFAST, HOLDFAST, HOLDFAST], &[]).await;
+    let index = cluster.leader_index().await;
+    let other = cluster.members[(index + 1) % 3].client();
     let granted = LeaseGrantRequest { ttl: 2, id: 5 };
     other
         .lease
@@ -428,20 +431,20 @@ async fn a_leader_that_slept_revokes_no_lease_that_lives() {
         ..Default::default()
     };
     other.kv.clone().put(put).await.expect("a put");
-    cluster.members[place].signal(Signal::SIGSTOP);
+    cluster.members[index].signal(Signal::SIGSTOP);
     for _ in 0..10 {
         let renew = async || {
             let renewals = tokio_stream::iter([LeaseKeepAliveRequest { id: 5 }]);
-            let answers = other.lease.clone().lease_keep_alive(renewals).await?;
-            answers.into_inner().message().await
+            let responses = other.lease.clone().lease_keep_alive(renewals).await?;
+            responses.into_inner().message().await
         };
-        let answer = retry(renew).await.expect("a response");
-        assert_eq!(answer.ttl, 2);
+        let response = retry(renew).await.expect("a response");
+        assert_eq!(response.ttl, 2);
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    cluster.members[place].signal(Signal::SIGCONT);
+    cluster.members[index].signal(Signal::SIGCONT);
     // Longer than the old leader would need to revoke leases that it considers expired.
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(other.value_of("leased").await.is_some());
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
 }

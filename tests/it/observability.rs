@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_tests::cluster::retry;
-use holdfast_tests::door::{Call, Door};
+use holdfast_tests::door::{Call, DynamicClient};
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::{Map, Value, json};
 use tonic::Status;
 
-const BOTH: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
+const BOTH_PRODUCTS: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
 
 /// The lines with this message in a member's log.
 fn lines(member: &Member, message: &str) -> Vec<Map<String, Value>> {
@@ -30,7 +30,7 @@ fn lines(member: &Member, message: &str) -> Vec<Map<String, Value>> {
 }
 
 /// Waits for `count` lines, because a line may be written after the response that it describes.
-async fn some_lines(
+async fn wait_for_lines(
     member: &Member,
     message: &str,
     about: &str,
@@ -52,21 +52,21 @@ async fn some_lines(
 }
 
 async fn line(member: &Member, message: &str) -> Map<String, Value> {
-    some_lines(member, message, "", 1).await.remove(0)
+    wait_for_lines(member, message, "", 1).await.remove(0)
 }
 
-async fn ask(member: &Member, method: &str, request: Value) -> String {
-    let door = Door::open(&member.endpoint()).await;
-    let said = door.ask(&Call::new(method, &request)).await;
-    assert!(said.is_good, "{method}: {}", said.text);
-    said.text
+async fn call_ok(member: &Member, method: &str, request: Value) -> String {
+    let connection = DynamicClient::connect(&member.endpoint()).await;
+    let response = connection.call(&Call::new(method, &request)).await;
+    assert!(response.is_ok, "{method}: {}", response.text);
+    response.text
 }
 
 /// The metrics at one moment.
 struct Scrape(String);
 
 impl Scrape {
-    fn of(member: &Member) -> Scrape {
+    fn fetch(member: &Member) -> Scrape {
         Scrape(request("GET", &member.endpoint(), "/metrics").body)
     }
 
@@ -75,11 +75,11 @@ impl Scrape {
         let samples = self.0.lines().filter_map(|line| {
             let (sample, value) = line.rsplit_once(' ')?;
             let rest = sample.strip_prefix(name)?;
-            let is_asked = labels
+            let labels_match = labels
                 .iter()
                 .all(|(label, value)| rest.contains(&format!("{label}=\"{value}\"")));
-            let is_whole = rest.is_empty() || rest.starts_with('{');
-            (is_whole && is_asked).then(|| value.parse::<f64>().expect("a number"))
+            let name_matches = rest.is_empty() || rest.starts_with('{');
+            (name_matches && labels_match).then(|| value.parse::<f64>().expect("a number"))
         });
         samples.fold(None, |sum, value| Some(sum.unwrap_or(0.0) + value))
     }
@@ -100,17 +100,17 @@ async fn calls_of_every_service_are_counted() {
         ("grpc.health.v1.Health/Check", json!({})),
         ("etcdserverpb.KV/RangeStream", json!({"key": "aw=="})),
     ];
-    for product in BOTH {
+    for product in BOTH_PRODUCTS {
         let member = Member::start(product).await;
-        let door = Door::open(&member.endpoint()).await;
+        let connection = DynamicClient::connect(&member.endpoint()).await;
         for (path, request) in &calls {
             let clients = |scrape: &Scrape| scrape.sum("etcd_server_client_requests_total", &[]);
-            let before = clients(&Scrape::of(&member));
-            let said = door.ask(&Call::new(path, request)).await;
-            assert!(said.is_good, "{product:?} {path}: {}", said.text);
+            let before = clients(&Scrape::fetch(&member));
+            let response = connection.call(&Call::new(path, request)).await;
+            assert!(response.is_ok, "{product:?} {path}: {}", response.text);
             let (service, method) = path.split_once('/').expect("service/method");
             let labels = [("grpc_service", service), ("grpc_method", method)];
-            let scrape = Scrape::of(&member);
+            let scrape = Scrape::fetch(&member);
             let started = scrape.sum("grpc_server_started_total", &labels);
             assert!(started >= Some(1.0), "{product:?} {path}: {started:?}");
             assert!(clients(&scrape) > before, "{product:?} {path}");
@@ -121,7 +121,7 @@ async fn calls_of_every_service_are_counted() {
 /// A slow put, range and transaction: both log lines have all fields of etcd's, with the same content, and never a
 /// value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_requests_are_logged_as_etcd_logs_them() {
+async fn slow_request_logs_match_etcd() {
     // "k" and "secret" in base64.
     let (key, value) = ("aw==", "c2VjcmV0");
     let put = json!({"key": key, "value": value});
@@ -139,25 +139,25 @@ async fn slow_requests_are_logged_as_etcd_logs_them() {
         "--warning-unary-request-duration=1ns",
         "--warning-apply-duration=1ns",
     ];
-    let mut told = Vec::new();
-    for product in BOTH {
-        let member = Member::start_on(product, Folder::new(), &flags).await;
+    let mut logged = Vec::new();
+    for product in BOTH_PRODUCTS {
+        let member = Member::start_on(product, MemberDir::new(), &flags).await;
         for (method, request) in &calls {
-            ask(&member, method, request.clone()).await;
+            call_ok(&member, method, request.clone()).await;
         }
         // Readiness checks read other keys.
         let about = r#"key:\"k\""#;
-        let stats = some_lines(&member, "request stats", about, calls.len()).await;
+        let stats = wait_for_lines(&member, "request stats", about, calls.len()).await;
         let message = "apply request took too long";
-        let applies = some_lines(&member, message, about, calls.len()).await;
+        let applies = wait_for_lines(&member, message, about, calls.len()).await;
         let by = |name: &str, lines: Vec<Map<String, Value>>| -> BTreeMap<String, _> {
             let lines = lines.into_iter();
-            lines.map(|line| (plain(&line[name]), line)).collect()
+            lines.map(|line| (normalize(&line[name]), line)).collect()
         };
-        told.push([by("response type", stats), by("request", applies)]);
+        logged.push([by("response type", stats), by("request", applies)]);
         assert!(!member.log().contains("secret"), "{}", member.log());
     }
-    for (ours, etcds) in told[0].iter().zip(&told[1]) {
+    for (ours, etcds) in logged[0].iter().zip(&logged[1]) {
         assert!(ours.keys().eq(etcds.keys()), "{ours:#?} {etcds:#?}");
         for (ours, etcds) in ours.values().zip(etcds.values()) {
             for (name, expected) in etcds {
@@ -166,19 +166,19 @@ async fn slow_requests_are_logged_as_etcd_logs_them() {
                 match name.as_str() {
                     "ts" | "caller" | "took" | "start time" | "time spent" | "remote"
                     | "response size" | "response" => {}
-                    _ => assert_eq!(plain(found), plain(expected), "{name}"),
+                    _ => assert_eq!(normalize(found), normalize(expected), "{name}"),
                 }
             }
         }
     }
-    let put = &told[0][0]["\"/etcdserverpb.KV/Put\""];
+    let put = &logged[0][0]["\"/etcdserverpb.KV/Put\""];
     for stage in ["receive", "queue", "log-sync", "apply", "answer"] {
         assert!(put.contains_key(stage), "no {stage} in {put:?}");
     }
 }
 
 /// etcd formats nested messages in two ways, and ids differ between starts.
-fn plain(value: &Value) -> String {
+fn normalize(value: &Value) -> String {
     let text = value.to_string().replace(['{', '}', '<', '>', ' '], "");
     match text.split_once("header:ID:") {
         Some((before, after)) => {
@@ -189,20 +189,20 @@ fn plain(value: &Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn histograms_say_where_the_time_of_writes_went() {
+async fn stage_histograms_cover_writes() {
     let flags = ["--metrics=extensive"];
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
-    let before = Scrape::of(&member);
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let before = Scrape::fetch(&member);
     for _ in 0..5 {
-        ask(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
+        call_ok(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
     }
     let stages = "holdfast_request_stage_duration_seconds";
     // A call is counted when its response is sent; the client may see the response a moment earlier.
-    let mut after = Scrape::of(&member);
+    let mut after = Scrape::fetch(&member);
     let count = |scrape: &Scrape| scrape.sum(&format!("{stages}_count"), &[]).unwrap_or(0.0);
     while count(&after) < count(&before) + 30.0 {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        after = Scrape::of(&member);
+        after = Scrape::fetch(&member);
     }
     let more = |name: &str, labels: &[(&str, &str)]| {
         let sum = |scrape: &Scrape| scrape.sum(name, labels).unwrap_or(0.0);
@@ -225,7 +225,7 @@ async fn histograms_say_where_the_time_of_writes_went() {
 
 /// Runbooks and alerts search for these messages, which must have etcd's fields.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_are_etcds() {
+async fn log_messages_have_etcd_fields() {
     let flags = [
         "--snapshot-count=5",
         "--snapshot-catchup-entries=1000",
@@ -233,19 +233,19 @@ async fn messages_are_etcds() {
         "--max-snapshots=3",
     ];
     let mut found: Vec<BTreeMap<&str, BTreeSet<String>>> = Vec::new();
-    for product in BOTH {
-        let member = Member::start_on(product, Folder::new(), &flags).await;
+    for product in BOTH_PRODUCTS {
+        let member = Member::start_on(product, MemberDir::new(), &flags).await;
         for _ in 0..6 {
-            ask(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
+            call_ok(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
         }
         let url = format!("http://127.0.0.1:{}", free_port());
         let peer = json!({"peerURLs": [url], "isLearner": true});
-        let added = ask(&member, "etcdserverpb.Cluster/MemberAdd", peer).await;
+        let added = call_ok(&member, "etcdserverpb.Cluster/MemberAdd", peer).await;
         let added: Value = serde_json::from_str(&added).expect("JSON");
         let id = json!({"ID": added["member"]["ID"]});
-        ask(&member, "etcdserverpb.Cluster/MemberRemove", id).await;
-        ask(&member, "etcdserverpb.KV/Compact", json!({"revision": 4})).await;
-        ask(&member, "etcdserverpb.Maintenance/Defragment", json!({})).await;
+        call_ok(&member, "etcdserverpb.Cluster/MemberRemove", id).await;
+        call_ok(&member, "etcdserverpb.KV/Compact", json!({"revision": 4})).await;
+        call_ok(&member, "etcdserverpb.Maintenance/Defragment", json!({})).await;
         let mut messages = BTreeMap::new();
         for message in [
             "starting an etcd server",
@@ -319,12 +319,12 @@ const ABSENT_FIELDS: [&str; 32] = [
 
 /// After the same calls, every metric of etcd must exist, except those without an equivalent here.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_have_etcds_names() {
+async fn metric_names_match_etcd() {
     let mut names = Vec::new();
-    for product in BOTH {
-        let member = Member::start_on(product, Folder::new(), &["--metrics=extensive"]).await;
-        ask(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
-        ask(&member, "etcdserverpb.KV/Range", json!({"key": "aw=="})).await;
+    for product in BOTH_PRODUCTS {
+        let member = Member::start_on(product, MemberDir::new(), &["--metrics=extensive"]).await;
+        call_ok(&member, "etcdserverpb.KV/Put", json!({"key": "aw=="})).await;
+        call_ok(&member, "etcdserverpb.KV/Range", json!({"key": "aw=="})).await;
         let page = request("GET", &member.endpoint(), "/metrics").body;
         let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         names.push(types.map(str::to_owned).collect::<BTreeSet<_>>());
@@ -348,19 +348,19 @@ async fn metrics_have_etcds_names() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_goes_where_it_is_told_to() {
-    let folder = Folder::new();
-    let file = folder.beside("etcd.log");
+async fn log_outputs_flag_is_honoured() {
+    let dir = MemberDir::new();
+    let file = dir.sibling_path("etcd.log");
     let path = file.to_str().expect("text").to_owned();
     let flag = format!("--log-outputs={path},stdout");
-    let member = Member::start_on(Product::subject(), folder, &[&flag]).await;
+    let member = Member::start_on(Product::subject(), dir, &[&flag]).await;
     line(&member, "ready to serve client requests").await;
     let log = std::fs::read_to_string(&file).expect("the file was made");
     assert!(log.contains("ready to serve client requests"), "{log}");
 
     let flag = format!("--log-outputs={path}/not/there");
-    let mut member = Member::spawn(Product::subject(), Folder::new(), &[&flag]);
-    let status = member.wait_until_ready_or_ended().await;
+    let mut member = Member::spawn(Product::subject(), MemberDir::new(), &[&flag]);
+    let status = member.wait_until_ready_or_exit().await;
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
     assert!(member.log().contains("/not/there"), "{}", member.log());
 }
@@ -386,7 +386,7 @@ async fn prefix_metrics_need_a_flag_once_authentication_is_on() {
     let listener = format!("127.0.0.1:{}", free_port());
     let urls = format!("--listen-metrics-urls=http://{listener}");
     let flags = ["--bcrypt-cost=4", &urls];
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     member.client().put("/secret/k", "v").await.expect("a put");
     let expected = BTreeSet::from([r#"{prefix="/secret/"} 1"#.to_owned()]);
     assert_eq!(prefix_keys(&listener).await, expected);

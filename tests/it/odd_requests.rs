@@ -16,26 +16,29 @@ use proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-const OURS: Product = Product::Holdfast;
+const HOLDFAST: Product = Product::Holdfast;
 
 /// [D9] etcd #14239: after a restart, members treated a negative lease id as a different one. Each numeric field of a
 /// request gets an extreme value once, and members of both products must apply it in the same way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn odd_numbers_leave_members_of_both_products_alike() {
-    for release in EtcdVersion::chosen(&EtcdVersion::NEIGHBOURS) {
-        odd_numbers_beside(release).await;
+async fn extreme_numbers_apply_identically_in_mixed_cluster() {
+    for release in EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS) {
+        check_extreme_numbers(release).await;
     }
 }
 
-async fn odd_numbers_beside(release: EtcdVersion) {
-    let mut cluster = Cluster::start(&[OURS, Product::Etcd(release), OURS], &[]).await;
+async fn check_extreme_numbers(release: EtcdVersion) {
+    let mut cluster = Cluster::start(&[HOLDFAST, Product::Etcd(release), HOLDFAST], &[]).await;
     let (mut done, mut refused) = (0, 0);
     for restarted in [false, true] {
         let clients = cluster.clients();
         for number in [0, 1, -1, i64::MIN, i64::MAX] {
-            for (place, request) in odd_requests(number, restarted).into_iter().enumerate() {
+            for (index, request) in edge_case_requests(number, restarted)
+                .into_iter()
+                .enumerate()
+            {
                 let what = format!("{request:?}");
-                let result = request.ask(&clients[place % 3]).await;
+                let result = request.send(&clients[index % 3]).await;
                 match &result {
                     Ok(()) => done += 1,
                     Err(_) => refused += 1,
@@ -43,7 +46,7 @@ async fn odd_numbers_beside(release: EtcdVersion) {
                 let mut hashes = Vec::new();
                 for client in &clients {
                     // A linearizable read waits until all committed entries are applied.
-                    client.everything().await;
+                    client.all_keys().await;
                     let hash = client.hash_kv(0).await;
                     let revision = hash.header.expect("a header").revision;
                     hashes.push((revision, hash.compact_revision, hash.hash));
@@ -55,21 +58,21 @@ async fn odd_numbers_beside(release: EtcdVersion) {
                 );
             }
         }
-        cluster.same_hash().await;
-        for place in 0..3 {
-            cluster.members[place].end_at_once();
-            cluster.members[place].launch();
+        cluster.wait_for_same_hash().await;
+        for index in 0..3 {
+            cluster.members[index].kill_process();
+            cluster.members[index].launch();
             cluster.wait_until_ready().await;
         }
-        cluster.same_hash().await;
+        cluster.wait_for_same_hash().await;
     }
     assert!(done > 100 && refused > 20, "{done} done, {refused} refused");
     let mut leases = Vec::new();
     for client in cluster.clients() {
         let mut lease = client.lease;
-        let answer = lease.lease_leases(LeaseLeasesRequest {}).await;
-        let answer = answer.expect("a response").into_inner();
-        let mut ids: Vec<i64> = answer.leases.iter().map(|lease| lease.id).collect();
+        let response = lease.lease_leases(LeaseLeasesRequest {}).await;
+        let response = response.expect("a response").into_inner();
+        let mut ids: Vec<i64> = response.leases.iter().map(|lease| lease.id).collect();
         ids.sort_unstable();
         leases.push(ids);
     }
@@ -79,9 +82,9 @@ async fn odd_numbers_beside(release: EtcdVersion) {
 
 /// etcd 3.5 logs these requests, which Holdfast does not accept from clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn odd_requests_through_etcd_end_no_member_and_leave_all_alike() {
+async fn unusual_requests_via_etcd_apply_without_crash() {
     let etcd = Product::Etcd(EtcdVersion::V3_5);
-    let mut cluster = Cluster::start(&[OURS, etcd, OURS], &[]).await;
+    let mut cluster = Cluster::start(&[HOLDFAST, etcd, HOLDFAST], &[]).await;
     let endpoint = cluster.members[1].endpoint();
     let ctl = |arguments: &[&[u8]]| {
         let arguments = arguments.iter().map(|it| OsStr::from_bytes(it));
@@ -112,13 +115,13 @@ async fn odd_requests_through_etcd_end_no_member_and_leave_all_alike() {
     let _ = client.kv.txn(deep).await;
     let put = cluster.members[0].client().value_of("deep").await;
     assert_eq!(put, Some(Bytes::new()), "etcd 3.5 accepts it");
-    cluster.same_hash().await;
-    for place in [0, 2] {
-        cluster.members[place].end_at_once();
-        cluster.members[place].launch();
+    cluster.wait_for_same_hash().await;
+    for index in [0, 2] {
+        cluster.members[index].kill_process();
+        cluster.members[index].launch();
         cluster.wait_until_ready().await;
     }
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
 }
 
 fn operation(request: Operation) -> RequestOp {
@@ -135,7 +138,7 @@ fn put_of(key: &'static str) -> Operation {
 }
 
 #[derive(Debug)]
-enum OddRequest {
+enum EdgeCaseRequest {
     Grant(LeaseGrantRequest),
     Revoke(LeaseRevokeRequest),
     Put(PutRequest),
@@ -144,22 +147,24 @@ enum OddRequest {
     Alarm(AlarmRequest),
 }
 
-impl OddRequest {
-    async fn ask(self, client: &Client) -> Result<(), tonic::Status> {
+impl EdgeCaseRequest {
+    async fn send(self, client: &Client) -> Result<(), tonic::Status> {
         let (mut kv, mut lease) = (client.kv.clone(), client.lease.clone());
         match self {
-            OddRequest::Grant(request) => lease.lease_grant(request).await.map(drop),
-            OddRequest::Revoke(request) => lease.lease_revoke(request).await.map(drop),
-            OddRequest::Put(request) => kv.put(request).await.map(drop),
-            OddRequest::Txn(request) => kv.txn(request).await.map(drop),
-            OddRequest::Compact(request) => kv.compact(request).await.map(drop),
-            OddRequest::Alarm(request) => client.maintenance.clone().alarm(request).await.map(drop),
+            EdgeCaseRequest::Grant(request) => lease.lease_grant(request).await.map(drop),
+            EdgeCaseRequest::Revoke(request) => lease.lease_revoke(request).await.map(drop),
+            EdgeCaseRequest::Put(request) => kv.put(request).await.map(drop),
+            EdgeCaseRequest::Txn(request) => kv.txn(request).await.map(drop),
+            EdgeCaseRequest::Compact(request) => kv.compact(request).await.map(drop),
+            EdgeCaseRequest::Alarm(request) => {
+                client.maintenance.clone().alarm(request).await.map(drop)
+            }
         }
     }
 }
 
 /// Requests with one extreme number each. In the second round, the leases of the first exist, and some of them end.
-fn odd_requests(number: i64, is_second: bool) -> Vec<OddRequest> {
+fn edge_case_requests(number: i64, is_second: bool) -> Vec<EdgeCaseRequest> {
     let small = i32::try_from(number).unwrap_or(if number < 0 { i32::MIN } else { i32::MAX });
     let put = |key: String, lease| PutRequest {
         key: key.into(),
@@ -171,16 +176,16 @@ fn odd_requests(number: i64, is_second: bool) -> Vec<OddRequest> {
         request: Some(request),
     };
     let mut requests = vec![
-        OddRequest::Put(put(format!("early {number}"), number)),
-        OddRequest::Grant(LeaseGrantRequest {
+        EdgeCaseRequest::Put(put(format!("early {number}"), number)),
+        EdgeCaseRequest::Grant(LeaseGrantRequest {
             id: number,
             ttl: 600,
         }),
-        OddRequest::Grant(LeaseGrantRequest {
+        EdgeCaseRequest::Grant(LeaseGrantRequest {
             id: 1_000 + number % 10,
             ttl: number.max(600),
         }),
-        OddRequest::Put(put(format!("leased {number}"), number)),
+        EdgeCaseRequest::Put(put(format!("leased {number}"), number)),
     ];
     let range = || RangeRequest {
         key: b"\0".to_vec().into(),
@@ -226,7 +231,7 @@ fn odd_requests(number: i64, is_second: bool) -> Vec<OddRequest> {
             operation(Operation::RequestPut(put("t".to_owned(), 0))),
             operation(Operation::RequestRange(range)),
         ];
-        requests.push(OddRequest::Txn(TxnRequest {
+        requests.push(EdgeCaseRequest::Txn(TxnRequest {
             success,
             ..Default::default()
         }));
@@ -246,7 +251,7 @@ fn odd_requests(number: i64, is_second: bool) -> Vec<OddRequest> {
                 result,
                 target_union: Some(union.clone()),
             };
-            requests.push(OddRequest::Txn(TxnRequest {
+            requests.push(EdgeCaseRequest::Txn(TxnRequest {
                 compare: vec![compare],
                 success: vec![operation(Operation::RequestPut(put(
                     "yes".to_owned(),
@@ -262,21 +267,21 @@ fn odd_requests(number: i64, is_second: bool) -> Vec<OddRequest> {
     // etcd compacts at 0, which invalidates its hashes.
     if number != 0 {
         let physical = true;
-        requests.push(OddRequest::Compact(CompactionRequest {
+        requests.push(EdgeCaseRequest::Compact(CompactionRequest {
             revision: number,
             physical,
         }));
     }
     for action in [1, 2] {
         let (member_id, alarm) = (number.cast_unsigned(), 1);
-        requests.push(OddRequest::Alarm(AlarmRequest {
+        requests.push(EdgeCaseRequest::Alarm(AlarmRequest {
             action,
             member_id,
             alarm,
         }));
     }
     if is_second && number >= 0 {
-        requests.push(OddRequest::Revoke(LeaseRevokeRequest { id: number }));
+        requests.push(EdgeCaseRequest::Revoke(LeaseRevokeRequest { id: number }));
     }
     requests
 }

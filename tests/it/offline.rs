@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::dice::Dice;
+use holdfast_tests::dice::Rng;
 use holdfast_tests::etcdctl::{etcdctl, etcdutl};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
-use holdfast_tests::offline_tool::{Ran, command, run};
+use holdfast_tests::offline_tool::{CommandOutput, command, run};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
-use holdfast_tests::watching::{Watching, watch};
+use holdfast_tests::watching::{WatchSession, watch};
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, MemberListRequest, PutRequest,
     RangeRequest,
@@ -31,31 +31,37 @@ const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 /// The `--bump-revision` value that Kubernetes operators commonly use for a restore.
 const BUMP: i64 = 1_000_000_000;
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("temporary paths are text")
 }
 
 // ---- Backups move between the products.
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_under_writes_is_restored_by_etcds_tools_and_served_by_etcd() {
+async fn backup_taken_under_load_restores_with_etcdutl() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     write(&client, 1).await;
     let (backup, revision, before) = save_under_writes(&member).await;
 
-    let restored = Folder::new();
+    let restored = MemberDir::new();
     let data = restored.data();
-    etcdutl(["snapshot", "restore", &backup, "--data-dir", text(&data)]);
+    etcdutl([
+        "snapshot",
+        "restore",
+        &backup,
+        "--data-dir",
+        path_str(&data),
+    ]);
     let etcd = Member::start_on(ETCD_3_5, restored, &[]).await;
-    let found = etcd.client().everything().await;
+    let found = etcd.client().all_keys().await;
     assert_eq!(found.header.expect("a header").revision, revision);
     assert_eq!(found.kvs, before);
 }
 
 /// etcd's tools leave the members of the old cluster in the database, or in its record of the voting members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_etcds_tools_restore_is_served_at_every_start() {
+async fn data_restored_by_etcd_tools_survives_restarts() {
     for (version, tool) in [
         (EtcdVersion::V3_5, "etcdutl"),
         (EtcdVersion::V3_4, "etcdctl"),
@@ -63,18 +69,18 @@ async fn what_etcds_tools_restore_is_served_at_every_start() {
         let member = Member::start(Product::Etcd(version)).await;
         member.client().put("before", "x").await.expect("a put");
         let backup = save(&member).await;
-        let mut folder = Folder::new();
+        let mut dir = MemberDir::new();
         let restored = std::process::Command::new(etcd_program(version, tool))
             .env("ETCDCTL_API", "3")
             .args(["snapshot", "restore", &backup, "--data-dir"])
-            .arg(folder.data())
+            .arg(dir.data())
             .args(["--initial-cluster-token", "another"])
             .output()
             .expect("it runs");
         assert!(restored.status.success(), "{restored:?}");
-        run(["check", "--data-dir", text(&folder.data())]).success();
+        run(["check", "--data-dir", path_str(&dir.data())]).success();
         for start in 0..3 {
-            let mut ours = Member::start_on(Product::subject(), folder, &[]).await;
+            let mut ours = Member::start_on(Product::subject(), dir, &[]).await;
             let client = ours.client();
             client
                 .put(format!("start {start}"), "x")
@@ -85,13 +91,13 @@ async fn what_etcds_tools_restore_is_served_at_every_start() {
             let listed = client.cluster.clone().member_list(list).await;
             assert_eq!(listed.expect("a list").into_inner().members.len(), 1);
             ours.terminate();
-            folder = ours.into_folder();
+            dir = ours.into_dir();
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_of_etcd_under_writes_is_restored_by_us_and_served_by_both() {
+async fn restored_etcd_backup_is_served_by_both_products() {
     for version in [EtcdVersion::V3_5, EtcdVersion::V3_4] {
         backup_of_etcd(Product::Etcd(version)).await;
     }
@@ -103,12 +109,12 @@ async fn backup_of_etcd(etcd: Product) {
     let (backup, revision, before) = save_under_writes(&member).await;
 
     let restored = restore(&backup, &[]);
-    run(["check", "--data-dir", text(&restored.data())]).success();
+    run(["check", "--data-dir", path_str(&restored.data())]).success();
     let mut hashes = Vec::new();
     for product in [Product::subject(), ETCD_3_5] {
         let served = Member::start_on(product, restored.copy(), &[]).await;
         let client = served.client();
-        let found = client.everything().await;
+        let found = client.all_keys().await;
         assert_eq!(
             found.header.expect("a header").revision,
             revision,
@@ -120,14 +126,14 @@ async fn backup_of_etcd(etcd: Product) {
         // The restored member accepts writes, and keeps them after a restart.
         client.put("after", "restoring").await.expect("a put");
         let again = Member::start_on(product, served.kill(), &[]).await;
-        let found = again.client().everything().await;
+        let found = again.client().all_keys().await;
         assert_eq!(found.header.expect("a header").revision, revision + 1);
     }
     assert_eq!(hashes[0], hashes[1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_tools_restore_the_same_members_entries_and_log() {
+async fn restore_output_matches_etcdutl() {
     let member = Member::start(Product::subject()).await;
     write(&member.client(), 3).await;
     let backup = save(&member).await;
@@ -145,43 +151,49 @@ async fn both_tools_restore_the_same_members_entries_and_log() {
     ];
     for flags in cases {
         let ours = restore(&backup, flags);
-        let theirs = Folder::new();
+        let theirs = MemberDir::new();
         let data = theirs.data();
-        let restore = ["snapshot", "restore", &backup, "--data-dir", text(&data)];
+        let restore = [
+            "snapshot",
+            "restore",
+            &backup,
+            "--data-dir",
+            path_str(&data),
+        ];
         etcdutl(restore.iter().chain(flags));
-        for folder in [&ours, &theirs] {
-            run(["check", "--data-dir", text(&folder.data())]).success();
+        for dir in [&ours, &theirs] {
+            run(["check", "--data-dir", path_str(&dir.data())]).success();
         }
-        let shown = |folder: &Folder, what: &[&str]| {
-            let data = folder.data();
-            let arguments = ["inspect", "--data-dir", text(&data)];
+        let inspect = |dir: &MemberDir, what: &[&str]| {
+            let data = dir.data();
+            let arguments = ["inspect", "--data-dir", path_str(&data)];
             run(arguments.iter().chain(what)).success()
         };
         for bucket in ["key", "lease", "members", "members_removed", "cluster"] {
             let what = ["bucket", bucket, "--limit=10000"];
-            assert_eq!(shown(&ours, &what), shown(&theirs, &what), "{flags:?}");
+            assert_eq!(inspect(&ours, &what), inspect(&theirs, &what), "{flags:?}");
         }
         assert_eq!(
-            shown(&ours, &["log"]),
-            shown(&theirs, &["log"]),
+            inspect(&ours, &["log"]),
+            inspect(&theirs, &["log"]),
             "{flags:?}"
         );
         // All other metadata is the same; etcd's tool leaves the voting members of the old cluster in the database.
-        let meta = |folder| {
-            let lines = shown(folder, &["bucket", "meta"]);
+        let meta = |dir| {
+            let lines = inspect(dir, &["bucket", "meta"]);
             let lines = lines.lines().filter(|line| !line.starts_with("confState"));
             lines.map(str::to_owned).collect::<Vec<_>>()
         };
         assert_eq!(meta(&ours), meta(&theirs), "{flags:?}");
-        let names = |folder: &Folder| -> Vec<_> {
-            let data = folder.data();
-            let paths = folder.contents().into_keys();
+        let names = |dir: &MemberDir| -> Vec<_> {
+            let data = dir.data();
+            let paths = dir.contents().into_keys();
             let relative = paths.map(|path| path.strip_prefix(&data).expect("inside").to_owned());
             relative.collect()
         };
         assert_eq!(names(&ours), names(&theirs), "{flags:?}");
-        let sizes = |folder: &Folder| {
-            let segments = folder.segments();
+        let sizes = |dir: &MemberDir| {
+            let segments = dir.segments();
             segments.iter().map(|path| size(path)).collect::<Vec<_>>()
         };
         assert_eq!(sizes(&ours), sizes(&theirs));
@@ -190,12 +202,12 @@ async fn both_tools_restore_the_same_members_entries_and_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_of_etcd_start_on_what_we_restored() {
+async fn etcd_cluster_starts_from_our_restore() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     write(&client, 4).await;
     let backup = save(&member).await;
-    let before = client.everything().await;
+    let before = client.all_keys().await;
 
     let names = ["a", "b", "c"];
     let urls = names.map(|_| format!("http://127.0.0.1:{}", free_port()));
@@ -207,7 +219,7 @@ async fn three_members_of_etcd_start_on_what_we_restored() {
     let cluster = cluster.join(",");
     let mut members: Vec<Member> = Vec::new();
     for (name, url) in names.iter().zip(&urls) {
-        let folder = restore(
+        let dir = restore(
             &backup,
             &[
                 "--name",
@@ -225,7 +237,7 @@ async fn three_members_of_etcd_start_on_what_we_restored() {
             "--initial-cluster",
             &cluster,
         ];
-        members.push(Member::spawn(ETCD_3_5, folder, &[flags, more].concat()));
+        members.push(Member::spawn(ETCD_3_5, dir, &[flags, more].concat()));
     }
     for member in &mut members {
         member.wait_until_ready().await;
@@ -236,7 +248,7 @@ async fn three_members_of_etcd_start_on_what_we_restored() {
         .await
         .expect("a put");
     for member in &members {
-        let found = member.client().everything().await;
+        let found = member.client().all_keys().await;
         assert_eq!(found.count, before.count + 1);
         let request = MemberListRequest::default();
         let listed = member.client().cluster.member_list(request).await;
@@ -251,12 +263,12 @@ async fn three_members_of_etcd_start_on_what_we_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_raised_revision_ends_old_watches_on_both_products() {
+async fn bumped_revision_cancels_old_watches() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     write(&client, 5).await;
     let backup = save(&member).await;
-    let old = client.everything().await;
+    let old = client.all_keys().await;
     let old_revision = old.header.expect("a header").revision;
 
     let bump = BUMP.to_string();
@@ -265,18 +277,22 @@ async fn a_raised_revision_ends_old_watches_on_both_products() {
     for product in [Product::subject(), ETCD_3_5] {
         let served = Member::start_on(product, restored.copy(), &[]).await;
         let client = served.client();
-        let found = client.everything().await;
+        let found = client.all_keys().await;
         let revision = found.header.expect("a header").revision;
         assert_eq!(revision, old_revision + BUMP, "{product:?}");
         assert_eq!(found.kvs, old.kvs, "{product:?}");
         for from in [2, old_revision, old_revision + BUMP - 1] {
-            let mut watching = Watching::open(&client, watch("key/", "key0", from)).await;
-            let mut answer = watching.next().await;
-            if !answer.canceled {
-                answer = watching.next().await;
+            let mut watching = WatchSession::open(&client, watch("key/", "key0", from)).await;
+            let mut response = watching.next().await;
+            if !response.canceled {
+                response = watching.next().await;
             }
-            assert!(answer.canceled, "{product:?} from {from}: {answer:?}");
-            assert_eq!(answer.compact_revision, old_revision + BUMP, "{product:?}");
+            assert!(response.canceled, "{product:?} from {from}: {response:?}");
+            assert_eq!(
+                response.compact_revision,
+                old_revision + BUMP,
+                "{product:?}"
+            );
         }
         let put = client.put("next", "one").await.expect("a put");
         assert_eq!(
@@ -287,12 +303,12 @@ async fn a_raised_revision_ends_old_watches_on_both_products() {
         hashes.push((hash.hash, hash.compact_revision));
         let stopped = served.stop();
         let data = stopped.data();
-        run(["check", "--data-dir", text(&data)]).success();
-        let answer = run(["hashkv", "--data-dir", text(&data)]).success();
+        run(["check", "--data-dir", path_str(&data)]).success();
+        let response = run(["hashkv", "--data-dir", path_str(&data)]).success();
         let (hash, compacted) = hashes[hashes.len() - 1];
         let at = old_revision + BUMP + 1;
         assert_eq!(
-            answer,
+            response,
             format!("{hash}, {at}, {compacted}\n"),
             "{product:?}"
         );
@@ -305,31 +321,38 @@ async fn a_raised_revision_ends_old_watches_on_both_products() {
         &["--mark-compacted", "--bump-revision=9223372036854775807"],
         &["--mark-compacted", "--bump-revision=18446744073709551615"],
     ] {
-        let folder = Folder::new();
-        let refusal = try_restore(&backup, &folder.data(), flags).refusal(2);
-        assert!(refusal.contains("--bump-revision"), "{refusal}");
-        assert!(!folder.data().exists());
+        let dir = MemberDir::new();
+        let error = try_restore(&backup, &dir.data(), flags).failure(2);
+        assert!(error.contains("--bump-revision"), "{error}");
+        assert!(!dir.data().exists());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_may_be_restored_elsewhere() {
+async fn restore_supports_separate_wal_dir() {
     let member = Member::start(Product::subject()).await;
     write(&member.client(), 6).await;
-    let before = member.client().everything().await;
+    let before = member.client().all_keys().await;
     let backup = save(&member).await;
     for product in [Product::subject(), ETCD_3_5] {
-        let folder = Folder::new();
-        let wal = folder.beside("logs/of/this");
-        let flags = ["--wal-dir", text(&wal)];
-        try_restore(&backup, &folder.data(), &flags).success();
-        let data = folder.data();
+        let dir = MemberDir::new();
+        let wal = dir.sibling_path("logs/of/this");
+        let flags = ["--wal-dir", path_str(&wal)];
+        try_restore(&backup, &dir.data(), &flags).success();
+        let data = dir.data();
         assert!(!data.join("member/wal").exists());
-        run(["check", "--data-dir", text(&data), "--wal-dir", text(&wal)]).success();
-        let wal = text(&wal).to_owned();
-        let served = Member::start_on(product, folder, &["--wal-dir", &wal]).await;
+        run([
+            "check",
+            "--data-dir",
+            path_str(&data),
+            "--wal-dir",
+            path_str(&wal),
+        ])
+        .success();
+        let wal = path_str(&wal).to_owned();
+        let served = Member::start_on(product, dir, &["--wal-dir", &wal]).await;
         assert_eq!(
-            served.client().everything().await.kvs,
+            served.client().all_keys().await.kvs,
             before.kvs,
             "{product:?}"
         );
@@ -339,7 +362,7 @@ async fn the_log_may_be_restored_elsewhere() {
 // ---- snapshot save
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_comes_through_tls_with_a_certificate_and_a_password() {
+async fn snapshot_save_supports_tls_and_password() {
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.issue("client", "ca", "somebody");
@@ -362,8 +385,8 @@ async fn a_backup_comes_through_tls_with_a_certificate_and_a_password() {
         "--trusted-ca-file",
         &ca,
     ];
-    let member = Member::spawn(Product::subject(), Folder::new(), &flags);
-    let own = certificates.trusting("ca", Some("client"));
+    let member = Member::spawn(Product::subject(), MemberDir::new(), &flags);
+    let own = certificates.curl_tls_args("ca", Some("client"));
     let own: Vec<&str> = own.iter().map(String::as_str).collect();
     let endpoint = url.trim_start_matches("https://");
     let control =
@@ -379,8 +402,8 @@ async fn a_backup_comes_through_tls_with_a_certificate_and_a_password() {
     control(&["user", "grant-role", "root", "root"]);
     control(&["auth", "enable"]);
 
-    let target = member.folder().beside("backup");
-    let target = text(&target);
+    let target = member.dir().sibling_path("backup");
+    let target = path_str(&target);
     let save = |flags: &[&str]| {
         let arguments = ["snapshot", "save", target, "--endpoints", endpoint];
         run(arguments.iter().chain(flags))
@@ -393,79 +416,79 @@ async fn a_backup_comes_through_tls_with_a_certificate_and_a_password() {
         (vec![own[0], own[1]], "failed to"),
         (Vec::new(), "if it serves https, use https://HOST:PORT"),
     ] {
-        let refusal = save(&flags).refusal(1);
+        let error = save(&flags).failure(1);
         // Without a certificate, either the handshake or the first call fails.
-        let lost = expected == "failed to" && refusal.contains("cannot connect to a member");
-        assert!(lost || refusal.contains(expected), "{flags:?}: {refusal}");
+        let lost = expected == "failed to" && error.contains("cannot connect to a member");
+        assert!(lost || error.contains(expected), "{flags:?}: {error}");
         assert!(!Path::new(target).exists());
     }
-    save(&with(&["--user=root"])).refusal(2);
+    save(&with(&["--user=root"])).failure(2);
     save(&with(&["--user", "root:secret"])).success();
     save(&with(&["--user=root", "--password=secret"])).success();
-    let shown = run(["snapshot", "status", target]).success();
+    let output = run(["snapshot", "status", target]).success();
     // From 3.6 on, etcd's tool also prints the cluster version.
     let theirs = etcdutl(["snapshot", "status", target]);
-    assert!(shown.starts_with(theirs.trim_end()), "{shown}");
+    assert!(output.starts_with(theirs.trim_end()), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_of_a_stopped_member_is_that_of_the_running_one() {
+async fn offline_backup_matches_online_backup() {
     let member = Member::start(Product::subject()).await;
     write(&member.client(), 7).await;
     let running = save(&member).await;
-    let busy = member.folder().data();
-    let target = member.folder().beside("stopped");
+    let busy = member.dir().data();
+    let target = member.dir().sibling_path("stopped");
     let copy = |data: &Path| {
-        let target = text(&target).to_owned();
-        run(["snapshot", "save", &target, "--data-dir", text(data)])
+        let target = path_str(&target).to_owned();
+        run(["snapshot", "save", &target, "--data-dir", path_str(data)])
     };
-    let refusal = copy(&busy).refusal(3);
+    let error = copy(&busy).failure(3);
     assert!(
-        refusal.contains("is in use by another process; stop the server"),
-        "{refusal}"
+        error.contains("is in use by another process; stop the server"),
+        "{error}"
     );
     assert!(!target.exists());
-    let folder = member.stop();
-    copy(&folder.data()).success();
+    let dir = member.stop();
+    copy(&dir.data()).success();
     let status = |path: &str| run(["snapshot", "status", path]).success();
-    assert_eq!(status(text(&target)), status(&running));
+    assert_eq!(status(path_str(&target)), status(&running));
     assert_eq!(mode(&target), 0o600);
     etcdutl([
         "snapshot",
         "restore",
-        text(&target),
+        path_str(&target),
         "--data-dir",
-        text(&folder.beside("theirs")),
+        path_str(&dir.sibling_path("theirs")),
     ]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_names_no_member_is_told() {
-    let folder = Folder::new();
-    let target = folder.beside("backup");
+async fn snapshot_save_rejects_bad_endpoints() {
+    let dir = MemberDir::new();
+    let target = dir.sibling_path("backup");
     let save = |endpoints: &str| {
-        let target = text(&target).to_owned();
+        let target = path_str(&target).to_owned();
         run(["snapshot", "save", &target, "--endpoints", endpoints])
     };
     let nobody = format!("127.0.0.1:{}", free_port());
-    let refusal = save(&nobody).refusal(1);
+    let error = save(&nobody).failure(1);
     assert!(
-        refusal.contains("set --endpoints to a running one"),
-        "{refusal}"
+        error.contains("set --endpoints to a running one"),
+        "{error}"
     );
-    let refusal = save("127.0.0.1:1,127.0.0.1:2").refusal(2);
+    let error = save("127.0.0.1:1,127.0.0.1:2").failure(2);
     assert!(
-        refusal.contains("a snapshot comes from a single member"),
-        "{refusal}"
+        error.contains("a snapshot comes from a single member"),
+        "{error}"
     );
     assert!(!target.exists());
-    assert!(!folder.beside("backup.part").exists());
+    assert!(!dir.sibling_path("backup.part").exists());
 }
 
 // ---- snapshot status and hashkv
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_status_of_a_backup_is_what_etcds_tool_says_in_each_form() {
+async fn snapshot_status_matches_etcdutl_in_all_formats() {
     let member = Member::start(Product::subject()).await;
     let fresh = save(&member).await;
     write(&member.client(), 8).await;
@@ -503,36 +526,36 @@ fn with_plain_lines(text: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_hash_of_a_stopped_member_is_the_one_that_it_answered() {
+async fn offline_hashkv_matches_online_hashkv() {
     for product in [Product::subject(), ETCD_3_5] {
         let member = Member::start(product).await;
         let client = member.client();
         write(&client, 10).await;
-        let newest = client.everything().await.header.expect("a header").revision;
+        let newest = client.all_keys().await.header.expect("a header").revision;
         let compacted = client.hash_kv(0).await.compact_revision;
         assert!(compacted > 0);
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for revision in [0, newest, newest - 1, newest - 20, compacted + 1] {
-            answers.push((revision, client.hash_kv(revision).await));
+            responses.push((revision, client.hash_kv(revision).await));
         }
         let backup = save(&member).await;
-        let folder = member.stop();
-        let data = folder.data();
+        let dir = member.stop();
+        let data = dir.data();
         let of_backup = run(["hashkv", &backup]).success();
         assert_eq!(
             of_backup,
-            run(["hashkv", "--data-dir", text(&data)]).success()
+            run(["hashkv", "--data-dir", path_str(&data)]).success()
         );
-        run(["hashkv"]).refusal(2);
+        run(["hashkv"]).failure(2);
         let hash = |revision: i64, form: &str| {
             let revision = revision.to_string();
-            let data = text(&data);
+            let data = path_str(&data);
             run(["hashkv", "--data-dir", data, "--rev", &revision, "-w", form])
         };
-        for (revision, answer) in answers {
+        for (revision, response) in responses {
             // etcd 3.5 does not print the revision of the hash.
             let at = if revision == 0 { newest } else { revision };
-            let hash_of = answer.hash;
+            let hash_of = response.hash;
             let printed = hash(revision, "simple").success();
             assert_eq!(
                 printed,
@@ -550,13 +573,13 @@ async fn the_hash_of_a_stopped_member_is_the_one_that_it_answered() {
             (compacted - 1, "has been compacted"),
             (-1, "expected a revision"),
         ] {
-            let refusal = hash(revision, "simple");
-            let refusal = if revision < 0 {
-                run(["hashkv", "--data-dir", text(&data), "--rev=-1"]).refusal(2)
+            let error = hash(revision, "simple");
+            let error = if revision < 0 {
+                run(["hashkv", "--data-dir", path_str(&data), "--rev=-1"]).failure(2)
             } else {
-                refusal.refusal(2)
+                error.failure(2)
             };
-            assert!(refusal.contains(expected), "{refusal}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }
@@ -564,34 +587,34 @@ async fn the_hash_of_a_stopped_member_is_the_one_that_it_answered() {
 // ---- Damaged backups and invalid arguments
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_or_changed_backup_is_refused_with_the_reason_and_nothing_is_made() {
+async fn corrupt_backup_is_rejected_without_leftovers() {
     const DAMAGED: &str = "is damaged or truncated: its SHA-256 is";
-    const CUT: &str = "has no hash at its end";
+    const TRUNCATED: &str = "has no hash at its end";
     let member = Member::start(Product::subject()).await;
     write(&member.client(), 11).await;
     let backup = fs::read(save(&member).await).expect("a backup");
-    let folder = member.folder();
-    let path = folder.beside("damaged");
+    let dir = member.dir();
+    let path = dir.sibling_path("damaged");
     let length = backup.len();
     let check = |bytes: &[u8], expected: &str| {
         fs::write(&path, bytes).expect("a file");
-        let data = folder.beside("restored");
-        let refusal = try_restore(text(&path), &data, &[]).refusal(3);
-        assert!(refusal.contains(text(&path)), "{refusal}");
-        assert!(refusal.contains(expected), "{refusal}");
+        let data = dir.sibling_path("restored");
+        let error = try_restore(path_str(&path), &data, &[]).failure(3);
+        assert!(error.contains(path_str(&path)), "{error}");
+        assert!(error.contains(expected), "{error}");
         assert!(
-            refusal.contains("save a new backup with `holdfast snapshot save`"),
-            "{refusal}"
+            error.contains("save a new backup with `holdfast snapshot save`"),
+            "{error}"
         );
-        let left: Vec<_> = fs::read_dir(folder.beside("."))
+        let left: Vec<_> = fs::read_dir(dir.sibling_path("."))
             .expect("a folder")
             .filter_map(|entry| entry.expect("a name").file_name().into_string().ok())
             .filter(|name| name.starts_with("restored"))
             .collect();
         assert_eq!(left, Vec::<String>::new());
         if expected == DAMAGED {
-            let refusal = run(["snapshot", "status", text(&path)]).refusal(3);
-            assert!(refusal.contains(expected), "{refusal}");
+            let error = run(["snapshot", "status", path_str(&path)]).failure(3);
+            assert!(error.contains(expected), "{error}");
         }
     };
     for size in [
@@ -603,7 +626,7 @@ async fn a_cut_or_changed_backup_is_refused_with_the_reason_and_nothing_is_made(
         length - 32,
         length - 1,
     ] {
-        check(&backup[..size], CUT);
+        check(&backup[..size], TRUNCATED);
     }
     for size in [32, 544, length - 512, length - 4096] {
         check(&backup[..size], DAMAGED);
@@ -627,40 +650,40 @@ async fn a_cut_or_changed_backup_is_refused_with_the_reason_and_nothing_is_made(
     // A damaged file that the hash does not cover is detected by its number of pages.
     for size in [4096, length / 2 / 4096 * 4096] {
         fs::write(&path, &backup[..size]).expect("a file");
-        let data = folder.beside("restored");
-        let refusal = try_restore(text(&path), &data, &["--skip-hash-check"]).refusal(3);
-        assert!(refusal.contains("pages, but it has"), "{refusal}");
-        let refusal = run(["snapshot", "status", text(&path)]).refusal(3);
-        assert!(refusal.contains("pages, but it has"), "{refusal}");
+        let data = dir.sibling_path("restored");
+        let error = try_restore(path_str(&path), &data, &["--skip-hash-check"]).failure(3);
+        assert!(error.contains("pages, but it has"), "{error}");
+        let error = run(["snapshot", "status", path_str(&path)]).failure(3);
+        assert!(error.contains("pages, but it has"), "{error}");
         assert!(!data.exists());
     }
     fs::write(&path, &backup[..length - 32]).expect("a file");
     try_restore(
-        text(&path),
-        &folder.beside("restored"),
+        path_str(&path),
+        &dir.sibling_path("restored"),
         &["--skip-hash-check"],
     )
     .success();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_that_is_there_is_written_over() {
+async fn restore_never_overwrites_existing_data() {
     let member = Member::start(Product::subject()).await;
     write(&member.client(), 12).await;
     let backup = save(&member).await;
-    let folder = member.stop();
-    let contents = folder.contents();
-    let refusal = try_restore(&backup, &folder.data(), &[]).refusal(1);
+    let dir = member.stop();
+    let contents = dir.contents();
+    let error = try_restore(&backup, &dir.data(), &[]).failure(1);
     assert!(
-        refusal.contains("is not empty: it contains member"),
-        "{refusal}"
+        error.contains("is not empty: it contains member"),
+        "{error}"
     );
-    let wal = folder.data().join("member/wal");
-    let fresh = folder.beside("fresh");
-    let refusal = try_restore(&backup, &fresh, &["--wal-dir", text(&wal)]).refusal(1);
-    assert!(refusal.contains("wal is not empty"), "{refusal}");
+    let wal = dir.data().join("member/wal");
+    let fresh = dir.sibling_path("fresh");
+    let error = try_restore(&backup, &fresh, &["--wal-dir", path_str(&wal)]).failure(1);
+    assert!(error.contains("wal is not empty"), "{error}");
     assert!(!fresh.exists());
-    assert_eq!(folder.contents(), contents);
+    assert_eq!(dir.contents(), contents);
 
     // An empty folder is accepted, because mounting creates one.
     fs::create_dir(&fresh).expect("a folder");
@@ -675,15 +698,15 @@ async fn nothing_that_is_there_is_written_over() {
         (&["--initial-cluster=http://a:1"], "http"),
         (&["--initial-advertise-peer-urls=a"], "URL scheme must be"),
     ] {
-        let other = folder.beside("other");
-        let refusal = try_restore(&backup, &other, flags).refusal(2);
-        assert!(refusal.contains(expected), "{refusal}");
+        let other = dir.sibling_path("other");
+        let error = try_restore(&backup, &other, flags).failure(2);
+        assert!(error.contains(expected), "{error}");
         assert!(!other.exists());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_any_moment_nothing_is_half_written() {
+async fn save_and_restore_are_atomic_when_killed() {
     const KILLS: u32 = 16;
     let member = Member::start(Product::subject()).await;
     let client = member.client();
@@ -695,93 +718,105 @@ async fn killed_at_any_moment_nothing_is_half_written() {
             .expect("a put");
     }
     let backup = save(&member).await;
-    let folder = Folder::new();
-    let data = folder.data();
+    let dir = MemberDir::new();
+    let data = dir.data();
 
-    let restore = ["snapshot", "restore", &backup, "--data-dir", text(&data)];
-    let whole = time_of(&restore);
+    let restore = [
+        "snapshot",
+        "restore",
+        &backup,
+        "--data-dir",
+        path_str(&data),
+    ];
+    let whole = measure_duration(&restore);
     fs::remove_dir_all(&data).expect("it was made");
     let mut interrupted = 0;
     for part in 0..KILLS {
         kill_after(&restore, whole * part / KILLS);
-        interrupted += u32::from(folder.beside("data.restoring").exists());
+        interrupted += u32::from(dir.sibling_path("data.restoring").exists());
         if data.exists() {
-            run(["check", "--data-dir", text(&data)]).success();
+            run(["check", "--data-dir", path_str(&data)]).success();
             fs::remove_dir_all(&data).expect("it can be removed");
         }
     }
     assert!(interrupted > 0, "no kill interrupted a restore");
     run(restore).success();
-    assert!(!folder.beside("data.restoring").exists());
-    assert!(!folder.beside("data.restoring.tmp").exists());
-    run(["check", "--data-dir", text(&data)]).success();
+    assert!(!dir.sibling_path("data.restoring").exists());
+    assert!(!dir.sibling_path("data.restoring.tmp").exists());
+    run(["check", "--data-dir", path_str(&data)]).success();
 
-    let target = folder.beside("backup");
+    let target = dir.sibling_path("backup");
     let endpoint = member.endpoint();
-    let save = ["snapshot", "save", text(&target), "--endpoints", &endpoint];
-    let whole = time_of(&save);
+    let save = [
+        "snapshot",
+        "save",
+        path_str(&target),
+        "--endpoints",
+        &endpoint,
+    ];
+    let whole = measure_duration(&save);
     fs::write(&target, "the one before").expect("a file");
     let mut interrupted = 0;
     for part in 0..KILLS {
         kill_after(&save, whole * part / KILLS);
-        interrupted += u32::from(folder.beside("backup.part").exists());
+        interrupted += u32::from(dir.sibling_path("backup.part").exists());
         let found = fs::read(&target).expect("the old or the new backup");
         if found != b"the one before" {
-            run(["snapshot", "status", text(&target)]).success();
+            run(["snapshot", "status", path_str(&target)]).success();
             fs::write(&target, "the one before").expect("a file");
         }
     }
     assert!(interrupted > 0, "no kill interrupted a save");
     run(save).success();
-    assert!(!folder.beside("backup.part").exists());
-    run(["snapshot", "status", text(&target)]).success();
+    assert!(!dir.sibling_path("backup.part").exists());
+    run(["snapshot", "status", path_str(&target)]).success();
 }
 
 // ---- check
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_members_leave_is_sound() {
+async fn check_accepts_data_dirs_of_all_products() {
     for product in [
         Product::subject(),
         ETCD_3_5,
         Product::Etcd(EtcdVersion::V3_4),
     ] {
         let flags = ["--snapshot-count", "100"];
-        let member = Member::start_on(product, Folder::new(), &flags).await;
+        let member = Member::start_on(product, MemberDir::new(), &flags).await;
         write(&member.client(), 13).await;
-        let data = member.folder().data();
-        let refusal = run(["check", "--data-dir", text(&data)]).refusal(3);
+        let data = member.dir().data();
+        let error = run(["check", "--data-dir", path_str(&data)]).failure(3);
         assert!(
-            refusal.contains("in use by another process; stop the server"),
-            "{refusal}"
+            error.contains("in use by another process; stop the server"),
+            "{error}"
         );
-        let folder = member.kill();
-        let contents = folder.contents();
-        let told = run(["check", "--data-dir", text(&data)]).success();
-        assert!(told.contains("is sound"), "{told}");
-        assert_eq!(folder.contents(), contents, "{product:?}");
-        let again = Member::start_on(product, folder, &[]).await;
-        let newest = again.client().everything().await;
-        let folder = again.stop();
-        let told = run(["check", "--data-dir", text(&folder.data())]).success();
+        let dir = member.kill();
+        let contents = dir.contents();
+        let output = run(["check", "--data-dir", path_str(&data)]).success();
+        assert!(output.contains("is sound"), "{output}");
+        assert_eq!(dir.contents(), contents, "{product:?}");
+        let again = Member::start_on(product, dir, &[]).await;
+        let newest = again.client().all_keys().await;
+        let dir = again.stop();
+        let output = run(["check", "--data-dir", path_str(&dir.data())]).success();
         let expected = [
             format!("{} exist,", newest.count),
             format!("revision {},", newest.header.expect("a header").revision),
         ];
         for expected in expected {
-            assert!(told.contains(&expected), "{expected} in {told}");
+            assert!(output.contains(&expected), "{expected} in {output}");
         }
     }
-    let nothing = Folder::new();
-    let refusal = run(["check", "--data-dir", text(&nothing.data())]).refusal(1);
-    assert!(refusal.contains("contains no member data"), "{refusal}");
+    let nothing = MemberDir::new();
+    let error = run(["check", "--data-dir", path_str(&nothing.data())]).failure(1);
+    assert!(error.contains("contains no member data"), "{error}");
 }
 
 /// Every corruption must be detected and reported with its file, its page or offset, and its key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_is_named_by_file_and_place() {
+async fn check_reports_file_and_location_of_corruption() {
     let flags = ["--snapshot-count", "150"];
-    let member = Member::start_on(Product::subject(), Folder::new(), &flags).await;
+    let member = Member::start_on(Product::subject(), MemberDir::new(), &flags).await;
     let client = member.client();
     write(&client, 14).await;
     let grant = LeaseGrantRequest { ttl: 1_000, id: 77 };
@@ -798,9 +833,9 @@ async fn damage_is_named_by_file_and_place() {
         ..Default::default()
     };
     client.kv.clone().put(put).await.expect("a put");
-    let revision = client.everything().await.header.expect("a header").revision;
+    let revision = client.all_keys().await.header.expect("a header").revision;
     let has_snapshot = || {
-        let names = fs::read_dir(member.folder().data().join("member/snap")).expect("a folder");
+        let names = fs::read_dir(member.dir().data().join("member/snap")).expect("a folder");
         let mut names = names.map(|entry| entry.expect("a name").path());
         names.any(|path| {
             path.extension()
@@ -811,11 +846,11 @@ async fn damage_is_named_by_file_and_place() {
         client.put("one", "more").await.expect("a put");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let folder = member.stop();
-    let data = folder.data();
-    let database = folder.database();
-    let contents = folder.contents();
-    let check = || run(["check", "--data-dir", text(&data)]);
+    let dir = member.stop();
+    let data = dir.data();
+    let database = dir.database();
+    let contents = dir.contents();
+    let check = || run(["check", "--data-dir", path_str(&data)]);
     check().success();
 
     // Pages: corrupts each field of the header and of an element, in every page in use.
@@ -826,21 +861,15 @@ async fn damage_is_named_by_file_and_place() {
         // The position and length of a key, or the number of a child page.
         let element: &[usize] = if kind == "leaf" { &[20, 24] } else { &[29] };
         for at in [0, 8, 12].into_iter().chain(element.iter().copied()) {
-            let ran = with_flip(&database, page + at, 0x40, check);
-            assert_eq!(ran.code, 3, "{number} {kind} + {at}: {}", ran.printed);
-            let refusal = ran.refusal(3);
-            assert!(refusal.contains(text(&database)), "{refusal}");
-            assert!(
-                refusal.contains("page "),
-                "{number} {kind} + {at}: {refusal}"
-            );
+            let output = with_flip(&database, page + at, 0x40, check);
+            assert_eq!(output.code, 3, "{number} {kind} + {at}: {}", output.stdout);
+            let error = output.failure(3);
+            assert!(error.contains(path_str(&database)), "{error}");
+            assert!(error.contains("page "), "{number} {kind} + {at}: {error}");
             // A wrong number of overflow pages is reported for the first page that belongs to something else.
             if at < 12 {
                 let named = format!("page {number}");
-                assert!(
-                    refusal.contains(&named),
-                    "{number} {kind} + {at}: {refusal}"
-                );
+                assert!(error.contains(&named), "{number} {kind} + {at}: {error}");
             }
         }
         pages += 1;
@@ -852,29 +881,29 @@ async fn damage_is_named_by_file_and_place() {
         (3, "page 0"),
         (4096 + 8, "page 1"),
     ] {
-        let refusal = with_flip(&database, at, 1, check).refusal(3);
+        let error = with_flip(&database, at, 1, check).failure(3);
         assert!(
-            refusal.contains(text(&database)) && refusal.contains(page),
-            "{refusal}"
+            error.contains(path_str(&database)) && error.contains(page),
+            "{error}"
         );
     }
     for size in [0, 100, 4096, 3 * 4096] {
-        let refusal = with_size(&database, size, check).refusal(3);
-        assert!(refusal.contains(text(&database)), "{refusal}");
+        let error = with_size(&database, size, check).failure(3);
+        assert!(error.contains(path_str(&database)), "{error}");
     }
 
     // Records: one with a wrong revision, one with a missing lease.
     let key = b"leased/needle";
     let after_key = |bytes: &[u8], back: &[u8]| -> Vec<usize> {
-        let places = bytes.windows(key.len()).enumerate();
-        let places = places.filter(|(_, window)| window == key);
-        let places = places.map(|(at, _)| at + key.len());
+        let offsets = bytes.windows(key.len()).enumerate();
+        let offsets = offsets.filter(|(_, window)| window == key);
+        let offsets = offsets.map(|(at, _)| at + key.len());
         let tail = |at: &usize| {
             bytes[*at..*at + 30]
                 .windows(back.len())
                 .position(|w| w == back)
         };
-        places
+        offsets
             .filter_map(|at| Some(at + tail(&at)? + back.len() - 1))
             .collect()
     };
@@ -892,35 +921,35 @@ async fn damage_is_named_by_file_and_place() {
             "it is attached to lease 4c, which does not exist",
         ),
     ] {
-        let places = after_key(&bytes, back);
-        assert!(!places.is_empty(), "{back:02x?}");
-        let refusal = with_flips(&database, &places, 1, check).refusal(3);
+        let offsets = after_key(&bytes, back);
+        assert!(!offsets.is_empty(), "{back:02x?}");
+        let error = with_flips(&database, &offsets, 1, check).failure(3);
         let named = format!("bucket key, revision {revision}_0 of key \"leased/needle\": ");
-        for expected in [text(&database), "page ", &named, expected] {
-            assert!(refusal.contains(expected), "{expected} in {refusal}");
+        for expected in [path_str(&database), "page ", &named, expected] {
+            assert!(error.contains(expected), "{expected} in {error}");
         }
     }
 
     // The log: the value of a put, and the head of a record.
-    let segment = folder.segments().pop().expect("a segment");
+    let segment = dir.segments().pop().expect("a segment");
     let log = fs::read(&segment).expect("a log");
     let value = log.windows(key.len()).position(|window| window == key);
     let value = value.expect("the log contains the put");
     for at in [value, 9, 24, 60] {
-        let refusal = with_flip(&segment, at, 0x10, check).refusal(3);
-        assert!(refusal.contains(text(&segment)), "{refusal}");
-        assert!(refusal.contains("offset "), "{refusal}");
+        let error = with_flip(&segment, at, 0x10, check).failure(3);
+        assert!(error.contains(path_str(&segment)), "{error}");
+        assert!(error.contains("offset "), "{error}");
     }
     // Synced entries are missing from the log, which the applied index in the database shows.
-    let refusal = with_zeros(&segment, value / 512 * 512, check).refusal(3);
+    let error = with_zeros(&segment, value / 512 * 512, check).failure(3);
     assert!(
-        refusal.contains("entries are missing") || refusal.contains("promised"),
-        "{refusal}"
+        error.contains("entries are missing") || error.contains("promised"),
+        "{error}"
     );
-    let aside = folder.beside("aside");
+    let aside = dir.sibling_path("aside");
     fs::rename(&segment, &aside).expect("a rename");
-    let refusal = check().refusal(3);
-    assert!(refusal.contains("there is no log segment"), "{refusal}");
+    let error = check().failure(3);
+    assert!(error.contains("there is no log segment"), "{error}");
     fs::rename(&aside, &segment).expect("a rename");
 
     // Raft snapshots.
@@ -929,12 +958,12 @@ async fn damage_is_named_by_file_and_place() {
         .find(|path| path.extension().is_some_and(|e| e == "snap"));
     let snapshot = snapshot.expect("there is a raft snapshot");
     for at in [1, 40, size(snapshot) as usize - 1] {
-        let refusal = with_flip(snapshot, at, 2, check).refusal(3);
-        assert!(refusal.contains(text(snapshot)), "{refusal}");
+        let error = with_flip(snapshot, at, 2, check).failure(3);
+        assert!(error.contains(path_str(snapshot)), "{error}");
     }
 
     assert_eq!(
-        folder.contents(),
+        dir.contents(),
         contents,
         "all damage was repaired, and nothing else changed"
     );
@@ -944,7 +973,7 @@ async fn damage_is_named_by_file_and_place() {
 // ---- defrag
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_defragmented_database_is_small_and_holds_the_same() {
+async fn defrag_shrinks_database_and_keeps_content() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     for number in 0..200_u8 {
@@ -966,80 +995,80 @@ async fn a_defragmented_database_is_small_and_holds_the_same() {
         .await
         .expect("a delete");
     write(&client, 15).await;
-    let before = client.everything().await;
-    let data = member.folder().data();
-    let defrag = || run(["defrag", "--data-dir", text(&data)]);
-    let refusal = defrag().refusal(3);
+    let before = client.all_keys().await;
+    let data = member.dir().data();
+    let defrag = || run(["defrag", "--data-dir", path_str(&data)]);
+    let error = defrag().failure(3);
     assert!(
-        refusal.contains("in use by another process; stop the server"),
-        "{refusal}"
+        error.contains("in use by another process; stop the server"),
+        "{error}"
     );
 
     member.lower_for_etcd_3_5().await;
-    let folder = member.stop();
-    let database = folder.database();
+    let dir = member.stop();
+    let database = dir.database();
     let old = size(&database);
-    let hash = || run(["hashkv", "--data-dir", text(&data)]).success();
+    let hash = || run(["hashkv", "--data-dir", path_str(&data)]).success();
     let old_hash = hash();
     let ended_half_way = data.join("member/snap/db.tmp.4711");
     fs::write(ended_half_way, "the beginning").expect("written");
-    let told = defrag().success();
+    let output = defrag().success();
     let new = size(&database);
     assert_eq!(
-        told,
+        output,
         format!(
             "{}: {old} bytes before, {new} bytes after\n",
-            text(&database)
+            path_str(&database)
         )
     );
-    assert!(new < 2_000_000 && old > 4_000_000, "{told}");
+    assert!(new < 2_000_000 && old > 4_000_000, "{output}");
     assert_eq!(hash(), old_hash);
-    run(["check", "--data-dir", text(&data)]).success();
+    run(["check", "--data-dir", path_str(&data)]).success();
     let names = fs::read_dir(data.join("member/snap")).expect("a folder");
     let names = names.map(|entry| entry.expect("an entry").file_name());
     let beside = names.filter(|name| !name.to_string_lossy().ends_with(".snap"));
     assert_eq!(beside.count(), 1, "nothing is left beside the database");
     for product in [ETCD_3_5, Product::subject()] {
-        let served = Member::start_on(product, folder.copy(), &[]).await;
+        let served = Member::start_on(product, dir.copy(), &[]).await;
         assert_eq!(
-            served.client().everything().await.kvs,
+            served.client().all_keys().await.kvs,
             before.kvs,
             "{product:?}"
         );
     }
-    let nothing = Folder::new();
-    run(["defrag", "--data-dir", text(&nothing.data())]).refusal(1);
+    let nothing = MemberDir::new();
+    run(["defrag", "--data-dir", path_str(&nothing.data())]).failure(1);
 }
 
 // ---- Output files and environment variables
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_goes_through_a_pipe_or_to_a_device_as_it_is() {
+async fn snapshot_save_streams_to_pipes_and_devices() {
     let member = Member::start(Product::subject()).await;
     write(&member.client(), 20).await;
     let endpoint = member.endpoint();
     let save = |target: &str| command(["snapshot", "save", target, "--endpoints", &endpoint]);
-    let folder = Folder::new();
-    let backup = folder.beside("received");
-    let is_whole = || run(["snapshot", "status", text(&backup)]).success();
+    let dir = MemberDir::new();
+    let backup = dir.sibling_path("received");
+    let assert_valid = || run(["snapshot", "status", path_str(&backup)]).success();
 
     // Nothing else is printed to this file.
     let printed = save("/dev/stdout").output().expect("it can be run");
     assert!(printed.status.success(), "{printed:?}");
     fs::write(&backup, printed.stdout).expect("a file");
-    is_whole();
+    assert_valid();
     let file = fs::File::create(&backup).expect("a file");
     let ended = save("/dev/stdout").stdout(file).status();
     assert!(ended.expect("it can be run").success());
-    is_whole();
+    assert_valid();
 
-    let pipe = folder.beside("pipe");
+    let pipe = dir.sibling_path("pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
-    let mut writer = save(text(&pipe)).spawn().expect("it can be run");
+    let mut writer = save(path_str(&pipe)).spawn().expect("it can be run");
     fs::write(&backup, fs::read(&pipe).expect("what was written")).expect("a file");
     assert!(writer.wait().expect("the exit status of a child").success());
-    is_whole();
-    assert!(!folder.beside("pipe.part").exists());
+    assert_valid();
+    assert!(!dir.sibling_path("pipe.part").exists());
 
     let ended = save("/dev/null").status().expect("it can be run");
     assert!(ended.success());
@@ -1048,28 +1077,34 @@ async fn a_backup_goes_through_a_pipe_or_to_a_device_as_it_is() {
     for device in ["/dev/null", "/dev/full"] {
         assert!(!fs::metadata(device).expect("a device").is_file());
     }
-    let refusal = run([
+    let error = run([
         "snapshot",
         "save",
-        text(&folder.beside("")),
+        path_str(&dir.sibling_path("")),
         "--endpoints",
         &endpoint,
     ]);
     assert!(
-        refusal
-            .refusal(2)
+        error
+            .failure(2)
             .contains("is a directory; specify a file in it")
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn variables_of_etcdctl_count_as_etcdctl_has_them() {
+async fn etcdctl_variables_behave_as_in_etcdctl() {
     let member = Member::start(Product::subject()).await;
-    let folder = Folder::new();
-    let backup = folder.beside("backup");
+    let dir = MemberDir::new();
+    let backup = dir.sibling_path("backup");
     let endpoint = member.endpoint();
     // Empty variables count as unset.
-    let mut save = command(["snapshot", "save", text(&backup), "--endpoints", &endpoint]);
+    let mut save = command([
+        "snapshot",
+        "save",
+        path_str(&backup),
+        "--endpoints",
+        &endpoint,
+    ]);
     for variable in ["CACERT", "CERT", "KEY", "USER", "PASSWORD", "ENDPOINTS"] {
         save.env(format!("ETCDCTL_{variable}"), "");
     }
@@ -1087,33 +1122,33 @@ async fn variables_of_etcdctl_count_as_etcdctl_has_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_page_that_does_not_exist_is_no_damage() {
-    let folder = Member::start(Product::subject()).await.stop();
-    let data = folder.data();
-    let inspect = |page: &str| run(["inspect", "--data-dir", text(&data), "page", page]);
-    let refusal = inspect("9999").refusal(2);
-    let (_, last) = refusal
+async fn inspecting_a_missing_page_is_a_usage_error() {
+    let dir = Member::start(Product::subject()).await.stop();
+    let data = dir.data();
+    let inspect = |page: &str| run(["inspect", "--data-dir", path_str(&data), "page", page]);
+    let error = inspect("9999").failure(2);
+    let (_, last) = error
         .trim_end()
         .rsplit_once("has pages 0 to ")
-        .expect(&refusal);
+        .expect(&error);
     inspect(last).success();
     let next: u64 = last.parse().expect("a number");
-    inspect(&(next + 1).to_string()).refusal(2);
+    inspect(&(next + 1).to_string()).failure(2);
 }
 
 /// Restores a backup with a host name in the URL, and one with a relative log folder.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_and_folders_may_be_named_in_other_ways() {
+async fn restore_accepts_host_names_and_relative_paths() {
     let member = Member::start(Product::subject()).await;
     let backup = save(&member).await;
-    let folder = Folder::new();
+    let dir = MemberDir::new();
     let flags = [
         "--initial-cluster=default=http://127.0.0.1:2380",
         "--initial-advertise-peer-urls=http://localhost:2380",
     ];
-    try_restore(&backup, &folder.data(), &flags).success();
+    try_restore(&backup, &dir.data(), &flags).success();
 
-    let home = folder.beside("home");
+    let home = dir.sibling_path("home");
     fs::create_dir(&home).expect("a folder");
     let mut restore = command([
         "snapshot",
@@ -1125,19 +1160,26 @@ async fn hosts_and_folders_may_be_named_in_other_ways() {
     let restored = restore.current_dir(&home).output().expect("it can be run");
     assert!(restored.status.success(), "{restored:?}");
     let (data, log) = (home.join("d"), home.join("log"));
-    run(["check", "--data-dir", text(&data), "--wal-dir", text(&log)]).success();
+    run([
+        "check",
+        "--data-dir",
+        path_str(&data),
+        "--wal-dir",
+        path_str(&log),
+    ])
+    .success();
 }
 
 #[test]
-fn settings_are_told_as_a_start_reads_them() {
-    let folder = Folder::new();
-    let file = folder.beside("etcd.yml");
+fn settings_command_prints_parsed_configuration() {
+    let dir = MemberDir::new();
+    let file = dir.sibling_path("etcd.yml");
     std::fs::write(
         &file,
         "name: a\nclient-transport-security:\n  client-cert-auth: true\n",
     )
     .expect("a file");
-    let of_file = run(["settings", "--json", "--", "--config-file", text(&file)]).success();
+    let of_file = run(["settings", "--json", "--", "--config-file", path_str(&file)]).success();
     let of_file: serde_json::Value = serde_json::from_str(&of_file).expect("JSON");
     assert_eq!(of_file["settings"]["client-cert-auth"], "true");
     let of_flags = run([
@@ -1153,13 +1195,13 @@ fn settings_are_told_as_a_start_reads_them() {
     );
     assert!(
         run(["settings", "--", "--nam=a"])
-            .refusal(2)
+            .failure(2)
             .contains("--name")
     );
 }
 
 #[test]
-fn the_help_names_every_tool() {
+fn help_lists_every_tool() {
     let help = run(["--help"]).success();
     for tool in [
         "snapshot", "history", "undo", "du", "level", "check", "defrag", "hashkv", "inspect",
@@ -1176,16 +1218,18 @@ fn the_help_names_every_tool() {
 /// Saves a backup next to the member's data directory.
 async fn save(member: &Member) -> String {
     member.lower_for_etcd_3_5().await;
-    let target = member.folder().beside(&format!("backup-{}", free_port()));
-    let target = text(&target).to_owned();
+    let target = member
+        .dir()
+        .sibling_path(&format!("backup-{}", free_port()));
+    let target = path_str(&target).to_owned();
     let command = ["snapshot", "save", &target, "--endpoints"].map(ToOwned::to_owned);
     let command = [&command[..], &[member.endpoint()]].concat();
     // Does not block the runtime, on which writers may run.
     let saved = tokio::task::spawn_blocking(|| run(command)).await;
-    let told = saved.expect("no panic").success();
+    let output = saved.expect("no panic").success();
     assert!(
-        told.starts_with(&format!("Snapshot saved at {target}\n")),
-        "{told}"
+        output.starts_with(&format!("Snapshot saved at {target}\n")),
+        "{output}"
     );
     assert_eq!(mode(Path::new(&target)), 0o600);
     target
@@ -1215,9 +1259,9 @@ async fn save_under_writes(member: &Member) -> (String, i64, Vec<KeyValue>) {
         puts += writer.await.expect("a writer does not panic");
     }
     assert!(puts > 20, "too few writes during the backup");
-    let shown = run(["snapshot", "status", &backup, "--write-out=json"]).success();
-    let shown: serde_json::Value = serde_json::from_str(&shown).expect("JSON");
-    let revision = shown["revision"].as_i64().expect("a revision");
+    let output = run(["snapshot", "status", &backup, "--write-out=json"]).success();
+    let output: serde_json::Value = serde_json::from_str(&output).expect("JSON");
+    let revision = output["revision"].as_i64().expect("a revision");
     let zero = Bytes::from_static(b"\0");
     let request = RangeRequest {
         key: zero.clone(),
@@ -1233,21 +1277,21 @@ async fn save_under_writes(member: &Member) -> (String, i64, Vec<KeyValue>) {
     (backup, revision, before.kvs)
 }
 
-fn try_restore(backup: &str, data: &Path, flags: &[&str]) -> Ran {
-    let arguments = ["snapshot", "restore", backup, "--data-dir", text(data)];
+fn try_restore(backup: &str, data: &Path, flags: &[&str]) -> CommandOutput {
+    let arguments = ["snapshot", "restore", backup, "--data-dir", path_str(data)];
     run(arguments.iter().chain(flags))
 }
 
-fn restore(backup: &str, flags: &[&str]) -> Folder {
-    let folder = Folder::new();
-    let told = try_restore(backup, &folder.data(), flags).success();
-    assert!(told.starts_with("restored "), "{told}");
-    folder
+fn restore(backup: &str, flags: &[&str]) -> MemberDir {
+    let dir = MemberDir::new();
+    let output = try_restore(backup, &dir.data(), flags).success();
+    assert!(output.starts_with("restored "), "{output}");
+    dir
 }
 
 /// Puts, deletes, leases and a compaction, over a few keys.
 async fn write(client: &Client, seed: u64) {
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let mut kv = client.kv.clone();
     let grant = LeaseGrantRequest { ttl: 5_000, id: 0 };
     let lease = client
@@ -1258,8 +1302,8 @@ async fn write(client: &Client, seed: u64) {
         .expect("a lease");
     let lease = lease.into_inner().id;
     for number in 0..240 {
-        let key = format!("key/{:02}", dice.below(40));
-        if dice.one_in(8) {
+        let key = format!("key/{:02}", rng.below(40));
+        if rng.one_in(8) {
             let delete = DeleteRangeRequest {
                 key: key.into(),
                 ..Default::default()
@@ -1268,14 +1312,14 @@ async fn write(client: &Client, seed: u64) {
         } else {
             let put = PutRequest {
                 key: key.into(),
-                value: vec![b'v'; dice.below(1_500) as usize].into(),
-                lease: if dice.one_in(3) { lease } else { 0 },
+                value: vec![b'v'; rng.below(1_500) as usize].into(),
+                lease: if rng.one_in(3) { lease } else { 0 },
                 ..Default::default()
             };
             kv.put(put).await.expect("a put");
         }
         if number == 120 {
-            let revision = client.everything().await.header.expect("a header").revision;
+            let revision = client.all_keys().await.header.expect("a header").revision;
             let compaction = CompactionRequest {
                 revision: revision - 20,
                 physical: true,
@@ -1287,12 +1331,12 @@ async fn write(client: &Client, seed: u64) {
 
 trait KeepDatabase {
     /// Keeps the folder, and returns the path of its database.
-    fn keep_database(self) -> (Folder, String);
+    fn keep_database(self) -> (MemberDir, String);
 }
 
-impl KeepDatabase for Folder {
-    fn keep_database(self) -> (Folder, String) {
-        let path = text(&self.database()).to_owned();
+impl KeepDatabase for MemberDir {
+    fn keep_database(self) -> (MemberDir, String) {
+        let path = path_str(&self.database()).to_owned();
         (self, path)
     }
 }
@@ -1307,7 +1351,7 @@ fn mode(path: &Path) -> u32 {
 
 /// The duration of a command.
 #[expect(clippy::disallowed_methods, reason = "this test measures time")]
-fn time_of(arguments: &[&str]) -> Duration {
+fn measure_duration(arguments: &[&str]) -> Duration {
     let started = std::time::Instant::now();
     run(arguments).success();
     started.elapsed()
@@ -1325,17 +1369,23 @@ fn kill_after(arguments: &[&str], time: Duration) {
 
 /// The numbers and types of all non-empty pages, except the meta pages.
 fn pages_in_use(data: &Path, pages: usize) -> BTreeMap<usize, String> {
-    let shown = run(["inspect", "--data-dir", text(data), "database"]).success();
-    let line = shown.lines().find_map(|line| line.strip_prefix("pages "));
+    let output = run(["inspect", "--data-dir", path_str(data), "database"]).success();
+    let line = output.lines().find_map(|line| line.strip_prefix("pages "));
     let last: usize = line.expect("a line").trim().parse().expect("a number");
     let mut found = BTreeMap::new();
     for number in 2..last.min(pages) {
         let number_text = number.to_string();
-        let shown = run(["inspect", "--data-dir", text(data), "page", &number_text]);
+        let output = run([
+            "inspect",
+            "--data-dir",
+            path_str(data),
+            "page",
+            &number_text,
+        ]);
         // Overflow pages have no header of their own.
         for kind in ["leaf", "branch"] {
-            if shown.printed.contains(&format!(": {kind}, "))
-                && !shown.printed.contains(", 0 elements")
+            if output.stdout.contains(&format!(": {kind}, "))
+                && !output.stdout.contains(", 0 elements")
             {
                 found.insert(number, kind.to_owned());
             }
@@ -1344,16 +1394,21 @@ fn pages_in_use(data: &Path, pages: usize) -> BTreeMap<usize, String> {
     found
 }
 
-fn with_flip(path: &Path, at: usize, bits: u8, test: impl Fn() -> Ran) -> Ran {
+fn with_flip(path: &Path, at: usize, bits: u8, test: impl Fn() -> CommandOutput) -> CommandOutput {
     with_flips(path, &[at], bits, test)
 }
 
 /// Runs a test on a file with flipped bits, then restores them.
-fn with_flips(path: &Path, places: &[usize], bits: u8, test: impl Fn() -> Ran) -> Ran {
+fn with_flips(
+    path: &Path,
+    offsets: &[usize],
+    bits: u8,
+    test: impl Fn() -> CommandOutput,
+) -> CommandOutput {
     let file = fs::File::options().read(true).write(true).open(path);
     let file = file.expect("a file");
     let flip = || {
-        for at in places {
+        for at in offsets {
             let mut byte = [0];
             file.read_exact_at(&mut byte, *at as u64).expect("a byte");
             file.write_all_at(&[byte[0] ^ bits], *at as u64)
@@ -1361,41 +1416,41 @@ fn with_flips(path: &Path, places: &[usize], bits: u8, test: impl Fn() -> Ran) -
         }
     };
     flip();
-    let ran = test();
+    let output = test();
     flip();
-    ran
+    output
 }
 
 /// Runs a test on a truncated file, then restores it.
-fn with_size(path: &Path, size: u64, test: impl Fn() -> Ran) -> Ran {
+fn with_size(path: &Path, size: u64, test: impl Fn() -> CommandOutput) -> CommandOutput {
     let whole = fs::read(path).expect("a file");
     let file = fs::File::options().write(true).open(path).expect("a file");
     file.set_len(size).expect("a cut");
-    let ran = test();
+    let output = test();
     file.write_all_at(&whole, 0).expect("all of it");
-    ran
+    output
 }
 
 /// Runs a test on a file with zeros from `from` on, then restores it.
-fn with_zeros(path: &Path, from: usize, test: impl Fn() -> Ran) -> Ran {
+fn with_zeros(path: &Path, from: usize, test: impl Fn() -> CommandOutput) -> CommandOutput {
     let whole = fs::read(path).expect("a file");
     let file = fs::File::options().write(true).open(path).expect("a file");
     file.write_all_at(&vec![0; whole.len() - from], from as u64)
         .expect("zeros");
-    let ran = test();
+    let output = test();
     file.write_all_at(&whole, 0).expect("all of it");
-    ran
+    output
 }
 
 // ---- Output that cannot be written
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_result_that_cannot_be_written_is_a_failure_and_a_closed_pipe_is_none() {
+async fn output_write_error_fails_but_closed_pipe_does_not() {
     let member = Member::start(Product::subject()).await;
     member.client().put("key", "value").await.expect("a put");
-    let folder = member.stop();
-    let data = folder.data();
-    let data = text(&data);
+    let dir = member.stop();
+    let data = dir.data();
+    let data = path_str(&data);
     let full = || {
         let opened = fs::OpenOptions::new().write(true).open("/dev/full");
         Stdio::from(opened.expect("a device that is always full"))

@@ -6,20 +6,20 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
 use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::offline_tool::{Ran, run};
+use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 use serde_json::Value;
 
 pub(super) const PRODUCTS: [Product; 2] = [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)];
 
-pub(super) fn tool(member: &Member, arguments: &[&str]) -> Ran {
+pub(super) fn run_tool(member: &Member, arguments: &[&str]) -> CommandOutput {
     let endpoint = member.endpoint();
     run([arguments, &["--endpoints", &endpoint]].concat())
 }
 
 /// Replaces each timestamp in the output with `TIME`.
-pub(super) fn without_times(told: &str) -> String {
+pub(super) fn without_times(output: &str) -> String {
     let is_time = |word: &str| word.starts_with("20") && word.len() == "2026-12-20T14:03:10Z".len();
     let word = |word: &str| match word.strip_suffix(')') {
         Some(time) if is_time(time) => "TIME)".to_owned(),
@@ -27,7 +27,7 @@ pub(super) fn without_times(told: &str) -> String {
         _ => word.to_owned(),
     };
     let line = |line: &str| line.split(' ').map(word).collect::<Vec<_>>().join(" ") + "\n";
-    told.lines().map(line).collect()
+    output.lines().map(line).collect()
 }
 
 pub(super) async fn delete(client: &Client, key: &str) {
@@ -44,7 +44,7 @@ pub(super) async fn delete(client: &Client, key: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_history_of_a_key_has_each_change_and_says_where_it_begins() {
+async fn history_lists_all_changes_and_compaction_point() {
     for product in PRODUCTS {
         let member = Member::start(product).await;
         let client = member.client();
@@ -53,27 +53,30 @@ async fn the_history_of_a_key_has_each_change_and_says_where_it_begins() {
         client.put("a", "two").await.expect("a put");
         delete(&client, "a").await;
         client.put("a", "three").await.expect("a put");
-        let told = tool(&member, &["history", "a"]).success();
+        let output = run_tool(&member, &["history", "a"]).success();
         let is_time = |word: &str| word.starts_with("20") && word.ends_with('Z');
-        let times = told.split_whitespace().filter(|word| is_time(word)).count();
+        let times = output
+            .split_whitespace()
+            .filter(|word| is_time(word))
+            .count();
         assert_eq!(
             times,
             if product == Product::Holdfast { 4 } else { 0 },
-            "{told}"
+            "{output}"
         );
         let without = |line: &str| {
             let words = line.split("  ").filter(|word| !is_time(word));
             format!("{}\n", words.collect::<Vec<_>>().join("  "))
         };
-        let told: String = told.lines().map(without).collect();
+        let output: String = output.lines().map(without).collect();
         let expected = "revision 6  version 1  three\n\
                         revision 5  deleted\n\
                         revision 4  version 2  two\n\
                         revision 2  version 1  one\n\
                         end of history: nothing was compacted\n";
-        assert_eq!(told, expected, "{product:?}");
-        let told = tool(&member, &["history", "a", "--prefix"]).success();
-        assert!(told.contains("  ab  version 1  other\n"), "{told}");
+        assert_eq!(output, expected, "{product:?}");
+        let output = run_tool(&member, &["history", "a", "--prefix"]).success();
+        assert!(output.contains("  ab  version 1  other\n"), "{output}");
 
         let compaction = CompactionRequest {
             revision: 5,
@@ -85,28 +88,28 @@ async fn the_history_of_a_key_has_each_change_and_says_where_it_begins() {
             .compact(compaction)
             .await
             .expect("compacted");
-        let told = tool(&member, &["history", "a", "-w", "json"]).success();
-        let told: Value = serde_json::from_str(&told).expect("JSON");
-        assert_eq!(told["oldest_revision"], 5, "{told}");
-        assert_eq!(told["changes"][0]["value"], "dGhyZWU=", "{told}");
-        assert_eq!(told["changes"][0]["deleted"], false, "{told}");
+        let output = run_tool(&member, &["history", "a", "-w", "json"]).success();
+        let output: Value = serde_json::from_str(&output).expect("JSON");
+        assert_eq!(output["oldest_revision"], 5, "{output}");
+        assert_eq!(output["changes"][0]["value"], "dGhyZWU=", "{output}");
+        assert_eq!(output["changes"][0]["deleted"], false, "{output}");
         // The version that was current at the compaction is retained, however old it is.
-        let told = tool(&member, &["history", "ab"]).success();
-        assert!(told.starts_with("revision 3  "), "{told}");
-        assert!(told.contains("  version 1  other\n"), "{told}");
-        let refusal = tool(&member, &["undo", "a", "--to-revision", "3"]).refusal(1);
-        assert!(refusal.contains("revision 3 was compacted"), "{refusal}");
+        let output = run_tool(&member, &["history", "ab"]).success();
+        assert!(output.starts_with("revision 3  "), "{output}");
+        assert!(output.contains("  version 1  other\n"), "{output}");
+        let error = run_tool(&member, &["undo", "a", "--to-revision", "3"]).failure(1);
+        assert!(error.contains("revision 3 was compacted"), "{error}");
         // A key that never existed has a history, too.
-        let told = tool(&member, &["history", "nothing"]).success();
+        let output = run_tool(&member, &["history", "nothing"]).success();
         assert!(
-            told.starts_with("versions replaced before revision 5 were compacted"),
-            "{told}"
+            output.starts_with("versions replaced before revision 5 were compacted"),
+            "{output}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sizes_are_exact_however_many_pages_they_take() {
+async fn du_sizes_are_exact_across_pagination() {
     for product in PRODUCTS {
         let member = Member::start(product).await;
         let client = member.client();
@@ -126,8 +129,8 @@ async fn sizes_are_exact_however_many_pages_they_take() {
         }
         client.put("/a/000", "2").await.expect("a put");
         client.put("single", "").await.expect("a put");
-        let told = tool(&member, &["du", "-w", "json"]).success();
-        let told: Value = serde_json::from_str(&told).expect("JSON");
+        let output = run_tool(&member, &["du", "-w", "json"]).success();
+        let output: Value = serde_json::from_str(&output).expect("JSON");
         let mut expected = serde_json::json!([
             {"prefix": "/b/", "keys": 12, "bytes": 12 * ((1 << 20) + 6), "writes": 12},
             {"prefix": "/a/", "keys": 400, "bytes": 400 * 7, "writes": 401},
@@ -141,29 +144,32 @@ async fn sizes_are_exact_however_many_pages_they_take() {
                 row["writes_last_minute"] = minute.into();
             }
         }
-        assert_eq!(told["prefixes"], expected, "{product:?}");
-        assert_eq!(told["all"]["keys"], 413, "{told}");
-        assert!(told["database_bytes_in_use"].as_u64() > Some(0), "{told}");
-        let told = tool(&member, &["du", "/a", "--top", "1"]).success();
+        assert_eq!(output["prefixes"], expected, "{product:?}");
+        assert_eq!(output["all"]["keys"], 413, "{output}");
+        assert!(
+            output["database_bytes_in_use"].as_u64() > Some(0),
+            "{output}"
+        );
+        let output = run_tool(&member, &["du", "/a", "--top", "1"]).success();
         let line = match product {
             Product::Holdfast => {
                 "   2.7 KiB         7 B         400           401          401  /a/\n"
             }
             Product::Etcd(_) => "   2.7 KiB         400           401  /a/\n",
         };
-        assert!(told.contains(line), "{told}");
+        assert!(output.contains(line), "{output}");
     }
     let empty = Member::start(Product::subject()).await;
-    let told = tool(&empty, &["du"]).success();
+    let output = run_tool(&empty, &["du"]).success();
     assert!(
-        told.contains("0 B           0             0            0  total\n"),
-        "{told}"
+        output.contains("0 B           0             0            0  total\n"),
+        "{output}"
     );
 }
 
 /// Space usage by prefix also appears in the metrics, after the first scrape.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_metrics_have_the_sizes_of_prefixes() {
+async fn metrics_report_prefix_sizes() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     for (key, value) in [
@@ -199,10 +205,10 @@ async fn the_metrics_have_the_sizes_of_prefixes() {
 
 /// With authentication enabled, each change records its author, on every member and after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_diff_and_undo_name_who_made_a_change() {
+async fn history_diff_and_undo_show_the_author() {
     let mut cluster = Cluster::start(&[Product::Holdfast; 2], &["--bcrypt-cost", "4"]).await;
     let endpoint = cluster.members[0].endpoint();
-    let say = |line: &str| etcdctl(EtcdVersion::V3_7, &endpoint, line.split(' '));
+    let ctl = |line: &str| etcdctl(EtcdVersion::V3_7, &endpoint, line.split(' '));
     for line in [
         "put /a/1 before",
         "user add root:r",
@@ -217,30 +223,33 @@ async fn history_diff_and_undo_name_who_made_a_change() {
         "--user=root:r put /b/1 x",
         "--user=root:r del /a/2",
     ] {
-        say(line);
+        ctl(line);
     }
-    cluster.members[1].terminate_meanwhile().await;
+    cluster.members[1].terminate_async().await;
     cluster.members[1].launch();
     cluster.members[1].wait_until_ready().await;
     for member in &cluster.members {
-        let tell = |arguments: &[&str]| {
-            without_times(&tool(member, &[arguments, &["--user", "ann:a"]].concat()).success())
+        let run_as_ann = |arguments: &[&str]| {
+            without_times(&run_tool(member, &[arguments, &["--user", "ann:a"]].concat()).success())
         };
         let expected = "revision 6  TIME  by root  /a/2  deleted\n\
                         revision 4  TIME  by ann  /a/1  version 2  changed\n\
                         revision 3  TIME  by ann  /a/2  version 1  x\n\
                         revision 2  TIME  /a/1  version 1  before\n\
                         end of history: nothing was compacted\n";
-        assert_eq!(tell(&["history", "/a/", "--prefix"]), expected);
+        assert_eq!(run_as_ann(&["history", "/a/", "--prefix"]), expected);
         let expected = "changed  /a/1  changed  TIME by ann  (was before)\n\
                         deleted  /a/2  TIME by root  (was x)\n\
                         2 keys differ between revisions 3 and 6\n";
-        assert_eq!(tell(&["diff", "/a/", "--since-revision", "3"]), expected);
+        assert_eq!(
+            run_as_ann(&["diff", "/a/", "--since-revision", "3"]),
+            expected
+        );
         let expected = "\nchange   /a/1  before  (written TIME by ann)\nTotal: ";
         let undo = ["undo", "/a/", "--prefix", "--to-revision", "2"];
-        let plan = tell(&undo);
+        let plan = run_as_ann(&undo);
         assert!(plan.contains(expected), "{plan}");
-        let sizes = tell(&["du", "/a/"]);
+        let sizes = run_as_ann(&["du", "/a/"]);
         assert!(
             sizes.contains("written in the last minute by: ann 2, root 1\n"),
             "{sizes}"

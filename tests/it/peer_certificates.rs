@@ -1,17 +1,17 @@
 //! Peer TLS between Holdfast and etcd members.
 
-use holdfast_tests::cluster::{Cluster, Surroundings};
+use holdfast_tests::cluster::{Cluster, ClusterOptions};
 use holdfast_tests::curl::try_curl;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 
 use crate::tls::Certificates;
 
-const OURS: Product = Product::Holdfast;
+const HOLDFAST: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_show_each_other_certificates() {
+async fn peers_use_mutual_tls() {
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
     let [certificate, key, authority] =
@@ -25,14 +25,14 @@ async fn members_show_each_other_certificates() {
         &authority,
         "--peer-client-cert-auth",
     ];
-    let surroundings = Surroundings {
+    let surroundings = ClusterOptions {
         https: true,
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[OURS, ETCD, OURS], &flags, surroundings).await;
-    everybody_writes(&cluster).await;
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, surroundings).await;
+    write_through_all_members(&cluster).await;
     for member in &cluster.members {
-        let url = format!("https://{}/members", member.folder().peer_endpoint());
+        let url = format!("https://{}/members", member.dir().peer_endpoint());
         let of_stranger = try_curl(&["--http1.1", "--cacert", &authority, &url]);
         assert!(
             of_stranger.is_none(),
@@ -55,18 +55,18 @@ async fn members_show_each_other_certificates() {
 }
 
 /// Whether the peer endpoint admits a client with this certificate.
-fn is_let_in(member: &Member, certificates: &Certificates, name: &str) -> bool {
-    let url = format!("https://{}/members", member.folder().peer_endpoint());
-    let shown = certificates.trusting("ca", Some(name));
+fn is_accepted(member: &Member, certificates: &Certificates, name: &str) -> bool {
+    let url = format!("https://{}/members", member.dir().peer_endpoint());
+    let tls_args = certificates.curl_tls_args("ca", Some(name));
     let mut arguments = vec!["--http1.1"];
-    arguments.extend(shown.iter().map(String::as_str));
+    arguments.extend(tls_args.iter().map(String::as_str));
     arguments.push(&url);
     try_curl(&arguments).is_some()
 }
 
 /// A member's certificate is rejected on hosts that it does not name.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_of_members_are_good_where_they_say() {
+async fn peer_certificate_san_must_match_the_host() {
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
     let rows = [
@@ -90,24 +90,24 @@ async fn certificates_of_members_are_good_where_they_say() {
         &authority,
         "--peer-client-cert-auth",
     ];
-    let surroundings = Surroundings {
+    let surroundings = ClusterOptions {
         https: true,
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[OURS, ETCD], &flags, surroundings).await;
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD], &flags, surroundings).await;
     for (name, _, expected) in rows {
         for member in &cluster.members {
-            let found = is_let_in(member, &certificates, name);
+            let found = is_accepted(member, &certificates, name);
             assert_eq!(found, expected, "{name} at {:?}", member.product());
         }
     }
     let mut flags = flags.to_vec();
     flags.push("--experimental-peer-skip-client-san-verification");
-    let cluster = Cluster::start_in(&[OURS, ETCD], &flags, surroundings).await;
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD], &flags, surroundings).await;
     for member in &cluster.members {
         let product = member.product();
         assert!(
-            is_let_in(member, &certificates, "other-address"),
+            is_accepted(member, &certificates, "other-address"),
             "{product:?}"
         );
     }
@@ -115,7 +115,7 @@ async fn certificates_of_members_are_good_where_they_say() {
 
 /// As created by `openssl req -x509`, and recommended by many guides.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_certificate_may_be_authority_and_leaf_of_all_members() {
+async fn shared_self_signed_certificate_works_as_ca_and_leaf() {
     let certificates = Certificates::new();
     certificates.openssl(&[
         "req",
@@ -146,47 +146,52 @@ async fn one_certificate_may_be_authority_and_leaf_of_all_members() {
         &certificate,
         "--peer-client-cert-auth",
     ];
-    let surroundings = Surroundings {
+    let surroundings = ClusterOptions {
         https: true,
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[OURS, ETCD, OURS], &flags, surroundings).await;
-    everybody_writes(&cluster).await;
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, surroundings).await;
+    write_through_all_members(&cluster).await;
 }
 
 /// Without a CA file, members trust the system's CA store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_trust_whom_the_system_trusts() {
+async fn peers_fall_back_to_system_ca_store() {
     let certificates = Certificates::new();
     certificates.issue("peer", "ca", "peer");
     let [certificate, key, authority] =
         ["peer.crt", "peer.key", "ca.crt"].map(|name| certificates.path(name));
     let flags = ["--peer-cert-file", &certificate, "--peer-key-file", &key];
-    let surroundings = Surroundings {
+    let surroundings = ClusterOptions {
         https: true,
         environment: &[("SSL_CERT_FILE", &authority)],
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[OURS, ETCD, OURS], &flags, surroundings).await;
-    everybody_writes(&cluster).await;
+    let cluster = Cluster::start_in(&[HOLDFAST, ETCD, HOLDFAST], &flags, surroundings).await;
+    write_through_all_members(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_may_make_certificates_by_themselves() {
-    let surroundings = Surroundings {
+async fn peer_auto_tls_works() {
+    let surroundings = ClusterOptions {
         https: true,
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
-    let cluster = Cluster::start_in(&[OURS, ETCD, OURS], &["--peer-auto-tls"], surroundings).await;
-    everybody_writes(&cluster).await;
+    let cluster = Cluster::start_in(
+        &[HOLDFAST, ETCD, HOLDFAST],
+        &["--peer-auto-tls"],
+        surroundings,
+    )
+    .await;
+    write_through_all_members(&cluster).await;
 }
 
-async fn everybody_writes(cluster: &Cluster) {
+async fn write_through_all_members(cluster: &Cluster) {
     for (number, client) in cluster.clients().iter().enumerate() {
         client.put(format!("{number}"), "x").await.expect("a put");
     }
     for client in cluster.clients() {
-        assert_eq!(client.everything().await.kvs.len(), 3);
+        assert_eq!(client.all_keys().await.kvs.len(), 3);
     }
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
 }

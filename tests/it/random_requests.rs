@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use holdfast_tests::dice::{self, Dice};
+use holdfast_tests::dice::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
 use prost::Message;
 use proto::authpb::{Permission, UserAddOptions};
@@ -23,32 +23,32 @@ use proto::etcdserverpb::{
 use proto::v3electionpb::LeaderRequest;
 use proto::v3lockpb::UnlockRequest;
 
-use crate::conversation::{Answer, Pair, Request};
+use crate::conversation::{CallResponse, Request, ServerPair};
 
 /// Requests per run. Each run starts a new pair of servers.
 const REQUESTS: usize = 4_000;
 /// The number of runs if `TEST_WORLDS` is unset: three per etcd release. `make soak` covers hundreds more.
-const WORLDS: u64 = 9;
+const DEFAULT_RUNS: u64 = 9;
 /// Runs in parallel: each is mostly idle, because its requests are sequential.
-const WORLDS_AT_ONCE: usize = 5;
+const PARALLEL_RUNS: usize = 5;
 /// The maximum nesting depth of transactions.
 const DEPTH_MAX: u32 = 3;
 /// Requests between two comparisons of watch events.
-const SETTLED_EVERY: usize = 250;
+const WATCH_COMPARE_INTERVAL: usize = 250;
 /// Attempts to shrink a failing request sequence.
 const SHRINKING_TRIES: usize = 60;
 const USERS: [&str; 3] = ["root", "u", "v"];
 
 /// The first request with different responses.
-struct Parting {
+struct Divergence {
     number: usize,
-    what: String,
+    description: String,
 }
 
 /// `TEST_SEED` replays one run; `TEST_KEEP`, a list of numbers, restricts it to those requests. Runs rotate through the
 /// etcd releases; `TEST_ETCD` selects others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn random_requests_are_answered_as_etcd_answers_them() {
+async fn random_requests_match_etcd() {
     const FIRST: u64 = 20_261_126;
     let worlds = std::env::var("TEST_WORLDS").map(|count| count.parse().expect("a number"));
     let replayed = std::env::var("TEST_SEED").is_ok() && worlds.is_err();
@@ -56,7 +56,7 @@ async fn random_requests_are_answered_as_etcd_answers_them() {
     let count = if replayed {
         1
     } else {
-        worlds.unwrap_or(WORLDS)
+        worlds.unwrap_or(DEFAULT_RUNS)
     };
     let seeds = first..first + count;
     let keep: Option<Vec<usize>> = std::env::var("TEST_KEEP").ok().map(|list| {
@@ -69,26 +69,26 @@ async fn random_requests_are_answered_as_etcd_answers_them() {
     let mut running = tokio::task::JoinSet::new();
     let mut counts = Counts::default();
     for seed in seeds {
-        if running.len() >= WORLDS_AT_ONCE {
+        if running.len() >= PARALLEL_RUNS {
             let done = running.join_next().await.expect("not empty");
             counts.add(&done.expect("no panic"));
         }
         let all = all.clone();
         running.spawn(async move {
-            match world(seed, &all).await {
+            match run_sequence(seed, &all).await {
                 Ok(counts) => counts,
-                Err(parting) => {
+                Err(divergence) => {
                     let kept = all
                         .iter()
                         .copied()
-                        .filter(|number| *number <= parting.number);
-                    let (kept, parting) = shrink(seed, kept.collect(), parting).await;
+                        .filter(|number| *number <= divergence.number);
+                    let (kept, divergence) = shrink(seed, kept.collect(), divergence).await;
                     let kept: Vec<String> = kept.iter().map(ToString::to_string).collect();
                     panic!(
                         "replay with TEST_SEED={seed} TEST_KEEP={}\nrequest {}: {}",
                         kept.join(","),
-                        parting.number,
-                        parting.what
+                        divergence.number,
+                        divergence.description
                     );
                 }
             }
@@ -124,7 +124,11 @@ impl Counts {
 }
 
 /// Shrinks a failing request sequence by removing ever smaller parts, as long as the responses still differ.
-async fn shrink(seed: u64, mut kept: Vec<usize>, mut parting: Parting) -> (Vec<usize>, Parting) {
+async fn shrink(
+    seed: u64,
+    mut kept: Vec<usize>,
+    mut divergence: Divergence,
+) -> (Vec<usize>, Divergence) {
     let mut part = kept.len().div_ceil(2);
     let mut tries = 0;
     while part > 0 && tries < SHRINKING_TRIES {
@@ -133,148 +137,157 @@ async fn shrink(seed: u64, mut kept: Vec<usize>, mut parting: Parting) -> (Vec<u
             let rest = kept[..at].iter().chain(kept.iter().skip(at + part));
             let rest: Vec<usize> = rest.copied().collect();
             tries += 1;
-            match world(seed, &rest).await {
+            match run_sequence(seed, &rest).await {
                 Err(found) => {
                     kept = rest
                         .into_iter()
                         .filter(|number| *number <= found.number)
                         .collect();
-                    parting = found;
+                    divergence = found;
                 }
                 Ok(_) => at += part,
             }
         }
         part /= 2;
     }
-    (kept, parting)
+    (kept, divergence)
 }
 
 /// The state of a run that influences the choice of requests.
-struct World {
+struct RunState {
     revision: i64,
     auth: bool,
     watchers: i64,
     /// Revisions at which etcd must not compact: at 0 it invalidates its hashes; at a revision that deleted a key and
     /// put it again it loses the key and exits.
-    spoiled: HashSet<i64>,
+    uncompactable: HashSet<i64>,
 }
 
 /// Sends the requests `kept` of a run. Each request has its own RNG, so that omitting one does not change the others.
-async fn world(seed: u64, kept: &[usize]) -> Result<Counts, Parting> {
-    let releases = EtcdVersion::chosen(&EtcdVersion::NEIGHBOURS);
+async fn run_sequence(seed: u64, kept: &[usize]) -> Result<Counts, Divergence> {
+    let releases = EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS);
     let release = releases[(seed % releases.len() as u64) as usize];
-    let mut pair = Pair::start_beside(release).await;
-    pair.begin_to_watch().await;
-    let mut world = World {
+    let mut pair = ServerPair::start_with_release(release).await;
+    pair.open_watch_streams().await;
+    let mut state = RunState {
         revision: 1,
         auth: false,
         watchers: 0,
-        spoiled: HashSet::from([0]),
+        uncompactable: HashSet::from([0]),
     };
     let mut counts = Counts::default();
-    for (place, &number) in kept.iter().enumerate() {
-        let at = |what| Parting { number, what };
-        let mut dice = Dice::new(seed.wrapping_mul(1_000_003).wrapping_add(number as u64));
-        dice.word();
+    for (index, &number) in kept.iter().enumerate() {
+        let at = |description| Divergence {
+            number,
+            description,
+        };
+        let mut rng = Rng::new(seed.wrapping_mul(1_000_003).wrapping_add(number as u64));
+        rng.next_u64();
         counts.requests += 1;
-        let before = world.revision;
-        let refused = step(&mut pair, &mut world, &mut dice).await.map_err(at)?;
+        let before = state.revision;
+        let refused = step(&mut pair, &mut state, &mut rng).await.map_err(at)?;
         counts.refused += usize::from(refused);
-        counts.changed += usize::from(world.revision > before);
-        if place % SETTLED_EVERY == SETTLED_EVERY - 1 {
-            pair.compare_watchers(world.revision).await.map_err(at)?;
+        counts.changed += usize::from(state.revision > before);
+        if index % WATCH_COMPARE_INTERVAL == WATCH_COMPARE_INTERVAL - 1 {
+            pair.compare_watchers(state.revision).await.map_err(at)?;
         }
     }
-    let at = |what| Parting {
+    let at = |description| Divergence {
         number: kept.last().copied().unwrap_or(0),
-        what,
+        description,
     };
-    pair.compare_watchers(world.revision).await.map_err(at)?;
-    let user = if world.auth { "root" } else { "" };
-    pair.ask_as(user, &Request::HashKv(0)).await.map_err(at)?;
-    counts.watchers = usize::try_from(world.watchers).unwrap_or(0);
+    pair.compare_watchers(state.revision).await.map_err(at)?;
+    let user = if state.auth { "root" } else { "" };
+    pair.send_to_both_as(user, &Request::HashKv(0))
+        .await
+        .map_err(at)?;
+    counts.watchers = usize::try_from(state.watchers).unwrap_or(0);
     Ok(counts)
 }
 
 /// Sends one request; returns whether it was rejected.
-async fn step(pair: &mut Pair, world: &mut World, dice: &mut Dice) -> Result<bool, String> {
-    let user = match world.auth {
+async fn step(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Result<bool, String> {
+    let user = match state.auth {
         false => "",
-        true => dice.pick(&["root", "root", "root", "u", "u", "v", ""]),
+        true => rng.pick(&["root", "root", "root", "u", "u", "v", ""]),
     };
-    let mut request = match dice.below(100) {
-        0..70 => any_request(dice, world.revision),
+    let mut request = match rng.below(100) {
+        0..70 => any_request(rng, state.revision),
         70..76 => {
-            return any_watch(pair, world, dice).await.map(|()| false);
+            return any_watch(pair, state, rng).await.map(|()| false);
         }
-        76..88 => any_lease_call(dice),
-        88..98 => any_auth_call(dice, world.auth),
-        98 => any_other_call(dice),
-        _ if dice.one_in(6) => return expire(pair, world, user, dice).await.map(|()| false),
-        _ if dice.one_in(5) => return out_of_space(pair, world, dice).await.map(|()| false),
-        _ if dice.one_in(3) => return switch_auth(pair, world).await.map(|()| false),
-        _ => any_other_call(dice),
+        76..88 => any_lease_call(rng),
+        88..98 => any_auth_call(rng, state.auth),
+        98 => any_other_call(rng),
+        _ if rng.one_in(6) => return expire(pair, state, user, rng).await.map(|()| false),
+        _ if rng.one_in(5) => return out_of_space(pair, state, rng).await.map(|()| false),
+        _ if rng.one_in(3) => return toggle_auth(pair, state).await.map(|()| false),
+        _ => any_other_call(rng),
     };
     if let Request::Compact(compaction) = &mut request {
         // etcd 3.5 lets every user compact.
-        let mine = if world.auth { "root" } else { "" };
+        let mine = if state.auth { "root" } else { "" };
         if user != mine {
             return Ok(false);
         }
-        while world.spoiled.contains(&compaction.revision) {
+        while state.uncompactable.contains(&compaction.revision) {
             compaction.revision -= 1;
         }
         // Otherwise it would depend on timing whether a slow watcher is cancelled.
-        pair.compare_watchers(world.revision).await?;
+        pair.compare_watchers(state.revision).await?;
     }
-    let answer = pair.ask_as(user, &request).await?;
-    world.revision = revision_of(&answer).unwrap_or(world.revision);
-    if matches!(&request, Request::Txn(txn) if removes(txn)) {
-        world.spoiled.insert(world.revision);
+    let response = pair.send_to_both_as(user, &request).await?;
+    state.revision = revision_of(&response).unwrap_or(state.revision);
+    if matches!(&request, Request::Txn(txn) if contains_delete(txn)) {
+        state.uncompactable.insert(state.revision);
     }
     if let Request::Call("etcdserverpb.Auth/Authenticate", message) = &request {
         let who = AuthenticateRequest::decode(message.clone()).expect("our own");
-        pair.is_let_in(&who.name);
+        pair.save_tokens(&who.name);
     }
-    Ok(answer.refusal().is_some())
+    Ok(response.error_message().is_some())
 }
 
 /// Lets a lease with keys expire before the next request.
 async fn expire(
-    pair: &mut Pair,
-    world: &mut World,
+    pair: &mut ServerPair,
+    state: &mut RunState,
     user: &str,
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) -> Result<(), String> {
-    let id = dice.between(1_000, 1_000_000);
+    let id = rng.between(1_000, 1_000_000);
     let grant = LeaseGrantRequest { id, ttl: 1 };
     let granted = pair
-        .ask_as(
+        .send_to_both_as(
             user,
             &Request::Call("etcdserverpb.Lease/LeaseGrant", encoded(&grant)),
         )
         .await?;
-    if granted.refusal().is_some() {
+    if granted.error_message().is_some() {
         return Ok(());
     }
     let mut keys = 0;
-    for _ in 0..dice.below(3) {
+    for _ in 0..rng.below(3) {
         let put = PutRequest {
-            key: any_key(dice),
+            key: any_key(rng),
             lease: id,
             ..Default::default()
         };
-        let answer = pair.ask_as(user, &Request::Put(put)).await?;
-        keys += i64::from(answer.refusal().is_none());
-        world.revision = revision_of(&answer).unwrap_or(world.revision);
+        let response = pair.send_to_both_as(user, &Request::Put(put)).await?;
+        keys += i64::from(response.error_message().is_none());
+        state.revision = revision_of(&response).unwrap_or(state.revision);
     }
-    world.revision += i64::from(keys > 0);
-    pair.wait_for_end_of_lease(id, user).await
+    state.revision += i64::from(keys > 0);
+    pair.wait_for_lease_expiry(id, user).await
 }
 
 /// Raises an alarm, sends requests that it blocks, and clears it. Leaves out transactions, because etcd 3.5 does not
 /// detect the puts of nested ones, and all users except root, because it does not check their permissions then.
-async fn out_of_space(pair: &mut Pair, world: &mut World, dice: &mut Dice) -> Result<(), String> {
+async fn out_of_space(
+    pair: &mut ServerPair,
+    state: &mut RunState,
+    rng: &mut Rng,
+) -> Result<(), String> {
     let alarm = |action| {
         let request = AlarmRequest {
             action,
@@ -283,25 +296,25 @@ async fn out_of_space(pair: &mut Pair, world: &mut World, dice: &mut Dice) -> Re
         };
         Request::Call("etcdserverpb.Maintenance/Alarm", encoded(&request))
     };
-    let root = if world.auth { "root" } else { "" };
-    pair.ask_as(root, &alarm(1)).await?;
+    let root = if state.auth { "root" } else { "" };
+    pair.send_to_both_as(root, &alarm(1)).await?;
     for request in [
-        Request::Put(any_put(dice)),
-        Request::DeleteRange(any_delete(dice)),
-        any_lease_call(dice),
-        Request::Range(any_range(dice, world.revision)),
+        Request::Put(any_put(rng)),
+        Request::DeleteRange(any_delete(rng)),
+        any_lease_call(rng),
+        Request::Range(any_range(rng, state.revision)),
     ] {
-        let answer = pair.ask_as(root, &request).await?;
-        world.revision = revision_of(&answer).unwrap_or(world.revision);
+        let response = pair.send_to_both_as(root, &request).await?;
+        state.revision = revision_of(&response).unwrap_or(state.revision);
     }
-    pair.ask_as(root, &alarm(2)).await?;
+    pair.send_to_both_as(root, &alarm(2)).await?;
     Ok(())
 }
 
 /// Enables authentication, with some users and roles, or disables it.
-async fn switch_auth(pair: &mut Pair, world: &mut World) -> Result<(), String> {
+async fn toggle_auth(pair: &mut ServerPair, state: &mut RunState) -> Result<(), String> {
     let mut calls = Vec::new();
-    if world.auth {
+    if state.auth {
         calls.push(("etcdserverpb.Auth/AuthDisable", Bytes::new()));
     } else {
         for name in USERS {
@@ -326,18 +339,19 @@ async fn switch_auth(pair: &mut Pair, world: &mut World) -> Result<(), String> {
         calls.push(("etcdserverpb.Auth/AuthEnable", Bytes::new()));
     }
     for (path, message) in calls {
-        pair.ask_as("root", &Request::Call(path, message)).await?;
+        pair.send_to_both_as("root", &Request::Call(path, message))
+            .await?;
     }
-    world.auth = !world.auth;
-    if world.auth {
+    state.auth = !state.auth;
+    if state.auth {
         for name in USERS {
             let message = encoded(&AuthenticateRequest {
                 name: name.to_owned(),
                 password: name.to_owned(),
             });
-            pair.ask(&Request::Call("etcdserverpb.Auth/Authenticate", message))
+            pair.send_to_both(&Request::Call("etcdserverpb.Auth/Authenticate", message))
                 .await?;
-            pair.is_let_in(name);
+            pair.save_tokens(name);
         }
     }
     Ok(())
@@ -347,47 +361,51 @@ pub(crate) fn encoded(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-async fn any_watch(pair: &mut Pair, world: &mut World, dice: &mut Dice) -> Result<(), String> {
-    if world.watchers > 0 && dice.one_in(3) {
-        let id = dice.between(0, world.watchers);
-        return pair.cancel(id, world.revision).await;
+async fn any_watch(
+    pair: &mut ServerPair,
+    state: &mut RunState,
+    rng: &mut Rng,
+) -> Result<(), String> {
+    if state.watchers > 0 && rng.one_in(3) {
+        let id = rng.between(0, state.watchers);
+        return pair.cancel(id, state.revision).await;
     }
-    let (key, range_end) = any_interval(dice);
-    let start_revision = match dice.below(3) {
+    let (key, range_end) = any_interval(rng);
+    let start_revision = match rng.below(3) {
         0 => 0,
         // A future revision would delay the progress notifications of all other watchers.
-        _ => some_revision(dice, world.revision).clamp(0, world.revision),
+        _ => any_revision(rng, state.revision).clamp(0, state.revision),
     };
     let create = WatchCreateRequest {
         key,
         range_end,
         start_revision,
-        filters: match dice.below(6) {
+        filters: match rng.below(6) {
             0 => vec![0],
             1 => vec![1],
             2 => vec![0, 1, 7],
             _ => Vec::new(),
         },
-        prev_kv: dice.one_in(2),
+        prev_kv: rng.one_in(2),
         // A cancelled id may become available again at different times on the two servers.
-        watch_id: if dice.one_in(8) {
-            10_000 + world.watchers
+        watch_id: if rng.one_in(8) {
+            10_000 + state.watchers
         } else {
             0
         },
-        fragment: dice.one_in(4),
+        fragment: rng.one_in(4),
         progress_notify: false,
     };
-    world.watchers += 1;
+    state.watchers += 1;
     pair.watch(&create).await;
     Ok(())
 }
 
-pub(crate) fn any_lease_call(dice: &mut Dice) -> Request {
-    let id = dice.pick(&[1, 2, 3, -1, 77]);
-    match dice.below(8) {
+pub(crate) fn any_lease_call(rng: &mut Rng) -> Request {
+    let id = rng.pick(&[1, 2, 3, -1, 77]);
+    match rng.below(8) {
         0..3 => {
-            let ttl = dice.pick(&[1_000, 100_000, 9_000_000_000, 9_000_000_001]);
+            let ttl = rng.pick(&[1_000, 100_000, 9_000_000_000, 9_000_000_001]);
             let grant = LeaseGrantRequest { id, ttl };
             Request::Call("etcdserverpb.Lease/LeaseGrant", encoded(&grant))
         }
@@ -396,67 +414,67 @@ pub(crate) fn any_lease_call(dice: &mut Dice) -> Request {
             Request::Call("etcdserverpb.Lease/LeaseRevoke", encoded(&revoke))
         }
         5 | 6 => {
-            let keys = dice.one_in(2);
-            let ask = LeaseTimeToLiveRequest { id, keys };
-            Request::Call("etcdserverpb.Lease/LeaseTimeToLive", encoded(&ask))
+            let keys = rng.one_in(2);
+            let request = LeaseTimeToLiveRequest { id, keys };
+            Request::Call("etcdserverpb.Lease/LeaseTimeToLive", encoded(&request))
         }
         _ => Request::Call("etcdserverpb.Lease/LeaseLeases", Bytes::new()),
     }
 }
 
-pub(crate) fn any_auth_call(dice: &mut Dice, auth: bool) -> Request {
-    let user = |dice: &mut Dice| dice.pick(&["u", "v", "w", "root", ""]).to_owned();
-    let role = |dice: &mut Dice| dice.pick(&["r", "s", "t", ""]).to_owned();
-    let (path, message) = match dice.below(16) {
+pub(crate) fn any_auth_call(rng: &mut Rng, auth: bool) -> Request {
+    let user = |rng: &mut Rng| rng.pick(&["u", "v", "w", "root", ""]).to_owned();
+    let role = |rng: &mut Rng| rng.pick(&["r", "s", "t", ""]).to_owned();
+    let (path, message) = match rng.below(16) {
         0 => (
             "UserAdd",
             encoded(&AuthUserAddRequest {
-                name: user(dice),
+                name: user(rng),
                 password: "u".to_owned(),
-                options: dice
+                options: rng
                     .one_in(4)
                     .then_some(UserAddOptions { no_password: true }),
                 ..Default::default()
             }),
         ),
-        1 => ("UserGet", encoded(&AuthUserGetRequest { name: user(dice) })),
+        1 => ("UserGet", encoded(&AuthUserGetRequest { name: user(rng) })),
         2 => ("UserList", Bytes::new()),
         3 => (
             "UserDelete",
             encoded(&AuthUserDeleteRequest {
                 // The user root is kept, because without it no later request could succeed.
-                name: dice.pick(&["w", "w", "v", "x"]).to_owned(),
+                name: rng.pick(&["w", "w", "v", "x"]).to_owned(),
             }),
         ),
         4 => (
             "UserGrantRole",
             encoded(&AuthUserGrantRoleRequest {
-                user: user(dice),
-                role: role(dice),
+                user: user(rng),
+                role: role(rng),
             }),
         ),
         5 => (
             "UserRevokeRole",
             encoded(&AuthUserRevokeRoleRequest {
-                name: user(dice),
-                role: role(dice),
+                name: user(rng),
+                role: role(rng),
             }),
         ),
-        6 => ("RoleAdd", encoded(&AuthRoleAddRequest { name: role(dice) })),
-        7 => ("RoleGet", encoded(&AuthRoleGetRequest { role: role(dice) })),
+        6 => ("RoleAdd", encoded(&AuthRoleAddRequest { name: role(rng) })),
+        7 => ("RoleGet", encoded(&AuthRoleGetRequest { role: role(rng) })),
         8 => ("RoleList", Bytes::new()),
         9 => (
             "RoleDelete",
-            encoded(&AuthRoleDeleteRequest { role: role(dice) }),
+            encoded(&AuthRoleDeleteRequest { role: role(rng) }),
         ),
         10..13 => {
-            let (key, range_end) = any_interval(dice);
+            let (key, range_end) = any_interval(rng);
             (
                 "RoleGrantPermission",
                 encoded(&AuthRoleGrantPermissionRequest {
-                    name: role(dice),
-                    perm: (!dice.one_in(12)).then(|| Permission {
-                        perm_type: dice.between(0, 2) as i32,
+                    name: role(rng),
+                    perm: (!rng.one_in(12)).then(|| Permission {
+                        perm_type: rng.between(0, 2) as i32,
                         key,
                         range_end,
                     }),
@@ -464,11 +482,11 @@ pub(crate) fn any_auth_call(dice: &mut Dice, auth: bool) -> Request {
             )
         }
         13 => {
-            let (key, range_end) = any_interval(dice);
+            let (key, range_end) = any_interval(rng);
             (
                 "RoleRevokePermission",
                 encoded(&AuthRoleRevokePermissionRequest {
-                    role: role(dice),
+                    role: role(rng),
                     key,
                     range_end,
                 }),
@@ -477,8 +495,8 @@ pub(crate) fn any_auth_call(dice: &mut Dice, auth: bool) -> Request {
         14 if auth => (
             "Authenticate",
             encoded(&AuthenticateRequest {
-                name: dice.pick(&USERS).to_owned(),
-                password: dice.pick(&USERS).to_owned(),
+                name: rng.pick(&USERS).to_owned(),
+                password: rng.pick(&USERS).to_owned(),
             }),
         ),
         _ => ("AuthStatus", Bytes::new()),
@@ -505,8 +523,8 @@ pub(crate) fn any_auth_call(dice: &mut Dice, auth: bool) -> Request {
     Request::Call(path.expect("listed"), message)
 }
 
-fn any_other_call(dice: &mut Dice) -> Request {
-    match dice.below(4) {
+fn any_other_call(rng: &mut Rng) -> Request {
+    match rng.below(4) {
         0 => Request::Call("etcdserverpb.Maintenance/Alarm", Bytes::new()),
         1 => Request::Call("etcdserverpb.Cluster/MemberList", Bytes::new()),
         2 => Request::Call(
@@ -515,49 +533,49 @@ fn any_other_call(dice: &mut Dice) -> Request {
         ),
         _ => Request::Call(
             "v3lockpb.Lock/Unlock",
-            encoded(&UnlockRequest { key: any_key(dice) }),
+            encoded(&UnlockRequest { key: any_key(rng) }),
         ),
     }
 }
 
-pub(crate) fn revision_of(answer: &Answer) -> Option<i64> {
-    let header = match answer {
-        Answer::Range(found) => &found.header,
-        Answer::Put(found) => &found.header,
-        Answer::DeleteRange(found) => &found.header,
-        Answer::Txn(found) => &found.header,
-        Answer::Compact(found) => &found.header,
-        Answer::HashKv(found) => &found.header,
-        Answer::Told(told) => return told["header"]["revision"].as_str()?.parse().ok(),
-        Answer::Refused { .. } => return None,
+pub(crate) fn revision_of(response: &CallResponse) -> Option<i64> {
+    let header = match response {
+        CallResponse::Range(found) => &found.header,
+        CallResponse::Put(found) => &found.header,
+        CallResponse::DeleteRange(found) => &found.header,
+        CallResponse::Txn(found) => &found.header,
+        CallResponse::Compact(found) => &found.header,
+        CallResponse::HashKv(found) => &found.header,
+        CallResponse::Json(json) => return json["header"]["revision"].as_str()?.parse().ok(),
+        CallResponse::Failed { .. } => return None,
     };
     header.as_ref().map(|header| header.revision)
 }
 
 /// A request of any kind that may change something.
-pub(crate) fn any_change(dice: &mut Dice, revision: i64) -> Request {
-    match dice.below(10) {
-        0..7 => any_request(dice, revision),
-        7 => any_lease_call(dice),
-        _ => any_auth_call(dice, false),
+pub(crate) fn any_change(rng: &mut Rng, revision: i64) -> Request {
+    match rng.below(10) {
+        0..7 => any_request(rng, revision),
+        7 => any_lease_call(rng),
+        _ => any_auth_call(rng, false),
     }
 }
 
-pub(crate) fn any_request(dice: &mut Dice, revision: i64) -> Request {
-    match dice.below(100) {
-        0..30 => Request::Put(any_put(dice)),
-        30..42 => Request::DeleteRange(any_delete(dice)),
-        42..65 => Request::Range(any_range(dice, revision)),
+pub(crate) fn any_request(rng: &mut Rng, revision: i64) -> Request {
+    match rng.below(100) {
+        0..30 => Request::Put(any_put(rng)),
+        30..42 => Request::DeleteRange(any_delete(rng)),
+        42..65 => Request::Range(any_range(rng, revision)),
         65..96 => {
-            let mut txn = any_txn(dice, revision, DEPTH_MAX);
-            if removes(&txn) {
-                keep_nothing(&mut txn);
+            let mut txn = any_txn(rng, revision, DEPTH_MAX);
+            if contains_delete(&txn) {
+                clear_ignore_flags(&mut txn);
             }
             Request::Txn(txn)
         }
-        96..98 => Request::HashKv(some_revision(dice, revision).max(0)),
+        96..98 => Request::HashKv(any_revision(rng, revision).max(0)),
         _ => {
-            let compacted = revision - dice.between(-1, 60);
+            let compacted = revision - rng.between(-1, 60);
             Request::Compact(CompactionRequest {
                 revision: compacted,
                 // A deletion in the background would race with the hashes.
@@ -567,40 +585,40 @@ pub(crate) fn any_request(dice: &mut Dice, revision: i64) -> Request {
     }
 }
 
-fn any_put(dice: &mut Dice) -> PutRequest {
-    let ignore_value = dice.one_in(8);
+fn any_put(rng: &mut Rng) -> PutRequest {
+    let ignore_value = rng.one_in(8);
     PutRequest {
-        key: any_key(dice),
-        value: if ignore_value && !dice.one_in(4) {
+        key: any_key(rng),
+        value: if ignore_value && !rng.one_in(4) {
             Bytes::new()
         } else {
-            any_value(dice)
+            any_value(rng)
         },
-        lease: if dice.one_in(6) {
-            dice.pick(&[1, 2, 3, -1, i64::MAX])
+        lease: if rng.one_in(6) {
+            rng.pick(&[1, 2, 3, -1, i64::MAX])
         } else {
             0
         },
-        prev_kv: dice.one_in(3),
+        prev_kv: rng.one_in(3),
         ignore_value,
-        ignore_lease: dice.one_in(8),
+        ignore_lease: rng.one_in(8),
     }
 }
 
-fn any_delete(dice: &mut Dice) -> DeleteRangeRequest {
-    let (key, range_end) = any_interval(dice);
+fn any_delete(rng: &mut Rng) -> DeleteRangeRequest {
+    let (key, range_end) = any_interval(rng);
     DeleteRangeRequest {
         key,
         range_end,
-        prev_kv: dice.one_in(2),
+        prev_kv: rng.one_in(2),
     }
 }
 
-fn any_range(dice: &mut Dice, revision: i64) -> RangeRequest {
-    let (key, range_end) = any_interval(dice);
-    let filter = |dice: &mut Dice| {
-        if dice.one_in(10) {
-            some_revision(dice, revision)
+fn any_range(rng: &mut Rng, revision: i64) -> RangeRequest {
+    let (key, range_end) = any_interval(rng);
+    let filter = |rng: &mut Rng| {
+        if rng.one_in(10) {
+            any_revision(rng, revision)
         } else {
             0
         }
@@ -608,79 +626,75 @@ fn any_range(dice: &mut Dice, revision: i64) -> RangeRequest {
     RangeRequest {
         key,
         range_end,
-        limit: if dice.one_in(2) {
-            dice.between(-1, 6)
+        limit: if rng.one_in(2) { rng.between(-1, 6) } else { 0 },
+        revision: if rng.one_in(3) {
+            any_revision(rng, revision)
         } else {
             0
         },
-        revision: if dice.one_in(3) {
-            some_revision(dice, revision)
+        sort_order: rng.between(0, 2) as i32,
+        sort_target: if rng.one_in(3) {
+            rng.between(0, 4) as i32
         } else {
             0
         },
-        sort_order: dice.between(0, 2) as i32,
-        sort_target: if dice.one_in(3) {
-            dice.between(0, 4) as i32
-        } else {
-            0
-        },
-        serializable: dice.one_in(4),
-        keys_only: dice.one_in(5),
-        count_only: dice.one_in(8),
-        min_mod_revision: filter(dice),
-        max_mod_revision: filter(dice),
-        min_create_revision: filter(dice),
-        max_create_revision: filter(dice),
+        serializable: rng.one_in(4),
+        keys_only: rng.one_in(5),
+        count_only: rng.one_in(8),
+        min_mod_revision: filter(rng),
+        max_mod_revision: filter(rng),
+        min_create_revision: filter(rng),
+        max_create_revision: filter(rng),
     }
 }
 
-fn any_txn(dice: &mut Dice, revision: i64, depth: u32) -> TxnRequest {
-    let compares = dice.below(3);
+fn any_txn(rng: &mut Rng, revision: i64, depth: u32) -> TxnRequest {
+    let compares = rng.below(3);
     TxnRequest {
-        compare: (0..compares).map(|_| any_compare(dice, revision)).collect(),
-        success: any_operations(dice, revision, depth),
-        failure: any_operations(dice, revision, depth),
+        compare: (0..compares).map(|_| any_compare(rng, revision)).collect(),
+        success: any_operations(rng, revision, depth),
+        failure: any_operations(rng, revision, depth),
     }
 }
 
 /// A transaction that deletes a key and then puts it with its old value or lease crashes etcd, whose earlier check
 /// still finds the key. `kv.rs` tests that it does not crash holdfast.
-fn keep_nothing(txn: &mut TxnRequest) {
+fn clear_ignore_flags(txn: &mut TxnRequest) {
     for operation in txn.success.iter_mut().chain(&mut txn.failure) {
         match &mut operation.request {
             Some(Operation::RequestPut(put)) => {
                 (put.ignore_value, put.ignore_lease) = (false, false);
             }
-            Some(Operation::RequestTxn(txn)) => keep_nothing(txn),
+            Some(Operation::RequestTxn(txn)) => clear_ignore_flags(txn),
             _ => {}
         }
     }
 }
 
-pub(crate) fn removes(txn: &TxnRequest) -> bool {
+pub(crate) fn contains_delete(txn: &TxnRequest) -> bool {
     txn.success
         .iter()
         .chain(&txn.failure)
         .any(|operation| match &operation.request {
             Some(Operation::RequestDeleteRange(_)) => true,
-            Some(Operation::RequestTxn(txn)) => removes(txn),
+            Some(Operation::RequestTxn(txn)) => contains_delete(txn),
             _ => false,
         })
 }
 
-fn any_operations(dice: &mut Dice, revision: i64, depth: u32) -> Vec<RequestOp> {
-    let count = dice.below(4);
+fn any_operations(rng: &mut Rng, revision: i64, depth: u32) -> Vec<RequestOp> {
+    let count = rng.below(4);
     (0..count)
-        .map(|_| any_operation(dice, revision, depth))
+        .map(|_| any_operation(rng, revision, depth))
         .collect()
 }
 
-fn any_operation(dice: &mut Dice, revision: i64, depth: u32) -> RequestOp {
-    let request = match dice.below(20) {
-        0..8 => Operation::RequestPut(any_put(dice)),
-        8..11 => Operation::RequestDeleteRange(any_delete(dice)),
-        11..16 => Operation::RequestRange(any_range(dice, revision)),
-        _ if depth > 0 => Operation::RequestTxn(any_txn(dice, revision, depth - 1)),
+fn any_operation(rng: &mut Rng, revision: i64, depth: u32) -> RequestOp {
+    let request = match rng.below(20) {
+        0..8 => Operation::RequestPut(any_put(rng)),
+        8..11 => Operation::RequestDeleteRange(any_delete(rng)),
+        11..16 => Operation::RequestRange(any_range(rng, revision)),
+        _ if depth > 0 => Operation::RequestTxn(any_txn(rng, revision, depth - 1)),
         _ => return RequestOp { request: None },
     };
     RequestOp {
@@ -688,14 +702,14 @@ fn any_operation(dice: &mut Dice, revision: i64, depth: u32) -> RequestOp {
     }
 }
 
-fn any_compare(dice: &mut Dice, revision: i64) -> Compare {
-    let union = match dice.below(7) {
+fn any_compare(rng: &mut Rng, revision: i64) -> Compare {
+    let union = match rng.below(7) {
         0 => None,
-        1 => Some(TargetUnion::CreateRevision(some_revision(dice, revision))),
-        2 => Some(TargetUnion::ModRevision(some_revision(dice, revision))),
-        3 => Some(TargetUnion::Value(any_value(dice))),
-        4 => Some(TargetUnion::Lease(dice.between(-1, 1))),
-        _ => Some(TargetUnion::Version(dice.between(0, 3))),
+        1 => Some(TargetUnion::CreateRevision(any_revision(rng, revision))),
+        2 => Some(TargetUnion::ModRevision(any_revision(rng, revision))),
+        3 => Some(TargetUnion::Value(any_value(rng))),
+        4 => Some(TargetUnion::Lease(rng.between(-1, 1))),
+        _ => Some(TargetUnion::Version(rng.between(0, 3))),
     };
     let fitting = match &union {
         None | Some(TargetUnion::Version(_)) => 0,
@@ -704,21 +718,21 @@ fn any_compare(dice: &mut Dice, revision: i64) -> Compare {
         Some(TargetUnion::Value(_)) => 3,
         Some(TargetUnion::Lease(_)) => 4,
     };
-    let (key, range_end) = any_interval(dice);
+    let (key, range_end) = any_interval(rng);
     Compare {
-        result: if dice.one_in(20) {
+        result: if rng.one_in(20) {
             9
         } else {
-            dice.between(0, 3) as i32
+            rng.between(0, 3) as i32
         },
-        target: if dice.one_in(6) {
-            dice.between(0, 5) as i32
+        target: if rng.one_in(6) {
+            rng.between(0, 5) as i32
         } else {
             fitting
         },
         key,
         target_union: union,
-        range_end: if dice.one_in(3) {
+        range_end: if rng.one_in(3) {
             range_end
         } else {
             Bytes::new()
@@ -727,22 +741,22 @@ fn any_compare(dice: &mut Dice, revision: i64) -> Compare {
 }
 
 /// Usually a recent revision; sometimes none or an invalid one.
-fn some_revision(dice: &mut Dice, newest: i64) -> i64 {
-    match dice.below(12) {
+fn any_revision(rng: &mut Rng, newest: i64) -> i64 {
+    match rng.below(12) {
         0 => 0,
-        1 => dice.pick(&[-1, i64::MIN, i64::MAX, newest + 1]),
-        2 => dice.between(1, newest),
-        _ => (newest - dice.between(0, 20)).max(1),
+        1 => rng.pick(&[-1, i64::MIN, i64::MAX, newest + 1]),
+        2 => rng.between(1, newest),
+        _ => (newest - rng.between(0, 20)).max(1),
     }
 }
 
-fn any_interval(dice: &mut Dice) -> (Bytes, Bytes) {
-    let key = any_key(dice);
-    let range_end = match dice.below(6) {
+fn any_interval(rng: &mut Rng) -> (Bytes, Bytes) {
+    let key = any_key(rng);
+    let range_end = match rng.below(6) {
         0 | 1 => Bytes::new(),
         2 => Bytes::from_static(b"\0"),
         3 => [&key[..], b"\xff"].concat().into(),
-        _ => any_key(dice),
+        _ => any_key(rng),
     };
     // A range that ends before its start is empty; in etcd, the permission to read it depends on the shape of an
     // internal tree.
@@ -753,7 +767,7 @@ fn any_interval(dice: &mut Dice) -> (Bytes, Bytes) {
     }
 }
 
-pub(crate) fn any_key(dice: &mut Dice) -> Bytes {
+pub(crate) fn any_key(rng: &mut Rng) -> Bytes {
     let keys: [&'static [u8]; 16] = [
         b"a",
         b"b",
@@ -772,17 +786,17 @@ pub(crate) fn any_key(dice: &mut Dice) -> Bytes {
         b"k/10",
         b"k/",
     ];
-    if dice.one_in(60) {
+    if rng.one_in(60) {
         Bytes::new()
     } else {
-        Bytes::from_static(dice.pick(&keys))
+        Bytes::from_static(rng.pick(&keys))
     }
 }
 
-fn any_value(dice: &mut Dice) -> Bytes {
-    match dice.below(10) {
+fn any_value(rng: &mut Rng) -> Bytes {
+    match rng.below(10) {
         0 => Bytes::new(),
-        1 => vec![b'v'; dice.below(5_000) as usize].into(),
-        _ => format!("{}", dice.below(30)).into(),
+        1 => vec![b'v'; rng.below(5_000) as usize].into(),
+        _ => format!("{}", rng.below(30)).into(),
     }
 }

@@ -7,13 +7,16 @@ use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
 use tonic::{Code, Status};
 
-async fn pieces(client: &Client, request: RangeRequest) -> Result<Vec<RangeResponse>, Status> {
+async fn stream_chunks(
+    client: &Client,
+    request: RangeRequest,
+) -> Result<Vec<RangeResponse>, Status> {
     let mut stream = client.kv.clone().range_stream(request).await?.into_inner();
-    let mut pieces = Vec::new();
-    while let Some(piece) = stream.message().await? {
-        pieces.push(piece.range_response.expect("a piece"));
+    let mut chunks = Vec::new();
+    while let Some(chunk) = stream.message().await? {
+        chunks.push(chunk.range_response.expect("a piece"));
     }
-    Ok(pieces)
+    Ok(chunks)
 }
 
 fn all() -> RangeRequest {
@@ -24,7 +27,7 @@ fn all() -> RangeRequest {
     }
 }
 
-async fn filled() -> (Member, Client) {
+async fn populated_member() -> (Member, Client) {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     for number in 0..500 {
@@ -39,8 +42,8 @@ async fn filled() -> (Member, Client) {
 
 /// [KV-19], [KV-20], [KV-21]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pieces_make_up_what_a_range_answers() {
-    let (_member, client) = filled().await;
+async fn chunks_add_up_to_the_range_response() {
+    let (_member, client) = populated_member().await;
     let variants: [fn(&mut RangeRequest); 10] = [
         |_| {},
         |request| request.limit = 7,
@@ -60,16 +63,16 @@ async fn pieces_make_up_what_a_range_answers() {
         let mut request = all();
         vary(&mut request);
         let whole = client.range(request.clone()).await.expect("a range");
-        let pieces = pieces(&client, request).await.expect("pieces");
-        let (last, before) = pieces.split_last().expect("one at least");
-        for piece in before {
+        let chunks = stream_chunks(&client, request).await.expect("pieces");
+        let (last, before) = chunks.split_last().expect("one at least");
+        for chunk in before {
             assert!(
-                piece.header.is_none() && !piece.more && piece.count == 0,
+                chunk.header.is_none() && !chunk.more && chunk.count == 0,
                 "{number}"
             );
-            assert!(!piece.kvs.is_empty(), "{number}");
+            assert!(!chunk.kvs.is_empty(), "{number}");
         }
-        let kvs: Vec<_> = pieces.iter().flat_map(|piece| piece.kvs.clone()).collect();
+        let kvs: Vec<_> = chunks.iter().flat_map(|chunk| chunk.kvs.clone()).collect();
         assert_eq!(kvs, whole.kvs, "{number}");
         assert_eq!(
             (last.more, last.count),
@@ -82,7 +85,7 @@ async fn pieces_make_up_what_a_range_answers() {
             "{number}"
         );
     }
-    let several = pieces(&client, all()).await.expect("pieces");
+    let several = stream_chunks(&client, all()).await.expect("pieces");
     assert_eq!(several[0].kvs.len(), 10);
     assert!(several.len() > 3, "{} pieces", several.len());
 }
@@ -92,15 +95,15 @@ async fn pieces_make_up_what_a_range_answers() {
 ///
 /// [KV-18]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pieces_are_sorted_as_etcd_sorts_them() {
-    let mut answers = Vec::new();
+async fn chunk_sort_order_matches_etcd() {
+    let mut results = Vec::new();
     for product in [Product::Holdfast, Product::Etcd(EtcdVersion::V3_7)] {
         let member = Member::start(product).await;
         let client = member.client();
         for (key, value) in [("k1", "c"), ("k2", "b"), ("k3", "d"), ("k2", "a")] {
             client.put(key, value).await.expect("a put");
         }
-        let mut answer = Vec::new();
+        let mut result = Vec::new();
         for target in [
             SortTarget::Key,
             SortTarget::Version,
@@ -114,23 +117,23 @@ async fn pieces_are_sorted_as_etcd_sorts_them() {
                     keys_only,
                     ..all()
                 };
-                let pieces = pieces(&client, request).await.expect("pieces");
-                let whole: Vec<_> = pieces
+                let chunks = stream_chunks(&client, request).await.expect("pieces");
+                let whole: Vec<_> = chunks
                     .into_iter()
-                    .map(|piece| (piece.kvs, piece.more, piece.count))
+                    .map(|chunk| (chunk.kvs, chunk.more, chunk.count))
                     .collect();
-                answer.push((target, keys_only, whole));
+                result.push((target, keys_only, whole));
             }
         }
-        answers.push(answer);
+        results.push(result);
     }
-    assert_eq!(answers[0], answers[1]);
+    assert_eq!(results[0], results[1]);
 }
 
 /// [KV-8], [KV-9], [KV-18]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_answered_in_pieces_is_refused() {
-    let (_member, client) = filled().await;
+async fn unsupported_stream_requests_are_rejected() {
+    let (_member, client) = populated_member().await;
     let order = "RangeStream does not support custom sort orders";
     let filter = "RangeStream does not support revision filters";
     let future = "etcdserver: mvcc: required revision is a future revision";
@@ -165,15 +168,15 @@ async fn what_cannot_be_answered_in_pieces_is_refused() {
     for (vary, code, text) in refused {
         let mut request = all();
         vary(&mut request);
-        let status = pieces(&client, request).await.expect_err("an error");
+        let status = stream_chunks(&client, request).await.expect_err("an error");
         assert_eq!((status.code(), status.message()), (code, text));
     }
 }
 
 /// [KV-21]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_compaction_in_between_ends_the_pieces() {
-    let (_member, client) = filled().await;
+async fn compaction_aborts_a_running_stream() {
+    let (_member, client) = populated_member().await;
     for number in 0..500 {
         // More data than the connection and the queue can hold.
         client

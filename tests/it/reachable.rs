@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use holdfast_tests::curl::try_curl;
 use holdfast_tests::file_system::FileSystem;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::network::Network;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
@@ -19,11 +19,11 @@ use crate::tls::Certificates;
 
 /// On a loaded machine, a server may take this long to start.
 const START_TRIES_MAX: u32 = 1_200;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// On loopback, a connection succeeds immediately or never.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 
-fn both() -> [Product; 2] {
+fn both_products() -> [Product; 2] {
     [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
 }
 
@@ -37,7 +37,7 @@ struct Server {
 #[derive(Clone, Copy)]
 struct Host<'h> {
     /// The working directory, which contains its data.
-    folder: &'h Path,
+    dir: &'h Path,
     /// The network namespace, if it is not that of the test.
     namespace: Option<&'h str>,
     /// Whether `localhost` resolves to IPv6 first, as on Debian.
@@ -45,9 +45,9 @@ struct Host<'h> {
 }
 
 impl Host<'_> {
-    fn here(folder: &Path) -> Host<'_> {
+    fn here(dir: &Path) -> Host<'_> {
         Host {
-            folder,
+            dir,
             namespace: None,
             prefers_ipv6: false,
         }
@@ -62,7 +62,7 @@ impl Host<'_> {
                 command
             }
         };
-        command.current_dir(self.folder);
+        command.current_dir(self.dir);
         command
     }
 
@@ -77,12 +77,12 @@ impl Host<'_> {
     }
 
     /// Repeats an etcdctl command until it succeeds, and returns its output.
-    fn etcdctl_in_time(self, endpoint: &str, arguments: &[&str]) -> String {
+    fn etcdctl_with_retry(self, endpoint: &str, arguments: &[&str]) -> String {
         for _ in 0..START_TRIES_MAX {
             if let Some(printed) = self.etcdctl(endpoint, arguments) {
                 return printed;
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         panic!("no response at {endpoint} to {arguments:?}")
     }
@@ -90,12 +90,12 @@ impl Host<'_> {
 
 impl Server {
     fn start(product: Product, name: &str, host: Host<'_>, flags: &[(&str, &str)]) -> Server {
-        let log = host.folder.join(format!("{name}.log"));
+        let log = host.dir.join(format!("{name}.log"));
         let output = fs::File::create(&log).expect("a log can be made");
         let mut command = match host.prefers_ipv6 {
             false => host.command(product.program()),
             true => {
-                let hosts = host.folder.join("hosts");
+                let hosts = host.dir.join("hosts");
                 fs::write(&hosts, "::1 localhost\n127.0.0.1 localhost\n").expect("written");
                 let mut command = host.command("unshare");
                 let mount = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
@@ -140,36 +140,36 @@ fn connects(address: &str) -> bool {
 }
 
 /// Waits until one of the addresses accepts connections, and returns all that do.
-fn open_among(addresses: &[String]) -> Vec<String> {
+fn wait_for_open_addresses(addresses: &[String]) -> Vec<String> {
     for _ in 0..START_TRIES_MAX {
         if addresses.iter().any(|address| connects(address)) {
             // The sockets of a list are opened one after the other.
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
             let open = addresses.iter().filter(|address| connects(address));
             return open.cloned().collect();
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     panic!("no server listens on any of {addresses:?}")
 }
 
 #[test]
-fn names_and_wildcards_are_served_where_etcd_serves_them() {
+fn host_names_and_wildcards_bind_like_etcd() {
     let mounts = Command::new("unshare").args(["--mount", "true"]).status();
     let mounts = mounts.map_err(|error| error.to_string());
     let mounts = mounts.and_then(|status| status.success().then_some(()).ok_or("refused".into()));
-    if FileSystem::or_pass_over(mounts, "names and wildcards").is_none() {
+    if FileSystem::or_skip(mounts, "names and wildcards").is_none() {
         return;
     }
     for host in ["localhost", "0.0.0.0", "[::]", "127.0.0.1", "[::1]"] {
-        let served = both().map(|product| {
+        let served = both_products().map(|product| {
             let ports = [free_port(), free_port(), free_port()];
             let [clients, members, metrics] = ports.map(|port| format!("http://{host}:{port}"));
             let advertised = format!("http://127.0.0.1:{}", ports[1]);
-            let folder = tempfile::tempdir().expect("a folder can be made");
+            let dir = tempfile::tempdir().expect("a folder can be made");
             let host = Host {
                 prefers_ipv6: true,
-                ..Host::here(folder.path())
+                ..Host::here(dir.path())
             };
             let server = Server::start(
                 product,
@@ -186,7 +186,7 @@ fn names_and_wildcards_are_served_where_etcd_serves_them() {
             );
             let families = ports.map(|port| {
                 let addresses = ["127.0.0.1", "[::1]"].map(|ip| format!("{ip}:{port}"));
-                let open = open_among(&addresses);
+                let open = wait_for_open_addresses(&addresses);
                 addresses.map(|address| open.contains(&address))
             });
             drop(server);
@@ -206,7 +206,7 @@ async fn one_port_serves_http_and_https() {
         certificates.path("server.crt"),
         certificates.path("server.key"),
     );
-    for product in both() {
+    for product in both_products() {
         let port = free_port();
         let (plain, secure) = (
             format!("http://127.0.0.1:{port}"),
@@ -236,10 +236,10 @@ async fn one_port_serves_http_and_https() {
         flags.push(("initial-advertise-peer-urls", &plain_peer));
         let initial = format!("one={plain_peer}");
         flags.push(("initial-cluster", &initial));
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let host = Host::here(folder.path());
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let host = Host::here(dir.path());
         let _server = Server::start(product, "one", host, &flags);
-        host.etcdctl_in_time(&plain, &["put", "key", "value"]);
+        host.etcdctl_with_retry(&plain, &["put", "key", "value"]);
         let read = host.etcdctl(&secure, &["--cacert", &authority, "get", "key"]);
         assert_eq!(read.as_deref(), Some("key\nvalue\n"), "{product:?}");
         let mut pages = vec![&plain, &secure];
@@ -258,32 +258,32 @@ async fn one_port_serves_http_and_https() {
 }
 
 /// Sends one request on an open connection; returns the status line, the headers and the body.
-fn ask(stream: &mut TcpStream, path: &str) -> std::io::Result<String> {
+fn http_get(stream: &mut TcpStream, path: &str) -> std::io::Result<String> {
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
-    let mut answer = Vec::new();
-    let mut piece = [0; 4096];
+    let mut response = Vec::new();
+    let mut chunk = [0; 4096];
     loop {
-        let read = stream.read(&mut piece)?;
+        let read = stream.read(&mut chunk)?;
         if read == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
-        answer.extend_from_slice(&piece[..read]);
+        response.extend_from_slice(&chunk[..read]);
         // The body is a JSON object.
-        if answer.ends_with(b"}") {
-            return Ok(String::from_utf8_lossy(&answer).into_owned());
+        if response.ends_with(b"}") {
+            return Ok(String::from_utf8_lossy(&response).into_owned());
         }
     }
 }
 
 #[tokio::test]
-async fn a_connection_of_http_1_stays_open_between_requests() {
+async fn idle_http1_connection_stays_open() {
     const SILENCE: Duration = Duration::from_secs(12);
-    let members = both().map(|product| Member::spawn(product, Folder::new(), &[]));
+    let members = both_products().map(|product| Member::spawn(product, MemberDir::new(), &[]));
     let mut connections = Vec::new();
     for mut member in members {
         member.wait_until_ready().await;
         let mut stream = TcpStream::connect(member.endpoint()).expect("a connection");
-        ask(&mut stream, "/version").expect("a response");
+        http_get(&mut stream, "/version").expect("a response");
         // This connection starts a request but never completes it.
         let mut slow = TcpStream::connect(member.endpoint()).expect("a connection");
         slow.write_all(b"GET /version HTTP/1.1\r\nHo")
@@ -292,9 +292,9 @@ async fn a_connection_of_http_1_stays_open_between_requests() {
     }
     tokio::time::sleep(SILENCE).await;
     for (member, mut stream, mut slow) in connections {
-        let answer = ask(&mut stream, "/version");
-        let answer = answer.unwrap_or_else(|error| panic!("{:?}: {error}", member.product()));
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        let response = http_get(&mut stream, "/version");
+        let response = response.unwrap_or_else(|error| panic!("{:?}: {error}", member.product()));
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
         if member.product() == Product::Holdfast {
             slow.set_read_timeout(Some(CONNECT_TIME_MAX)).expect("set");
             let mut rest = Vec::new();
@@ -305,9 +305,9 @@ async fn a_connection_of_http_1_stays_open_between_requests() {
 }
 
 #[test]
-fn members_and_clients_meet_on_unix_sockets() {
-    let folder = tempfile::tempdir().expect("a folder can be made");
-    let host = Host::here(folder.path());
+fn peers_and_clients_work_over_unix_sockets() {
+    let dir = tempfile::tempdir().expect("a folder can be made");
+    let host = Host::here(dir.path());
     let products = [
         Product::subject(),
         Product::Etcd(EtcdVersion::V3_5),
@@ -336,7 +336,7 @@ fn members_and_clients_meet_on_unix_sockets() {
         .collect();
     for number in 0..products.len() {
         let (endpoint, key) = (format!("unix://client:{number}"), format!("key{number}"));
-        host.etcdctl_in_time(&endpoint, &["put", &key, "value"]);
+        host.etcdctl_with_retry(&endpoint, &["put", &key, "value"]);
     }
     for number in 0..products.len() {
         let read = host.etcdctl(
@@ -356,9 +356,9 @@ fn members_and_clients_meet_on_unix_sockets() {
 
 /// With a default route, a host can determine its own address.
 #[test]
-fn members_that_listen_everywhere_tell_their_own_address() {
+fn wildcard_listener_advertises_the_host_address() {
     let network = Network::new(1);
-    let Some(network) = FileSystem::or_pass_over(network, "the address of a host") else {
+    let Some(network) = FileSystem::or_skip(network, "the address of a host") else {
         return;
     };
     let namespace = network.namespace(0);
@@ -367,10 +367,10 @@ fn members_that_listen_everywhere_tell_their_own_address() {
         .arg(network.switch_address())
         .status();
     assert!(route.expect("ip can be run").success());
-    let listed = both().map(|product| {
-        let folder = tempfile::tempdir().expect("a folder can be made");
+    let listed = both_products().map(|product| {
+        let dir = tempfile::tempdir().expect("a folder can be made");
         let host = Host {
-            folder: folder.path(),
+            dir: dir.path(),
             namespace: Some(&namespace),
             prefers_ipv6: false,
         };
@@ -380,7 +380,7 @@ fn members_that_listen_everywhere_tell_their_own_address() {
             ("listen-peer-urls", "http://0.0.0.0:2380"),
         ];
         let _server = Server::start(product, "one", host, &flags);
-        host.etcdctl_in_time("127.0.0.1:2379", &["member", "list"])
+        host.etcdctl_with_retry("127.0.0.1:2379", &["member", "list"])
     });
     assert_eq!(listed[0], listed[1]);
     let expected = format!("http://{}:2380", network.address(0));
@@ -388,7 +388,7 @@ fn members_that_listen_everywhere_tell_their_own_address() {
 }
 
 #[tokio::test]
-async fn members_find_each_other_in_a_running_etcd() {
+async fn members_bootstrap_through_discovery() {
     let registry = Member::start(Product::Etcd(EtcdVersion::V3_5)).await;
     let put = |key: &str, value: &str| {
         let (key, value) = (format!("/_etcd/registry/t/{key}"), value.to_owned());
@@ -396,8 +396,8 @@ async fn members_find_each_other_in_a_running_etcd() {
         async move { client.put(key, value).await.expect("a put") }
     };
     put("_config/size", "3").await;
-    let folder = tempfile::tempdir().expect("a folder can be made");
-    let host = Host::here(folder.path());
+    let dir = tempfile::tempdir().expect("a folder can be made");
+    let host = Host::here(dir.path());
     let start = |name: &str| {
         let [client, peer] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
         let server = Server::start(
@@ -420,7 +420,7 @@ async fn members_find_each_other_in_a_running_etcd() {
     };
     let servers = ["a", "b", "c"].map(start);
     for (_, client) in &servers {
-        let listed = host.etcdctl_in_time(client, &["member", "list"]);
+        let listed = host.etcdctl_with_retry(client, &["member", "list"]);
         assert_eq!(listed.lines().count(), 3, "{listed}");
     }
     let (mut late, _) = start("d");

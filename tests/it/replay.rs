@@ -6,8 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::dice::{self, Dice};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::dice::{self, Rng};
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::offline_tool::run;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
@@ -20,7 +20,7 @@ use proto::holdfastpb::{
 use serde_json::Value;
 use tonic::Code;
 
-fn seconds() -> i64 {
+fn unix_seconds() -> i64 {
     let since = UNIX_EPOCH.elapsed().expect("a clock after 1970");
     i64::try_from(since.as_secs()).expect("a few")
 }
@@ -33,42 +33,42 @@ async fn log_after(client: &Client, index: u64) -> Vec<PastLogResponse> {
         after_index: index,
         ..Default::default()
     };
-    let mut answers = past.log(request).await.expect("a log").into_inner();
-    let mut pieces = Vec::new();
+    let mut responses = past.log(request).await.expect("a log").into_inner();
+    let mut chunks = Vec::new();
     let mut last = index;
     while last < applied {
-        let answer = answers.message().await.expect("no error");
-        let answer = answer.expect("the log goes on");
-        for entry in &answer.entries {
+        let response = responses.message().await.expect("no error");
+        let response = response.expect("the log goes on");
+        for entry in &response.entries {
             assert_eq!(entry.index, last + 1);
             last = entry.index;
         }
-        pieces.push(answer);
+        chunks.push(response);
     }
-    pieces
+    chunks
 }
 
 /// Stores the log in several files, each with some messages.
-fn store(folder: &Path, pieces: &[PastLogResponse], dice: &mut Dice) {
-    std::fs::create_dir(folder).expect("a folder");
-    let mut rest = pieces;
+fn store(dir: &Path, chunks: &[PastLogResponse], rng: &mut Rng) {
+    std::fs::create_dir(dir).expect("a folder");
+    let mut rest = chunks;
     for number in 0.. {
         if rest.is_empty() {
             return;
         }
-        let (now, later) = rest.split_at(1 + dice.below(rest.len() as u64) as usize);
+        let (now, later) = rest.split_at(1 + rng.below(rest.len() as u64) as usize);
         let content: Vec<u8> = now
             .iter()
             .flat_map(Message::encode_length_delimited_to_vec)
             .collect();
-        std::fs::write(folder.join(format!("{number:03}")), content).expect("written");
+        std::fs::write(dir.join(format!("{number:03}")), content).expect("written");
         rest = later;
     }
 }
 
-async fn write_something(client: &Client, dice: &mut Dice) {
-    let key = format!("k/{:02}", dice.below(40));
-    match dice.below(5) {
+async fn write_something(client: &Client, rng: &mut Rng) {
+    let key = format!("k/{:02}", rng.below(40));
+    match rng.below(5) {
         0 => {
             let request = DeleteRangeRequest {
                 key: key.into(),
@@ -89,7 +89,7 @@ async fn write_something(client: &Client, dice: &mut Dice) {
             client.kv.clone().put(put).await.expect("a put");
         }
         _ => {
-            let value = vec![b'v'; dice.below(3_000) as usize];
+            let value = vec![b'v'; rng.below(3_000) as usize];
             client.put(key, value).await.expect("a put");
         }
     }
@@ -98,27 +98,27 @@ async fn write_something(client: &Client, dice: &mut Dice) {
 /// Replaying the log onto a backup yields the state at the start of any second: the revision that the members had, with
 /// the same history. etcd starts on the result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_and_the_log_bring_back_any_second() {
-    let mut dice = Dice::new(dice::seed(20_261_222));
+async fn replay_restores_any_point_in_time() {
+    let mut rng = Rng::new(dice::seed(20_261_222));
     let cluster = Cluster::start(&[Product::Holdfast; 2], &[]).await;
     let clients = cluster.clients();
-    let folder = Folder::new();
-    let path = |name: &str| folder.beside(name).display().to_string();
+    let dir = MemberDir::new();
+    let path = |name: &str| dir.sibling_path(name).display().to_string();
     let (backup, log, output) = (path("backup"), path("pieces"), path("output"));
     for _ in 0..50 {
-        write_something(&clients[0], &mut dice).await;
+        write_something(&clients[0], &mut rng).await;
     }
     let endpoint = cluster.members[0].endpoint();
     run(["snapshot", "save", &backup, "--endpoints", &endpoint]).success();
-    let began = seconds();
-    while seconds() < began + 5 {
-        let client = dice.pick(&clients);
-        write_something(&client, &mut dice).await;
-        tokio::time::sleep(Duration::from_millis(dice.below(20))).await;
+    let began = unix_seconds();
+    while unix_seconds() < began + 5 {
+        let client = rng.pick(&clients);
+        write_something(&client, &mut rng).await;
+        tokio::time::sleep(Duration::from_millis(rng.below(20))).await;
     }
     // Read the whole log from the member that did not take the backup.
-    let pieces = log_after(&clients[1], 0).await;
-    store(Path::new(&log), &pieces, &mut dice);
+    let chunks = log_after(&clients[1], 0).await;
+    store(Path::new(&log), &chunks, &mut rng);
     let mut past = PastClient::new(clients[1].channel.clone());
     let mut revisions = BTreeMap::new();
     for second in began + 1..=began + 5 {
@@ -126,16 +126,16 @@ async fn a_backup_and_the_log_bring_back_any_second() {
         let arguments = [
             "--log", &log, "--until", &until, "--output", &output, "-w", "json",
         ];
-        let told = run([&["snapshot", "replay", &backup], &arguments[..]].concat()).success();
-        let told: Value = serde_json::from_str(&told).expect("JSON");
-        let revision = told["revision"].as_i64().expect("a number");
+        let report = run([&["snapshot", "replay", &backup], &arguments[..]].concat()).success();
+        let report: Value = serde_json::from_str(&report).expect("JSON");
+        let revision = report["revision"].as_i64().expect("a number");
         let request = PastRevisionRequest { second };
         let known = past.revision(request).await.expect("known").into_inner();
-        assert_eq!(revision, known.revision, "{told}");
+        assert_eq!(revision, known.revision, "{report}");
         let expected = clients[0].hash_kv(revision).await.hash;
         let found = run(["hashkv", &output, "-w", "json"]).success();
         let found: Value = serde_json::from_str(&found).expect("JSON");
-        assert_eq!(found["hash"], expected, "at {second}: {told}");
+        assert_eq!(found["hash"], expected, "at {second}: {report}");
         revisions.insert(revision, second);
     }
     assert!(revisions.len() > 3, "each second had writes: {revisions:?}");
@@ -149,7 +149,7 @@ async fn a_backup_and_the_log_bring_back_any_second() {
     assert!(etcdutl.status.success(), "{etcdutl:?}");
     let (revision, _) = revisions.last_key_value().expect("some");
     let etcd = Product::Etcd(EtcdVersion::V3_7);
-    let restored = Member::start_on(etcd, Folder::with_data_at(data.into()), &[]).await;
+    let restored = Member::start_on(etcd, MemberDir::with_data_at(data.into()), &[]).await;
     let then = RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -157,23 +157,19 @@ async fn a_backup_and_the_log_bring_back_any_second() {
         ..Default::default()
     };
     let then = clients[0].range(then).await.expect("not compacted").kvs;
-    assert_eq!(
-        restored.client().everything().await.kvs,
-        then,
-        "at {second}"
-    );
+    assert_eq!(restored.client().all_keys().await.kvs, then, "at {second}");
 }
 
 /// An impossible recovery is reported and leaves no file behind.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_with_a_gap_and_a_backup_that_is_too_new_are_refused() {
+async fn replay_rejects_log_gap_and_too_new_backup() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
-    let folder = member.folder();
-    let path = |name: &str| folder.beside(name).display().to_string();
+    let dir = member.dir();
+    let path = |name: &str| dir.sibling_path(name).display().to_string();
     let (backup, log, output) = (path("backup"), path("pieces"), path("output"));
     let endpoint = member.endpoint();
-    let began = seconds();
+    let began = unix_seconds();
     let save = ["snapshot", "save", &backup, "--endpoints", &endpoint];
     client.put("a", "1").await.expect("a put");
     run(save).success();
@@ -181,68 +177,65 @@ async fn a_log_with_a_gap_and_a_backup_that_is_too_new_are_refused() {
     for value in ["2", "3", "4"] {
         client.put("a", value).await.expect("a put");
     }
-    let pieces = log_after(&client, 0).await;
-    let mut entries: Vec<PastEntry> = pieces.into_iter().flat_map(|piece| piece.entries).collect();
+    let chunks = log_after(&client, 0).await;
+    let mut entries: Vec<PastEntry> = chunks.into_iter().flat_map(|chunk| chunk.entries).collect();
     let moment = |after_index| PastMoment {
         second: began,
         after_index,
         clock: 0,
     };
     let write = |entries: &[PastEntry]| {
-        let piece = PastLogResponse {
+        let chunk = PastLogResponse {
             entries: entries.to_vec(),
             moments: vec![moment(0)],
             ..Default::default()
         };
         std::fs::write(
-            folder.beside("pieces/1"),
-            piece.encode_length_delimited_to_vec(),
+            dir.sibling_path("pieces/1"),
+            chunk.encode_length_delimited_to_vec(),
         )
         .expect("written");
     };
     std::fs::create_dir(&log).expect("a folder");
     let until = |until: &str| {
-        let ran = run([
+        let result = run([
             "snapshot", "replay", &backup, "--log", &log, "--until", until, "--output", &output,
         ]);
-        assert_eq!(std::fs::exists(&output).expect("readable"), ran.code == 0);
-        let names = std::fs::read_dir(folder.beside("")).expect("a folder");
+        assert_eq!(
+            std::fs::exists(&output).expect("readable"),
+            result.code == 0
+        );
+        let names = std::fs::read_dir(dir.sibling_path("")).expect("a folder");
         let left = names.filter(|entry| {
             let name = entry.as_ref().expect("an entry").file_name();
             name.to_string_lossy().starts_with("output.")
         });
         assert_eq!(left.count(), 0, "a temporary file is left");
-        ran
+        result
     };
     write(&entries);
-    let refusal = until(&format!("@{began}")).refusal(2);
-    assert!(refusal.contains("use an older one"), "{refusal}");
+    let error = until(&format!("@{began}")).failure(2);
+    assert!(error.contains("use an older one"), "{error}");
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let refusal = until("0s").refusal(2);
+    let error = until("0s").failure(2);
+    assert!(error.contains("the log ends before that time"), "{error}");
+    let report = until("latest").success();
     assert!(
-        refusal.contains("the log ends before that time"),
-        "{refusal}"
-    );
-    let told = until("latest").success();
-    assert!(
-        told.contains("after 3 entries of the log, which ends at"),
-        "{told}"
+        report.contains("after 3 entries of the log, which ends at"),
+        "{report}"
     );
     std::fs::remove_file(&output).expect("removed");
     entries.retain(|entry| entry.index != index + 2);
     write(&entries);
-    let refusal = until("0s").refusal(3);
-    assert!(
-        refusal.contains("the log has no entries between"),
-        "{refusal}"
-    );
-    let refusal = until("tomorrow").refusal(2);
-    assert!(refusal.contains("expected a time such as"), "{refusal}");
+    let error = until("0s").failure(3);
+    assert!(error.contains("the log has no entries between"), "{error}");
+    let error = until("tomorrow").failure(2);
+    assert!(error.contains("expected a time such as"), "{error}");
 }
 
 /// A client whose history has diverged, or that needs compacted entries, gets an error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_follows_the_log_notices_that_it_is_another_one() {
+async fn log_stream_detects_diverged_history() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     client.put("a", "1").await.expect("a put");
@@ -252,13 +245,13 @@ async fn who_follows_the_log_notices_that_it_is_another_one() {
         after_term: 99,
         after_checksum: 0,
     };
-    let mut answers = past.log(request).await.expect("begun").into_inner();
-    let refusal = answers.message().await.expect_err("another term");
-    assert_eq!(refusal.code(), Code::FailedPrecondition, "{refusal:?}");
+    let mut responses = past.log(request).await.expect("begun").into_inner();
+    let error = responses.message().await.expect_err("another term");
+    assert_eq!(error.code(), Code::FailedPrecondition, "{error:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_go_back_to_a_time() {
+async fn undo_reverts_keys_to_a_point_in_time() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     let endpoint = member.endpoint();
@@ -268,9 +261,9 @@ async fn keys_go_back_to_a_time() {
     client.put("/b", "x").await.expect("a put");
     let mut last = String::new();
     let newest = |key: &str| {
-        let told = tool(&["history", key, "-w", "json"]).success();
-        let told: Value = serde_json::from_str(&told).expect("JSON");
-        let time = told["changes"][0]["time"].as_str().expect("a time");
+        let report = tool(&["history", key, "-w", "json"]).success();
+        let report: Value = serde_json::from_str(&report).expect("JSON");
+        let time = report["changes"][0]["time"].as_str().expect("a time");
         time.to_owned()
     };
     let first = newest("/b");
@@ -287,25 +280,25 @@ async fn keys_go_back_to_a_time() {
     client.kv.clone().delete_range(delete).await.expect("gone");
     client.put("/a/new", "x").await.expect("a put");
 
-    let told = tool(&["diff", "/a/", "--since", &last]).success();
+    let report = tool(&["diff", "/a/", "--since", &last]).success();
     for line in [
         "changed  /a/changed  new  20",
         "deleted  /a/deleted  20",
         "created  /a/new  x  20",
         "3 keys differ",
     ] {
-        assert!(told.contains(line), "{line}: {told}");
+        assert!(report.contains(line), "{line}: {report}");
     }
-    assert!(!told.contains("/b"), "{told}");
+    assert!(!report.contains("/b"), "{report}");
     tool(&["undo", "/a/", "--prefix", "--to", &last, "--yes"]).success();
     assert_eq!(client.value_of("/a/changed").await, Some("old".into()));
     assert_eq!(client.value_of("/a/deleted").await, Some("x".into()));
     assert_eq!(client.value_of("/a/new").await, None);
     // No keys existed before the cluster was created.
-    let told = tool(&["undo", "/b", "--to", "3 days ago"]).success();
-    assert!(told.contains("\ndelete   /b  (written 20"), "{told}");
-    tool(&["undo", "/a/"]).refusal(2);
+    let report = tool(&["undo", "/b", "--to", "3 days ago"]).success();
+    assert!(report.contains("\ndelete   /b  (written 20"), "{report}");
+    tool(&["undo", "/a/"]).failure(2);
     let etcd = Member::start(Product::Etcd(EtcdVersion::V3_7)).await;
-    let refusal = run(["diff", "--since", "1m", "--endpoints", &etcd.endpoint()]).refusal(1);
-    assert!(refusal.contains("etcd, which stores no times"), "{refusal}");
+    let error = run(["diff", "--since", "1m", "--endpoints", &etcd.endpoint()]).failure(1);
+    assert!(error.contains("etcd, which stores no times"), "{error}");
 }

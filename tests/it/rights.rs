@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::door::{Call, Door, Way, all_methods};
+use holdfast_tests::door::{Call, CallProtocol, DynamicClient, all_methods};
 use holdfast_tests::member::Product;
 use proto::{Access, RULES};
 use serde_json::{Value, json};
@@ -28,30 +28,30 @@ const CALLERS: [&str; 4] = ["", "idle", "user", "root"];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     /// The call needs a user.
-    Nobody,
+    Unauthenticated,
     /// The user lacks the permission.
     Denied,
     /// The call is permitted, whether it then succeeds or not.
-    Passed,
+    Allowed,
 }
 
-use Outcome::{Denied, Nobody, Passed};
+use Outcome::{Allowed, Denied, Unauthenticated};
 
 /// The outcome for each of [`CALLERS`].
 type Row = [Outcome; 4];
 
-const EVERYBODY: Row = [Passed, Passed, Passed, Passed];
-const USERS: Row = [Nobody, Passed, Passed, Passed];
-const ENTITLED: Row = [Nobody, Denied, Passed, Passed];
-const ROOT: Row = [Nobody, Denied, Denied, Passed];
+const EVERYBODY: Row = [Allowed, Allowed, Allowed, Allowed];
+const USERS: Row = [Unauthenticated, Allowed, Allowed, Allowed];
+const ENTITLED: Row = [Unauthenticated, Denied, Allowed, Allowed];
+const ROOT: Row = [Unauthenticated, Denied, Denied, Allowed];
 
-fn outcome(said: &str) -> Outcome {
-    assert!(!said.is_empty(), "there is a response or an error");
+fn outcome(response: &str) -> Outcome {
+    assert!(!response.is_empty(), "there is a response or an error");
     for (text, outcome) in [
-        ("etcdserver: user name is empty", Nobody),
+        ("etcdserver: user name is empty", Unauthenticated),
         ("etcdserver: permission denied", Denied),
     ] {
-        if said.contains(text) {
+        if response.contains(text) {
             return outcome;
         }
     }
@@ -63,12 +63,12 @@ fn outcome(said: &str) -> Outcome {
         "unknown service",
     ];
     for wrong in wrong {
-        assert!(!said.contains(wrong), "{said}");
+        assert!(!response.contains(wrong), "{response}");
     }
-    Passed
+    Allowed
 }
 
-fn key(text: &str) -> String {
+fn encode_key(text: &str) -> String {
     base64(text.as_bytes())
 }
 
@@ -81,9 +81,9 @@ fn base64(bytes: &[u8]) -> String {
             word << 8 | u32::from(*part.get(at).unwrap_or(&0))
         });
         for letter in 0..4 {
-            let place = (word >> (18 - 6 * letter) & 63) as usize;
+            let index = (word >> (18 - 6 * letter) & 63) as usize;
             let is_there = letter <= part.len();
-            text.push(if is_there { LETTERS[place].into() } else { '=' });
+            text.push(if is_there { LETTERS[index].into() } else { '=' });
         }
     }
     text
@@ -94,17 +94,17 @@ const FORBIDDEN_LEASE: i64 = 7;
 const PERMITTED_LEASE: i64 = 8;
 
 /// The name and lease for a lock or an election.
-fn queue(name: &str, lease: i64) -> Value {
-    json!({"name": key(name), "lease": lease.to_string()})
+fn lock_request(name: &str, lease: i64) -> Value {
+    json!({"name": encode_key(name), "lease": lease.to_string()})
 }
 
 /// The table. Calls with side effects come after those that they would affect; `AuthDisable` is last.
 fn table() -> Vec<(&'static str, Value, Row)> {
-    let of_key = |name: &str| json!({"key": key(name)});
+    let of_key = |name: &str| json!({"key": encode_key(name)});
     let of_lease = |id: i64| json!({"ID": id.to_string()});
     let keys_of_lease = |id: i64| json!({"ID": id.to_string(), "keys": true});
-    let leader = json!({"leader": {"name": key("k"), "key": key("k/1"), "rev": "1"}});
-    let permission = json!({"permType": "READ", "key": key("x")});
+    let leader = json!({"leader": {"name": encode_key("k"), "key": encode_key("k/1"), "rev": "1"}});
+    let permission = json!({"permType": "READ", "key": encode_key("x")});
     let urls = json!(["http://127.0.0.1:1"]);
     let mut rows = vec![
         ("etcdserverpb.KV/Range", of_key("k/1"), ENTITLED),
@@ -126,32 +126,36 @@ fn table() -> Vec<(&'static str, Value, Row)> {
             json!({"create_request": of_key("x/1")}),
             ROOT,
         ),
-        ("v3lockpb.Lock/Lock", queue("k/lock", 8), ENTITLED),
+        ("v3lockpb.Lock/Lock", lock_request("k/lock", 8), ENTITLED),
         // The lease has keys that the user may not delete.
-        ("v3lockpb.Lock/Lock", queue("k/other", 7), ROOT),
-        ("v3lockpb.Lock/Lock", queue("x/lock", 8), ROOT),
+        ("v3lockpb.Lock/Lock", lock_request("k/other", 7), ROOT),
+        ("v3lockpb.Lock/Lock", lock_request("x/lock", 8), ROOT),
         ("v3lockpb.Lock/Unlock", of_key("k/9"), ENTITLED),
         ("v3lockpb.Lock/Unlock", of_key("x/9"), ROOT),
         (
             "v3electionpb.Election/Campaign",
-            queue("k/vote", 8),
+            lock_request("k/vote", 8),
             ENTITLED,
         ),
-        ("v3electionpb.Election/Campaign", queue("k/poll", 7), ROOT),
+        (
+            "v3electionpb.Election/Campaign",
+            lock_request("k/poll", 7),
+            ROOT,
+        ),
         ("v3electionpb.Election/Proclaim", leader.clone(), ENTITLED),
         (
             "v3electionpb.Election/Leader",
-            json!({"name": key("k/vote")}),
+            json!({"name": encode_key("k/vote")}),
             ENTITLED,
         ),
         (
             "v3electionpb.Election/Leader",
-            json!({"name": key("x")}),
+            json!({"name": encode_key("x")}),
             ROOT,
         ),
         (
             "v3electionpb.Election/Observe",
-            json!({"name": key("k/vote")}),
+            json!({"name": encode_key("k/vote")}),
             ENTITLED,
         ),
         ("v3electionpb.Election/Resign", leader, ENTITLED),
@@ -274,7 +278,7 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ("etcdserverpb.Auth/RoleList", json!({}), ROOT),
         (
             "etcdserverpb.Auth/RoleRevokePermission",
-            json!({"role": "new", "key": key("x")}),
+            json!({"role": "new", "key": encode_key("x")}),
             ROOT,
         ),
         (
@@ -293,7 +297,7 @@ fn table() -> Vec<(&'static str, Value, Row)> {
         ("holdfastpb.Past/Log", json!({}), ROOT),
         (
             "holdfastpb.Space/Usage",
-            json!({"prefix": key("k/")}),
+            json!({"prefix": encode_key("k/")}),
             ENTITLED,
         ),
         ("holdfastpb.Space/Usage", json!({}), ROOT),
@@ -321,14 +325,14 @@ fn table() -> Vec<(&'static str, Value, Row)> {
 /// Every operation of a transaction, at every position. The user may read and write `k…`, and only write `w…`.
 fn transactions() -> Vec<(&'static str, Value, Row)> {
     let put = |name: &str, more: Value| {
-        let mut put = json!({"key": key(name)});
+        let mut put = json!({"key": encode_key(name)});
         let fields = more.as_object().expect("an object").clone();
         put.as_object_mut().expect("an object").extend(fields);
         json!({"request_put": put})
     };
-    let delete = |name: &str, previous: bool| json!({"request_delete_range": {"key": key(name), "prev_kv": previous}});
+    let delete = |name: &str, previous: bool| json!({"request_delete_range": {"key": encode_key(name), "prev_kv": previous}});
     let lease = |id: i64| json!({"lease": id.to_string()});
-    let range = |name: &str| json!({"request_range": {"key": key(name)}});
+    let range = |name: &str| json!({"request_range": {"key": encode_key(name)}});
     let operations = [
         (range("k/1"), ENTITLED),
         (range("w/1"), ROOT),
@@ -345,7 +349,8 @@ fn transactions() -> Vec<(&'static str, Value, Row)> {
         (delete("k/9", true), ENTITLED),
         (delete("x/9", false), ROOT),
     ];
-    let compare = |name: &str| json!([{"key": key(name), "target": "VERSION", "version": "9999"}]);
+    let compare =
+        |name: &str| json!([{"key": encode_key(name), "target": "VERSION", "version": "9999"}]);
     // The conditions and operations of a transaction.
     let mut lists = Vec::new();
     for (operation, row) in operations {
@@ -370,31 +375,31 @@ fn transactions() -> Vec<(&'static str, Value, Row)> {
 }
 
 /// A cluster with authentication enabled, and a token for each caller.
-struct World {
+struct Fixture {
     cluster: Cluster,
     /// A connection to each member; the first one is the leader.
-    doors: Vec<Door>,
+    connections: Vec<DynamicClient>,
     tokens: [String; 4],
 }
 
-impl World {
-    async fn new(products: &[Product]) -> World {
+impl Fixture {
+    async fn new(products: &[Product]) -> Fixture {
         let cluster = Cluster::start(products, &FLAGS).await;
-        let leader = cluster.leader_place().await;
+        let leader = cluster.leader_index().await;
         let mut order: Vec<usize> = (0..products.len()).collect();
         order.swap(0, leader);
-        let mut doors = Vec::new();
-        for place in order {
-            doors.push(Door::open(&cluster.members[place].endpoint()).await);
+        let mut connections = Vec::new();
+        for index in order {
+            connections.push(DynamicClient::connect(&cluster.members[index].endpoint()).await);
         }
         let tokens = Default::default();
-        let mut world = World {
+        let mut fixture = Fixture {
             cluster,
-            doors,
+            connections,
             tokens,
         };
         let grant = |name: &str, kind: &str| {
-            let (from, end) = (key(name), key(&format!("{name}\u{7f}")));
+            let (from, end) = (encode_key(name), encode_key(&format!("{name}\u{7f}")));
             json!({"name": "role", "perm": {"permType": kind, "key": from, "range_end": end}})
         };
         let calls = [
@@ -409,25 +414,25 @@ impl World {
             ("AuthEnable", json!({})),
         ];
         for (method, request) in calls {
-            world.as_nobody(method, &request).await;
+            fixture.auth_call_anonymous(method, &request).await;
         }
-        world.sign_in().await;
-        world
+        fixture.sign_in().await;
+        fixture
     }
 
-    async fn as_nobody(&self, method: &str, request: &Value) {
+    async fn auth_call_anonymous(&self, method: &str, request: &Value) {
         let call = format!("etcdserverpb.Auth/{method}");
-        let said = self.doors[0].ask(&Call::new(&call, request)).await;
-        assert!(said.is_good, "{method}: {}", said.text);
+        let response = self.connections[0].call(&Call::new(&call, request)).await;
+        assert!(response.is_ok, "{method}: {}", response.text);
     }
 
     async fn sign_in(&mut self) {
         for (name, token) in CALLERS.iter().zip(&mut self.tokens).skip(1) {
             let request = json!({"name": name, "password": "pw"});
             let call = Call::new("etcdserverpb.Auth/Authenticate", &request);
-            let said = self.doors[0].ask(&call).await;
-            let answer: Value = serde_json::from_str(&said.text).expect("JSON");
-            *token = answer["token"].as_str().expect("a token").to_owned();
+            let response = self.connections[0].call(&call).await;
+            let body: Value = serde_json::from_str(&response.text).expect("JSON");
+            *token = body["token"].as_str().expect("a token").to_owned();
         }
         self.settle().await;
     }
@@ -435,18 +440,18 @@ impl World {
     /// Waits until every member has applied all acknowledged changes. A member rejects reads while it applies a change
     /// of users, or if it does not know a new token yet.
     async fn settle(&self) {
-        for door in &self.doors {
-            let request = json!({"key": key("k/held")});
+        for connection in &self.connections {
+            let request = json!({"key": encode_key("k/held")});
             let mut call = Call::new("etcdserverpb.KV/Range", &request);
             call.token = &self.tokens[3];
-            while !door.ask(&call).await.is_good {}
+            while !connection.call(&call).await.is_ok {}
         }
     }
 
     async fn as_root(&self, call: &str, request: &Value) -> bool {
         let mut call = Call::new(call, request);
         call.token = &self.tokens[3];
-        self.doors[0].ask(&call).await.is_good
+        self.connections[0].call(&call).await.is_ok
     }
 
     /// Creates the leases and their keys.
@@ -455,7 +460,7 @@ impl World {
             let grant = json!({"ID": id.to_string(), "TTL": "600"});
             // The lease may exist already.
             self.as_root("etcdserverpb.Lease/LeaseGrant", &grant).await;
-            let put = json!({"key": key(name), "lease": id.to_string()});
+            let put = json!({"key": encode_key(name), "lease": id.to_string()});
             let done = self.as_root("etcdserverpb.KV/Put", &put).await;
             assert!(done, "cannot attach a key to lease {id}");
         }
@@ -465,7 +470,7 @@ impl World {
 
 /// [A1], [A2], [A3], [A5]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_call_asks_for_the_rights_that_it_needs() {
+async fn every_rpc_enforces_its_permissions() {
     let table = table();
     let in_table: BTreeSet<String> = table.iter().map(|row| row.0.to_owned()).collect();
     assert_eq!(in_table, all_methods(), "each call has a row");
@@ -479,34 +484,34 @@ async fn every_call_asks_for_the_rights_that_it_needs() {
         };
         assert_eq!(*row, expected, "{method}");
     }
-    let mut world = World::new(&[Product::Holdfast; 3]).await;
-    let peer = world.cluster.members[0].folder().peer_url();
+    let mut fixture = Fixture::new(&[Product::Holdfast; 3]).await;
+    let peer = fixture.cluster.members[0].dir().peer_url();
     let mut wrong = Vec::new();
-    for door in 0..2 {
-        for way in [Way::Grpc, Way::Json] {
+    for connection in 0..2 {
+        for protocol in [CallProtocol::Grpc, CallProtocol::Json] {
             for (caller, name) in CALLERS.iter().enumerate() {
                 // Idle tokens expire.
-                world.sign_in().await;
-                world.prepare().await;
+                fixture.sign_in().await;
+                fixture.prepare().await;
                 for (method, request, row) in &table {
                     let request = json_with_peer(request, &peer);
                     let mut call = Call::new(method, &request);
-                    (call.way, call.token) = (way, &world.tokens[caller]);
-                    if way == Way::Json && !call.has_path() {
+                    (call.protocol, call.token) = (protocol, &fixture.tokens[caller]);
+                    if protocol == CallProtocol::Json && !call.has_path() {
                         continue;
                     }
-                    let said = world.doors[door].ask(&call).await;
-                    if outcome(&said.text) != row[caller] {
+                    let response = fixture.connections[connection].call(&call).await;
+                    if outcome(&response.text) != row[caller] {
                         wrong.push(format!(
-                            "door {door}, {way:?}, {name:?}: {method} {request}: {} instead of {:?}",
-                            said.text, row[caller]
+                            "door {connection}, {protocol:?}, {name:?}: {method} {request}: {} instead of {:?}",
+                            response.text, row[caller]
                         ));
                     }
                 }
             }
             // `AuthDisable` was the last call of the table.
-            world.as_nobody("AuthEnable", &json!({})).await;
-            world.sign_in().await;
+            fixture.auth_call_anonymous("AuthEnable", &json!({})).await;
+            fixture.sign_in().await;
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -518,21 +523,21 @@ fn json_with_peer(request: &Value, peer: &str) -> Value {
 }
 
 /// A range as in a permission or request: the first key, and `range_end`.
-type Keys = (&'static str, &'static str);
+type KeyRange = (&'static str, &'static str);
 
-const SINGLE: Keys = ("k", "");
-const PREFIX: Keys = ("k", "l");
-const FROM: Keys = ("k", "\0");
-const ALL: Keys = ("\0", "\0");
+const SINGLE: KeyRange = ("k", "");
+const PREFIX: KeyRange = ("k", "l");
+const FROM: KeyRange = ("k", "\0");
+const ALL: KeyRange = ("\0", "\0");
 
 /// Whether `held` covers all of `requested`, after converting both to intervals.
-fn covers(held: Keys, asked: Keys) -> bool {
-    let interval = |(from, end): Keys| match end {
+fn covers(held: KeyRange, requested: KeyRange) -> bool {
+    let interval = |(from, end): KeyRange| match end {
         "" => (from.to_owned(), Some(format!("{from}\0"))),
         "\0" => (from.to_owned(), None),
         end => (from.to_owned(), Some(end.to_owned())),
     };
-    let ((held_from, held_end), (from, end)) = (interval(held), interval(asked));
+    let ((held_from, held_end), (from, end)) = (interval(held), interval(requested));
     let ends_within = match (held_end, end) {
         (None, _) => true,
         (Some(_), None) => false,
@@ -543,10 +548,10 @@ fn covers(held: Keys, asked: Keys) -> bool {
 
 /// [A4]: includes the empty key, which is either rejected or stands for the first possible key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ranges_are_compared_with_grants_as_wholes() {
-    let mut world = World::new(&[Product::Holdfast; 3]).await;
+async fn range_must_be_fully_covered_by_grant() {
+    let mut fixture = Fixture::new(&[Product::Holdfast; 3]).await;
     let grants = [Some(SINGLE), Some(PREFIX), Some(FROM), Some(ALL), None];
-    let asked = [
+    let requested = [
         SINGLE,
         PREFIX,
         FROM,
@@ -559,69 +564,74 @@ async fn ranges_are_compared_with_grants_as_wholes() {
         ("l", "\0"),
     ];
     for grant in grants {
-        world
-            .root_says("RoleAdd", &json!({"name": "of-range"}))
+        fixture
+            .auth_call_as_root("RoleAdd", &json!({"name": "of-range"}))
             .await;
         if let Some((from, end)) = grant {
-            let perm = json!({"permType": "READWRITE", "key": key(from), "range_end": key(end)});
+            let perm = json!({"permType": "READWRITE", "key": encode_key(from), "range_end": encode_key(end)});
             let request = json!({"name": "of-range", "perm": perm});
-            world.root_says("RoleGrantPermission", &request).await;
+            fixture
+                .auth_call_as_root("RoleGrantPermission", &request)
+                .await;
         }
         let role = json!({"user": "idle", "role": "of-range"});
-        world.root_says("UserGrantRole", &role).await;
-        world.settle().await;
-        for (from, end) in asked {
-            let request = json!({"key": key(from), "range_end": key(end)});
+        fixture.auth_call_as_root("UserGrantRole", &role).await;
+        fixture.settle().await;
+        for (from, end) in requested {
+            let request = json!({"key": encode_key(from), "range_end": encode_key(end)});
             let expected = match grant.is_some_and(|grant| covers(grant, (from, end))) {
-                true => Passed,
+                true => Allowed,
                 false => Denied,
             };
-            world
-                .expect_of_ranges(&request, expected, &format!("{grant:?}, {from:?}..{end:?}"))
+            fixture
+                .assert_range_outcome(&request, expected, &format!("{grant:?}, {from:?}..{end:?}"))
                 .await;
         }
         // For a watcher, the empty key selects either all keys or only the first possible one.
         for end in ["", "\0"] {
-            let request = json!({"create_request": {"range_end": key(end)}});
+            let request = json!({"create_request": {"range_end": encode_key(end)}});
             let expected = match grant == Some(ALL) || grant == Some(("", "\0")) {
-                true => Passed,
+                true => Allowed,
                 false => Denied,
             };
-            for said in world.everywhere("etcdserverpb.Watch/Watch", &request).await {
+            for response in fixture
+                .call_all_routes("etcdserverpb.Watch/Watch", &request)
+                .await
+            {
                 assert!(
-                    outcome(&said) == expected || said.contains("\"canceled\":true"),
-                    "{grant:?}, empty key, end {end:?}: {said}"
+                    outcome(&response) == expected || response.contains("\"canceled\":true"),
+                    "{grant:?}, empty key, end {end:?}: {response}"
                 );
             }
         }
-        world
-            .root_says("RoleDelete", &json!({"role": "of-range"}))
+        fixture
+            .auth_call_as_root("RoleDelete", &json!({"role": "of-range"}))
             .await;
-        world.settle().await;
+        fixture.settle().await;
     }
-    world.sign_in().await;
+    fixture.sign_in().await;
 }
 
-impl World {
-    async fn root_says(&self, method: &str, request: &Value) {
+impl Fixture {
+    async fn auth_call_as_root(&self, method: &str, request: &Value) {
         let call = format!("etcdserverpb.Auth/{method}");
         assert!(self.as_root(&call, request).await, "{method} {request}");
     }
 
     /// The responses to the user without own permissions, over gRPC and JSON, from leader and follower.
-    async fn everywhere(&self, method: &str, request: &Value) -> Vec<String> {
-        let mut told = Vec::new();
-        for door in &self.doors[..2] {
-            for way in [Way::Grpc, Way::Json] {
+    async fn call_all_routes(&self, method: &str, request: &Value) -> Vec<String> {
+        let mut responses = Vec::new();
+        for connection in &self.connections[..2] {
+            for protocol in [CallProtocol::Grpc, CallProtocol::Json] {
                 let mut call = Call::new(method, request);
-                (call.way, call.token) = (way, &self.tokens[1]);
-                told.push(door.ask(&call).await.text);
+                (call.protocol, call.token) = (protocol, &self.tokens[1]);
+                responses.push(connection.call(&call).await.text);
             }
         }
-        told
+        responses
     }
 
-    async fn expect_of_ranges(&self, request: &Value, expected: Outcome, what: &str) {
+    async fn assert_range_outcome(&self, request: &Value, expected: Outcome, what: &str) {
         let watch = json!({"create_request": request});
         let calls = [
             ("etcdserverpb.KV/Range", request),
@@ -629,8 +639,8 @@ impl World {
             ("etcdserverpb.KV/DeleteRange", request),
         ];
         for (method, request) in calls {
-            for said in self.everywhere(method, request).await {
-                assert_eq!(outcome(&said), expected, "{method}: {what}: {said}");
+            for response in self.call_all_routes(method, request).await {
+                assert_eq!(outcome(&response), expected, "{method}: {what}: {response}");
             }
         }
     }
@@ -639,9 +649,9 @@ impl World {
 /// [A10]: once a role is revoked or its user deleted, no member accepts the user's requests any more, not even those in
 /// flight, and all members make the same decisions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rights_end_for_all_members_at_one_place_of_the_log() {
-    let world = World::new(&[Product::Holdfast; 3]).await;
-    let endpoints: Vec<String> = world
+async fn revocation_takes_effect_on_all_members_at_once() {
+    let fixture = Fixture::new(&[Product::Holdfast; 3]).await;
+    let endpoints: Vec<String> = fixture
         .cluster
         .members
         .iter()
@@ -654,17 +664,18 @@ async fn rights_end_for_all_members_at_one_place_of_the_log() {
         let mut writers = tokio::task::JoinSet::new();
         let (wrote, mut written) = tokio::sync::mpsc::unbounded_channel();
         for endpoint in endpoints.clone() {
-            let (token, stopped, wrote) = (world.tokens[2].clone(), stopped.clone(), wrote.clone());
+            let (token, stopped, wrote) =
+                (fixture.tokens[2].clone(), stopped.clone(), wrote.clone());
             writers.spawn(async move {
-                let door = Door::open(&endpoint).await;
+                let connection = DynamicClient::connect(&endpoint).await;
                 // The flag is read before each put: a put that begins after the change was acknowledged must be
                 // rejected.
                 loop {
                     let is_over = *stopped.borrow();
-                    let put = json!({"key": key("k/race")});
+                    let put = json!({"key": encode_key("k/race")});
                     let mut call = Call::new("etcdserverpb.KV/Put", &put);
                     call.token = &token;
-                    let is_good = door.ask(&call).await.is_good;
+                    let is_good = connection.call(&call).await.is_ok;
                     if is_over {
                         return is_good;
                     }
@@ -681,9 +692,9 @@ async fn rights_end_for_all_members_at_one_place_of_the_log() {
         match round {
             9 => {
                 let user = json!({"name": "user"});
-                world.root_says("UserDelete", &user).await;
+                fixture.auth_call_as_root("UserDelete", &user).await;
             }
-            _ => world.root_says("UserRevokeRole", &take).await,
+            _ => fixture.auth_call_as_root("UserRevokeRole", &take).await,
         }
         stop.send_replace(true);
         while let Some(late) = writers.join_next().await {
@@ -693,23 +704,23 @@ async fn rights_end_for_all_members_at_one_place_of_the_log() {
             );
         }
         // Linearizable reads are rejected, too.
-        let request = json!({"key": key("k/race")});
-        for door in &world.doors {
+        let request = json!({"key": encode_key("k/race")});
+        for connection in &fixture.connections {
             let mut call = Call::new("etcdserverpb.KV/Range", &request);
-            call.token = &world.tokens[2];
-            assert!(!door.ask(&call).await.is_good);
+            call.token = &fixture.tokens[2];
+            assert!(!connection.call(&call).await.is_ok);
         }
         if round < 9 {
-            world.root_says("UserGrantRole", &grant).await;
-            world.settle().await;
+            fixture.auth_call_as_root("UserGrantRole", &grant).await;
+            fixture.settle().await;
         }
     }
-    world.root_says("AuthDisable", &json!({})).await;
-    for door in &world.doors {
+    fixture.auth_call_as_root("AuthDisable", &json!({})).await;
+    for connection in &fixture.connections {
         // Every member has applied the change.
-        let request = json!({"key": key("k/race")});
+        let request = json!({"key": encode_key("k/race")});
         let call = Call::new("etcdserverpb.KV/Range", &request);
-        assert!(door.ask(&call).await.is_good);
+        assert!(connection.call(&call).await.is_ok);
     }
-    world.cluster.same_hash().await;
+    fixture.cluster.wait_for_same_hash().await;
 }

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
 use serde_json::Value;
@@ -16,8 +16,8 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(5);
 const NOTIFY_BYTES_MAX: usize = 4096;
 
 /// The socket of a service manager, and its path for `NOTIFY_SOCKET`.
-fn service_manager(folder: &Folder) -> (UnixDatagram, PathBuf) {
-    let path = folder.beside("notify");
+fn service_manager(dir: &MemberDir) -> (UnixDatagram, PathBuf) {
+    let path = dir.sibling_path("notify");
     let socket = UnixDatagram::bind(&path).expect("a socket");
     socket
         .set_read_timeout(Some(NOTIFY_TIME_MAX))
@@ -26,14 +26,14 @@ fn service_manager(folder: &Folder) -> (UnixDatagram, PathBuf) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_service_manager_hears_what_happens_and_when_it_is_ready() {
-    let folder = Folder::new();
-    let (socket, path) = service_manager(&folder);
+async fn sd_notify_reports_status_ready_and_stopping() {
+    let dir = MemberDir::new();
+    let (socket, path) = service_manager(&dir);
     let environment = [("NOTIFY_SOCKET", path.to_str().expect("text"))];
-    let mut member = Member::spawn_in(Product::subject(), folder, &[], &environment);
-    let before = until(&socket, "READY=1");
+    let mut member = Member::spawn_in(Product::subject(), dir, &[], &environment);
+    let before = read_until(&socket, "READY=1");
     assert!(
-        member.client().answers().await,
+        member.client().is_serving().await,
         "a member that reports readiness serves requests"
     );
     if member.product() == Product::Holdfast {
@@ -41,30 +41,30 @@ async fn the_service_manager_hears_what_happens_and_when_it_is_ready() {
         assert!(status, "no STATUS before READY: {before:?}");
         let status = member.terminate();
         assert!(status.success(), "{status}");
-        until(&socket, "STOPPING=1");
+        read_until(&socket, "STOPPING=1");
     }
 }
 
 /// After a power failure, an address may become available minutes after the server starts. Without a service manager,
 /// the server exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_address_that_is_not_free_yet_is_waited_for_under_a_service_manager() {
-    let folder = Folder::new();
-    let (socket, path) = service_manager(&folder);
+async fn bind_is_retried_under_a_service_manager() {
+    let dir = MemberDir::new();
+    let (socket, path) = service_manager(&dir);
     let taken = std::net::TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let address = taken.local_addr().expect("an address");
     let url = format!("http://{address}");
     let flags = ["--listen-metrics-urls", &url];
-    let mut alone = Member::spawn(Product::Holdfast, Folder::new(), &flags);
-    assert_eq!(alone.wait_for_end(30).code(), Some(1));
+    let mut alone = Member::spawn(Product::Holdfast, MemberDir::new(), &flags);
+    assert_eq!(alone.wait_for_exit(30).code(), Some(1));
 
     let environment = [("NOTIFY_SOCKET", path.to_str().expect("text"))];
-    let member = Member::spawn_in(Product::Holdfast, folder, &flags, &environment);
-    let before = until(&socket, "STATUS=cannot listen on");
+    let member = Member::spawn_in(Product::Holdfast, dir, &flags, &environment);
+    let before = read_until(&socket, "STATUS=cannot listen on");
     assert!(!before.iter().any(|line| line == "READY=1"), "{before:?}");
     drop(taken);
-    until(&socket, "READY=1");
-    assert!(member.client().answers().await);
+    read_until(&socket, "READY=1");
+    assert!(member.client().is_serving().await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,8 +84,8 @@ async fn sigterm_under_load_stops_within_seconds_and_loses_nothing() {
             acknowledged
         }
     });
-    let looks = member.client();
-    while looks.everything().await.count < 100 {
+    let reader = member.client();
+    while reader.all_keys().await.count < 100 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let start = Instant::now();
@@ -94,8 +94,8 @@ async fn sigterm_under_load_stops_within_seconds_and_loses_nothing() {
     assert!(status.success(), "{status}");
     assert!(took < STOP_TIME_MAX, "took {took:?}");
     let acknowledged = writer.await.expect("the writer does not panic");
-    let again = Member::start_on(Product::Holdfast, member.into_folder(), &[]).await;
-    let found = again.client().everything().await.count as u64;
+    let again = Member::start_on(Product::Holdfast, member.into_dir(), &[]).await;
+    let found = again.client().all_keys().await.count as u64;
     // The last put may have been written without a response.
     assert!(
         (acknowledged..=acknowledged + 1).contains(&found),
@@ -104,7 +104,7 @@ async fn sigterm_under_load_stops_within_seconds_and_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_pages_answer_as_etcds_do() {
+async fn health_endpoints_match_etcd() {
     let member = Member::start(Product::subject()).await;
     let endpoint = member.endpoint();
     for path in [
@@ -152,7 +152,7 @@ async fn health_pages_answer_as_etcds_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_version_page_names_server_and_cluster() {
+async fn version_endpoint_reports_server_and_cluster() {
     let member = Member::start(Product::subject()).await;
     let page = request("GET", &member.endpoint(), "/version");
     assert_eq!(page.status, 200);
@@ -167,11 +167,11 @@ async fn the_version_page_names_server_and_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_have_the_names_that_dashboards_and_alerts_ask_for() {
-    let folder = Folder::new();
+async fn metrics_used_by_dashboards_are_exported() {
+    let dir = MemberDir::new();
     let metrics = format!("http://127.0.0.1:{}", holdfast_tests::member::free_port());
     let flags = ["--listen-metrics-urls", &metrics];
-    let member = Member::start_on(Product::subject(), folder, &flags).await;
+    let member = Member::start_on(Product::subject(), dir, &flags).await;
     for number in 0..10 {
         member
             .client()
@@ -223,7 +223,7 @@ const METRICS: [&str; 15] = [
 ];
 
 /// Reads messages until a line arrives; returns all earlier lines.
-fn until(socket: &UnixDatagram, wanted: &str) -> Vec<String> {
+fn read_until(socket: &UnixDatagram, wanted: &str) -> Vec<String> {
     let mut before = Vec::new();
     let mut buffer = [0; NOTIFY_BYTES_MAX];
     loop {

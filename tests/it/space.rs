@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::retry;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::{Watching, watch};
+use holdfast_tests::watching::{WatchSession, watch};
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{
@@ -56,7 +56,7 @@ async fn write(client: &Client, rounds: std::ops::Range<u32>) {
 }
 
 async fn compact(client: &Client) {
-    let revision = client.everything().await.header.expect("a header").revision;
+    let revision = client.all_keys().await.header.expect("a header").revision;
     let request = CompactionRequest {
         revision,
         physical: true,
@@ -74,9 +74,9 @@ async fn wait_until_small(client: &Client, percent: i64) -> StatusResponse {
 }
 
 /// Waits until the file on disk is smaller than `size`: freed space at its end is truncated in steps.
-async fn wait_until_cut(member: &Member, size: u64) {
+async fn wait_until_truncated(member: &Member, size: u64) {
     retry(async || {
-        let file = std::fs::metadata(member.folder().database());
+        let file = std::fs::metadata(member.dir().database());
         match file.expect("there").len() {
             on_disk if on_disk < size => Ok(()),
             on_disk => Err(Status::unknown(format!("{on_disk} bytes are on disk"))),
@@ -96,8 +96,8 @@ fn metric(member: &Member, name: &str) -> f64 {
 }
 
 /// Checks that all keys have the values of a round.
-async fn compare(client: &Client, round: u32) {
-    let found = client.everything().await.kvs;
+async fn assert_values(client: &Client, round: u32) {
+    let found = client.all_keys().await.kvs;
     assert_eq!(found.len(), KEYS as usize);
     for (number, pair) in (0..).zip(found) {
         assert_eq!(pair.key, key(number));
@@ -106,13 +106,13 @@ async fn compare(client: &Client, round: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_file_shrinks_by_itself_after_a_compaction() {
+async fn file_shrinks_automatically_after_compaction() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     write(&client, 0..6).await;
     let large = client.status().await.db_size;
     // A watcher that reads history, or that waits, does not keep old pages in use for long.
-    let mut watching = Watching::open(&client, watch("k/", "k0", 0)).await;
+    let mut watching = WatchSession::open(&client, watch("k/", "k0", 0)).await;
     watching.created().await;
     compact(&client).await;
     let status = wait_until_small(&client, 15).await;
@@ -121,24 +121,24 @@ async fn the_file_shrinks_by_itself_after_a_compaction() {
         "{large} became {}",
         status.db_size
     );
-    wait_until_cut(&member, large as u64).await;
+    wait_until_truncated(&member, large as u64).await;
     assert!(metric(&member, "holdfast_space_return_moved_pages_total") > 0.0);
     assert!(metric(&member, "holdfast_space_return_cut_bytes_total") >= (large / 2) as f64);
     assert!(metric(&member, "holdfast_space_return_bytes_to_go") < (large / 8) as f64);
-    compare(&client, 5).await;
+    assert_values(&client, 5).await;
     let hash = client.hash_kv(0).await;
 
     // The result is an intact file that etcd can open, with the same content.
     member.lower_for_etcd_3_5().await;
-    let folder = member.stop();
-    let etcd = Member::start_on(Product::Etcd(EtcdVersion::V3_5), folder, &[]).await;
+    let dir = member.stop();
+    let etcd = Member::start_on(Product::Etcd(EtcdVersion::V3_5), dir, &[]).await;
     assert_eq!(etcd.client().hash_kv(0).await.hash, hash.hash);
-    compare(&etcd.client(), 5).await;
+    assert_values(&etcd.client(), 5).await;
 }
 
 /// Writes small keys, ten per page, deletes one in `one_in`, and compacts: then no page is free, and none is full.
 /// Returns the file size before the compaction.
-async fn thin_out(client: &Client, keys: u32, one_in: usize) -> i64 {
+async fn fragment_pages(client: &Client, keys: u32, one_in: usize) -> i64 {
     const KEYS_IN_A_TXN: usize = 100;
     let numbers: Vec<u32> = (0..keys).collect();
     let txn = async |operations: Vec<Operation>| {
@@ -184,23 +184,23 @@ async fn wait_until_below(client: &Client, bytes: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_empty_pages_are_packed_by_themselves() {
+async fn half_empty_pages_are_packed_automatically() {
     const SMALL_KEYS: u32 = 60_000;
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
-    let large = thin_out(&client, SMALL_KEYS, 2).await;
+    let large = fragment_pages(&client, SMALL_KEYS, 2).await;
     wait_until_below(&client, large * 7 / 10).await;
-    assert_eq!(client.everything().await.kvs.len() as u32, SMALL_KEYS / 2);
+    assert_eq!(client.all_keys().await.kvs.len() as u32, SMALL_KEYS / 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_that_are_a_little_empty_are_packed_when_a_quota_is_reached() {
+async fn nospace_alarm_packs_mostly_full_pages() {
     const SMALL_KEYS: u32 = 119_000;
     // Including the unusable rest of each page, 22 % of the space is then free; automatic packing starts at 25 %.
     const ONE_IN: u32 = 7;
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
-    thin_out(&client, SMALL_KEYS, ONE_IN as usize).await;
+    fragment_pages(&client, SMALL_KEYS, ONE_IN as usize).await;
     // Free pages may be reclaimed at any time, but the size in use shrinks only when pages are packed.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let in_use = client.status().await.db_size_in_use;
@@ -217,13 +217,13 @@ async fn pages_that_are_a_little_empty_are_packed_when_a_quota_is_reached() {
         .expect("a raised alarm");
     wait_until_below(&client, in_use * 19 / 20).await;
     assert_eq!(
-        client.everything().await.kvs.len() as u32,
+        client.all_keys().await.kvs.len() as u32,
         SMALL_KEYS / ONE_IN * (ONE_IN - 1)
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn space_comes_back_under_load_and_nothing_acknowledged_is_lost() {
+async fn reclaiming_space_under_load_loses_no_writes() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
     write(&client, 0..4).await;
@@ -238,19 +238,19 @@ async fn space_comes_back_under_load_and_nothing_acknowledged_is_lost() {
         writing.await.expect("no panic");
         sizes.push(client.status().await.db_size);
     }
-    compare(&client, 7).await;
+    assert_values(&client, 7).await;
     // [D3]
-    let folder = member.kill();
-    let member = Member::start_on(Product::Holdfast, folder, &[]).await;
-    compare(&member.client(), 7).await;
+    let dir = member.kill();
+    let member = Member::start_on(Product::Holdfast, dir, &[]).await;
+    assert_values(&member.client(), 7).await;
     let live = i64::from(KEYS) * 4_096;
     assert!(sizes.iter().all(|size| *size < 8 * live), "{sizes:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_of_defragment_returns_when_the_file_is_small() {
+async fn defragment_returns_after_the_file_has_shrunk() {
     let flags = ["--space-return=false"];
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     let client = member.client();
     write(&client, 0..4).await;
     let large = client.status().await.db_size;
@@ -276,16 +276,16 @@ async fn a_call_of_defragment_returns_when_the_file_is_small() {
         "{large} became {}",
         status.db_size
     );
-    compare(&client, 3).await;
+    assert_values(&client, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_alarm_ends_by_itself_once_there_is_space_if_that_is_wanted() {
+async fn nospace_alarm_auto_disarms_only_if_enabled() {
     for wanted in [true, false] {
         let quota = (30 << 20).to_string();
         let disarm = format!("--nospace-auto-disarm={wanted}");
         let flags = ["--quota-backend-bytes", quota.as_str(), disarm.as_str()];
-        let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+        let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
         let client = member.client();
         let full = loop {
             let put = PutRequest {
@@ -301,12 +301,12 @@ async fn the_alarm_ends_by_itself_once_there_is_space_if_that_is_wanted() {
         compact(&client).await;
         wait_until_small(&client, 60).await;
         let alarms = async || {
-            let answer = client
+            let response = client
                 .maintenance
                 .clone()
                 .alarm(AlarmRequest::default())
                 .await;
-            answer.expect("alarms").into_inner().alarms
+            response.expect("alarms").into_inner().alarms
         };
         let started = tokio::time::Instant::now();
         while wanted && !alarms().await.is_empty() {
@@ -319,7 +319,9 @@ async fn the_alarm_ends_by_itself_once_there_is_space_if_that_is_wanted() {
         if wanted {
             client.put("again", "1").await.expect("a put");
             assert!(metric(&member, "holdfast_nospace_alarms_cleared_total") >= 1.0);
-            member.logged("the alarm NOSPACE was cleared", 0).await;
+            member
+                .wait_for_log_line("the alarm NOSPACE was cleared", 0)
+                .await;
         } else {
             tokio::time::sleep(Duration::from_secs(3)).await;
             assert_eq!(alarms().await.len(), 1, "the alarm must stay");

@@ -6,12 +6,12 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use nix::sys::signal::Signal;
 
 /// A failed start takes no longer than this.
-const REFUSE_SECONDS_MAX: u64 = 20;
+const FAILED_START_SECONDS_MAX: u64 = 20;
 /// The exit code for invalid flags and settings.
 const USAGE: i32 = 2;
 const PAGE: usize = 4096;
@@ -19,14 +19,14 @@ const PAGE: usize = 4096;
 const WRITES: usize = 300;
 
 #[test]
-fn a_flag_that_does_not_exist_is_named_with_its_nearest_kin() {
-    let message = refused_flags(&["--snapshot-cout", "5"]);
+fn unknown_flag_error_suggests_closest_match() {
+    let message = flag_error(&["--snapshot-cout", "5"]);
     assert!(message.contains("snapshot-cout"), "{message}");
     assert!(message.contains("--snapshot-count"), "{message}");
 }
 
 #[test]
-fn a_bad_value_is_named_with_its_flag() {
+fn invalid_value_error_names_flag_and_value() {
     let cases: [(&str, &str); 19] = [
         ("--listen-client-urls", "localhost:2379"),
         ("--listen-client-urls", "http://127.0.0.1"),
@@ -49,15 +49,15 @@ fn a_bad_value_is_named_with_its_flag() {
         ("--listen-metrics-urls", "nowhere"),
     ];
     for (flag, value) in cases {
-        let message = refused_flags(&[flag, value]);
+        let message = flag_error(&[flag, value]);
         assert!(message.contains(&flag[2..]), "{flag}={value}: {message}");
         assert!(message.contains(value), "{flag}={value}: {message}");
     }
 }
 
 #[test]
-fn a_cluster_without_this_member_is_refused_by_its_name() {
-    let message = refused_flags(&["--initial-cluster", "other=http://127.0.0.1:1"]);
+fn initial_cluster_without_this_member_is_rejected() {
+    let message = flag_error(&["--initial-cluster", "other=http://127.0.0.1:1"]);
     assert!(
         message.contains("--initial-cluster") && message.contains("one"),
         "{message}"
@@ -65,10 +65,10 @@ fn a_cluster_without_this_member_is_refused_by_its_name() {
 }
 
 #[test]
-fn a_bad_value_in_the_environment_is_named_with_its_variable() {
+fn invalid_env_value_error_names_the_variable() {
     let environment = [("ETCD_SNAPSHOT_COUNT", "few")];
-    let mut member = Member::spawn_in(Product::Holdfast, Folder::new(), &[], &environment);
-    let status = member.wait_for_end(REFUSE_SECONDS_MAX);
+    let mut member = Member::spawn_in(Product::Holdfast, MemberDir::new(), &[], &environment);
+    let status = member.wait_for_exit(FAILED_START_SECONDS_MAX);
     let message = member.log();
     assert_eq!(status.code(), Some(USAGE), "{message}");
     assert!(
@@ -78,13 +78,13 @@ fn a_bad_value_in_the_environment_is_named_with_its_variable() {
 }
 
 #[tokio::test]
-async fn a_directory_in_use_is_refused_and_its_owner_goes_on() {
+async fn locked_data_dir_is_rejected_and_owner_unaffected() {
     let owner = Member::start(Product::Holdfast).await;
     owner.client().put("a", "1").await.expect("a put");
-    let data = owner.folder().data();
+    let data = owner.dir().data();
     let data = data.to_str().expect("a temporary path is text");
-    let mut second = Member::spawn(Product::Holdfast, Folder::new(), &["--data-dir", data]);
-    let status = second.wait_for_end(REFUSE_SECONDS_MAX);
+    let mut second = Member::spawn(Product::Holdfast, MemberDir::new(), &["--data-dir", data]);
+    let status = second.wait_for_exit(FAILED_START_SECONDS_MAX);
     let message = second.log();
     assert!(!status.success(), "{message}");
     assert!(message.contains(data), "{message}");
@@ -98,98 +98,98 @@ async fn a_directory_in_use_is_refused_and_its_owner_goes_on() {
         .await
         .expect("the running server is not affected");
     let again = Member::start_on(Product::Holdfast, owner.stop(), &[]).await;
-    assert_eq!(again.client().everything().await.kvs.len(), 2);
+    assert_eq!(again.client().all_keys().await.kvs.len(), 2);
 }
 
 #[tokio::test]
-async fn pages_that_are_no_pages_are_refused() {
-    let folder = written().await;
-    let database = folder.database();
+async fn corrupt_page_headers_are_rejected() {
+    let dir = populated_dir().await;
+    let database = dir.database();
     let length = fs::metadata(&database).expect("a database").len() as usize;
     for page in 2..length / PAGE {
         overwrite(&database, page * PAGE, &[0xff; 16]);
     }
-    assert_refused_unchanged(folder, &database);
+    assert_start_fails_cleanly(dir, &database);
 }
 
 #[tokio::test]
-async fn one_damaged_meta_page_is_survived_and_two_are_refused() {
-    let folder = written().await;
-    let damage = |folder: &Folder, meta: usize| {
+async fn one_corrupt_meta_page_is_tolerated_but_not_two() {
+    let dir = populated_dir().await;
+    let damage = |dir: &MemberDir, meta: usize| {
         // Corrupts a byte of the root page's number: magic and version stay valid, the checksum does not.
-        overwrite(&folder.database(), meta * PAGE + 32, &[0xa5]);
+        overwrite(&dir.database(), meta * PAGE + 32, &[0xa5]);
     };
     for meta in [0, 1] {
-        let copy = folder.copy();
+        let copy = dir.copy();
         damage(&copy, meta);
         let member = Member::start_on(Product::Holdfast, copy, &[]).await;
         assert_eq!(
-            member.client().everything().await.kvs.len(),
+            member.client().all_keys().await.kvs.len(),
             WRITES,
             "without meta {meta}"
         );
     }
-    damage(&folder, 0);
-    damage(&folder, 1);
-    let database = folder.database();
-    assert_refused_unchanged(folder, &database);
+    damage(&dir, 0);
+    damage(&dir, 1);
+    let database = dir.database();
+    assert_start_fails_cleanly(dir, &database);
 }
 
 #[tokio::test]
-async fn a_database_that_was_cut_off_is_refused() {
-    let folder = written().await;
-    let database = folder.database();
+async fn truncated_database_is_rejected() {
+    let dir = populated_dir().await;
+    let database = dir.database();
     let file = File::options()
         .write(true)
         .open(&database)
         .expect("a database");
     file.set_len(PAGE as u64 * 2 + 100)
         .expect("a file can be cut");
-    assert_refused_unchanged(folder, &database);
+    assert_start_fails_cleanly(dir, &database);
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_the_log_is_refused() {
-    let folder = written().await;
-    let segment = folder.segments().remove(0);
+async fn bit_flip_in_wal_is_rejected() {
+    let dir = populated_dir().await;
+    let segment = dir.segments().remove(0);
     // In the first records, far from the end, where a torn write could explain it.
     let byte = fs::read(&segment).expect("a segment")[1_000];
     overwrite(&segment, 1_000, &[byte ^ 4]);
-    assert_refused_unchanged(folder, &segment);
+    assert_start_fails_cleanly(dir, &segment);
 }
 
 #[tokio::test]
-async fn a_log_of_another_cluster_is_refused() {
-    let (ours, other) = (written().await, written().await);
+async fn wal_of_another_cluster_is_rejected() {
+    let (ours, other) = (populated_dir().await, populated_dir().await);
     fs::copy(other.database(), ours.database()).expect("a copy");
     let named = ours.data();
-    assert_refused_unchanged(ours, &named);
+    assert_start_fails_cleanly(ours, &named);
 }
 
 #[tokio::test]
-async fn a_complete_log_without_a_database_gives_everything_back() {
-    let folder = written().await;
-    fs::remove_file(folder.database()).expect("a database");
-    let member = Member::start_on(Product::Holdfast, folder, &[]).await;
-    assert_eq!(member.client().everything().await.kvs.len(), WRITES);
+async fn missing_database_is_rebuilt_from_complete_wal() {
+    let dir = populated_dir().await;
+    fs::remove_file(dir.database()).expect("a database");
+    let member = Member::start_on(Product::Holdfast, dir, &[]).await;
+    assert_eq!(member.client().all_keys().await.kvs.len(), WRITES);
 }
 
 #[tokio::test]
-async fn a_log_that_needs_a_missing_database_is_refused() {
-    let folder = written_with(&["--snapshot-count", "50"]).await;
-    fs::remove_file(folder.database()).expect("a database");
-    let named = folder.database();
-    assert_refused_unchanged(folder, &named);
+async fn missing_database_with_partial_wal_is_rejected() {
+    let dir = populated_dir_with(&["--snapshot-count", "50"]).await;
+    fs::remove_file(dir.database()).expect("a database");
+    let named = dir.database();
+    assert_start_fails_cleanly(dir, &named);
 }
 
 /// etcd creates its database file in place, before the log.
 #[tokio::test]
 async fn empty_database_of_interrupted_first_start_is_replaced() {
     for size in [0, 4 * PAGE] {
-        let folder = Folder::new();
-        fs::create_dir_all(folder.data().join("member/snap")).expect("directories");
-        fs::write(folder.database(), vec![0; size]).expect("a file");
-        let member = Member::start_on(Product::Holdfast, folder, &[]).await;
+        let dir = MemberDir::new();
+        fs::create_dir_all(dir.data().join("member/snap")).expect("directories");
+        fs::write(dir.database(), vec![0; size]).expect("a file");
+        let member = Member::start_on(Product::Holdfast, dir, &[]).await;
         member.client().put("a", "1").await.expect("a put");
     }
 }
@@ -198,7 +198,7 @@ async fn empty_database_of_interrupted_first_start_is_replaced() {
 async fn truncated_database_is_rebuilt_only_from_a_complete_log() {
     let truncated = async |snapshot_count| {
         let flags = ["--snapshot-count", snapshot_count];
-        let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+        let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
         for key in 0..20 {
             member
                 .client()
@@ -206,59 +206,59 @@ async fn truncated_database_is_rebuilt_only_from_a_complete_log() {
                 .await
                 .expect("a put");
         }
-        let folder = member.stop();
-        File::create(folder.database()).expect("truncated");
-        folder
+        let dir = member.stop();
+        File::create(dir.database()).expect("truncated");
+        dir
     };
     let (complete, snapshotted) = (truncated("1000").await, truncated("5").await);
-    for folder in [complete.copy(), snapshotted.copy()] {
-        fs::remove_dir_all(folder.data().join("member/wal")).expect("a log");
-        let named = folder.data();
-        assert_refused_unchanged(folder, &named);
+    for dir in [complete.copy(), snapshotted.copy()] {
+        fs::remove_dir_all(dir.data().join("member/wal")).expect("a log");
+        let named = dir.data();
+        assert_start_fails_cleanly(dir, &named);
     }
     let named = snapshotted.database();
-    assert_refused_unchanged(snapshotted, &named);
+    assert_start_fails_cleanly(snapshotted, &named);
 
     // etcd leaves this if its log directory is its data directory.
     let without_directory = complete.copy();
     fs::remove_dir_all(without_directory.data().join("member/snap")).expect("a directory");
-    for folder in [complete, without_directory] {
-        let member = Member::start_on(Product::Holdfast, folder, &[]).await;
-        assert_eq!(member.client().everything().await.kvs.len(), 20);
+    for dir in [complete, without_directory] {
+        let member = Member::start_on(Product::Holdfast, dir, &[]).await;
+        assert_eq!(member.client().all_keys().await.kvs.len(), 20);
     }
 }
 
 #[tokio::test]
-async fn a_database_without_its_log_is_refused() {
-    let folder = written().await;
-    let wal = folder.data().join("member/wal");
+async fn database_without_wal_is_rejected() {
+    let dir = populated_dir().await;
+    let wal = dir.data().join("member/wal");
     fs::remove_dir_all(&wal).expect("a log");
-    let named = folder.data();
-    assert_refused_unchanged(folder, &named);
+    let named = dir.data();
+    assert_start_fails_cleanly(dir, &named);
 }
 
 /// The WAL directory may be a mount point, or its parent may not be writable by the service user, so it cannot be
 /// replaced by a rename.
 #[tokio::test]
-async fn the_log_is_made_within_a_folder_that_is_there() {
-    let folder = Folder::new();
-    let log = folder.beside("apart");
+async fn wal_is_created_inside_an_existing_dir() {
+    let dir = MemberDir::new();
+    let log = dir.sibling_path("apart");
     fs::create_dir_all(log.join("lost+found")).expect("folders");
     let number = || fs::metadata(&log).expect("the log folder exists").ino();
-    let (before, flags) = (number(), ["--wal-dir", text(&log)]);
-    let member = Member::start_on(Product::Holdfast, folder, &flags).await;
+    let (before, flags) = (number(), ["--wal-dir", path_str(&log)]);
+    let member = Member::start_on(Product::Holdfast, dir, &flags).await;
     member.client().put("a", "1").await.expect("a put");
     let again = Member::start_on(Product::Holdfast, member.stop(), &flags).await;
     assert_eq!(again.client().value_of("a").await, Some("1".into()));
     assert_eq!(number(), before);
 
     // A directory that was specified by mistake.
-    let other = again.folder().beside("other");
+    let other = again.dir().sibling_path("other");
     fs::create_dir(&other).expect("a folder");
     fs::write(other.join("passwd"), "root").expect("a file");
-    let flags = ["--wal-dir", text(&other)];
-    let mut member = Member::spawn(Product::Holdfast, Folder::new(), &flags);
-    assert!(!member.wait_for_end(REFUSE_SECONDS_MAX).success());
+    let flags = ["--wal-dir", path_str(&other)];
+    let mut member = Member::spawn(Product::Holdfast, MemberDir::new(), &flags);
+    assert!(!member.wait_for_exit(FAILED_START_SECONDS_MAX).success());
     let message = member.log();
     assert!(
         message.contains("passwd is in it; move it away"),
@@ -268,7 +268,7 @@ async fn the_log_is_made_within_a_folder_that_is_there() {
 
 /// Hooks send SIGHUP after they have renewed a certificate or rotated a log.
 #[tokio::test]
-async fn a_hangup_does_not_end_a_member() {
+async fn sighup_does_not_stop_the_member() {
     let member = Member::start(Product::Holdfast).await;
     member.signal(Signal::SIGHUP);
     while !member.log().contains("received SIGHUP") {
@@ -283,14 +283,17 @@ async fn a_hangup_does_not_end_a_member() {
 }
 
 #[tokio::test]
-async fn a_log_file_without_bytes_is_refused_with_the_way_out() {
-    let folder = written().await;
-    let empty = folder
+async fn empty_wal_segment_error_suggests_restore() {
+    let dir = populated_dir().await;
+    let empty = dir
         .data()
         .join("member/wal/0000000000000001-0000000000000fff.wal");
     File::create(&empty).expect("a file");
-    let mut member = Member::spawn(Product::Holdfast, folder, &[]);
-    assert_eq!(member.wait_for_end(REFUSE_SECONDS_MAX).code(), Some(3));
+    let mut member = Member::spawn(Product::Holdfast, dir, &[]);
+    assert_eq!(
+        member.wait_for_exit(FAILED_START_SECONDS_MAX).code(),
+        Some(3)
+    );
     let message = member.log();
     assert!(
         message.contains("restore this member from a backup"),
@@ -298,27 +301,27 @@ async fn a_log_file_without_bytes_is_refused_with_the_way_out() {
     );
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("temporary paths are text")
 }
 
-fn refused_flags(flags: &[&str]) -> String {
-    let folder = Folder::new();
-    let mut member = Member::spawn(Product::Holdfast, folder, flags);
-    let status = member.wait_for_end(REFUSE_SECONDS_MAX);
+fn flag_error(flags: &[&str]) -> String {
+    let dir = MemberDir::new();
+    let mut member = Member::spawn(Product::Holdfast, dir, flags);
+    let status = member.wait_for_exit(FAILED_START_SECONDS_MAX);
     let message = member.log();
     assert_eq!(status.code(), Some(USAGE), "{flags:?}: {message}");
     assert!(
-        !member.folder().data().exists(),
+        !member.dir().data().exists(),
         "{flags:?}: a failed start created its directory"
     );
     message
 }
 
-fn assert_refused_unchanged(folder: Folder, named: &Path) {
-    let before = folder.contents();
-    let mut member = Member::spawn(Product::Holdfast, folder, &[]);
-    let status = member.wait_for_end(REFUSE_SECONDS_MAX);
+fn assert_start_fails_cleanly(dir: MemberDir, named: &Path) {
+    let before = dir.contents();
+    let mut member = Member::spawn(Product::Holdfast, dir, &[]);
+    let status = member.wait_for_exit(FAILED_START_SECONDS_MAX);
     let message = member.log();
     assert!(!status.success(), "started nevertheless: {message}");
     assert_ne!(
@@ -330,20 +333,20 @@ fn assert_refused_unchanged(folder: Folder, named: &Path) {
     assert!(!message.contains("panicked"), "{message}");
     let named = named.to_str().expect("a temporary path is text");
     assert!(message.contains(named), "{named} is not named: {message}");
-    let after = member.folder().contents();
+    let after = member.dir().contents();
     let differs = |path: &Path| before.get(path) != after.get(path);
     let all = before.keys().chain(after.keys());
     let changed: Vec<_> = all.filter(|path| differs(path)).collect();
     assert!(changed.is_empty(), "changed by a failed start: {changed:?}");
 }
 
-async fn written() -> Folder {
-    written_with(&[]).await
+async fn populated_dir() -> MemberDir {
+    populated_dir_with(&[]).await
 }
 
 /// Creates a data directory with some hundred keys, and stops the server cleanly.
-async fn written_with(flags: &[&str]) -> Folder {
-    let member = Member::start_on(Product::Holdfast, Folder::new(), flags).await;
+async fn populated_dir_with(flags: &[&str]) -> MemberDir {
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), flags).await;
     let client = member.client();
     for number in 0..WRITES {
         client
@@ -378,11 +381,11 @@ fn failed_start_names_unknown_and_misplaced_keys() {
             "ignored: storage",
         ),
     ] {
-        let folder = Folder::new();
-        let file = folder.beside("etcd.yml");
+        let dir = MemberDir::new();
+        let file = dir.sibling_path("etcd.yml");
         fs::write(&file, format!("logger: zap\nlog-level: error\n{lines}\n")).expect("a file");
-        let mut member = Member::spawn(Product::Holdfast, folder, &["--config-file", text(&file)]);
-        assert!(!member.wait_for_end(REFUSE_SECONDS_MAX).success());
+        let mut member = Member::spawn(Product::Holdfast, dir, &["--config-file", path_str(&file)]);
+        assert!(!member.wait_for_exit(FAILED_START_SECONDS_MAX).success());
         let message = member.log();
         assert!(message.contains(expected), "{message}");
         assert!(!message.contains("logger"), "{message}");
@@ -397,15 +400,17 @@ async fn changed_peer_url_is_logged_with_or_without_quorum() {
     let alone = Member::start(Product::Holdfast).await;
     assert!(!alone.log().contains(WARNING), "{}", alone.log());
 
-    let folder = Folder::new();
-    let cluster = format!("one={},two=http://127.0.0.1:2", folder.peer_url());
-    let one_of_two = Member::spawn(Product::Holdfast, folder, &["--initial-cluster", &cluster]);
-    one_of_two.logged("serving peer traffic", 0).await;
+    let dir = MemberDir::new();
+    let cluster = format!("one={},two=http://127.0.0.1:2", dir.peer_url());
+    let one_of_two = Member::spawn(Product::Holdfast, dir, &["--initial-cluster", &cluster]);
+    one_of_two
+        .wait_for_log_line("serving peer traffic", 0)
+        .await;
 
     for member in [alone, one_of_two] {
-        let old = member.folder().peer_url();
+        let old = member.dir().peer_url();
         let member = Member::spawn(Product::Holdfast, member.stop(), &moved);
-        let line = member.logged(WARNING, 0).await;
+        let line = member.wait_for_log_line(WARNING, 0).await;
         assert!(line.contains(&old) && line.contains(new), "{line}");
     }
 }
@@ -413,7 +418,9 @@ async fn changed_peer_url_is_logged_with_or_without_quorum() {
 #[tokio::test]
 async fn slow_membership_change_is_not_logged_as_unreadable() {
     let flags = ["--warning-apply-duration=1ns"];
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
-    member.logged("conf_change:<type:AddNode member:", 0).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    member
+        .wait_for_log_line("conf_change:<type:AddNode member:", 0)
+        .await;
     assert!(!member.log().contains("unreadable"), "{}", member.log());
 }

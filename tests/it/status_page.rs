@@ -8,7 +8,7 @@ use holdfast_tests::etcdctl::etcdctl;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::{EtcdVersion, checkout};
 
-const OURS: Product = Product::Holdfast;
+const HOLDFAST: Product = Product::Holdfast;
 
 /// Runs `tests/clients/status_page.js` with a browser.
 fn browse(member: &Member, arguments: &[&str]) {
@@ -21,21 +21,24 @@ fn browse(member: &Member, arguments: &[&str]) {
         .env("NODE_PATH", modules)
         .output()
         .expect("node can be run: `make deps` installs it");
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success() && said.ends_with("ok\n"), "{said}");
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(
+        output.status.success() && printed.ends_with("ok\n"),
+        "{printed}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browser_shows_the_cluster_its_sizes_and_the_history_of_keys() {
+async fn page_shows_cluster_sizes_and_key_history() {
     let flags = ["--status-page", "--bcrypt-cost", "4"];
-    let cluster = Cluster::start(&[OURS, OURS], &flags).await;
+    let cluster = Cluster::start(&[HOLDFAST, HOLDFAST], &flags).await;
     let endpoint = cluster.members[0].endpoint();
-    let say = |lines: &[&str]| {
+    let ctl = |lines: &[&str]| {
         for line in lines {
             etcdctl(EtcdVersion::V3_5, &endpoint, line.split(' '));
         }
     };
-    say(&[
+    ctl(&[
         "put /app/config 0",
         "put /app/gone x",
         "put /app/config 1",
@@ -51,7 +54,7 @@ async fn a_browser_shows_the_cluster_its_sizes_and_the_history_of_keys() {
             .expect("a put");
     }
     browse(&cluster.members[0], &[]);
-    say(&[
+    ctl(&[
         "user add root:secret",
         "user grant-role root root",
         "auth enable",
@@ -62,7 +65,7 @@ async fn a_browser_shows_the_cluster_its_sizes_and_the_history_of_keys() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
-    let cluster = Cluster::start(&[OURS; 3], &["--status-page"]).await;
+    let cluster = Cluster::start(&[HOLDFAST; 3], &["--status-page"]).await;
     let members = cluster.members.iter().enumerate();
     let processes: Vec<String> = members
         .map(|(number, member)| format!("n{}={}", number + 1, member.pid()))
@@ -73,12 +76,12 @@ async fn headline_reports_frozen_and_stopped_members_and_a_missing_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_page_is_there_only_if_somebody_asks_for_it() {
-    let member = Member::start(OURS).await;
+async fn page_is_served_only_with_its_flag() {
+    let member = Member::start(HOLDFAST).await;
     assert_eq!(curl(&[&format!("{}/status", member.url())]).status, 404);
     let flags = ["--status-page"];
-    let folder = holdfast_tests::folder::Folder::new();
-    let member = Member::start_on(OURS, folder, &flags).await;
+    let dir = holdfast_tests::folder::MemberDir::new();
+    let member = Member::start_on(HOLDFAST, dir, &flags).await;
     for (path, status) in [
         ("/status", 200),
         ("/status/page.js", 200),

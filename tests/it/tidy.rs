@@ -10,7 +10,7 @@ use holdfast_tests::tools::checkout;
 const TEXT_BYTES_MAX: u64 = 1024 * 1024;
 
 #[test]
-fn crates_depend_only_along_the_arrows_of_the_layout() {
+fn crate_dependencies_follow_the_layering() {
     // server -> all; member -> state_machine, consensus; state_machine -> mvcc -> storage; watchers -> mvcc; the others
     // use none of our crates.
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
@@ -73,19 +73,19 @@ fn crates_depend_only_along_the_arrows_of_the_layout() {
             continue;
         };
         let name = name.trim_end_matches('"');
-        let arrows = allowed.get(name);
-        let arrows =
-            arrows.unwrap_or_else(|| panic!("{} is missing from the list of crates", name));
+        let permitted = allowed.get(name);
+        let permitted =
+            permitted.unwrap_or_else(|| panic!("{} is missing from the list of crates", name));
         seen += 1;
         for dependency in dependencies(&text) {
             let ours = allowed.contains_key(&dependency[..]);
             assert!(
-                !ours || arrows.contains(&&dependency[..]),
+                !ours || permitted.contains(&&dependency[..]),
                 "{name} must not use {dependency}"
             );
-            let waits = ["tokio", "tonic", "hyper"].contains(&&dependency[..]);
+            let is_async_runtime = ["tokio", "tonic", "hyper"].contains(&&dependency[..]);
             assert!(
-                !waits || !pure.contains(&name),
+                !is_async_runtime || !pure.contains(&name),
                 "{name} must not use {dependency}"
             );
         }
@@ -112,14 +112,14 @@ fn every_test_file_is_declared() {
     let mains = files(|path| path.ends_with("main.rs") && !path.starts_with("provision/src"));
     let mut declared = 0;
     for main in mains {
-        let folder = main.parent().expect("a file has a folder");
+        let dir = main.parent().expect("a file has a folder");
         let is_test =
-            folder.ends_with("tests/it") || folder.parent().is_some_and(|p| p.ends_with("tests"));
+            dir.ends_with("tests/it") || dir.parent().is_some_and(|p| p.ends_with("tests"));
         if !is_test {
             continue;
         }
         let text = read(&main);
-        for entry in fs::read_dir(checkout().join(folder))
+        for entry in fs::read_dir(checkout().join(dir))
             .expect("a folder")
             .flatten()
         {
@@ -144,9 +144,9 @@ fn every_test_file_is_declared() {
 }
 
 #[test]
-fn unsafe_code_has_one_home() {
+fn unsafe_code_is_confined_to_one_file() {
     // The second file is the counting allocator of a test; no released program contains it.
-    let homes = [
+    let allowed_files = [
         "server/storage/src/disk/map.rs",
         "server/tests/fuzz/instruments.rs",
     ]
@@ -155,7 +155,7 @@ fn unsafe_code_has_one_home() {
         .map(|what| ["unsafe", what].join(" "))
         .into();
     for (path, number, line) in rust_lines() {
-        if !homes.contains(&&*path) && forms.iter().any(|form| code(&line).contains(form)) {
+        if !allowed_files.contains(&&*path) && forms.iter().any(|form| code(&line).contains(form)) {
             panic!("{}:{number}: {line}", path.display());
         }
     }
@@ -267,9 +267,9 @@ pub(crate) fn read(path: &Path) -> String {
 pub(crate) fn files(wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
     let top = checkout();
     let mut found = Vec::new();
-    let mut folders = vec![top.clone()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("a folder").flatten() {
+    let mut dirs = vec![top.clone()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).expect("a folder").flatten() {
             let path = entry.path();
             let name = entry.file_name();
             if name == "target" || (name.to_string_lossy().starts_with('.') && name != ".ci") {
@@ -277,7 +277,7 @@ pub(crate) fn files(wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
             }
             let kind = entry.file_type().expect("a file has a type");
             if kind.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if kind.is_file()
                 && entry
                     .metadata()

@@ -4,40 +4,45 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use holdfast_tests::curl::{Curled, try_curl};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::curl::{CurlResponse, try_curl};
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 
-fn both() -> [Product; 2] {
+fn both_products() -> [Product; 2] {
     [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
 }
 
 /// A folder with keys and certificates.
-pub(crate) struct Certificates(Folder);
+pub(crate) struct Certificates(MemberDir);
 
 impl Certificates {
     /// Creates a CA with the name `ca`.
     pub(crate) fn new() -> Certificates {
-        let certificates = Certificates(Folder::new());
-        certificates.authority("ca");
+        let certificates = Certificates(MemberDir::new());
+        certificates.create_ca("ca");
         certificates
     }
 
     pub(crate) fn path(&self, name: &str) -> String {
-        let path: PathBuf = self.0.beside(name);
+        let path: PathBuf = self.0.sibling_path(name);
         path.to_str().expect("text").to_owned()
     }
 
     pub(crate) fn openssl(&self, arguments: &[&str]) {
         let mut command = Command::new("openssl");
-        command.args(arguments).current_dir(self.0.beside("."));
+        command
+            .args(arguments)
+            .current_dir(self.0.sibling_path("."));
         let output = command.output().expect("openssl can be run");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "openssl {arguments:?}: {said}");
+        let output_text = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success(),
+            "openssl {arguments:?}: {output_text}"
+        );
     }
 
-    pub(crate) fn authority(&self, name: &str) {
+    pub(crate) fn create_ca(&self, name: &str) {
         let (key, certificate) = (format!("{name}.key"), format!("{name}.crt"));
         let curve = "ec_paramgen_curve:P-256";
         self.openssl(&[
@@ -105,7 +110,7 @@ impl Certificates {
     }
 
     /// The arguments with which curl trusts a CA and presents a client certificate.
-    pub(crate) fn trusting(&self, authority: &str, client: Option<&str>) -> Vec<String> {
+    pub(crate) fn curl_tls_args(&self, authority: &str, client: Option<&str>) -> Vec<String> {
         let mut arguments = vec![
             "--cacert".to_owned(),
             self.path(&format!("{authority}.crt")),
@@ -119,18 +124,18 @@ impl Certificates {
 }
 
 /// A member with `https` URLs.
-pub(crate) struct Secure {
+pub(crate) struct TlsMember {
     pub(crate) member: Member,
     pub(crate) url: String,
 }
 
-impl Secure {
-    pub(crate) fn start(product: Product, flags: &[&str]) -> Secure {
-        Secure::start_in(product, flags, &[])
+impl TlsMember {
+    pub(crate) fn start(product: Product, flags: &[&str]) -> TlsMember {
+        TlsMember::start_in(product, flags, &[])
     }
 
     /// Starts it with environment variables.
-    fn start_in(product: Product, flags: &[&str], environment: &[(&str, &str)]) -> Secure {
+    fn start_in(product: Product, flags: &[&str], environment: &[(&str, &str)]) -> TlsMember {
         let url = format!("https://127.0.0.1:{}", free_port());
         let mut all = vec![
             "--listen-client-urls",
@@ -139,11 +144,11 @@ impl Secure {
             &url,
         ];
         all.extend(flags);
-        let member = Member::spawn_in(product, Folder::new(), &all, environment);
-        Secure { member, url }
+        let member = Member::spawn_in(product, MemberDir::new(), &all, environment);
+        TlsMember { member, url }
     }
 
-    pub(crate) fn ask(&self, arguments: &[String], path: &str) -> Option<Curled> {
+    pub(crate) fn request(&self, arguments: &[String], path: &str) -> Option<CurlResponse> {
         let url = format!("{}{path}", self.url);
         let mut all: Vec<&str> = arguments.iter().map(String::as_str).collect();
         all.push(&url);
@@ -151,11 +156,15 @@ impl Secure {
     }
 
     /// Repeats a request until there is a response.
-    pub(crate) async fn ask_until(&self, arguments: &[String], path: &str) -> Curled {
+    pub(crate) async fn request_with_retry(
+        &self,
+        arguments: &[String],
+        path: &str,
+    ) -> CurlResponse {
         let started = tokio::time::Instant::now();
         loop {
-            if let Some(answer) = self.ask(arguments, path) {
-                return answer;
+            if let Some(response) = self.request(arguments, path) {
+                return response;
             }
             let log = self.member.log();
             assert!(
@@ -176,28 +185,28 @@ async fn https_serves_pages_gateway_and_grpc() {
         certificates.path("server.crt"),
         certificates.path("server.key"),
     );
-    for product in both() {
+    for product in both_products() {
         let flags = ["--cert-file", &certificate, "--key-file", &key];
-        let secure = Secure::start(product, &flags);
-        let trusting = certificates.trusting("ca", None);
-        let answer = secure.ask_until(&trusting, "/version").await;
-        assert_eq!(answer.status, 200, "{product:?}");
+        let server = TlsMember::start(product, &flags);
+        let trusting = certificates.curl_tls_args("ca", None);
+        let response = server.request_with_retry(&trusting, "/version").await;
+        assert_eq!(response.status, 200, "{product:?}");
         let mut range = trusting.clone();
         range.extend(["--data".to_owned(), r#"{"key":"YQ=="}"#.to_owned()]);
-        let answer = secure.ask(&range, "/v3/kv/range").expect("a response");
-        assert_eq!(answer.status, 200, "{product:?}: {}", answer.text());
+        let response = server.request(&range, "/v3/kv/range").expect("a response");
+        assert_eq!(response.status, 200, "{product:?}: {}", response.text());
         // A client that does not trust the CA cannot connect, nor can one without TLS.
-        assert!(secure.ask(&[], "/version").is_none(), "{product:?}");
-        let plain = secure.url.replace("https://", "http://") + "/version";
-        let answer = try_curl(&[&plain]);
+        assert!(server.request(&[], "/version").is_none(), "{product:?}");
+        let plain = server.url.replace("https://", "http://") + "/version";
+        let response = try_curl(&[&plain]);
         assert!(
-            answer.is_none_or(|answer| answer.status == 400),
+            response.is_none_or(|response| response.status == 400),
             "{product:?}"
         );
         let etcdctl = Command::new(etcd_program(EtcdVersion::V3_5, "etcdctl"))
             .args([
                 "--endpoints",
-                &secure.url,
+                &server.url,
                 "--cacert",
                 &certificates.path("ca.crt"),
             ])
@@ -215,15 +224,15 @@ async fn https_serves_pages_gateway_and_grpc() {
 
 /// [AU-12], [HT-10], [A6]: a client of the gateway never acts as the user in the server's own certificate.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clients_certificate_names_its_user() {
+async fn client_certificate_cn_is_the_user() {
     let certificates = Certificates::new();
-    certificates.authority("other");
+    certificates.create_ca("other");
     certificates.issue("server", "ca", "root");
     certificates.issue("root", "ca", "root");
     certificates.issue("nameless", "ca", "");
     certificates.issue("stranger", "other", "root");
     let path = |name: &str| certificates.path(name);
-    for product in both() {
+    for product in both_products() {
         let flags = [
             "--cert-file",
             &path("server.crt"),
@@ -235,20 +244,20 @@ async fn a_clients_certificate_names_its_user() {
             "--bcrypt-cost",
             "4",
         ];
-        let secure = Secure::start(product, &flags);
-        let root = certificates.trusting("ca", Some("root"));
+        let server = TlsMember::start(product, &flags);
+        let root = certificates.curl_tls_args("ca", Some("root"));
         assert_eq!(
-            secure.ask_until(&root, "/version").await.status,
+            server.request_with_retry(&root, "/version").await.status,
             200,
             "{product:?}"
         );
         for nobody in [None, Some("stranger")] {
-            let nobody = certificates.trusting("ca", nobody);
-            assert!(secure.ask(&nobody, "/version").is_none(), "{product:?}");
+            let nobody = certificates.curl_tls_args("ca", nobody);
+            assert!(server.request(&nobody, "/version").is_none(), "{product:?}");
         }
         let etcdctl = |arguments: &[&str]| {
             let output = Command::new(etcd_program(EtcdVersion::V3_5, "etcdctl"))
-                .args(["--endpoints", &secure.url, "--cacert", &path("ca.crt")])
+                .args(["--endpoints", &server.url, "--cacert", &path("ca.crt")])
                 .args(["--cert", &path("root.crt"), "--key", &path("root.key")])
                 .args(arguments)
                 .env("ETCDCTL_API", "3")
@@ -262,17 +271,17 @@ async fn a_clients_certificate_names_its_user() {
         assert_eq!(etcdctl(&["put", "a", "b"]), "OK\n", "{product:?}");
         let mut through_gateway = root.clone();
         through_gateway.extend(["--data".to_owned(), "{}".to_owned()]);
-        let answer = secure
-            .ask(&through_gateway, "/v3/kv/range")
+        let response = server
+            .request(&through_gateway, "/v3/kv/range")
             .expect("a response");
-        assert_eq!(answer.status, 400, "{product:?}");
+        assert_eq!(response.status, 400, "{product:?}");
         assert!(
-            answer
+            response
                 .text()
                 .starts_with("CommonName of client sending a request"),
             "{product:?}"
         );
-        let mut nameless = certificates.trusting("ca", Some("nameless"));
+        let mut nameless = certificates.curl_tls_args("ca", Some("nameless"));
         nameless.extend(["--data".to_owned(), r#"{"key":"YQ=="}"#.to_owned()]);
         nameless.extend(["--header".to_owned(), "Accept:".to_owned()]);
         // etcd 3.5 treats this client as root.
@@ -280,9 +289,9 @@ async fn a_clients_certificate_names_its_user() {
             continue;
         }
         for path in ["/v3/kv/range", "/v3/kv/put", "/v3/auth/user/list"] {
-            let answer = secure.ask(&nameless, path).expect("a response");
+            let response = server.request(&nameless, path).expect("a response");
             let text = "etcdserver: user name is empty";
-            assert_eq!(answer.json()["message"], text, "{product:?}: {path}");
+            assert_eq!(response.json()["message"], text, "{product:?}: {path}");
         }
     }
 }
@@ -290,14 +299,14 @@ async fn a_clients_certificate_names_its_user() {
 /// As in etcd, `--trusted-ca-file` alone requires certificates from all clients, including those that read metrics.
 /// Common names are not users then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn authorities_alone_ask_every_client_for_a_certificate() {
+async fn trusted_ca_file_alone_requires_client_certificates() {
     let certificates = Certificates::new();
-    certificates.authority("other");
+    certificates.create_ca("other");
     for (name, authority) in [("server", "ca"), ("root", "ca"), ("stranger", "other")] {
         certificates.issue(name, authority, name);
     }
     let path = |name: &str| certificates.path(name);
-    for product in both() {
+    for product in both_products() {
         let metrics = format!("https://127.0.0.1:{}", free_port());
         let flags = [
             "--cert-file",
@@ -313,27 +322,27 @@ async fn authorities_alone_ask_every_client_for_a_certificate() {
             "--bcrypt-cost",
             "4",
         ];
-        let secure = Secure::start(product, &flags);
-        let root = certificates.trusting("ca", Some("root"));
-        secure.ask_until(&root, "/version").await;
-        for (client, gets_in) in [
+        let server = TlsMember::start(product, &flags);
+        let root = certificates.curl_tls_args("ca", Some("root"));
+        server.request_with_retry(&root, "/version").await;
+        for (client, is_accepted) in [
             (None, false),
             (Some("stranger"), false),
             (Some("root"), true),
         ] {
-            let arguments = certificates.trusting("ca", client);
-            let answers = secure.ask(&arguments, "/version").is_some();
-            assert_eq!(answers, gets_in, "{product:?}: {client:?}");
+            let arguments = certificates.curl_tls_args("ca", client);
+            let responds = server.request(&arguments, "/version").is_some();
+            assert_eq!(responds, is_accepted, "{product:?}: {client:?}");
             let mut scraping: Vec<&str> = arguments.iter().map(String::as_str).collect();
             let page = format!("{metrics}/metrics");
             scraping.push(&page);
-            let answers = try_curl(&scraping).is_some();
-            assert_eq!(answers, gets_in, "{product:?}: metrics for {client:?}");
+            let responds = try_curl(&scraping).is_some();
+            assert_eq!(responds, is_accepted, "{product:?}: metrics for {client:?}");
         }
 
         let etcdctl = |arguments: &[&str]| {
             let output = Command::new(etcd_program(EtcdVersion::V3_5, "etcdctl"))
-                .args(["--endpoints", &secure.url, "--cacert", &path("ca.crt")])
+                .args(["--endpoints", &server.url, "--cacert", &path("ca.crt")])
                 .args(["--cert", &path("root.crt"), "--key", &path("root.key")])
                 .args(arguments)
                 .env("ETCDCTL_API", "3")
@@ -344,18 +353,21 @@ async fn authorities_alone_ask_every_client_for_a_certificate() {
         etcdctl(&["user", "add", "root:secret"]);
         etcdctl(&["user", "grant-role", "root", "root"]);
         etcdctl(&["auth", "enable"]);
-        let said = etcdctl(&["put", "a", "b"]);
-        assert!(said.contains("user name is empty"), "{product:?}: {said}");
-        let said = etcdctl(&["--user", "root:secret", "put", "a", "b"]);
-        assert_eq!(said, "OK\n", "{product:?}");
+        let output_text = etcdctl(&["put", "a", "b"]);
+        assert!(
+            output_text.contains("user name is empty"),
+            "{product:?}: {output_text}"
+        );
+        let output_text = etcdctl(&["--user", "root:secret", "put", "a", "b"]);
+        assert_eq!(output_text, "OK\n", "{product:?}");
     }
 }
 
 /// Without a CA file, the server requires certificates from the system's CAs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_may_come_with_certificates_by_the_systems_authorities() {
+async fn client_auth_falls_back_to_system_cas() {
     let certificates = Certificates::new();
-    certificates.authority("other");
+    certificates.create_ca("other");
     for (name, authority) in [("server", "ca"), ("client", "ca"), ("stranger", "other")] {
         certificates.issue(name, authority, name);
     }
@@ -371,14 +383,14 @@ async fn clients_may_come_with_certificates_by_the_systems_authorities() {
         ("SSL_CERT_FILE", &*path("ca.crt")),
         ("SSL_CERT_DIR", "/nowhere"),
     ];
-    for product in both() {
-        let secure = Secure::start_in(product, &flags, &system);
-        let client = certificates.trusting("ca", Some("client"));
-        secure.ask_until(&client, "/version").await;
+    for product in both_products() {
+        let server = TlsMember::start_in(product, &flags, &system);
+        let client = certificates.curl_tls_args("ca", Some("client"));
+        server.request_with_retry(&client, "/version").await;
         for nobody in [None, Some("stranger")] {
-            let arguments = certificates.trusting("ca", nobody);
-            let answer = secure.ask(&arguments, "/version");
-            assert!(answer.is_none(), "{product:?}: {nobody:?}");
+            let arguments = certificates.curl_tls_args("ca", nobody);
+            let response = server.request(&arguments, "/version");
+            assert!(response.is_none(), "{product:?}: {nobody:?}");
         }
     }
 }
@@ -386,9 +398,9 @@ async fn clients_may_come_with_certificates_by_the_systems_authorities() {
 /// A renewed certificate takes effect without a restart, and so does a new CA file, which etcd reads only at startup.
 /// Unreadable files have no effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_and_authorities_are_read_again_when_they_change() {
+async fn certificates_and_cas_are_reloaded_on_change() {
     let certificates = Certificates::new();
-    certificates.authority("next");
+    certificates.create_ca("next");
     certificates.issue("server", "ca", "server");
     certificates.issue("client", "ca", "client");
     certificates.issue("later", "next", "later");
@@ -408,75 +420,74 @@ async fn certificates_and_authorities_are_read_again_when_they_change() {
         "--trusted-ca-file",
         &path("trusted.crt"),
     ];
-    let secure = Secure::start(Product::Holdfast, &flags);
-    let client = certificates.trusting("ca", Some("client"));
-    secure.ask_until(&client, "/version").await;
-    let later = certificates.trusting("ca", Some("later"));
+    let server = TlsMember::start(Product::Holdfast, &flags);
+    let client = certificates.curl_tls_args("ca", Some("client"));
+    server.request_with_retry(&client, "/version").await;
+    let later = certificates.curl_tls_args("ca", Some("later"));
     assert!(
-        secure.ask(&later, "/version").is_none(),
+        server.request(&later, "/version").is_none(),
         "its CA is not trusted yet"
     );
     copy("next.crt", "trusted.crt");
     assert_eq!(
-        secure
-            .ask(&later, "/version")
+        server
+            .request(&later, "/version")
             .expect("its CA is trusted now")
             .status,
         200
     );
     assert!(
-        secure.ask(&client, "/version").is_none(),
+        server.request(&client, "/version").is_none(),
         "its CA is no longer trusted"
     );
 
     certificates.issue("renewed", "next", "renewed");
     copy("renewed.key", "used.key");
     assert!(
-        secure.ask(&later, "/version").is_some(),
+        server.request(&later, "/version").is_some(),
         "the new key does not match the old certificate"
     );
     copy("renewed.crt", "used.crt");
-    let trusting_next = certificates.trusting("next", Some("later"));
+    let trusting_next = certificates.curl_tls_args("next", Some("later"));
     assert_eq!(
-        secure
-            .ask(&trusting_next, "/version")
+        server
+            .request(&trusting_next, "/version")
             .expect("renewed")
             .status,
         200
     );
     std::fs::write(path("used.crt"), "nonsense").expect("written");
     assert_eq!(
-        secure
-            .ask(&trusting_next, "/version")
+        server
+            .request(&trusting_next, "/version")
             .expect("the old certificate")
             .status,
         200
     );
-    let told = "the previous ones stay in use";
-    secure.member.logged(told, 0).await;
+    let message = "the previous ones stay in use";
+    server.member.wait_for_log_line(message, 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_is_made_if_that_is_asked_for() {
-    for product in both() {
-        let secure = Secure::start(product, &["--auto-tls"]);
+async fn auto_tls_generates_a_certificate() {
+    for product in both_products() {
+        let server = TlsMember::start(product, &["--auto-tls"]);
         let insecure = ["--insecure".to_owned()];
         assert_eq!(
-            secure.ask_until(&insecure, "/version").await.status,
+            server
+                .request_with_retry(&insecure, "/version")
+                .await
+                .status,
             200,
             "{product:?}"
         );
-        let made = secure
-            .member
-            .folder()
-            .data()
-            .join("fixtures/client/cert.pem");
+        let made = server.member.dir().data().join("fixtures/client/cert.pem");
         assert!(made.exists(), "{product:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_served_is_told_at_the_start() {
+async fn invalid_tls_files_fail_at_startup() {
     let certificates = Certificates::new();
     certificates.issue("server", "ca", "server");
     certificates.issue("other", "ca", "other");
@@ -517,13 +528,13 @@ async fn what_cannot_be_served_is_told_at_the_start() {
             })
             .collect();
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        let mut secure = Secure::start(Product::Holdfast, &flags);
-        let status = secure.member.wait_for_end(20);
+        let mut server = TlsMember::start(Product::Holdfast, &flags);
+        let status = server.member.wait_for_exit(20);
         assert_eq!(status.code(), Some(2), "{flags:?}");
         assert!(
-            secure.member.log().contains(expected),
+            server.member.log().contains(expected),
             "{expected}: {}",
-            secure.member.log()
+            server.member.log()
         );
     }
 }
@@ -534,7 +545,7 @@ async fn metrics_listener_names_no_keys_if_clients_need_certificates() {
     certificates.issue("server", "ca", "server");
     certificates.issue("client", "ca", "client");
     let path = |name: &str| certificates.path(name);
-    let client = certificates.trusting("ca", Some("client"));
+    let client = certificates.curl_tls_args("ca", Some("client"));
     // The key is "/secret/k".
     let put = ["--data", r#"{"key": "L3NlY3JldC9r"}"#].map(str::to_owned);
     let put = [client.as_slice(), put.as_slice()].concat();
@@ -550,10 +561,13 @@ async fn metrics_listener_names_no_keys_if_clients_need_certificates() {
             &format!("--listen-metrics-urls=http://{listener}"),
             &format!("--metrics-key-prefixes={opts_in}"),
         ];
-        let secure = Secure::start(Product::Holdfast, &flags);
-        assert_eq!(secure.ask_until(&put, "/v3/kv/put").await.status, 200);
+        let server = TlsMember::start(Product::Holdfast, &flags);
+        assert_eq!(
+            server.request_with_retry(&put, "/v3/kv/put").await.status,
+            200
+        );
         holdfast_tests::cluster::retry(async || {
-            let metrics = secure.ask_until(&client, "/metrics").await;
+            let metrics = server.request_with_retry(&client, "/metrics").await;
             let is_counted = metrics.text().contains("/secret/");
             is_counted
                 .then_some(())

@@ -5,10 +5,10 @@ use std::time::Duration;
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::{Watching, watch};
+use holdfast_tests::watching::{WatchSession, watch};
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
@@ -73,7 +73,7 @@ fn get(serializable: bool) -> RangeRequest {
 
 /// [AU-19] In the first round, the paused member has not even seen authentication being enabled.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_token_works_at_a_member_that_has_not_applied_the_login() {
+async fn new_token_works_on_a_lagging_member() {
     let (_secret, [simple, jwt]) = token_flags(600);
     let etcd = Product::Etcd(EtcdVersion::V3_7);
     for (flag, issuer) in [
@@ -83,7 +83,7 @@ async fn a_new_token_works_at_a_member_that_has_not_applied_the_login() {
     ] {
         let products = [issuer, Product::Holdfast, Product::Holdfast];
         let cluster = Cluster::start(&products, &[flag, "--bcrypt-cost=4"]).await;
-        let lagging = &cluster.members[if cluster.leader_place().await == 1 {
+        let lagging = &cluster.members[if cluster.leader_index().await == 1 {
             2
         } else {
             1
@@ -107,7 +107,7 @@ async fn a_new_token_works_at_a_member_that_has_not_applied_the_login() {
                 writer.put(with_token(put, &token)),
                 reader.range(with_token(get(round % 2 == 0), &token)),
                 lease.lease_grant(with_token(LeaseGrantRequest { id: 0, ttl: 60 }, &token)),
-                Watching::open_with(&second, &token, watch("w", "", 0)),
+                WatchSession::open_with(&second, &token, watch("w", "", 0)),
                 async {
                     // The requests are in the socket before the member continues.
                     tokio::time::sleep(Duration::from_millis(30)).await;
@@ -122,13 +122,8 @@ async fn a_new_token_works_at_a_member_that_has_not_applied_the_login() {
             assert_eq!(watching.next().await.cancel_reason, "");
         }
         // A token with a forged index is rejected after one round trip, not after a timeout.
-        let invented = with_token(get(true), "abcdefghijklmnop.99999999");
-        let status = second
-            .kv
-            .clone()
-            .range(invented)
-            .await
-            .expect_err("invented");
+        let forged = with_token(get(true), "abcdefghijklmnop.99999999");
+        let status = second.kv.clone().range(forged).await.expect_err("invented");
         assert_eq!(status.message(), INVALID_TOKEN);
     }
 }
@@ -142,13 +137,13 @@ async fn a_stream_keeps_its_user_until_the_password_changes() {
 
 async fn outlive_token(flag: &str) {
     let flags = [flag, "--bcrypt-cost=4"];
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     let mut client = member.client();
     let grant = LeaseGrantRequest { id: 7, ttl: 600 };
     client.lease.lease_grant(grant).await.expect("a lease");
     enable_auth(&client).await;
     let token = login(&client).await;
-    let mut watching = Watching::open_with(&client, &token, watch("a", "", 0)).await;
+    let mut watching = WatchSession::open_with(&client, &token, watch("a", "", 0)).await;
     watching.created().await;
     let (renew, requests) = tokio::sync::mpsc::channel(1);
     let requests = with_token(ReceiverStream::new(requests), &token);
@@ -195,11 +190,11 @@ async fn outlive_token(flag: &str) {
 
 /// [AU-19]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_of_either_product_work_at_the_other() {
-    for release in EtcdVersion::chosen(&EtcdVersion::NEIGHBOURS) {
+async fn tokens_are_interchangeable_with_etcd() {
+    for release in EtcdVersion::selected(&EtcdVersion::MIXED_CLUSTER_VERSIONS) {
         let products = [Product::Holdfast, Product::Etcd(release)];
         let cluster = Cluster::start(&products, &["--bcrypt-cost=4"]).await;
-        let [ours, theirs] = [0, 1].map(|place| cluster.members[place].client());
+        let [ours, theirs] = [0, 1].map(|index| cluster.members[index].client());
         enable_auth(&ours).await;
         for (issuer, other) in [(&ours, &theirs), (&theirs, &ours)] {
             let token = login(issuer).await;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
-use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, Surroundings, retry};
+use holdfast_tests::cluster::{CORRUPTION_CHECKS, Cluster, ClusterOptions, retry};
 use holdfast_tests::dice;
 use holdfast_tests::file_system::FileSystem;
 use holdfast_tests::history::{self, Action, Call, Change, History, Keys};
@@ -33,11 +33,11 @@ use proto::etcdserverpb::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use faults::{Fault, Site};
-use load::User;
-use witnesses::Witness;
+use faults::{FaultInjector, InjectedFault};
+use load::WorkloadClient;
+use witnesses::WatchChecker;
 
-const OURS: Product = Product::Holdfast;
+const HOLDFAST: Product = Product::Holdfast;
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 const ETCD_3_6: Product = Product::Etcd(EtcdVersion::V3_6);
 const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
@@ -45,9 +45,9 @@ const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
 const SECONDS_DEFAULT: u64 = 45;
 const USERS: u64 = 6;
 /// The number of calls for each key that are also checked by a search for a linearizable order.
-const SEARCHED: usize = 80;
+const LINEARIZABILITY_CHECK_CALLS: usize = 80;
 /// On a loaded machine, an election, catching up or the expiry of leases may take this long.
-const SETTLE: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Flags that keep the log short, so that lagging members soon need raft snapshots.
 const SMALL_LOG: [&str; 4] = [
     "--snapshot-count",
@@ -60,123 +60,127 @@ const ROOT: &str = "root";
 const TOKEN_LIFE: &str = "1000h";
 
 /// A cluster and its faults.
-struct Plan<'p> {
+struct ChaosPlan<'p> {
     products: &'p [Product],
     /// The etcd release that temporarily runs on the members' directories, or replaces the members.
     other: Option<EtcdVersion>,
     seed: u64,
     /// The possible faults; a repeated entry is more likely.
-    faults: &'p [Fault],
+    faults: &'p [InjectedFault],
     /// Whether each fault happens once, in this order, instead of at random.
     in_order: bool,
     /// The number of members with a fault at the same time.
-    at_once: usize,
+    concurrent_faults: usize,
     /// Whether members are connected through a slow proxy.
-    far_apart: bool,
+    wan_links: bool,
     /// Whether authentication is enabled.
-    is_guarded: bool,
+    auth_enabled: bool,
 }
 
 #[test]
-fn three_of_ours_tell_the_truth_in_trouble() {
-    in_trouble(&Plan {
-        products: &[OURS, OURS, OURS],
+fn three_members_stay_consistent_under_faults() {
+    run_in_namespace(&ChaosPlan {
+        products: &[HOLDFAST, HOLDFAST, HOLDFAST],
         other: None,
         seed: 1,
-        faults: &Fault::PLAIN,
+        faults: &InjectedFault::MEMBER_FAILURES,
         in_order: false,
-        at_once: 1,
-        far_apart: false,
-        is_guarded: true,
+        concurrent_faults: 1,
+        wan_links: false,
+        auth_enabled: true,
     });
 }
 
 #[test]
-fn ours_and_etcds_tell_the_truth_in_trouble() {
-    in_trouble(&Plan {
-        products: &[OURS, ETCD_3_7, OURS],
+fn mixed_cluster_stays_consistent_under_faults() {
+    run_in_namespace(&ChaosPlan {
+        products: &[HOLDFAST, ETCD_3_7, HOLDFAST],
         other: None,
         seed: 2,
-        faults: &Fault::PLAIN,
+        faults: &InjectedFault::MEMBER_FAILURES,
         in_order: false,
-        at_once: 1,
-        far_apart: false,
-        is_guarded: false,
+        concurrent_faults: 1,
+        wan_links: false,
+        auth_enabled: false,
     });
 }
 
 #[test]
-fn members_far_apart_tell_the_truth_in_trouble() {
-    in_trouble(&Plan {
-        products: &[OURS, OURS, OURS],
+fn wan_cluster_stays_consistent_under_faults() {
+    run_in_namespace(&ChaosPlan {
+        products: &[HOLDFAST, HOLDFAST, HOLDFAST],
         other: None,
         seed: 3,
-        faults: &[&Fault::PLAIN[..], &[Fault::Worsen; 4]].concat(),
+        faults: &[
+            &InjectedFault::MEMBER_FAILURES[..],
+            &[InjectedFault::DegradeLinks; 4],
+        ]
+        .concat(),
         in_order: false,
-        at_once: 1,
-        far_apart: true,
-        is_guarded: false,
+        concurrent_faults: 1,
+        wan_links: true,
+        auth_enabled: false,
     });
 }
 
 #[test]
-fn five_members_of_which_two_fail_tell_the_truth_in_trouble() {
-    in_trouble(&Plan {
-        products: &[OURS, ETCD_3_6, OURS, ETCD_3_7, OURS],
+fn five_members_stay_consistent_under_double_faults() {
+    run_in_namespace(&ChaosPlan {
+        products: &[HOLDFAST, ETCD_3_6, HOLDFAST, ETCD_3_7, HOLDFAST],
         other: None,
         seed: 4,
-        faults: &Fault::PLAIN,
+        faults: &InjectedFault::MEMBER_FAILURES,
         in_order: false,
-        at_once: 2,
-        far_apart: false,
-        is_guarded: false,
+        concurrent_faults: 2,
+        wan_links: false,
+        auth_enabled: false,
     });
 }
 
 #[test]
-fn members_that_are_replaced_tell_the_truth_in_trouble() {
-    in_trouble(&Plan {
-        products: &[OURS, OURS, OURS],
+fn cluster_stays_consistent_under_replacements() {
+    run_in_namespace(&ChaosPlan {
+        products: &[HOLDFAST, HOLDFAST, HOLDFAST],
         other: Some(EtcdVersion::V3_6),
         seed: 5,
         faults: &[
-            Fault::Replace,
-            Fault::Roll,
-            Fault::Swap,
-            Fault::Kill,
-            Fault::Pause,
+            InjectedFault::Replace,
+            InjectedFault::RollingRestart,
+            InjectedFault::SwapProduct,
+            InjectedFault::Kill,
+            InjectedFault::Pause,
         ],
         in_order: false,
-        at_once: 1,
-        far_apart: false,
-        is_guarded: false,
+        concurrent_faults: 1,
+        wan_links: false,
+        auth_enabled: false,
     });
 }
 
 /// The steps of a cautious operator: first with the existing directories, then with new members in place of the old
 /// ones.
 #[test]
-fn three_etcds_become_three_of_ours_and_back_while_clients_go_on() {
-    in_trouble(&Plan {
+fn migration_from_etcd_and_back_under_load() {
+    run_in_namespace(&ChaosPlan {
         products: &[ETCD_3_5, ETCD_3_5, ETCD_3_5],
         other: Some(EtcdVersion::V3_5),
         seed: 6,
         faults: &[
-            Fault::Convert,
-            Fault::Convert,
-            Fault::Succeed,
-            Fault::Succeed,
+            InjectedFault::ConvertAll,
+            InjectedFault::ConvertAll,
+            InjectedFault::ReplaceAll,
+            InjectedFault::ReplaceAll,
         ],
         in_order: true,
-        at_once: 1,
-        far_apart: false,
-        is_guarded: false,
+        concurrent_faults: 1,
+        wan_links: false,
+        auth_enabled: false,
     });
 }
 
-fn in_trouble(plan: &Plan<'_>) {
+fn run_in_namespace(plan: &ChaosPlan<'_>) {
     let is_there = |product: &Product| match product {
-        Product::Etcd(release) => release.is_there(),
+        Product::Etcd(release) => release.is_installed(),
         Product::Holdfast => true,
     };
     let other = plan.other.map(Product::Etcd);
@@ -185,7 +189,7 @@ fn in_trouble(plan: &Plan<'_>) {
     }
     let seed = dice::seed(plan.seed);
     let made = Network::new(plan.products.len());
-    let Some(network) = FileSystem::or_pass_over(made, "a cluster in trouble") else {
+    let Some(network) = FileSystem::or_skip(made, "a cluster in trouble") else {
         return;
     };
     let run = || {
@@ -194,7 +198,7 @@ fn in_trouble(plan: &Plan<'_>) {
             .enable_all()
             .build()
             .expect("a runtime");
-        runtime.block_on(trouble(plan, seed, &network));
+        runtime.block_on(run_chaos(plan, seed, &network));
     };
     // The test runs on a separate thread, because that thread moves to another network namespace.
     std::thread::scope(|scope| {
@@ -206,15 +210,15 @@ fn in_trouble(plan: &Plan<'_>) {
 }
 
 #[expect(clippy::print_stdout, reason = "reports what was tested")]
-async fn trouble(plan: &Plan<'_>, seed: u64, network: &Network) {
+async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
     let seconds = std::env::var("TROUBLE_SECONDS").map_or(SECONDS_DEFAULT, |seconds| {
         seconds.parse().expect("TROUBLE_SECONDS is a number")
     });
-    let proxy = plan.far_apart.then(|| Proxy::new(network, seed));
-    let surroundings = Surroundings {
+    let proxy = plan.wan_links.then(|| Proxy::new(network, seed));
+    let surroundings = ClusterOptions {
         network: Some(network),
         proxy: proxy.as_ref(),
-        ..Surroundings::default()
+        ..ClusterOptions::default()
     };
     let keys = tempfile::tempdir().expect("a temporary folder");
     let tokens = token_flag(keys.path());
@@ -228,8 +232,8 @@ async fn trouble(plan: &Plan<'_>, seed: u64, network: &Network) {
     if let Some(release) = plan.other {
         cluster.members[0].set_level(release, &[]).await;
     }
-    let token = match plan.is_guarded {
-        true => guard(&cluster.members[0].client()).await,
+    let token = match plan.auth_enabled {
+        true => enable_auth(&cluster.members[0].client()).await,
         false => String::new(),
     };
     cluster.token = token.clone();
@@ -237,62 +241,62 @@ async fn trouble(plan: &Plan<'_>, seed: u64, network: &Network) {
     let start = Instant::now();
     let stop = Arc::new(AtomicBool::new(false));
     let users: Vec<_> = (0..USERS)
-        .map(|number| User::new(number, &urls, &token, seed, start))
-        .map(|user| tokio::spawn(user.go_on(stop.clone())))
+        .map(|number| WorkloadClient::new(number, &urls, &token, seed, start))
+        .map(|user| tokio::spawn(user.run(stop.clone())))
         .collect();
     let end = watch::Sender::new(i64::MAX);
-    let witnesses: Vec<_> = Witness::all(&urls, &token, seed, start)
+    let checkers: Vec<_> = WatchChecker::all(&urls, &token, seed, start)
         .into_iter()
-        .map(|witness| tokio::spawn(witness.go_on(end.subscribe())))
+        .map(|checker| tokio::spawn(checker.run(end.subscribe())))
         .collect();
 
-    let mut site = Site::new(cluster, surroundings, seed, plan);
+    let mut injector = FaultInjector::new(cluster, surroundings, seed, plan);
     let mut faults = 0;
     if plan.in_order {
         for fault in plan.faults {
-            faults += site.happens(*fault).await;
+            faults += injector.inject(*fault).await;
         }
     }
     while !plan.in_order && start.elapsed() < Duration::from_secs(seconds) {
-        faults += site.go_wrong().await;
+        faults += injector.inject_random().await;
     }
     let lasted = start.elapsed().as_secs();
-    let mut cluster = site.calm_down();
+    let mut cluster = injector.finish();
     cluster.wait_until_ready().await;
     stop.store(true, Ordering::Relaxed);
     let mut calls = Vec::new();
     for user in users {
         calls.extend(user.await.expect("no panic"));
     }
-    let judge = cluster.members[0].client();
-    let last = until_leases_have_run_out(&judge, &token).await;
+    let client = cluster.members[0].client();
+    let last = wait_for_lease_expiry(&client, &token).await;
     end.send_replace(last);
     let mut seen = Vec::new();
-    for witness in witnesses {
-        let witness = tokio::time::timeout(SETTLE, witness).await;
-        seen.push(witness.expect("a watcher catches up").expect("no panic"));
+    for checker in checkers {
+        let checker = tokio::time::timeout(SETTLE_TIMEOUT, checker).await;
+        seen.push(checker.expect("a watcher catches up").expect("no panic"));
     }
-    calls.extend(seen.iter_mut().flat_map(|witness| witness.calls.drain(..)));
-    if plan.is_guarded {
+    calls.extend(seen.iter_mut().flat_map(|checker| checker.calls.drain(..)));
+    if plan.auth_enabled {
         let disable = with_token(AuthDisableRequest {}, &token);
-        let disabled = judge.auth.clone().auth_disable(disable).await;
+        let disabled = client.auth.clone().auth_disable(disable).await;
         disabled.expect("root may do that");
     }
-    cluster.same_hash().await;
-    cluster.no_alarm().await;
+    cluster.wait_for_same_hash().await;
+    cluster.assert_no_alarm().await;
 
     let compacted = compacted(&calls);
     let changes = seen[0].changes();
     for member in &cluster.members {
-        let told = Witness::tell(member, compacted + 1, last).await;
+        let reported = WatchChecker::read_history(member, compacted + 1, last).await;
         let since = changes.partition_point(|change| change.revision <= compacted);
-        let differs = first_difference(&told, &changes[since..]);
+        let differs = first_difference(&reported, &changes[since..]);
         assert_eq!(differs, None, "TEST_SEED={seed}: reported, expected");
     }
-    let judged = judge_all(&calls, &changes, &seen, compacted);
-    judged.unwrap_or_else(|what| panic!("TEST_SEED={seed}: {what}"));
-    let answered = calls.iter().filter(|call| call.answer.is_some()).count();
-    let links = match plan.far_apart {
+    let verdict = check_history(&calls, &changes, &seen, compacted);
+    verdict.unwrap_or_else(|what| panic!("TEST_SEED={seed}: {what}"));
+    let answered = calls.iter().filter(|call| call.response.is_some()).count();
+    let links = match plan.wan_links {
         true => "delays, stalls and resets from a proxy between the members, not from the kernel",
         false => "links without delays",
     };
@@ -308,19 +312,19 @@ async fn trouble(plan: &Plan<'_>, seed: u64, network: &Network) {
 }
 
 /// Checks all responses and events against the history.
-fn judge_all(
+fn check_history(
     calls: &[Call],
     changes: &[Change],
-    seen: &[Witness],
+    seen: &[WatchChecker],
     compacted: i64,
 ) -> Result<(), String> {
     history::check(calls, changes)?;
-    let history = History::of(changes)?;
-    for witness in seen {
-        witness.check(&history, compacted)?;
+    let history = History::from_changes(changes)?;
+    for checker in seen {
+        checker.check(&history, compacted)?;
     }
     for key in load::registers() {
-        let operations = operations(calls, &key, SEARCHED);
+        let operations = operations(calls, &key, LINEARIZABILITY_CHECK_CALLS);
         if !is_linearizable(&operations) {
             return Err(format!(
                 "the calls about {key} are not linearizable: {operations:?}"
@@ -331,25 +335,25 @@ fn judge_all(
 }
 
 fn compacted(calls: &[Call]) -> i64 {
-    let asked = calls.iter().filter_map(|call| match call.action {
+    let requested = calls.iter().filter_map(|call| match call.action {
         Action::Compact { revision } => Some(revision),
         _ => None,
     });
-    asked.max().unwrap_or(0)
+    requested.max().unwrap_or(0)
 }
 
 fn first_difference(
-    told: &[Change],
+    reported: &[Change],
     expected: &[Change],
 ) -> Option<(Option<Change>, Option<Change>)> {
-    let length = told.len().max(expected.len());
-    let place = (0..length).find(|place| told.get(*place) != expected.get(*place))?;
-    Some((told.get(place).cloned(), expected.get(place).cloned()))
+    let length = reported.len().max(expected.len());
+    let index = (0..length).find(|index| reported.get(*index) != expected.get(*index))?;
+    Some((reported.get(index).cloned(), expected.get(index).cloned()))
 }
 
 /// Waits until all leases have expired, after the last keepalive, and their keys are deleted. Returns the revision
 /// after that.
-async fn until_leases_have_run_out(client: &Client, token: &str) -> i64 {
+async fn wait_for_lease_expiry(client: &Client, token: &str) -> i64 {
     let all = Keys::range("\0", "\u{7f}");
     let none_is_left = async || {
         let request = RangeRequest {
@@ -370,8 +374,8 @@ async fn until_leases_have_run_out(client: &Client, token: &str) -> i64 {
     retry(none_is_left).await
 }
 
-fn token_flag(folder: &std::path::Path) -> String {
-    let key = folder.join("key");
+fn token_flag(dir: &std::path::Path) -> String {
+    let key = dir.join("key");
     fs::write(&key, "a secret of the tests").expect("written");
     format!(
         "jwt,sign-method=HS256,priv-key={},ttl={TOKEN_LIFE}",
@@ -380,7 +384,7 @@ fn token_flag(folder: &std::path::Path) -> String {
 }
 
 /// Enables authentication and returns root's token.
-async fn guard(client: &Client) -> String {
+async fn enable_auth(client: &Client) -> String {
     let mut auth = client.auth.clone();
     let (name, password) = (ROOT.to_owned(), ROOT.to_owned());
     let add = AuthUserAddRequest {
@@ -396,6 +400,6 @@ async fn guard(client: &Client) -> String {
         .await
         .expect("enabled");
     let authenticate = AuthenticateRequest { name, password };
-    let answer = retry(async || auth.clone().authenticate(authenticate.clone()).await).await;
-    answer.into_inner().token
+    let response = retry(async || auth.clone().authenticate(authenticate.clone()).await).await;
+    response.into_inner().token
 }

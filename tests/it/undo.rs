@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
-use holdfast_tests::dice::{self, Dice};
+use holdfast_tests::dice::{self, Rng};
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
-use holdfast_tests::offline_tool::{Ran, command, run};
+use holdfast_tests::offline_tool::{CommandOutput, command, run};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
@@ -20,10 +20,10 @@ use proto::etcdserverpb::{
 use serde_json::{Value, json};
 
 use crate::configuration::Server;
-use crate::past::{PRODUCTS, delete, tool, without_times};
+use crate::past::{PRODUCTS, delete, run_tool, without_times};
 
 async fn content(client: &Client) -> BTreeMap<Bytes, Bytes> {
-    let all = client.everything().await.kvs.into_iter();
+    let all = client.all_keys().await.kvs.into_iter();
     all.map(|pair| (pair.key, pair.value)).collect()
 }
 
@@ -51,12 +51,12 @@ async fn delete_all(client: &Client) {
         .expect("a delete");
 }
 
-fn json(ran: &Ran) -> Value {
-    serde_json::from_str(&ran.clone().success()).expect("JSON")
+fn json(result: &CommandOutput) -> Value {
+    serde_json::from_str(&result.clone().success()).expect("JSON")
 }
 
 /// Runs the command at the end of a plan, split into words by a shell.
-fn run_offered(plan: &str) -> Ran {
+fn run_suggested_command(plan: &str) -> CommandOutput {
     let line = plan.lines().last().expect("a command");
     let script = format!(r"printf '%s\n' {line}");
     let words = Command::new("sh").args(["-c", &script]).output();
@@ -78,43 +78,43 @@ fn read_until(terminal: &mut File, end: &str) -> String {
 
 /// After arbitrary writes, undo restores the keys of any earlier revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_brings_back_what_was_there() {
-    let mut dice = Dice::new(dice::seed(20_261_221));
+async fn undo_restores_any_revision() {
+    let mut rng = Rng::new(dice::seed(20_261_221));
     for product in PRODUCTS {
         let member = Member::start(product).await;
         let client = member.client();
         let mut past = vec![(1, content(&client).await)];
         for _ in 0..6 {
             for _ in 0..150 {
-                let key = format!("k/{:03}", dice.below(300));
-                match dice.one_in(3) {
+                let key = format!("k/{:03}", rng.below(300));
+                match rng.one_in(3) {
                     true => delete(&client, &key).await,
                     false => {
-                        let value = format!("{}", dice.below(1_000));
+                        let value = format!("{}", rng.below(1_000));
                         client.put(key, value).await.expect("a put");
                     }
                 }
             }
-            let revision = client.everything().await.header.expect("a header").revision;
+            let revision = client.all_keys().await.header.expect("a header").revision;
             past.push((revision, content(&client).await));
         }
         let last = past.last().expect("some").1.clone();
         for _ in 0..4 {
-            let (revision, then) = dice.pick(&past);
+            let (revision, then) = rng.pick(&past);
             let revision = revision.to_string();
             let undo = ["undo", "k/", "--prefix", "--to-revision", &revision];
             let before = content(&client).await;
-            let told = tool(&member, &undo).success();
+            let output = run_tool(&member, &undo).success();
             assert_eq!(
                 content(&client).await,
                 before,
-                "a plan changes nothing: {told}"
+                "a plan changes nothing: {output}"
             );
-            let told = tool(&member, &[&undo[..], &["--yes"]].concat()).success();
+            let output = run_tool(&member, &[&undo[..], &["--yes"]].concat()).success();
             assert_eq!(
                 content(&client).await,
                 then,
-                "{product:?} at {revision}: {told}"
+                "{product:?} at {revision}: {output}"
             );
         }
         assert!(!last.is_empty());
@@ -142,13 +142,13 @@ async fn plan_lists_keys_totals_and_the_pinned_command() {
          holdfast undo '' --prefix --to-revision 3 --exclude '/it'\\''' --endpoints {} --plan-revision 7 --yes\n",
         member.endpoint()
     );
-    assert_eq!(without_times(&tool(&member, &undo).success()), expected);
-    let plan = json(&tool(&member, &[&undo[..], &["-w", "json"]].concat()));
+    assert_eq!(without_times(&run_tool(&member, &undo).success()), expected);
+    let plan = json(&run_tool(&member, &[&undo[..], &["-w", "json"]].concat()));
     assert_eq!(plan["executed"], false);
     let restore = json!({"key": "L2RlbGV0ZWQ=", "action": "restore", "value": "Z29uZQ==", "lease": 0, "state": "pending"});
     assert_eq!(plan["keys"][2], restore);
     let diff = ["diff", "/", "--since-revision=3", "-w", "json"];
-    let change = &json(&tool(&member, &diff))["changes"][1];
+    let change = &json(&run_tool(&member, &diff))["changes"][1];
     assert_eq!(change["old"]["value"], "b2xk");
     assert_eq!(change["new"]["value"], "bmV3");
 
@@ -164,18 +164,18 @@ async fn plan_lists_keys_totals_and_the_pinned_command() {
         ("/ --to-revision=3 --yes", 2, "add --prefix"),
     ] {
         let arguments: Vec<_> = ["undo"].into_iter().chain(arguments.split(' ')).collect();
-        let refusal = tool(&member, &arguments).refusal(code);
-        assert!(refusal.contains(expected), "{refusal}");
+        let error = run_tool(&member, &arguments).failure(code);
+        assert!(error.contains(expected), "{error}");
     }
     // As in etcdctl, --endpoints can be repeated.
-    run_offered(&format!(
+    run_suggested_command(&format!(
         "{} --endpoints {}",
         expected.trim(),
         member.endpoint()
     ))
     .success();
     assert_eq!(keys(&client).await, ["/changed", "/deleted", "/it's"]);
-    let diff = tool(&member, &["diff", "/d", "--since-revision=3"]).success();
+    let diff = run_tool(&member, &["diff", "/d", "--since-revision=3"]).success();
     assert!(diff.starts_with("0 keys differ"), "{diff}");
 }
 
@@ -189,20 +189,20 @@ async fn pinned_plan_skips_later_writes_and_can_be_repeated() {
     for key in ["/a", "/b", "/c"] {
         delete(&client, key).await;
     }
-    let plan = tool(&member, &["undo", "/", "--prefix", "--to-revision=5"]).success();
+    let plan = run_tool(&member, &["undo", "/", "--prefix", "--to-revision=5"]).success();
     for key in ["/b", "/c", "/d", "/e"] {
         put(&client, key, "later").await;
     }
     delete(&client, "/c").await;
     for _ in 0..2 {
-        let ran = run_offered(&plan);
-        assert_eq!(ran.code, 1, "{ran:?}");
+        let result = run_suggested_command(&plan);
+        assert_eq!(result.code, 1, "{result:?}");
         for line in [
             "skip     /e  (written after the plan)\n",
             "not undone: /b  (written after the plan)\nnot undone: /c ",
             "Undone: 1 of 3 keys",
         ] {
-            assert!(ran.printed.contains(line), "{ran:?}");
+            assert!(result.stdout.contains(line), "{result:?}");
         }
         let values = [
             ("/a", "good"),
@@ -243,24 +243,24 @@ async fn leased_keys_never_become_permanent() {
         .expect("revoked");
     delete(&client, "/living").await;
     let undo = ["undo", "/", "--prefix", "--to-revision=3", "--yes"];
-    let output = tool(&member, &undo).success();
+    let output = run_tool(&member, &undo).success();
     assert!(output.contains("skip     /living  (it had or"), "{output}");
     assert!(keys(&client).await.is_empty());
-    let output = tool(&member, &[&undo[..], &["--include-leased"]].concat()).success();
+    let output = run_tool(&member, &[&undo[..], &["--include-leased"]].concat()).success();
     assert!(
         output.contains("skip     /ended  (its lease has"),
         "{output}"
     );
-    let pairs = client.everything().await.kvs;
+    let pairs = client.all_keys().await.kvs;
     let leases: Vec<_> = pairs.iter().map(|pair| pair.lease).collect();
     assert_eq!(leases, [8]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_adapts_to_request_limits_and_passes_a_busy_key() {
+async fn undo_respects_request_limits_and_skips_busy_key() {
     for product in PRODUCTS {
         let flags = ["--max-txn-ops=7", "--max-request-bytes=4000"];
-        let member = Member::start_on(product, Folder::new(), &flags).await;
+        let member = Member::start_on(product, MemberDir::new(), &flags).await;
         let client = member.client();
         for number in 0..40 {
             put(&client, &format!("/k{number:02}"), &"v".repeat(number * 40)).await;
@@ -299,7 +299,7 @@ async fn undo_adapts_to_request_limits_and_passes_a_busy_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_beyond_the_quota_does_not_start() {
     let flags = ["--quota-backend-bytes=3000000"];
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     let client = member.client();
     for number in 0..18 {
         put(&client, &format!("/{number}"), &"v".repeat(100_000)).await;
@@ -309,11 +309,14 @@ async fn undo_beyond_the_quota_does_not_start() {
         tokio::task::yield_now().await;
     }
     let undo = ["undo", "/", "--prefix", "--to-revision=19", "--yes"];
-    let ran = tool(&member, &undo);
-    assert_eq!(ran.code, 1, "{ran:?}");
-    assert!(ran.errors.contains("of its quota of 2.9 MiB"), "{ran:?}");
+    let result = run_tool(&member, &undo);
+    assert_eq!(result.code, 1, "{result:?}");
+    assert!(
+        result.stderr.contains("of its quota of 2.9 MiB"),
+        "{result:?}"
+    );
     assert!(keys(&client).await.is_empty());
-    tool(
+    run_tool(
         &member,
         &[&undo[..], &["--exclude=/1", "--exclude=/2", "--exclude=/3"]].concat(),
     )
@@ -327,9 +330,9 @@ async fn snapshot_restores_compacted_keys() {
     let client = member.client();
     put(&client, "/a/1", "good").await;
     put(&client, "/b", "old").await;
-    let file = member.folder().beside("my backup.db");
+    let file = member.dir().sibling_path("my backup.db");
     let file = file.to_str().expect("UTF-8");
-    tool(&member, &["snapshot", "save", file]).success();
+    run_tool(&member, &["snapshot", "save", file]).success();
     delete_all(&client).await;
     let revision = put(&client, "/a/2", "bad").await;
     let compaction = CompactionRequest {
@@ -342,18 +345,18 @@ async fn snapshot_restores_compacted_keys() {
         .compact(compaction)
         .await
         .expect("compacted");
-    let refusal = tool(&member, &["undo", "/a/1", "--to-revision=3"]).refusal(1);
-    assert!(refusal.contains("`provision backup undo`"), "{refusal}");
+    let error = run_tool(&member, &["undo", "/a/1", "--to-revision=3"]).failure(1);
+    assert!(error.contains("`provision backup undo`"), "{error}");
 
     let undo = ["undo", "/a/", "--prefix", "--from-snapshot", file];
     let hidden = ["--snapshot-time=86400", "--repeat-command=provision x"];
-    let plan = tool(&member, &[&undo[..], &hidden].concat()).success();
+    let plan = run_tool(&member, &[&undo[..], &hidden].concat()).success();
     assert!(plan.starts_with("Back to 1970-01-02T00:00:00Z ("), "{plan}");
     assert!(
         plan.ends_with("\nprovision x --plan-revision 5 --yes\n"),
         "{plan}"
     );
-    run_offered(&tool(&member, &undo).success()).success();
+    run_suggested_command(&run_tool(&member, &undo).success()).success();
     assert_eq!(
         content(&client).await,
         [("/a/1".into(), "good".into())].into()
@@ -362,15 +365,15 @@ async fn snapshot_restores_compacted_keys() {
     let mut bytes = std::fs::read(file).expect("the snapshot");
     bytes[10_000] ^= 1;
     std::fs::write(file, bytes).expect("written");
-    let refusal = tool(&member, &undo).refusal(3);
-    assert!(refusal.contains("is damaged"), "{refusal}");
+    let error = run_tool(&member, &undo).failure(3);
+    assert!(error.contains("is damaged"), "{error}");
 }
 
 /// The leader, to which the tool is connected, dies while the tool waits for the confirmation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn terminal_prompts_and_undo_survives_a_leader_change() {
     let mut cluster = Cluster::start(&[Product::Holdfast; 3], &["--bcrypt-cost=4"]).await;
-    let leader = cluster.leader_place().await;
+    let leader = cluster.leader_index().await;
     let endpoints = [0, 1, 2].map(|n| cluster.members[(leader + n) % 3].endpoint());
     let ctl = |line: &str| etcdctl(EtcdVersion::V3_7, &endpoints[1], line.split(' '));
     for line in [
@@ -414,7 +417,7 @@ async fn terminal_prompts_and_undo_survives_a_leader_change() {
     let plan = read_until(&mut terminal, "[y/N] ");
     assert!(!plan.contains("sesame"), "{plan}");
     ctl("--user=root:sesame put /b later");
-    cluster.members[leader].end_at_once();
+    cluster.members[leader].kill_process();
     terminal.write_all(b"y\n").expect("typed");
     read_until(&mut terminal, "Undone: 1 of 2 keys");
     assert_eq!(child.0.wait().expect("it ends").code(), Some(1));
@@ -431,7 +434,7 @@ async fn history_has_limits_and_works_through_the_grpc_proxy() {
     }
     delete(&client, "/a/1").await;
     put(&client, "/b", "").await;
-    let history = |flag| without_times(&tool(&member, &["history", "/a/1", flag]).success());
+    let history = |flag| without_times(&run_tool(&member, &["history", "/a/1", flag]).success());
     let newest = "revision 6  TIME  deleted\nrevision 4  TIME  version 3  z\n";
     assert_eq!(
         history("--limit=2"),
@@ -441,7 +444,7 @@ async fn history_has_limits_and_works_through_the_grpc_proxy() {
         history("--since-revision=3"),
         format!("{newest}2 changes after revision 3\n")
     );
-    let hint = tool(&member, &["history", "/a"]).errors;
+    let hint = run_tool(&member, &["history", "/a"]).stderr;
     assert!(hint.contains("add --prefix"), "{hint}");
 
     let address = format!("127.0.0.1:{}", free_port());
@@ -454,7 +457,7 @@ async fn history_has_limits_and_works_through_the_grpc_proxy() {
             &address,
             "--data-dir",
         ])
-        .arg(member.folder().beside("proxy"))
+        .arg(member.dir().sibling_path("proxy"))
         .stderr(Stdio::null())
         .spawn();
     let _proxy = Server(proxy.expect("the proxy starts"));
@@ -466,10 +469,10 @@ async fn history_has_limits_and_works_through_the_grpc_proxy() {
 }
 
 #[test]
-fn commands_of_other_programs_get_directions() {
+fn foreign_subcommands_suggest_the_right_tool() {
     for (word, expected) in [("put", "`etcdctl put`"), ("status", "`provision status`")] {
-        let refusal = run([word, "key"]).refusal(2);
-        assert!(refusal.contains(expected), "{refusal}");
+        let error = run([word, "key"]).failure(2);
+        assert!(error.contains(expected), "{error}");
     }
     assert_eq!(run(["version"]).success(), run(["--version"]).success());
     assert_eq!(run(["help"]).success(), run(["--help"]).success());
@@ -480,7 +483,7 @@ fn commands_of_other_programs_get_directions() {
 fn time_without_a_zone_is_refused_outside_utc() {
     let mut undo = command(["undo", "/a", "--to", "2025-01-15 14:03:10"]);
     let output = undo.env("TZ", "CET-1").output().expect("it can be run");
-    let refusal = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(2), "{refusal}");
-    assert!(refusal.contains("2025-01-15T14:03:10+01:00"), "{refusal}");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{error}");
+    assert!(error.contains("2025-01-15T14:03:10+01:00"), "{error}");
 }

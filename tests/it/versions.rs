@@ -6,7 +6,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::offline_tool::{Ran, run};
+use holdfast_tests::offline_tool::{CommandOutput, run};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{
@@ -14,7 +14,7 @@ use proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-const OURS: Product = Product::Holdfast;
+const HOLDFAST: Product = Product::Holdfast;
 const ETCD_3_4: Product = Product::Etcd(EtcdVersion::V3_4);
 const ETCD_3_5: Product = Product::Etcd(EtcdVersion::V3_5);
 const ETCD_3_6: Product = Product::Etcd(EtcdVersion::V3_6);
@@ -22,12 +22,12 @@ const ETCD_3_7: Product = Product::Etcd(EtcdVersion::V3_7);
 
 /// The cluster version that a member reports.
 fn cluster_version(member: &Member) -> String {
-    let answer = request("GET", &member.folder().peer_endpoint(), "/version");
-    let versions: serde_json::Value = serde_json::from_str(&answer.body).expect("JSON");
+    let response = request("GET", &member.dir().peer_endpoint(), "/version");
+    let versions: serde_json::Value = serde_json::from_str(&response.body).expect("JSON");
     versions["etcdcluster"].as_str().expect("text").to_owned()
 }
 
-async fn until_version(member: &Member, expected: &str) {
+async fn wait_for_version(member: &Member, expected: &str) {
     retry(async || match cluster_version(member) {
         version if version == expected => Ok(()),
         version => Err(Status::unknown(format!("{version}, not {expected}"))),
@@ -44,11 +44,11 @@ async fn add_user(client: &Client, name: &str) -> Result<(), Status> {
     client.auth.clone().user_add(user).await.map(drop)
 }
 
-async fn lead(cluster: &Cluster, place: usize) {
-    let wanted = cluster.members[place].client().status().await;
+async fn move_leader_to(cluster: &Cluster, index: usize) {
+    let wanted = cluster.members[index].client().status().await;
     let target_id = wanted.header.expect("a header").member_id;
     retry(async || {
-        if cluster.leader_place().await == place {
+        if cluster.leader_index().await == index {
             return Ok(());
         }
         let leader = cluster.leader().await.client();
@@ -64,30 +64,30 @@ async fn lead(cluster: &Cluster, place: usize) {
 }
 
 /// Writes through each member under each leader, and checks that all members have all keys.
-async fn everybody_writes(cluster: &Cluster, round: &str) {
-    for place in 0..cluster.members.len() {
-        lead(cluster, place).await;
+async fn write_through_all_members(cluster: &Cluster, round: &str) {
+    for index in 0..cluster.members.len() {
+        move_leader_to(cluster, index).await;
         for (number, client) in cluster.clients().iter().enumerate() {
-            let key = format!("{round} {place} {number}");
+            let key = format!("{round} {index} {number}");
             client.put(key.clone(), "x").await.expect("a put");
             for other in cluster.clients() {
                 assert_eq!(other.value_of(&key).await, Some("x".into()));
             }
         }
     }
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
 }
 
 /// An upgrade from etcd 3.4: one holdfast member joins, then holdfast replaces the others on their directories. No
 /// member of 3.4 may crash before that, whichever member leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_of_ours_take_over_from_etcd_3_4_one_by_one() {
+async fn rolling_upgrade_from_etcd_3_4() {
     let mut cluster = Cluster::start(&[ETCD_3_4, ETCD_3_4], &[]).await;
     for client in cluster.clients() {
         client.put("before", "x").await.expect("a put");
     }
-    cluster.join(OURS).await;
-    everybody_writes(&cluster, "joined").await;
+    cluster.join(HOLDFAST).await;
+    write_through_all_members(&cluster, "joined").await;
     let ours = cluster.members[2].client();
     assert_eq!(cluster_version(&cluster.members[2]), "3.4.0");
     let list = MemberListRequest { linearizable: true };
@@ -101,49 +101,49 @@ async fn members_of_ours_take_over_from_etcd_3_4_one_by_one() {
         .expect_err("3.4 would ignore the password");
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
 
-    for place in [0, 1] {
+    for index in [0, 1] {
         assert_eq!(cluster_version(&cluster.members[2]), "3.4.0");
-        let mut old = cluster.members.remove(place);
+        let mut old = cluster.members.remove(index);
         old.terminate();
-        let flags = old.flags_and(&[]);
+        let flags = old.flags_with(&[]);
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        let new = Member::start_on(OURS, old.into_folder(), &flags).await;
-        cluster.members.insert(place, new);
-        everybody_writes(&cluster, &format!("replaced {place}")).await;
+        let new = Member::start_on(HOLDFAST, old.into_dir(), &flags).await;
+        cluster.members.insert(index, new);
+        write_through_all_members(&cluster, &format!("replaced {index}")).await;
     }
     for member in &cluster.members {
-        until_version(member, "3.5.0").await;
+        wait_for_version(member, "3.5.0").await;
     }
     add_user(&ours, "u").await.expect("a user");
-    everybody_writes(&cluster, "risen").await;
+    write_through_all_members(&cluster, "risen").await;
 }
 
 /// Before 3.5, etcd stores members immediately, but the applied index only together with keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_of_etcd_3_4_without_a_key_goes_on() {
+async fn etcd_3_4_data_dir_without_keys_opens() {
     let mut cluster = Cluster::start(&[ETCD_3_4], &[]).await;
     let mut old = cluster.members.remove(0);
     old.terminate();
-    let flags = old.flags_and(&[]);
+    let flags = old.flags_with(&[]);
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let new = Member::start_on(OURS, old.into_folder(), &flags).await;
+    let new = Member::start_on(HOLDFAST, old.into_dir(), &flags).await;
     cluster.members.push(new);
-    everybody_writes(&cluster, "taken over").await;
+    write_through_all_members(&cluster, "taken over").await;
 }
 
 /// Longer than the interval at which the leader checks the versions.
-const LOOK: Duration = Duration::from_secs(6);
+const VERSION_CHECK_WAIT: Duration = Duration::from_secs(6);
 
 async fn downgrade(client: &Client, action: DowngradeAction, version: &str) {
     let request = DowngradeRequest {
         action: action.into(),
         version: version.to_owned(),
     };
-    let answered = client.maintenance.clone().downgrade(request).await;
-    answered.expect("a downgrade");
+    let response = client.maintenance.clone().downgrade(request).await;
+    response.expect("a downgrade");
 }
 
-async fn until_downgrade(client: &Client, is_enabled: bool) {
+async fn wait_for_downgrade(client: &Client, is_enabled: bool) {
     retry(async || {
         let info = client.status().await.downgrade_info.expect("the info");
         match info.enabled == is_enabled {
@@ -157,44 +157,44 @@ async fn until_downgrade(client: &Client, is_enabled: bool) {
 /// Stops the only member of a cluster and starts another product on its directory.
 async fn start_in_place_of(cluster: &mut Cluster, product: Product) -> Member {
     let mut before = cluster.members.remove(0);
-    let flags = before.flags_and(&[]);
+    let flags = before.flags_with(&[]);
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     before.terminate();
-    Member::start_on(product, before.into_folder(), &flags).await
+    Member::start_on(product, before.into_dir(), &flags).await
 }
 
 /// Runs `holdfast level` against this member.
-fn level(member: &Member, arguments: &[&str]) -> Ran {
+fn level(member: &Member, arguments: &[&str]) -> CommandOutput {
     let endpoint = member.endpoint();
     run([&["level", "--endpoints", &endpoint], arguments].concat())
 }
 
 /// [MT-15]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_downgrade_lowers_the_version_and_ends_when_all_members_run_it() {
-    if !EtcdVersion::V3_6.is_there() {
+async fn downgrade_lowers_cluster_version_and_completes() {
+    if !EtcdVersion::V3_6.is_installed() {
         return;
     }
-    let mut cluster = Cluster::start(&[OURS], &[]).await;
+    let mut cluster = Cluster::start(&[HOLDFAST], &[]).await;
     let member = &cluster.members[0];
     let client = member.client();
     client.put("k", "v").await.expect("a put");
-    until_version(member, "3.7.0").await;
+    wait_for_version(member, "3.7.0").await;
 
     // The downgrade is cancelled before another version starts.
     downgrade(&client, DowngradeAction::Validate, "3.6").await;
     downgrade(&client, DowngradeAction::Enable, "3.6").await;
     assert_eq!(cluster_version(member), "3.6.0", "at once");
-    until_downgrade(&client, true).await;
+    wait_for_downgrade(&client, true).await;
     downgrade(&client, DowngradeAction::Cancel, "").await;
-    until_version(member, "3.7.0").await;
+    wait_for_version(member, "3.7.0").await;
 
     // The member is stopped right after the response.
     downgrade(&client, DowngradeAction::Enable, "3.6").await;
     let etcd = start_in_place_of(&mut cluster, ETCD_3_6).await;
     let client = etcd.client();
     assert_eq!(client.value_of("k").await, Some("v".into()));
-    until_downgrade(&client, false).await;
+    wait_for_downgrade(&client, false).await;
     // The log now contains the end of the downgrade. A later entry of another version would make etcd exit at this
     // start.
     cluster.members.push(etcd);
@@ -203,62 +203,62 @@ async fn a_downgrade_lowers_the_version_and_ends_when_all_members_run_it() {
 
     // The cluster version rises again, as with etcd.
     cluster.members.push(etcd);
-    let ours = start_in_place_of(&mut cluster, OURS).await;
-    until_version(&ours, "3.7.0").await;
+    let ours = start_in_place_of(&mut cluster, HOLDFAST).await;
+    wait_for_version(&ours, "3.7.0").await;
 }
 
 /// An etcd member in a cluster with two Holdfast members goes from 3.7 to 3.6 and back, under a leader of either
 /// product.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_etcd_beside_ours_is_downgraded_and_upgraded_again() {
-    if !EtcdVersion::V3_6.is_there() || !EtcdVersion::V3_7.is_there() {
+async fn etcd_in_mixed_cluster_downgrades_and_upgrades() {
+    if !EtcdVersion::V3_6.is_installed() || !EtcdVersion::V3_7.is_installed() {
         return;
     }
-    let mut cluster = Cluster::start(&[ETCD_3_7, OURS, OURS], &[]).await;
+    let mut cluster = Cluster::start(&[ETCD_3_7, HOLDFAST, HOLDFAST], &[]).await;
     for leader in [0, 1] {
         for member in &cluster.members {
-            until_version(member, "3.7.0").await;
+            wait_for_version(member, "3.7.0").await;
         }
-        lead(&cluster, leader).await;
+        move_leader_to(&cluster, leader).await;
         let client = cluster.members[2].client();
         downgrade(&client, DowngradeAction::Validate, "3.6").await;
         downgrade(&client, DowngradeAction::Enable, "3.6").await;
         for member in &cluster.members {
-            until_version(member, "3.6.0").await;
+            wait_for_version(member, "3.6.0").await;
         }
         for (product, round) in [(ETCD_3_6, "older"), (ETCD_3_7, "newer")] {
             let etcd = &mut cluster.members[0];
             etcd.terminate();
-            etcd.become_product(product);
+            etcd.set_product(product);
             etcd.launch();
             etcd.wait_until_ready().await;
-            everybody_writes(&cluster, &format!("{round} {leader}")).await;
+            write_through_all_members(&cluster, &format!("{round} {leader}")).await;
             assert_eq!(cluster_version(&cluster.members[1]), "3.6.0");
         }
-        lead(&cluster, leader).await;
+        move_leader_to(&cluster, leader).await;
         downgrade(&client, DowngradeAction::Cancel, "").await;
     }
     for member in &cluster.members {
-        until_version(member, "3.7.0").await;
+        wait_for_version(member, "3.7.0").await;
     }
 }
 
 /// After a trial of holdfast on the directory of an older etcd, that etcd can be started again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_an_older_etcd_stays_on_its_level_until_it_is_raised() {
-    if !EtcdVersion::V3_6.is_there() || !EtcdVersion::V3_7.is_there() {
+async fn older_cluster_version_is_kept_until_raised() {
+    if !EtcdVersion::V3_6.is_installed() || !EtcdVersion::V3_7.is_installed() {
         return;
     }
     for (older, version) in [(ETCD_3_5, "3.5.0"), (ETCD_3_6, "3.6.0")] {
         let mut cluster = Cluster::start(&[older], &[]).await;
-        until_version(&cluster.members[0], version).await;
+        wait_for_version(&cluster.members[0], version).await;
         cluster.clients()[0].put("k", "v").await.expect("a put");
-        let ours = start_in_place_of(&mut cluster, OURS).await;
-        tokio::time::sleep(LOOK).await;
-        let told = level(&ours, &[]).success();
+        let ours = start_in_place_of(&mut cluster, HOLDFAST).await;
+        tokio::time::sleep(VERSION_CHECK_WAIT).await;
+        let output = level(&ours, &[]).success();
         let expected = format!("level {}: etcd", version.trim_end_matches(".0"));
-        assert!(told.starts_with(&expected), "{told}");
-        assert!(told.contains("`holdfast level 3.7`"), "{told}");
+        assert!(output.starts_with(&expected), "{output}");
+        assert!(output.contains("`holdfast level 3.7`"), "{output}");
 
         cluster.members.push(ours);
         let etcd = start_in_place_of(&mut cluster, older).await;
@@ -267,7 +267,7 @@ async fn a_cluster_of_an_older_etcd_stays_on_its_level_until_it_is_raised() {
 
         // etcd 3.5 has just logged its start in a format on which 3.7 exits.
         cluster.members.push(etcd);
-        let ours = start_in_place_of(&mut cluster, OURS).await;
+        let ours = start_in_place_of(&mut cluster, HOLDFAST).await;
         level(&ours, &["3.7"]).success();
         assert_eq!(cluster_version(&ours), "3.7.0");
         cluster.members.push(ours);
@@ -278,19 +278,19 @@ async fn a_cluster_of_an_older_etcd_stays_on_its_level_until_it_is_raised() {
 
 /// A downgrade of a new cluster, which starts at the newest version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_level_is_lowered_for_an_older_etcd_and_stays_there() {
-    let mut cluster = Cluster::start(&[OURS], &[]).await;
+async fn lowered_level_persists_and_allows_older_etcd() {
+    let mut cluster = Cluster::start(&[HOLDFAST], &[]).await;
     cluster.clients()[0].put("k", "v").await.expect("a put");
     let member = &cluster.members[0];
-    until_version(member, "3.7.0").await;
-    let told = level(member, &["3.5", "-w", "json"]).success();
-    let told: serde_json::Value = serde_json::from_str(&told).expect("JSON");
+    wait_for_version(member, "3.7.0").await;
+    let output = level(member, &["3.5", "-w", "json"]).success();
+    let output: serde_json::Value = serde_json::from_str(&output).expect("JSON");
     assert_eq!(
-        (&told["level"], &told["newest"]),
+        (&output["level"], &output["newest"]),
         (&"3.5".into(), &"3.7".into())
     );
-    assert_eq!(told["members"][0]["holdfast"], true);
-    tokio::time::sleep(LOOK).await;
+    assert_eq!(output["members"][0]["holdfast"], true);
+    tokio::time::sleep(VERSION_CHECK_WAIT).await;
     assert_eq!(cluster_version(member), "3.5.0");
     // The second start reads entries that the first one has not applied.
     for _ in 0..2 {
@@ -299,7 +299,7 @@ async fn a_level_is_lowered_for_an_older_etcd_and_stays_there() {
         cluster.members.push(etcd);
     }
 
-    let of_etcd = level(&cluster.members[0], &[]).refusal(1);
+    let of_etcd = level(&cluster.members[0], &[]).failure(1);
     assert!(
         of_etcd.contains("is an etcd, which raises its level automatically"),
         "{of_etcd}"
@@ -307,22 +307,16 @@ async fn a_level_is_lowered_for_an_older_etcd_and_stays_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_level_that_a_member_cannot_bear_is_refused_with_its_name() {
-    let cluster = Cluster::start(&[OURS, ETCD_3_5], &[]).await;
+async fn unsupported_level_error_names_the_member() {
+    let cluster = Cluster::start(&[HOLDFAST, ETCD_3_5], &[]).await;
     let ours = &cluster.members[0];
-    until_version(ours, "3.5.0").await;
-    let refusal = level(ours, &["3.7"]).refusal(1);
-    assert!(refusal.contains("member n2 runs version 3.5."), "{refusal}");
-    assert!(refusal.contains("upgrade it first"), "{refusal}");
-    let refusal = level(ours, &["3.4"]).refusal(1);
-    assert!(
-        refusal.contains("3.5, the lowest supported level"),
-        "{refusal}"
-    );
-    let refusal = level(ours, &["newest"]).refusal(2);
-    assert!(
-        refusal.contains("expected a version such as 3.7"),
-        "{refusal}"
-    );
+    wait_for_version(ours, "3.5.0").await;
+    let error = level(ours, &["3.7"]).failure(1);
+    assert!(error.contains("member n2 runs version 3.5."), "{error}");
+    assert!(error.contains("upgrade it first"), "{error}");
+    let error = level(ours, &["3.4"]).failure(1);
+    assert!(error.contains("3.5, the lowest supported level"), "{error}");
+    let error = level(ours, &["newest"]).failure(2);
+    assert!(error.contains("expected a version such as 3.7"), "{error}");
     assert_eq!(cluster_version(ours), "3.5.0");
 }

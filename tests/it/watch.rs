@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::dice::{self, Dice};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::dice::{self, Rng};
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::{Watching, watch};
+use holdfast_tests::watching::{WatchSession, watch};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{
@@ -22,13 +22,13 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 /// Within this time, an unexpected response would have arrived.
 const SILENCE: Duration = Duration::from_millis(300);
 
-fn both() -> [Product; 2] {
+fn both_products() -> [Product; 2] {
     [Product::subject(), Product::Etcd(EtcdVersion::V3_5)]
 }
 
 async fn put(client: &Client, key: &str, value: &str) -> i64 {
-    let answer = client.put(key.to_owned(), value.to_owned()).await;
-    answer.expect("a put").header.expect("a header").revision
+    let response = client.put(key.to_owned(), value.to_owned()).await;
+    response.expect("a put").header.expect("a header").revision
 }
 
 async fn delete(client: &Client, key: &str, range_end: &str) -> i64 {
@@ -37,8 +37,8 @@ async fn delete(client: &Client, key: &str, range_end: &str) -> i64 {
         range_end: range_end.to_owned().into(),
         prev_kv: false,
     };
-    let answer = client.kv.clone().delete_range(request).await;
-    answer
+    let response = client.kv.clone().delete_range(request).await;
+    response
         .expect("a delete")
         .into_inner()
         .header
@@ -67,8 +67,8 @@ async fn txn(client: &Client, operations: Vec<Operation>) -> i64 {
         success: success.collect(),
         ..Default::default()
     };
-    let answer = client.kv.clone().txn(request).await;
-    answer
+    let response = client.kv.clone().txn(request).await;
+    response
         .expect("a txn")
         .into_inner()
         .header
@@ -91,12 +91,12 @@ fn op_delete(key: &str) -> Operation {
     })
 }
 
-fn revision(answer: &WatchResponse) -> i64 {
-    answer.header.as_ref().expect("a header").revision
+fn revision(response: &WatchResponse) -> i64 {
+    response.header.as_ref().expect("a header").revision
 }
 
 /// Formats each event: `PUT key=value@mod v version` or `DELETE key@mod`, then `<previous value`.
-fn events(answer: &WatchResponse) -> Vec<String> {
+fn events(response: &WatchResponse) -> Vec<String> {
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
     let event = |event: &proto::mvccpb::Event| {
         let kv = event.kv.as_ref().expect("a pair");
@@ -124,16 +124,16 @@ fn events(answer: &WatchResponse) -> Vec<String> {
             None => what,
         }
     };
-    answer.events.iter().map(event).collect()
+    response.events.iter().map(event).collect()
 }
 
 /// [WA-1], [WA-2], [WA-3], [WA-8], [WA-11], [W8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_of_a_stream_have_ids_of_their_own() {
-    for product in both() {
+async fn watch_ids_are_unique_within_a_stream() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
-        let mut stream = Watching::open(&client, watch("a", "", 0)).await;
+        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
         let created = stream.next().await;
         assert!(
             created.created && !created.canceled,
@@ -167,25 +167,25 @@ async fn watchers_of_a_stream_have_ids_of_their_own() {
         assert_eq!(revision(&canceled), 2, "{product:?}");
         assert_eq!(canceled.cancel_reason, "", "{product:?}");
         put(&client, "a", "1").await;
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         for _ in 0..6 {
-            let answer = stream.next().await;
-            assert_eq!(events(&answer), ["PUT a=1@3 v1"], "{product:?}");
-            told.push(answer.watch_id);
+            let response = stream.next().await;
+            assert_eq!(events(&response), ["PUT a=1@3 v1"], "{product:?}");
+            received.push(response.watch_id);
         }
-        told.sort_unstable();
-        assert_eq!(told, [-3, 0, 1, 2, 3, 4], "{product:?}");
+        received.sort_unstable();
+        assert_eq!(received, [-3, 0, 1, 2, 3, 4], "{product:?}");
         assert!(stream.is_silent(SILENCE).await, "{product:?}");
     }
 }
 
 /// [WA-4], [WA-5], [W8]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_that_cannot_be_is_refused_and_the_stream_goes_on() {
-    for product in both() {
+async fn invalid_watcher_is_rejected_and_stream_continues() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
-        let mut stream = Watching::open(&client, watch("a", "", 0)).await;
+        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
         stream.created().await;
         let duplicate = WatchCreateRequest {
             watch_id: 5,
@@ -232,11 +232,11 @@ async fn a_watcher_that_cannot_be_is_refused_and_the_stream_goes_on() {
 /// [W8] The first watcher has the id 0, which in a request also means any id. It is cancelled like all others, once,
 /// and its id is not reused automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_watcher_with_the_id_zero_is_called_off_like_others() {
-    for product in both() {
+async fn watcher_with_id_zero_can_be_cancelled() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
-        let mut stream = Watching::open(&client, watch("a", "", 0)).await;
+        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
         assert_eq!(stream.created().await.watch_id, 0, "{product:?}");
         stream.create(watch("a", "", 0));
         assert_eq!(stream.created().await.watch_id, 1, "{product:?}");
@@ -244,12 +244,16 @@ async fn the_watcher_with_the_id_zero_is_called_off_like_others() {
             stream.cancel(0);
         }
         let canceled = stream.next().await;
-        let told = (canceled.watch_id, canceled.canceled, canceled.created);
-        assert_eq!(told, (0, true, false), "{product:?}");
+        let received = (canceled.watch_id, canceled.canceled, canceled.created);
+        assert_eq!(received, (0, true, false), "{product:?}");
         put(&client, "a", "1").await;
-        let told = stream.next().await;
-        assert_eq!((told.watch_id, told.canceled), (1, false), "{product:?}");
-        assert_eq!(events(&told), ["PUT a=1@2 v1"], "{product:?}");
+        let received = stream.next().await;
+        assert_eq!(
+            (received.watch_id, received.canceled),
+            (1, false),
+            "{product:?}"
+        );
+        assert_eq!(events(&received), ["PUT a=1@2 v1"], "{product:?}");
         stream.create(watch("a", "", 0));
         assert_eq!(stream.created().await.watch_id, 2, "{product:?}");
         assert!(stream.is_silent(SILENCE).await, "{product:?}");
@@ -259,40 +263,44 @@ async fn the_watcher_with_the_id_zero_is_called_off_like_others() {
 /// [W8] A negative revision always counts as compacted, even without a compaction. Cancelling the rejected watcher has
 /// no effect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watcher_from_a_negative_revision_is_refused() {
-    for product in both() {
+async fn negative_start_revision_is_rejected() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         put(&client, "a", "1").await;
-        let mut stream = Watching::open(&client, watch("a", "", 0)).await;
+        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
         assert_eq!(stream.created().await.watch_id, 0, "{product:?}");
         for start in [-1, -2, i64::MIN] {
             stream.create(watch("a", "", start));
             let refused = stream.created().await;
-            let told = (refused.watch_id, refused.canceled, refused.compact_revision);
-            assert_eq!(told, (-1, true, 0), "{product:?}, {start}");
+            let received = (refused.watch_id, refused.canceled, refused.compact_revision);
+            assert_eq!(received, (-1, true, 0), "{product:?}, {start}");
             assert_eq!(refused.cancel_reason, COMPACTED, "{product:?}, {start}");
             stream.cancel(-1);
         }
         put(&client, "a", "2").await;
-        let told = stream.next().await;
-        assert_eq!((told.watch_id, told.canceled), (0, false), "{product:?}");
-        assert_eq!(events(&told), ["PUT a=2@3 v2"], "{product:?}");
+        let received = stream.next().await;
+        assert_eq!(
+            (received.watch_id, received.canceled),
+            (0, false),
+            "{product:?}"
+        );
+        assert_eq!(events(&received), ["PUT a=2@3 v2"], "{product:?}");
         assert!(stream.is_silent(SILENCE).await, "{product:?}");
     }
 }
 
 /// [WA-1], [WA-6], [WA-16]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_begin_where_they_are_asked_to() {
-    for product in both() {
+async fn watchers_honour_start_revision() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         for (key, value) in [("a", "1"), ("b", "1"), ("a", "2"), ("c", "1")] {
             put(&client, key, value).await;
         }
         delete(&client, "a", "").await;
-        let mut stream = Watching::open(&client, watch("a", "", 2)).await;
+        let mut stream = WatchSession::open(&client, watch("a", "", 2)).await;
         stream.created().await;
         let history = stream.next().await;
         let expected = ["PUT a=1@2 v1", "PUT a=2@4 v2", "DELETE a@6"];
@@ -316,10 +324,10 @@ async fn watchers_begin_where_they_are_asked_to() {
         let mut of_future = Vec::new();
         let mut of_all = Vec::new();
         for _ in 0..3 {
-            let answer = stream.next().await;
-            match answer.watch_id {
-                1 => of_all.extend(events(&answer)),
-                2 => of_future.extend(events(&answer)),
+            let response = stream.next().await;
+            match response.watch_id {
+                1 => of_all.extend(events(&response)),
+                2 => of_future.extend(events(&response)),
                 other => panic!("{product:?}: watcher {other}"),
             }
         }
@@ -330,8 +338,8 @@ async fn watchers_begin_where_they_are_asked_to() {
 
 /// [WA-7], [WA-14], [WA-15], [WA-16]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_say_what_happened_and_what_was_before() {
-    for product in both() {
+async fn events_honour_filters_and_prev_kv() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         let filtered = |filter: FilterType| WatchCreateRequest {
@@ -339,7 +347,7 @@ async fn events_say_what_happened_and_what_was_before() {
             prev_kv: true,
             ..watch("a", "c", 0)
         };
-        let mut stream = Watching::open(&client, filtered(FilterType::Noput)).await;
+        let mut stream = WatchSession::open(&client, filtered(FilterType::Noput)).await;
         stream.created().await;
         stream.create(filtered(FilterType::Nodelete));
         stream.created().await;
@@ -356,37 +364,37 @@ async fn events_say_what_happened_and_what_was_before() {
         .await;
         txn(&client, vec![op_delete("a"), op_put("b", "2")]).await;
         delete(&client, "x", "").await;
-        let mut told: [Vec<String>; 3] = Default::default();
+        let mut received: [Vec<String>; 3] = Default::default();
         for _ in 0..7 {
-            let answer = stream.next().await;
-            let of = usize::try_from(answer.watch_id).expect("0, 1 or 2");
-            told[of].push(format!(
+            let response = stream.next().await;
+            let of = usize::try_from(response.watch_id).expect("0, 1 or 2");
+            received[of].push(format!(
                 "{}: {}",
-                revision(&answer),
-                events(&answer).join(", ")
+                revision(&response),
+                events(&response).join(", ")
             ));
         }
-        assert_eq!(told[0], ["4: DELETE a@4 <2@3"], "{product:?}");
+        assert_eq!(received[0], ["4: DELETE a@4 <2@3"], "{product:?}");
         let puts = [
             "2: PUT a=1@2 v1",
             "3: PUT a=2@3 v2 <1@2, PUT b=1@3 v1",
             "4: PUT b=2@4 v2 <1@3",
         ];
-        assert_eq!(told[1], puts, "{product:?}");
+        assert_eq!(received[1], puts, "{product:?}");
         let all = [
             "2: PUT a=1@2 v1",
             "3: PUT a=2@3 v2 <1@2, PUT b=1@3 v1",
             "4: DELETE a@4 <2@3, PUT b=2@4 v2 <1@3",
         ];
-        assert_eq!(told[2], all, "{product:?}");
+        assert_eq!(received[2], all, "{product:?}");
         assert!(stream.is_silent(SILENCE).await, "{product:?}");
     }
 }
 
 /// [WA-14], [LE-3]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_end_of_a_lease_is_an_event() {
-    for product in both() {
+async fn lease_revocation_emits_delete_events() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         let grant = LeaseGrantRequest { id: 7, ttl: 60 };
@@ -404,7 +412,7 @@ async fn the_end_of_a_lease_is_an_event() {
             };
             client.kv.clone().put(request).await.expect("a put");
         }
-        let mut stream = Watching::open(&client, watch("a", "z", 0)).await;
+        let mut stream = WatchSession::open(&client, watch("a", "z", 0)).await;
         stream.created().await;
         let revoke = LeaseRevokeRequest { id: 7 };
         client
@@ -420,15 +428,15 @@ async fn the_end_of_a_lease_is_an_event() {
 
 /// [WA-9], [WA-10], [WA-11], [WA-15]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_compacted_away_cancels_a_watcher() {
-    for product in both() {
+async fn compacted_start_revision_cancels_watcher() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         for number in 0..6 {
             put(&client, "a", &number.to_string()).await;
         }
         compact(&client, 5).await;
-        let mut stream = Watching::open(&client, watch("a", "", 4)).await;
+        let mut stream = WatchSession::open(&client, watch("a", "", 4)).await;
         assert!(!stream.created().await.canceled, "{product:?}");
         let canceled = stream.next().await;
         assert!(
@@ -451,16 +459,16 @@ async fn what_is_compacted_away_cancels_a_watcher() {
         let history = stream.next().await;
         let expected = ["PUT a=3@5 v4", "PUT a=4@6 v5 <3@5", "PUT a=5@7 v6 <4@6"];
         assert_eq!(events(&history), expected, "{product:?}");
-        stream.ask_progress();
+        stream.request_progress();
         assert!(stream.is_silent(SILENCE).await, "{product:?}");
         stream.cancel(0);
-        let taken_note = stream.next().await;
+        let confirmation = stream.next().await;
         assert!(
-            taken_note.canceled && taken_note.watch_id == 0,
+            confirmation.canceled && confirmation.watch_id == 0,
             "{product:?}"
         );
-        assert_eq!(revision(&taken_note), 7, "{product:?}");
-        stream.ask_progress();
+        assert_eq!(revision(&confirmation), 7, "{product:?}");
+        stream.request_progress();
         let progress = stream.next().await;
         assert_eq!(
             (progress.watch_id, revision(&progress)),
@@ -472,17 +480,17 @@ async fn what_is_compacted_away_cancels_a_watcher() {
 
 /// [WA-12], [WA-17], [WA-19]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn progress_is_told_when_everybody_is_that_far() {
-    for product in both() {
+async fn progress_is_sent_only_when_all_watchers_are_synced() {
+    for product in both_products() {
         let member = Member::start(product).await;
         let client = member.client();
         put(&client, "other", "1").await;
-        let mut stream = Watching::open(&client, watch("a", "", 0)).await;
+        let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
         stream.created().await;
         for round in 0..50 {
             let at = put(&client, "a", "v").await;
             let last = put(&client, "other", "v").await;
-            stream.ask_progress();
+            stream.request_progress();
             let event = stream.next().await;
             assert_eq!(revision(&event), at, "{product:?}, round {round}");
             let progress = stream.next().await;
@@ -492,7 +500,7 @@ async fn progress_is_told_when_everybody_is_that_far() {
         }
         stream.create(watch("a", "", 1000));
         stream.created().await;
-        stream.ask_progress();
+        stream.request_progress();
         assert!(stream.is_silent(SILENCE).await, "{product:?}");
         stream.half_close();
         put(&client, "a", "last").await;
@@ -502,10 +510,10 @@ async fn progress_is_told_when_everybody_is_that_far() {
 
 /// [WA-13]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_ends_with_its_member() {
+async fn stream_ends_when_member_stops() {
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
-    let mut stream = Watching::open(&client, watch("a", "", 0)).await;
+    let mut stream = WatchSession::open(&client, watch("a", "", 0)).await;
     stream.created().await;
     member.stop();
     stream.try_next().await.expect_err("the member is gone");
@@ -513,10 +521,10 @@ async fn a_stream_ends_with_its_member() {
 
 /// [WA-21]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_responses_come_in_parts_if_the_client_wants_that() {
-    for product in both() {
+async fn large_responses_are_fragmented_on_request() {
+    for product in both_products() {
         let flags = ["--max-request-bytes", "100000"];
-        let member = Member::start_on(product, Folder::new(), &flags).await;
+        let member = Member::start_on(product, MemberDir::new(), &flags).await;
         let client = member.client();
         let value = "v".repeat(90_000);
         for number in 0..20 {
@@ -527,14 +535,14 @@ async fn large_responses_come_in_parts_if_the_client_wants_that() {
                 fragment,
                 ..watch("a", "b", 2)
             };
-            let mut stream = Watching::open(&client, request).await;
+            let mut stream = WatchSession::open(&client, request).await;
             stream.created().await;
             let mut parts = Vec::new();
-            let mut told = 0;
-            while told < 20 {
-                let answer = stream.next().await;
-                told += answer.events.len();
-                parts.push((answer.events.len(), answer.fragment));
+            let mut received = 0;
+            while received < 20 {
+                let response = stream.next().await;
+                received += response.events.len();
+                parts.push((response.events.len(), response.fragment));
             }
             if fragment {
                 assert_eq!(
@@ -551,7 +559,7 @@ async fn large_responses_come_in_parts_if_the_client_wants_that() {
 
 /// [WA-18], [W7]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_watchers_are_told_from_time_to_time_how_far_they_are() {
+async fn idle_watchers_get_periodic_progress_notifications() {
     for (product, flag) in [
         (Product::subject(), "--watch-progress-notify-interval"),
         (
@@ -559,14 +567,14 @@ async fn silent_watchers_are_told_from_time_to_time_how_far_they_are() {
             "--experimental-watch-progress-notify-interval",
         ),
     ] {
-        let member = Member::start_on(product, Folder::new(), &[flag, "1s"]).await;
+        let member = Member::start_on(product, MemberDir::new(), &[flag, "1s"]).await;
         let client = member.client();
         put(&client, "other", "1").await;
         let notified = WatchCreateRequest {
             progress_notify: true,
             ..watch("a", "", 0)
         };
-        let mut stream = Watching::open(&client, notified).await;
+        let mut stream = WatchSession::open(&client, notified).await;
         stream.created().await;
         stream.create(watch("b", "", 0));
         stream.created().await;
@@ -585,12 +593,12 @@ async fn silent_watchers_are_told_from_time_to_time_how_far_they_are() {
 /// [WA-16], [WA-20], [WA-22]: one client does not read for a while and many others do, during writes and compactions.
 /// Every watcher receives every event once and in order, or a notification of what was compacted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_event_is_lost_or_doubled_however_slow_a_client_is() {
+async fn slow_client_gets_every_event_exactly_once() {
     const WRITES: i64 = 6000;
     const VALUE_BYTES: usize = 2000;
     let member = Member::start(Product::subject()).await;
     let client = member.client();
-    let mut slow = Watching::open(&client, watch("key", "kez", 0)).await;
+    let mut slow = WatchSession::open(&client, watch("key", "kez", 0)).await;
     slow.created().await;
     for id in 1..20 {
         slow.create(watch(&format!("key{}", id % 10), "", 0));
@@ -598,7 +606,7 @@ async fn no_event_is_lost_or_doubled_however_slow_a_client_is() {
     }
     let fast = {
         let client = member.client();
-        let mut fast = Watching::open(&client, watch("key", "kez", 0)).await;
+        let mut fast = WatchSession::open(&client, watch("key", "kez", 0)).await;
         fast.created().await;
         tokio::spawn(async move { all_events(&mut fast, WRITES).await })
     };
@@ -606,7 +614,7 @@ async fn no_event_is_lost_or_doubled_however_slow_a_client_is() {
         let client = member.client();
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(200)).await;
-            let mut late = Watching::open(&client, watch("key", "kez", 2)).await;
+            let mut late = WatchSession::open(&client, watch("key", "kez", 2)).await;
             late.created().await;
             all_events(&mut late, WRITES).await
         })
@@ -634,10 +642,10 @@ async fn no_event_is_lost_or_doubled_however_slow_a_client_is() {
         || of_one[1..].iter().map(Vec::len).sum::<usize>()
             < 2 * expected.len() - expected.len() / 10
     {
-        let answer = slow.next().await;
-        for event in &answer.events {
+        let response = slow.next().await;
+        for event in &response.events {
             let kv = event.kv.as_ref().expect("a pair");
-            match answer.watch_id {
+            match response.watch_id {
                 0 => of_all.push(kv.mod_revision),
                 id => {
                     assert_eq!(kv.key, format!("key{}", id % 10));
@@ -647,28 +655,31 @@ async fn no_event_is_lost_or_doubled_however_slow_a_client_is() {
         }
     }
     assert_eq!(of_all, expected);
-    for (id, told) in of_one.iter().enumerate() {
-        assert!(told.is_sorted_by(|a, b| a < b), "watcher {id}: {told:?}");
+    for (id, received) in of_one.iter().enumerate() {
+        assert!(
+            received.is_sorted_by(|a, b| a < b),
+            "watcher {id}: {received:?}"
+        );
         let twin = if id < 10 { id + 10 } else { id - 10 };
         assert!(
-            id % 10 == 0 || *told == of_one[twin],
+            id % 10 == 0 || *received == of_one[twin],
             "two watchers of one key"
         );
     }
 }
 
-async fn all_events(stream: &mut Watching, count: i64) -> Vec<i64> {
-    let mut told = Vec::new();
-    while (told.len() as i64) < count {
-        let answer = stream.next().await;
-        told.extend(
-            answer
+async fn all_events(stream: &mut WatchSession, count: i64) -> Vec<i64> {
+    let mut received = Vec::new();
+    while (received.len() as i64) < count {
+        let response = stream.next().await;
+        received.extend(
+            response
                 .events
                 .iter()
                 .map(|event| event.kv.as_ref().expect("a pair").mod_revision),
         );
     }
-    told
+    received
 }
 
 /// [W1] Regardless of when it is requested or read, a progress notification arrives after all events up to its
@@ -678,13 +689,13 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
     const WATCHERS: usize = 20;
     const WRITES: i64 = 4000;
     let flags = ["--watch-progress-notify-interval", "100ms"];
-    let member = Member::start_on(Product::Holdfast, Folder::new(), &flags).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
     let client = member.client();
     let notified = WatchCreateRequest {
         progress_notify: true,
         ..watch("key", "kez", 0)
     };
-    let mut stream = Watching::open(&client, notified.clone()).await;
+    let mut stream = WatchSession::open(&client, notified.clone()).await;
     stream.created().await;
     for _ in 1..WATCHERS {
         stream.create(notified.clone());
@@ -698,32 +709,32 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
             }
         })
     };
-    let mut told = [1; WATCHERS];
-    let (mut asked, mut timed) = (0, 0);
+    let mut received = [1; WATCHERS];
+    let (mut requested, mut timed) = (0, 0);
     for number in 0.. {
         if number % 20 == 0 {
-            stream.ask_progress();
+            stream.request_progress();
         }
         if number % 2000 == 100 {
             // By then, many responses wait for this client.
             tokio::time::sleep(Duration::from_millis(400)).await;
         }
-        let answer = stream.next().await;
-        let revision = revision(&answer);
-        for event in &answer.events {
-            let told = &mut told[usize::try_from(answer.watch_id).expect("a watcher")];
-            *told += 1;
-            assert_eq!(event.kv.as_ref().expect("a pair").mod_revision, *told);
+        let response = stream.next().await;
+        let revision = revision(&response);
+        for event in &response.events {
+            let received = &mut received[usize::try_from(response.watch_id).expect("a watcher")];
+            *received += 1;
+            assert_eq!(event.kv.as_ref().expect("a pair").mod_revision, *received);
         }
-        if answer.events.is_empty() && answer.watch_id == -1 {
-            assert_eq!(told, [revision; WATCHERS]);
-            asked += 1;
-        } else if answer.events.is_empty() {
-            let told = told[usize::try_from(answer.watch_id).expect("a watcher")];
-            assert_eq!(told, revision);
+        if response.events.is_empty() && response.watch_id == -1 {
+            assert_eq!(received, [revision; WATCHERS]);
+            requested += 1;
+        } else if response.events.is_empty() {
+            let received = received[usize::try_from(response.watch_id).expect("a watcher")];
+            assert_eq!(received, revision);
             timed += 1;
         }
-        if told == [WRITES + 1; WATCHERS] && timed > 0 && asked > 0 {
+        if received == [WRITES + 1; WATCHERS] && timed > 0 && requested > 0 {
             break;
         }
     }
@@ -733,11 +744,11 @@ async fn progress_never_overtakes_an_event_of_its_stream() {
 /// [W3] A watcher that is too slow for a compaction receives all events up to some revision, and then the notification.
 /// It never receives later events with a gap before them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_watcher_is_told_that_its_next_events_were_compacted() {
+async fn slow_watcher_is_cancelled_by_compaction_without_gaps() {
     const WRITES: usize = 12_000;
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
-    let mut slow = Watching::open(&member.client(), watch("key", "kez", 0)).await;
+    let mut slow = WatchSession::open(&member.client(), watch("key", "kez", 0)).await;
     slow.created().await;
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..8 {
@@ -753,11 +764,11 @@ async fn a_slow_watcher_is_told_that_its_next_events_were_compacted() {
     compact(&client, newest).await;
     let mut last = 1;
     let canceled = loop {
-        let answer = slow.next().await;
-        if answer.canceled {
-            break answer;
+        let response = slow.next().await;
+        if response.canceled {
+            break response;
         }
-        for event in answer.events {
+        for event in response.events {
             last += 1;
             assert_eq!(event.kv.expect("a pair").mod_revision, last);
         }
@@ -768,7 +779,7 @@ async fn a_slow_watcher_is_told_that_its_next_events_were_compacted() {
 
 /// [W9] Very many watchers behind a compaction: each is notified once, and then removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_thousand_compacted_watchers_are_told_once_each() {
+async fn compacted_watchers_are_each_notified_once() {
     const WATCHERS: i64 = 2000;
     let member = Member::start(Product::Holdfast).await;
     let client = member.client();
@@ -776,23 +787,23 @@ async fn two_thousand_compacted_watchers_are_told_once_each() {
         put(&client, "a", &number.to_string()).await;
     }
     compact(&client, 8).await;
-    let mut stream = Watching::open(&client, watch("a", "", 3)).await;
+    let mut stream = WatchSession::open(&client, watch("a", "", 3)).await;
     for _ in 1..WATCHERS {
         stream.create(watch("a", "", 3));
     }
-    let mut told = Vec::new();
-    while told.len() < WATCHERS as usize {
-        let answer = stream.next().await;
-        if answer.created {
-            assert!(!answer.canceled);
+    let mut received = Vec::new();
+    while received.len() < WATCHERS as usize {
+        let response = stream.next().await;
+        if response.created {
+            assert!(!response.canceled);
             continue;
         }
-        assert!(answer.canceled, "{answer:?}");
-        assert_eq!(answer.compact_revision, 8);
-        told.push(answer.watch_id);
+        assert!(response.canceled, "{response:?}");
+        assert_eq!(response.compact_revision, 8);
+        received.push(response.watch_id);
     }
-    told.sort_unstable();
-    assert!(told.iter().copied().eq(0..WATCHERS), "one each");
+    received.sort_unstable();
+    assert!(received.iter().copied().eq(0..WATCHERS), "one each");
     assert!(stream.is_silent(SILENCE).await);
     drop(stream);
     wait_until_no_watchers(&member).await;
@@ -804,7 +815,7 @@ async fn large_reads_do_not_starve_a_watcher_on_their_connection() {
     let member = Member::start(Product::subject()).await;
     let client = member.client();
     client.put("large", vec![7; 1 << 20]).await.expect("a put");
-    let mut stream = Watching::open(&client, watch("key", "", 0)).await;
+    let mut stream = WatchSession::open(&client, watch("key", "", 0)).await;
     stream.created().await;
     let mut readers = tokio::task::JoinSet::new();
     for _ in 0..16 {
@@ -824,9 +835,9 @@ async fn large_reads_do_not_starve_a_watcher_on_their_connection() {
     for round in 0..20 {
         tokio::time::sleep(Duration::from_millis(50)).await;
         let at = put(&writer, "key", "v").await;
-        let answer = stream.next_within(Duration::from_secs(1)).await;
-        let answer = answer.unwrap_or_else(|| panic!("no event in time in round {round}"));
-        assert_eq!(revision(&answer), at);
+        let response = stream.next_within(Duration::from_secs(1)).await;
+        let response = response.unwrap_or_else(|| panic!("no event in time in round {round}"));
+        assert_eq!(revision(&response), at);
     }
     assert!(readers.try_join_next().is_none(), "the readers still run");
 }
@@ -870,24 +881,25 @@ fn watch_gauges(member: &Member) -> Vec<(String, i64)> {
 /// [W10] A hundred thousand watchers are created and cancelled in all orders, during writes and compactions. Each
 /// cancellation is confirmed once, no watcher remains, and no gauge becomes negative or too high.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_thousand_watchers_come_and_go_in_every_order() {
+async fn watcher_churn_leaks_nothing() {
     const STREAMS: u64 = 200;
-    const AT_A_TIME: usize = 8;
+    const CONCURRENT_STREAMS: usize = 8;
     let seed = dice::seed(10);
-    let mut dice = Dice::new(seed);
+    let mut rng = Rng::new(seed);
     let member = Member::start(Product::Holdfast).await;
     let (stop, stopped) = tokio::sync::oneshot::channel();
     let writer = tokio::spawn(write_and_compact(member.client(), stopped));
     let mut streams = tokio::task::JoinSet::new();
     for number in 0..STREAMS {
-        let dice = Dice::new(dice.word());
-        streams.spawn(come_and_go(member.client(), dice));
-        while streams.len() >= AT_A_TIME || (number + 1 == STREAMS && !streams.is_empty()) {
+        let rng = Rng::new(rng.next_u64());
+        streams.spawn(churn_watchers(member.client(), rng));
+        while streams.len() >= CONCURRENT_STREAMS || (number + 1 == STREAMS && !streams.is_empty())
+        {
             let ended = streams.join_next().await.expect("some are left");
             ended.unwrap_or_else(|panic| panic!("TEST_SEED={seed}: {panic}"));
             for (name, value) in watch_gauges(&member) {
                 // Dropped watchers may still be counted, but never more than were created.
-                let range = 0..=STREAMS as i64 * WATCHERS_OF_A_STREAM;
+                let range = 0..=STREAMS as i64 * WATCHERS_PER_STREAM;
                 assert!(range.contains(&value), "TEST_SEED={seed}: {name} {value}");
             }
         }
@@ -897,13 +909,13 @@ async fn a_hundred_thousand_watchers_come_and_go_in_every_order() {
     wait_until_no_watchers(&member).await;
     // A new watcher is now the only one, and receives its event.
     let client = member.client();
-    let mut stream = Watching::open(&client, watch("key0", "", 0)).await;
+    let mut stream = WatchSession::open(&client, watch("key0", "", 0)).await;
     stream.created().await;
     let at = put(&client, "key0", "last").await;
     assert_eq!(revision(&stream.next().await), at);
 }
 
-const WATCHERS_OF_A_STREAM: i64 = 500;
+const WATCHERS_PER_STREAM: i64 = 500;
 
 /// Puts and compacts until it receives the stop signal.
 async fn write_and_compact(client: Client, mut stopped: tokio::sync::oneshot::Receiver<()>) {
@@ -918,18 +930,18 @@ async fn write_and_compact(client: Client, mut stopped: tokio::sync::oneshot::Re
 }
 
 /// Opens a stream with many watchers, from past, current and future revisions, and ends them in one of several ways.
-async fn come_and_go(client: Client, mut dice: Dice) {
-    let some = |dice: &mut Dice| {
-        let key = format!("key{}", dice.below(5));
-        let start = dice.pick(&[0, 0, 0, 1, 1 << 40]);
+async fn churn_watchers(client: Client, mut rng: Rng) {
+    let some = |rng: &mut Rng| {
+        let key = format!("key{}", rng.below(5));
+        let start = rng.pick(&[0, 0, 0, 1, 1 << 40]);
         watch(&key, "", start)
     };
-    let mut stream = Watching::open(&client, some(&mut dice)).await;
-    for _ in 1..WATCHERS_OF_A_STREAM {
-        stream.create(some(&mut dice));
+    let mut stream = WatchSession::open(&client, some(&mut rng)).await;
+    for _ in 1..WATCHERS_PER_STREAM {
+        stream.create(some(&mut rng));
     }
-    let mut order: Vec<i64> = (0..WATCHERS_OF_A_STREAM).collect();
-    match dice.below(7) {
+    let mut order: Vec<i64> = (0..WATCHERS_PER_STREAM).collect();
+    match rng.below(7) {
         // Drops the stream at once, mostly before its watchers are created.
         0 => return,
         1 => return stream.half_close(),
@@ -938,49 +950,49 @@ async fn come_and_go(client: Client, mut dice: Dice) {
         3 => order.reverse(),
         _ => {
             for at in (1..order.len()).rev() {
-                order.swap(at, dice.below(at as u64 + 1) as usize);
+                order.swap(at, rng.below(at as u64 + 1) as usize);
             }
         }
     }
-    let mut told = Told::default();
-    if dice.one_in(2) {
-        while told.created < WATCHERS_OF_A_STREAM {
-            told.note(&stream.next().await);
+    let mut received = WatchTally::default();
+    if rng.one_in(2) {
+        while received.created < WATCHERS_PER_STREAM {
+            received.record(&stream.next().await);
         }
     }
-    if dice.one_in(3) {
+    if rng.one_in(3) {
         order.truncate(order.len() / 2);
         order.iter().for_each(|id| stream.cancel(*id));
         return;
     }
     order.iter().for_each(|id| stream.cancel(*id));
-    while told.created < WATCHERS_OF_A_STREAM || told.called_off.len() < order.len() {
-        told.note(&stream.next().await);
+    while received.created < WATCHERS_PER_STREAM || received.cancelled.len() < order.len() {
+        received.record(&stream.next().await);
     }
 }
 
 /// The responses to the watchers of a stream.
 #[derive(Default)]
-struct Told {
+struct WatchTally {
     created: i64,
     /// These may still be cancelled, [WA-10].
     compacted: BTreeSet<i64>,
-    called_off: BTreeSet<i64>,
+    cancelled: BTreeSet<i64>,
 }
 
-impl Told {
-    fn note(&mut self, answer: &WatchResponse) {
-        let id = answer.watch_id;
-        self.created += i64::from(answer.created);
-        let ended = match answer.compact_revision {
-            0 => &mut self.called_off,
+impl WatchTally {
+    fn record(&mut self, response: &WatchResponse) {
+        let id = response.watch_id;
+        self.created += i64::from(response.created);
+        let ended = match response.compact_revision {
+            0 => &mut self.cancelled,
             _ => &mut self.compacted,
         };
-        if answer.canceled {
-            assert!(ended.insert(id), "twice: {answer:?}");
-        } else if !answer.events.is_empty() {
-            let is_ended = self.called_off.contains(&id) || self.compacted.contains(&id);
-            assert!(!is_ended, "a response after the cancellation: {answer:?}");
+        if response.canceled {
+            assert!(ended.insert(id), "twice: {response:?}");
+        } else if !response.events.is_empty() {
+            let is_ended = self.cancelled.contains(&id) || self.compacted.contains(&id);
+            assert!(!is_ended, "a response after the cancellation: {response:?}");
         }
     }
 }
@@ -991,7 +1003,7 @@ async fn ten_thousand_watchers_share_a_connection() {
     const WATCHERS: i64 = 10_000;
     let member = Member::start(Product::subject()).await;
     let client = member.client();
-    let mut stream = Watching::open(&client, watch("shared", "", 0)).await;
+    let mut stream = WatchSession::open(&client, watch("shared", "", 0)).await;
     for id in 1..WATCHERS {
         match id % 2 {
             0 => stream.create(watch("shared", "", 0)),
@@ -1002,14 +1014,14 @@ async fn ten_thousand_watchers_share_a_connection() {
         assert!(!stream.created().await.canceled);
     }
     put(&client, "shared", "1").await;
-    let mut told: Vec<i64> = Vec::new();
-    while told.len() < (WATCHERS / 2) as usize {
-        let answer = stream.next().await;
-        assert_eq!(events(&answer), ["PUT shared=1@2 v1"]);
-        told.push(answer.watch_id);
+    let mut received: Vec<i64> = Vec::new();
+    while received.len() < (WATCHERS / 2) as usize {
+        let response = stream.next().await;
+        assert_eq!(events(&response), ["PUT shared=1@2 v1"]);
+        received.push(response.watch_id);
     }
-    told.sort_unstable();
-    assert!(told.iter().copied().eq((0..WATCHERS).step_by(2)));
+    received.sort_unstable();
+    assert!(received.iter().copied().eq((0..WATCHERS).step_by(2)));
     for id in [1, 4999, 9999] {
         put(&client, &format!("own{id}"), "1").await;
         assert_eq!(stream.next().await.watch_id, id);

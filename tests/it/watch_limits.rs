@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use holdfast_tests::door::{Door, framed, read_more};
-use holdfast_tests::folder::Folder;
+use holdfast_tests::door::{DynamicClient, framed, read_more};
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::watching::{Watching, watch};
+use holdfast_tests::watching::{WatchSession, watch};
 use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -17,7 +17,7 @@ const MESSAGE_BYTES_MAX: usize = 4 << 20;
 
 /// A member whose key `k` has this many revisions.
 async fn member_with_history(flags: &[&str], revisions: usize, value_bytes: usize) -> Member {
-    let member = Member::start_on(Product::Holdfast, Folder::new(), flags).await;
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), flags).await;
     let client = member.client();
     for _ in 0..revisions {
         let put = client.put("k", vec![b'v'; value_bytes]).await;
@@ -33,27 +33,27 @@ fn replay() -> WatchRequest {
 }
 
 /// Replays the history on a new connection.
-async fn raw_replay(member: &Member, encoding: &str) -> (Door, h2::RecvStream) {
-    let door = Door::open(&member.endpoint()).await;
+async fn raw_replay(member: &Member, encoding: &str) -> (DynamicClient, h2::RecvStream) {
+    let connection = DynamicClient::connect(&member.endpoint()).await;
     let headers = [
         ("content-type", "application/grpc"),
         ("te", "trailers"),
         ("grpc-encoding", encoding),
     ];
     let request = framed(0, &replay().encode_to_vec());
-    let response = door.try_send("/etcdserverpb.Watch/Watch", &headers, request);
+    let response = connection.try_send("/etcdserverpb.Watch/Watch", &headers, request);
     let body = response.await.expect("a response").into_body();
-    (door, body)
+    (connection, body)
 }
 
 /// Like `raw_replay`, but stops reading within the first events.
-async fn stalled_replay(member: &Member, encoding: &str) -> (Door, h2::RecvStream) {
-    let (door, mut body) = raw_replay(member, encoding).await;
+async fn stalled_replay(member: &Member, encoding: &str) -> (DynamicClient, h2::RecvStream) {
+    let (connection, mut body) = raw_replay(member, encoding).await;
     let mut received = BytesMut::new();
     while received.len() < 1000 {
         assert!(read_more(&mut body, &mut received).await);
     }
-    (door, body)
+    (connection, body)
 }
 
 fn revisions(response: &WatchResponse) -> impl Iterator<Item = i64> {
@@ -65,7 +65,7 @@ fn revisions(response: &WatchResponse) -> impl Iterator<Item = i64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn catch_up_responses_fit_the_default_message_limit() {
     let member = member_with_history(&[], 6, 1_000_000).await;
-    let mut stream = Watching::open(&member.client(), watch("k", "", 1)).await;
+    let mut stream = WatchSession::open(&member.client(), watch("k", "", 1)).await;
     let mut received = Vec::new();
     while received.len() < 6 {
         let response = stream.next().await;
@@ -80,15 +80,15 @@ async fn catch_up_responses_fit_the_default_message_limit() {
 async fn stalled_replays_stay_within_the_memory_limit_and_block_no_other() {
     const REVISIONS: usize = 300;
     let member = member_with_history(&["--answer-memory-bytes=8388608"], REVISIONS, 10_000).await;
-    let before = member.resident();
+    let before = member.resident_bytes();
     let mut stalled = Vec::new();
     for _ in 0..60 {
         stalled.push(stalled_replay(&member, "identity").await);
     }
     // Without the limit, they take 180 MB.
-    let more = member.resident().saturating_sub(before);
+    let more = member.resident_bytes().saturating_sub(before);
     assert!(more < 100 << 20, "{more} more bytes");
-    let mut stream = Watching::open(&member.client(), watch("k", "", 1)).await;
+    let mut stream = WatchSession::open(&member.client(), watch("k", "", 1)).await;
     let mut received = Vec::new();
     while received.len() < REVISIONS {
         received.extend(revisions(&stream.next().await));
@@ -107,11 +107,13 @@ async fn stalled_replay_loses_its_memory_to_a_waiting_one() {
         // Too large to be compressed.
         let member = member_with_history(&flags, 1, 5_000_000).await;
         let _stalled = stalled_replay(&member, encoding).await;
-        let mut stream = Watching::open(&member.client(), watch("k", "", 1)).await;
+        let mut stream = WatchSession::open(&member.client(), watch("k", "", 1)).await;
         stream.created().await;
         let response = stream.next_within(Duration::from_secs(90)).await;
         assert!(revisions(&response.expect("the events")).eq([2]));
-        member.logged("too slowly while others wait", 0).await;
+        member
+            .wait_for_log_line("too slowly while others wait", 0)
+            .await;
     };
     tokio::join!(check("identity"), check("gzip"));
 }
@@ -130,7 +132,7 @@ async fn events_are_compressed_for_a_client_that_sends_gzip() {
     let pair = next().await.events.remove(0).kv.expect("a pair");
     assert_eq!(pair.value, vec![b'v'; VALUE_BYTES]);
 
-    let (_door, mut body) = raw_replay(&member, "gzip").await;
+    let (_connection, mut body) = raw_replay(&member, "gzip").await;
     let mut received = BytesMut::new();
     // The first message confirms the watcher, and is shorter than 256 bytes.
     let second_flag = |bytes: &[u8]| bytes.get(5 + usize::from(*bytes.get(4)?)).copied();

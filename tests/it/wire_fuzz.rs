@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use holdfast_tests::calls::call;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::dice::{Dice, seed};
+use holdfast_tests::dice::{Rng, seed};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::noncanonical::rewrite;
 use holdfast_tests::raft_door::propose_request;
@@ -21,7 +21,7 @@ use proto::etcdserverpb::{
 use serde_json::Value;
 use state_machine::Command;
 
-const OURS: Product = Product::Holdfast;
+const HOLDFAST: Product = Product::Holdfast;
 
 /// A request in two encodings.
 #[derive(Debug)]
@@ -34,20 +34,20 @@ struct Sample {
 }
 
 struct Generator {
-    dice: Dice,
+    rng: Rng,
     descriptors: DescriptorPool,
 }
 
 impl Generator {
     fn new() -> Generator {
         Generator {
-            dice: Dice::new(seed(20_261_225)),
+            rng: Rng::new(seed(20_261_225)),
             descriptors: DescriptorPool::decode(proto::DESCRIPTORS).expect("our own descriptors"),
         }
     }
 
     fn next(&mut self) -> Sample {
-        let (method, field, canonical) = match self.dice.below(10) {
+        let (method, field, canonical) = match self.rng.below(10) {
             0 | 1 => ("etcdserverpb.KV/Put", 4, self.put().encode_to_vec()),
             2 => (
                 "etcdserverpb.KV/DeleteRange",
@@ -56,13 +56,13 @@ impl Generator {
             ),
             3 => ("etcdserverpb.KV/Range", 3, self.range().encode_to_vec()),
             4 => {
-                let id = self.dice.between(1, 50);
+                let id = self.rng.between(1, 50);
                 let grant = LeaseGrantRequest { id, ttl: 6_000 };
                 ("etcdserverpb.Lease/LeaseGrant", 8, grant.encode_to_vec())
             }
             _ => ("etcdserverpb.KV/Txn", 6, self.txn(2).encode_to_vec()),
         };
-        let noncanonical = rewrite(&self.descriptor(method), &canonical, &mut self.dice);
+        let noncanonical = rewrite(&self.descriptor(method), &canonical, &mut self.rng);
         Sample {
             method,
             field,
@@ -79,18 +79,18 @@ impl Generator {
     }
 
     fn key(&mut self) -> Bytes {
-        format!("k{}", self.dice.below(20)).into()
+        format!("k{}", self.rng.below(20)).into()
     }
 
     fn range_end(&mut self) -> Bytes {
-        self.dice.pick(&["", "", "k3", "l"]).into()
+        self.rng.pick(&["", "", "k3", "l"]).into()
     }
 
     fn put(&mut self) -> PutRequest {
         PutRequest {
             key: self.key(),
-            value: vec![b'v'; self.dice.pick(&[0, 1, 200])].into(),
-            prev_kv: self.dice.one_in(2),
+            value: vec![b'v'; self.rng.pick(&[0, 1, 200])].into(),
+            prev_kv: self.rng.one_in(2),
             ..Default::default()
         }
     }
@@ -98,8 +98,8 @@ impl Generator {
     fn delete(&mut self) -> DeleteRangeRequest {
         DeleteRangeRequest {
             key: self.key(),
-            range_end: self.dice.pick(&["", "", "k2"]).into(),
-            prev_kv: self.dice.one_in(2),
+            range_end: self.rng.pick(&["", "", "k2"]).into(),
+            prev_kv: self.rng.one_in(2),
         }
     }
 
@@ -107,25 +107,25 @@ impl Generator {
         RangeRequest {
             key: self.key(),
             range_end: self.range_end(),
-            limit: self.dice.between(-1, 3),
-            sort_order: self.dice.pick(&[0, 0, 2]),
-            keys_only: self.dice.one_in(4),
+            limit: self.rng.between(-1, 3),
+            sort_order: self.rng.pick(&[0, 0, 2]),
+            keys_only: self.rng.one_in(4),
             ..Default::default()
         }
     }
 
     fn compare(&mut self) -> Compare {
         Compare {
-            result: self.dice.pick(&[-1, 0, 1, 2, 3]),
+            result: self.rng.pick(&[-1, 0, 1, 2, 3]),
             key: self.key(),
             range_end: self.range_end(),
-            target_union: Some(TargetUnion::Version(self.dice.between(0, 2))),
+            target_union: Some(TargetUnion::Version(self.rng.between(0, 2))),
             ..Default::default()
         }
     }
 
     fn txn(&mut self, depth: u64) -> TxnRequest {
-        let compares = self.dice.below(3);
+        let compares = self.rng.below(3);
         TxnRequest {
             compare: (0..compares).map(|_| self.compare()).collect(),
             success: self.operations(depth),
@@ -134,9 +134,9 @@ impl Generator {
     }
 
     fn operations(&mut self, depth: u64) -> Vec<RequestOp> {
-        let count = self.dice.below(3);
+        let count = self.rng.below(3);
         let operation = |_| {
-            let request = match self.dice.below(5) {
+            let request = match self.rng.below(5) {
                 0 => Operation::RequestRange(self.range()),
                 1 => Operation::RequestDeleteRange(self.delete()),
                 2 if depth > 0 => Operation::RequestTxn(self.txn(depth - 1)),
@@ -198,7 +198,7 @@ const UNDECODABLE: i32 = tonic::Code::Internal as i32;
 /// [X10] This also compares the fast path of the key-value service with the general one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
-    let (mut fuzzed, reference) = tokio::join!(Member::start(OURS), Member::start(OURS));
+    let (mut fuzzed, reference) = tokio::join!(Member::start(HOLDFAST), Member::start(HOLDFAST));
     let mut generator = Generator::new();
     let mut accepted = 0;
     for _ in 0..400 {
@@ -215,7 +215,7 @@ async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
         accepted += usize::from(response.is_ok());
     }
     assert!(accepted > 150, "only {accepted} requests were accepted");
-    fuzzed.end_at_once();
+    fuzzed.kill_process();
     fuzzed.launch();
     fuzzed.wait_until_ready().await;
     let expected = reference.client().hash_kv(0).await.hash;
@@ -225,8 +225,8 @@ async fn noncanonical_requests_have_the_effect_of_canonical_ones() {
 /// [X10] etcd logs unknown fields along with a request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn noncanonical_requests_through_either_product_leave_all_members_equal() {
-    for release in EtcdVersion::chosen(&[EtcdVersion::V3_5, EtcdVersion::V3_7]) {
-        let cluster = Cluster::start(&[OURS, Product::Etcd(release), OURS], &[]).await;
+    for release in EtcdVersion::selected(&[EtcdVersion::V3_5, EtcdVersion::V3_7]) {
+        let cluster = Cluster::start(&[HOLDFAST, Product::Etcd(release), HOLDFAST], &[]).await;
         let mut generator = Generator::new();
         let mut accepted = [0; 3];
         for round in 0..300 {
@@ -236,7 +236,7 @@ async fn noncanonical_requests_through_either_product_leave_all_members_equal() 
             accepted[round % 3] += usize::from(response.is_ok());
         }
         assert!(accepted.iter().all(|count| *count > 30), "{accepted:?}");
-        cluster.same_hash().await;
+        cluster.wait_for_same_hash().await;
     }
 }
 
@@ -244,20 +244,20 @@ async fn noncanonical_requests_through_either_product_leave_all_members_equal() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_with_deep_unknown_groups_is_applied_by_all_members() {
     let etcd = Product::Etcd(EtcdVersion::V3_7);
-    let mut cluster = Cluster::start(&[OURS, OURS, etcd], &[]).await;
+    let mut cluster = Cluster::start(&[HOLDFAST, HOLDFAST, etcd], &[]).await;
     let compare = b"\x0a\x09\x08\xff\xff\xff\xff\x0f\x1a\x01k";
     let put = b"\x12\x08\x12\x06\x0a\x01k\x12\x01v";
     let txn = [&compare.repeat(40)[..], put, &[0x7b; 100], &[0x7c; 100]].concat();
     let leader = cluster.leader().await;
     propose_request(leader, &entry(6, &txn, true)).await;
     leader.client().put("after", "").await.expect("a put");
-    for place in 0..2 {
-        cluster.members[place].end_at_once();
-        cluster.members[place].launch();
+    for index in 0..2 {
+        cluster.members[index].kill_process();
+        cluster.members[index].launch();
         cluster.wait_until_ready().await;
     }
     for client in cluster.clients() {
         assert_eq!(client.value_of("k").await.as_deref(), Some(&b"v"[..]));
     }
-    cluster.same_hash().await;
+    cluster.wait_for_same_hash().await;
 }

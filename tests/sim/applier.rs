@@ -7,25 +7,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::member::{
-    AfterCommit, ApplyLoop, Changes, Commit, Compaction, Pace, PendingChange, Replaced, Step,
-    received_name,
+    AfterCommit, AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, CompactionAction,
+    PendingChange, PendingCommit, ReplacedState, snapshot_db_name,
 };
 use bytes::Bytes;
 use consensus::{Entry, EntryKind, SnapshotReceived};
-use holdfast_tests::dice::Dice;
+use holdfast_tests::dice::Rng;
 use mvcc::{CompactionStep, View};
-use state_machine::{LeaseClocks, MemberChange, Settings, schema};
-use storage::{Batch, Committed, Fault, Store, Vacuum, wal};
+use state_machine::{LeaseClocks, MemberChange, StateMachineSettings, schema};
+use storage::{Batch, Committed, StorageError, Store, Vacuum, wal};
 
 use crate::directory::paths;
 use crate::member::{Effect, Member};
 use crate::planted::Bug;
-use crate::scenario::{MILLISECOND, Micros, Moment, Scenario};
+use crate::scenario::{CrashPoint, MILLISECOND, Micros, Scenario};
 use crate::watches::Watches;
-use crate::world::{Failure, Who, World};
+use crate::world::{Failure, MemberInstance, World};
 
 /// Batches of entries that are applied before the responses are sent.
-const GATHERED_MAX: usize = 64;
+const APPLY_BATCHES_MAX: usize = 64;
 /// The pause between two steps of a compaction, and the time that reading the records of one takes.
 const COMPACTION_PAUSE: Micros = 2 * MILLISECOND;
 /// The number of changes that triggers a commit at once.
@@ -36,15 +36,15 @@ const VACUUM_PAGES: u64 = 4;
 const DIGEST_EVERY: u64 = 16;
 
 /// The settings of the state machine, the same on all members.
-pub(crate) const SETTINGS: Settings = Settings {
+pub(crate) const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
     persist_lease_checkpoints: false,
     learners_max: 1,
 };
 
 /// The pace of commits, snapshots and compactions.
-pub(crate) fn pace_of(scenario: &Scenario) -> Pace {
-    Pace {
+pub(crate) fn apply_pace(scenario: &Scenario) -> ApplyOptions {
+    ApplyOptions {
         commit_interval: Duration::from_micros(scenario.commit_interval),
         commit_operations: COMMIT_OPERATIONS,
         snapshot_count: scenario.snapshot_count,
@@ -55,13 +55,13 @@ pub(crate) fn pace_of(scenario: &Scenario) -> Pace {
 
 /// The state of the apply thread and of the threads downstream of it.
 pub(crate) struct Applier {
-    pub(crate) applying: ApplyLoop<()>,
+    pub(crate) apply_loop: ApplyLoop<()>,
     store: Store,
-    dice: Dice,
+    rng: Rng,
     /// Effects from consensus for the apply thread.
     pub(crate) inbox: VecDeque<Effect>,
     /// The disk job in progress, and its continuation.
-    job: Option<(Job, Then)>,
+    job: Option<(DiskJob, AfterJob)>,
     installing: Option<SnapshotReceived>,
     /// A step of a compaction, and when its records are read.
     reading: Option<(Micros, CompactionStep)>,
@@ -73,14 +73,14 @@ pub(crate) struct Applier {
     pub(crate) published_index: u64,
 }
 
-type DiskWork = Box<dyn FnOnce(&mut Store) -> Result<Committed, Fault>>;
+type DiskWork = Box<dyn FnOnce(&mut Store) -> Result<Committed, StorageError>>;
 
-enum Job {
-    Later(DiskWork),
+enum DiskJob {
+    Deferred(DiskWork),
     Done(Committed),
 }
 
-enum Then {
+enum AfterJob {
     Committed(AfterCommit<()>),
     Rewritten,
     Replaced(SnapshotReceived),
@@ -88,16 +88,16 @@ enum Then {
 
 impl Applier {
     pub(crate) fn new(
-        who: Who,
+        instance: MemberInstance,
         store: Store,
-        applying: ApplyLoop<()>,
+        apply_loop: ApplyLoop<()>,
         scenario: &Arc<Scenario>,
     ) -> Applier {
-        let machine = applying.machine();
+        let machine = apply_loop.machine();
         let view = machine.view();
         Applier {
             store,
-            dice: Dice::new(scenario.seed ^ (who.id << 32) ^ (who.life << 48)),
+            rng: Rng::new(scenario.seed ^ (instance.id << 32) ^ (instance.generation << 48)),
             inbox: VecDeque::new(),
             job: None,
             installing: None,
@@ -106,13 +106,13 @@ impl Applier {
             leases: LeaseClocks::new(machine.leases()),
             view,
             published_index: machine.applied().index,
-            applying,
+            apply_loop,
         }
     }
 
     /// The next time at which work is due without further input.
     pub(crate) fn next_due(&self) -> Option<Micros> {
-        let due = self.applying.next_due(self.job.is_some());
+        let due = self.apply_loop.next_due(self.job.is_some());
         let due = due.map(|due| due.as_micros() as Micros);
         let reads_at = self.reading.as_ref().map(|(at, _)| *at);
         due.into_iter().chain(reads_at).min()
@@ -120,7 +120,7 @@ impl Applier {
 
     /// The state that must be the same on all members, as text.
     pub(crate) fn digest(&self) -> Result<String, Failure> {
-        let machine = self.applying.machine();
+        let machine = self.apply_loop.machine();
         let leases = machine.leases().iter().map(|(id, lease)| {
             let keys: Vec<_> = lease.keys().collect();
             format!("{id:?} for {} s with {keys:?}", lease.ttl)
@@ -130,7 +130,7 @@ impl Applier {
         let keys = machine.view().hash(None)?;
         let members = machine.members().to_json();
         let members = String::from_utf8_lossy(&members);
-        let configuration = self.applying.configuration();
+        let configuration = self.apply_loop.configuration();
         Ok(format!("{keys:?} {members} {leases:?} {configuration:?}"))
     }
 
@@ -140,14 +140,14 @@ impl Applier {
     }
 
     fn publish(&mut self) {
-        self.view = self.applying.machine().view();
-        self.published_index = self.applying.applied().index;
+        self.view = self.apply_loop.machine().view();
+        self.published_index = self.apply_loop.applied().index;
     }
 }
 
 impl Member {
     /// Whether the apply thread can proceed: a membership change waits until the raft thread is idle.
-    pub(crate) fn wants_to_apply(&self) -> bool {
+    pub(crate) fn can_apply(&self) -> bool {
         let is_blocked = match self.applier.inbox.front() {
             None => true,
             Some(Effect::Apply(entries)) => {
@@ -162,10 +162,10 @@ impl Member {
     pub(crate) fn apply(&mut self, world: &mut World) -> Result<(), Failure> {
         self.is_apply_due = false;
         if self.applier.installing.is_none() {
-            if self.has(Bug::IndexAheadOfData) {
+            if self.has_bug(Bug::IndexAheadOfData) {
                 self.start_job(world)?;
             }
-            self.gather(world)?;
+            self.apply_pending(world)?;
             self.compact(world)?;
         }
         self.start_job(world)
@@ -173,15 +173,15 @@ impl Member {
 
     /// Applies the waiting entries, publishes the state and sends the responses. Stops before a membership change if
     /// raft is busy, and at a snapshot from the leader.
-    fn gather(&mut self, world: &mut World) -> Result<(), Failure> {
-        let mut answers = Vec::new();
+    fn apply_pending(&mut self, world: &mut World) -> Result<(), Failure> {
+        let mut responses = Vec::new();
         let mut last = None;
-        for _ in 0..GATHERED_MAX {
-            if !self.wants_to_apply() {
+        for _ in 0..APPLY_BATCHES_MAX {
+            if !self.can_apply() {
                 break;
             }
             match self.applier.inbox.pop_front().expect("just seen") {
-                Effect::SendSnapshot(envelope) => self.applier.applying.send_snapshot(envelope),
+                Effect::SendSnapshot(envelope) => self.applier.apply_loop.send_snapshot(envelope),
                 Effect::Install(received) => self.applier.installing = Some(received),
                 Effect::Apply(mut entries) => {
                     let is_change = |entry: &Entry| entry.kind != EntryKind::Normal;
@@ -191,7 +191,7 @@ impl Member {
                         self.applier.inbox.push_front(Effect::Apply(rest));
                     }
                     for entry in &entries {
-                        answers.extend(self.apply_entry(entry, world)?);
+                        responses.extend(self.apply_entry(entry, world)?);
                     }
                     last = entries.last().map(|entry| entry.index);
                 }
@@ -202,17 +202,17 @@ impl Member {
             return Ok(());
         };
         let applier = &mut self.applier;
-        let Changes { leases, keys, .. } = applier.applying.take_changes();
+        let AppliedChanges { leases, keys, .. } = applier.apply_loop.take_changes();
         for change in leases {
-            applier.leases.follow(change, world.time());
+            applier.leases.apply_change(change, world.time());
         }
         applier.publish();
         applier.watches.publish(applier.view.clone(), keys);
-        self.has_applied(last);
+        self.notify_applied(last);
         // Every member applies a request; only the member that received it responds.
-        answers.retain(|applied| self.waiting.remove(&applied.id.0));
-        for applied in answers {
-            world.clients.answer(&applied, &world.model)?;
+        responses.retain(|applied| self.waiting.remove(&applied.id.0));
+        for applied in responses {
+            world.clients.on_write_response(&applied, &world.model)?;
         }
         Ok(())
     }
@@ -221,24 +221,32 @@ impl Member {
         &mut self,
         entry: &Entry,
         world: &mut World,
-    ) -> Result<Option<state_machine::Applied>, Failure> {
-        let is_new = entry.index.0 > self.applier.applying.applied().index;
-        let applied = match self.applier.applying.apply(entry)? {
-            Step::Applied(applied) => applied,
-            Step::Configure(pending) => Some(self.configure(pending)?),
+    ) -> Result<Option<state_machine::AppliedEntry>, Failure> {
+        let is_new = entry.index.0 > self.applier.apply_loop.applied().index;
+        let applied = match self.applier.apply_loop.apply(entry)? {
+            ApplyOutcome::Applied(applied) => applied,
+            ApplyOutcome::Configure(pending) => Some(self.configure(pending)?),
         };
         if is_new && entry.index.0.is_multiple_of(DIGEST_EVERY) {
             let digest = self.applier.digest()?;
-            world.checks.compare(self.who.id, entry.index.0, digest)?;
+            world
+                .checks
+                .compare(self.instance.id, entry.index.0, digest)?;
         }
         Ok(applied)
     }
 
-    fn configure(&mut self, pending: PendingChange) -> Result<state_machine::Applied, Failure> {
+    fn configure(
+        &mut self,
+        pending: PendingChange,
+    ) -> Result<state_machine::AppliedEntry, Failure> {
         let configuration = self.raft.apply_configuration(pending.change.as_ref())?;
-        let (applied, effective) = self.applier.applying.configured(pending, configuration);
+        let (applied, effective) = self
+            .applier
+            .apply_loop
+            .finish_member_change(pending, configuration);
         self.is_removed |=
-            matches!(effective, Some(MemberChange::Remove(id)) if id.0 == self.who.id);
+            matches!(effective, Some(MemberChange::Remove(id)) if id.0 == self.instance.id);
         Ok(applied)
     }
 
@@ -247,9 +255,11 @@ impl Member {
         let applier = &mut self.applier;
         if let Some((_, step)) = applier.reading.take_if(|(at, _)| *at <= world.now) {
             let found = step.read(self.scenario.compaction_step)?;
-            applier.applying.compacted(found, world.time());
+            applier
+                .apply_loop
+                .finish_compaction_step(found, world.time());
         }
-        if let Compaction::Reads(step) = applier.applying.compact(world.time())? {
+        if let CompactionAction::Scan(step) = applier.apply_loop.compact(world.time())? {
             applier.reading = Some((world.now + COMPACTION_PAUSE, step));
         }
         Ok(())
@@ -259,43 +269,43 @@ impl Member {
         let applier = &mut self.applier;
         let is_busy = applier.job.is_some();
         let installing = applier.installing.clone().filter(|_| !is_busy);
-        let (work, then): (DiskWork, Then) = if let Some(received) = installing {
-            let name = received_name(wal::Index(received.mark.index.0));
+        let (work, then): (DiskWork, AfterJob) = if let Some(received) = installing {
+            let name = snapshot_db_name(wal::Index(received.mark.index.0));
             let replace = move |store: &mut Store| store.replace(&paths().snap.join(name));
-            (Box::new(replace), Then::Replaced(received))
-        } else if let Some(commit) = applier.applying.next_commit(world.time(), is_busy) {
-            let Commit { batch, mut after } = commit;
-            let batch = self.spoil(batch);
-            if self.has(Bug::LogCutEarly)
+            (Box::new(replace), AfterJob::Replaced(received))
+        } else if let Some(commit) = applier.apply_loop.next_commit(world.time(), is_busy) {
+            let PendingCommit { batch, mut after } = commit;
+            let batch = self.corrupt_applied_index(batch);
+            if self.has_bug(Bug::LogCutEarly)
                 && let Some(snapshot) = after.snapshot.take()
             {
                 self.save_snapshot(snapshot);
             }
             let commit = |store: &mut Store| store.commit(batch);
-            (Box::new(commit), Then::Committed(after))
-        } else if !is_busy && self.scenario.vacuum && applier.dice.one_in(40) {
-            let is_dense = applier.dice.one_in(2);
+            (Box::new(commit), AfterJob::Committed(after))
+        } else if !is_busy && self.scenario.vacuum && applier.rng.one_in(40) {
+            let is_dense = applier.rng.one_in(2);
             let vacuum = move |store: &mut Store| {
                 let mut vacuum = Vacuum::new(store.committed(), is_dense);
                 store.vacuum(&mut vacuum, VACUUM_PAGES)
             };
-            (Box::new(vacuum), Then::Rewritten)
+            (Box::new(vacuum), AfterJob::Rewritten)
         } else {
             return Ok(());
         };
         let applier = &mut self.applier;
-        let job = match applier.dice.one_in(2) {
-            true => Job::Done(work(&mut applier.store)?),
-            false => Job::Later(work),
+        let job = match applier.rng.one_in(2) {
+            true => DiskJob::Done(work(&mut applier.store)?),
+            false => DiskJob::Deferred(work),
         };
         applier.job = Some((job, then));
-        world.disk_is_busy(self.who, Moment::JobBegun, Member::job_done);
+        world.after_disk_io(self.instance, CrashPoint::JobBegun, Member::job_done);
         Ok(())
     }
 
     /// Writes a wrong applied index, if such a bug is planted.
-    fn spoil(&self, mut batch: Batch) -> Batch {
-        let applied = self.applier.applying.applied().index;
+    fn corrupt_applied_index(&self, mut batch: Batch) -> Batch {
+        let applied = self.applier.apply_loop.applied().index;
         let wrong_index = match self.scenario.bug {
             Some(Bug::IndexAheadOfData) => self.raft.status().commit.0.max(applied),
             Some(Bug::IndexBehindData) => applied.saturating_sub(1),
@@ -309,21 +319,21 @@ impl Member {
     fn job_done(&mut self, world: &mut World) -> Result<(), Failure> {
         let (job, then) = self.applier.job.take().expect("a job was begun");
         let committed = match job {
-            Job::Done(committed) => committed,
-            Job::Later(work) => work(&mut self.applier.store)?,
+            DiskJob::Done(committed) => committed,
+            DiskJob::Deferred(work) => work(&mut self.applier.store)?,
         };
         match then {
-            Then::Committed(after) => {
-                self.applier.applying.committed(committed.clone())?;
+            AfterJob::Committed(after) => {
+                self.applier.apply_loop.committed(committed.clone())?;
                 for envelope in after.to_send {
-                    world.send_snapshot(self.who, envelope, committed.clone());
+                    world.send_snapshot(self.instance, envelope, committed.clone());
                 }
                 if let Some(snapshot) = after.snapshot {
                     self.save_snapshot(snapshot);
                 }
             }
-            Then::Rewritten => self.applier.applying.rewritten(committed)?,
-            Then::Replaced(received) => self.install(&received, committed)?,
+            AfterJob::Rewritten => self.applier.apply_loop.rewritten(committed)?,
+            AfterJob::Replaced(received) => self.install(&received, committed)?,
         }
         self.applier.publish();
         self.apply(world)
@@ -336,12 +346,13 @@ impl Member {
         committed: Committed,
     ) -> Result<(), Failure> {
         let applier = &mut self.applier;
-        let Replaced { revision, .. } = applier.applying.replace(received, committed)?;
-        applier.leases = LeaseClocks::new(applier.applying.machine().leases());
+        let ReplacedState { revision, .. } =
+            applier.apply_loop.install_snapshot(received, committed)?;
+        applier.leases = LeaseClocks::new(applier.apply_loop.machine().leases());
         (applier.installing, applier.reading) = (None, None);
         applier.publish();
         applier.watches.skip_to(revision, applier.view.revision());
-        self.has_applied(received.mark.index);
+        self.notify_applied(received.mark.index);
         Ok(())
     }
 }

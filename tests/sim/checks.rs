@@ -22,13 +22,13 @@ pub(crate) struct Checks {
 
 impl Checks {
     /// Checks a member after each of its steps. Returns the term whose leader it has just become.
-    pub(crate) fn look_at(
+    pub(crate) fn check_member(
         &mut self,
         member: &Member,
         model: &Model,
         now: Micros,
     ) -> Result<Option<u64>, String> {
-        let id = member.who.id;
+        let id = member.instance.id;
         let status = member.raft.status();
         let (term, commit) = (status.term.0, status.commit.0);
         let mut new_leader_of = None;
@@ -56,7 +56,10 @@ impl Checks {
             ));
         }
         let current = [term, commit, revision as u64];
-        let seen = self.seen.entry((id, member.who.life)).or_default();
+        let seen = self
+            .seen
+            .entry((id, member.instance.generation))
+            .or_default();
         if current.iter().zip(&*seen).any(|(now, before)| now < before) {
             return Err(format!(
                 "member {id} went back from {seen:?} to {current:?}"

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_tests::dice::Dice;
-use member::Content;
+use holdfast_tests::dice::Rng;
+use member::ProposalContent;
 use mvcc::{KeyRange, KeyValue, RangeQuery, View};
 use prost::Message;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -17,9 +17,9 @@ use proto::etcdserverpb::{
     self as wire, CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
     LeaseRevokeRequest, PutRequest, RequestHeader, RequestOp, TxnRequest,
 };
-use state_machine::Applied;
+use state_machine::AppliedEntry;
 
-use crate::leases::LeasePromises;
+use crate::leases::LeaseChecker;
 use crate::member::Member;
 use crate::model::Model;
 use crate::planted::Bug;
@@ -27,7 +27,7 @@ use crate::scenario::{MILLISECOND, Micros, SECOND, Scenario};
 use crate::world::{Failure, World};
 
 /// How long a client waits for a response; after that the outcome of its request is unknown.
-const PATIENCE: Micros = 3 * SECOND;
+const TIMEOUT: Micros = 3 * SECOND;
 
 /// A client's call to a member.
 pub(crate) enum Call {
@@ -49,11 +49,11 @@ pub(crate) struct Client {
     /// The host that it calls.
     pub(crate) host: u64,
     /// The id of the request in flight.
-    pub(crate) waits_for: Option<u64>,
+    pub(crate) pending_request: Option<u64>,
     /// The time at which that request began.
     since: Micros,
     /// The highest revision of any response before that request.
-    floor: i64,
+    min_revision: i64,
     /// The key that the client read last, and its mod revision.
     known: Option<(Bytes, i64)>,
     leases: Vec<i64>,
@@ -64,16 +64,16 @@ pub(crate) struct Clients {
     scenario: Arc<Scenario>,
     pub(crate) all: Vec<Client>,
     /// The highest revision of any linearizable response.
-    finished: i64,
-    pub(crate) answered: u64,
+    acknowledged_revision: i64,
+    pub(crate) acknowledged_writes: u64,
     pub(crate) reads: u64,
-    pub(crate) leases: LeasePromises,
+    pub(crate) leases: LeaseChecker,
     /// Sends requests without waiting for responses.
-    thrower: Client,
+    flood_client: Client,
 }
 
 /// The number of the client that ignores all responses.
-const NO_CLIENT: u64 = 0xff;
+const FLOOD_CLIENT: u64 = 0xff;
 
 impl Clients {
     pub(crate) fn new(scenario: &Arc<Scenario>) -> Clients {
@@ -85,46 +85,46 @@ impl Clients {
         Clients {
             scenario: scenario.clone(),
             all: (1..=scenario.clients as u64).map(client).collect(),
-            finished: 1,
-            answered: 0,
+            acknowledged_revision: 1,
+            acknowledged_writes: 0,
             reads: 0,
-            leases: LeasePromises::default(),
-            thrower: client(NO_CLIENT),
+            leases: LeaseChecker::default(),
+            flood_client: client(FLOOD_CLIENT),
         }
     }
 
     /// A write whose response is ignored, and its id.
-    pub(crate) fn thrown_write(&mut self, dice: &mut Dice) -> (u64, Content) {
-        let id = self.thrower.next_id();
-        let data = self.thrower.write(id, &self.scenario, dice);
-        (id, Content::Request(data))
+    pub(crate) fn flood_write(&mut self, rng: &mut Rng) -> (u64, ProposalContent) {
+        let id = self.flood_client.next_id();
+        let data = self.flood_client.write(id, &self.scenario, rng);
+        (id, ProposalContent::Request(data))
     }
 
     /// The client that waits for the response to a request.
     fn waiting(&mut self, request: u64) -> Option<&mut Client> {
-        let client = &mut self.all[place_of(request)];
-        Some(client).filter(|client| client.waits_for == Some(request))
+        let client = &mut self.all[client_index(request)];
+        Some(client).filter(|client| client.pending_request == Some(request))
     }
 
     /// Ends the wait of a client; `None` if it has already timed out.
     fn release(&mut self, request: u64) -> Option<&mut Client> {
         let client = self.waiting(request)?;
-        client.waits_for = None;
+        client.pending_request = None;
         Some(client)
     }
 
     /// Chooses the next request of a client.
-    fn begin(&mut self, place: usize, now: Micros, dice: &mut Dice) -> (u64, Call) {
-        let id = self.open(place, now);
-        let (floor, odds) = (self.finished, self.scenario.compaction_odds);
-        let client = &mut self.all[place];
-        let call = match dice.below(10) {
-            _ if place < self.scenario.readers => Call::Read,
-            _ if !client.leases.is_empty() && dice.one_in(4) => {
-                Call::Renew(dice.pick(&client.leases))
+    fn next_call(&mut self, index: usize, now: Micros, rng: &mut Rng) -> (u64, Call) {
+        let id = self.start_request(index, now);
+        let (min_revision, odds) = (self.acknowledged_revision, self.scenario.compaction_odds);
+        let client = &mut self.all[index];
+        let call = match rng.below(10) {
+            _ if index < self.scenario.readers => Call::Read,
+            _ if !client.leases.is_empty() && rng.one_in(4) => {
+                Call::Renew(rng.pick(&client.leases))
             }
-            _ if odds > 0 && dice.one_in(odds) => Call::Write(encode(id, |request| {
-                let revision = (floor - dice.below(8) as i64).max(1);
+            _ if odds > 0 && rng.one_in(odds) => Call::Write(encode(id, |request| {
+                let revision = (min_revision - rng.below(8) as i64).max(1);
                 request.compaction = Some(CompactionRequest {
                     revision,
                     physical: false,
@@ -132,23 +132,27 @@ impl Clients {
             })),
             0..=3 => Call::Read,
             4 => Call::SerializableRead,
-            _ => Call::Write(client.write(id, &self.scenario, dice)),
+            _ => Call::Write(client.write(id, &self.scenario, rng)),
         };
         (id, call)
     }
 
     /// Starts a request: its response must include every write that was acknowledged before.
-    fn open(&mut self, place: usize, now: Micros) -> u64 {
-        let client = &mut self.all[place];
+    fn start_request(&mut self, index: usize, now: Micros) -> u64 {
+        let client = &mut self.all[index];
         let id = client.next_id();
-        client.waits_for = Some(id);
+        client.pending_request = Some(id);
         client.since = now;
-        client.floor = self.finished;
+        client.min_revision = self.acknowledged_revision;
         id
     }
 
     /// Handles the response to a write.
-    pub(crate) fn answer(&mut self, applied: &Applied, model: &Model) -> Result<(), String> {
+    pub(crate) fn on_write_response(
+        &mut self,
+        applied: &AppliedEntry,
+        model: &Model,
+    ) -> Result<(), String> {
         let id = applied.id.0;
         let effect = model
             .effect(id)
@@ -161,17 +165,17 @@ impl Clients {
         let Some(client) = self.release(id) else {
             return Ok(());
         };
-        if effect.revision < client.floor + i64::from(effect.changed) {
+        if effect.revision < client.min_revision + i64::from(effect.changed) {
             return Err(format!(
                 "request {id:x} took effect at revision {}, but {} was acknowledged before it began",
-                effect.revision, client.floor
+                effect.revision, client.min_revision
             ));
         }
         // The lease has the id of the request that granted it.
         let lease = id as i64;
         let (since, is_grant) = (client.since, client.leases.contains(&lease));
-        self.finished = self.finished.max(effect.revision);
-        self.answered += 1;
+        self.acknowledged_revision = self.acknowledged_revision.max(effect.revision);
+        self.acknowledged_writes += 1;
         match is_grant {
             true => self.leases.renewed(lease, since, self.scenario.lease_ttl),
             false => Ok(()),
@@ -179,7 +183,12 @@ impl Clients {
     }
 
     /// Handles the response to a keepalive: the TTL, or 0 if the lease does not exist.
-    pub(crate) fn answer_renewal(&mut self, id: u64, lease: i64, ttl: i64) -> Result<(), String> {
+    pub(crate) fn on_renewal_response(
+        &mut self,
+        id: u64,
+        lease: i64,
+        ttl: i64,
+    ) -> Result<(), String> {
         let Some(client) = self.release(id) else {
             return Ok(());
         };
@@ -187,15 +196,15 @@ impl Clients {
         if ttl == 0 {
             client.leases.retain(|other| *other != lease);
         }
-        self.answered += 1;
+        self.acknowledged_writes += 1;
         match ttl {
-            0 => self.leases.is_gone(lease),
+            0 => self.leases.check_gone(lease),
             _ => self.leases.renewed(lease, since, ttl),
         }
     }
 
     /// Handles the response to a read of all keys.
-    pub(crate) fn answer_read(
+    pub(crate) fn on_read_response(
         &mut self,
         id: u64,
         is_linearizable: bool,
@@ -213,14 +222,14 @@ impl Clients {
             .map(|pair| (pair.key_bytes(), pair.mod_revision.0))
             .filter(|(key, _)| &key[..] != b"both");
         if is_linearizable {
-            let floor = client.floor;
-            if revision < floor {
+            let min_revision = client.min_revision;
+            if revision < min_revision {
                 return Err(format!(
-                    "read {id:x} returned revision {revision}, but {floor} was acknowledged before it began"
+                    "read {id:x} returned revision {revision}, but {min_revision} was acknowledged before it began"
                 )
                 .into());
             }
-            self.finished = self.finished.max(revision);
+            self.acknowledged_revision = self.acknowledged_revision.max(revision);
             self.reads += 1;
         }
         Ok(())
@@ -228,7 +237,7 @@ impl Clients {
 }
 
 /// The index of the client that made a request.
-fn place_of(request: u64) -> usize {
+fn client_index(request: u64) -> usize {
     (request >> 40) as usize - 1
 }
 
@@ -238,19 +247,19 @@ impl Client {
         self.number << 40 | self.calls
     }
 
-    fn write(&mut self, id: u64, scenario: &Scenario, dice: &mut Dice) -> Bytes {
-        let key = Bytes::from(format!("k{}", dice.below(scenario.keys)));
-        let value = Bytes::from(format!("{id:x}{}", ".".repeat(dice.below(80) as usize)));
+    fn write(&mut self, id: u64, scenario: &Scenario, rng: &mut Rng) -> Bytes {
+        let key = Bytes::from(format!("k{}", rng.below(scenario.keys)));
+        let value = Bytes::from(format!("{id:x}{}", ".".repeat(rng.below(80) as usize)));
         let put = PutRequest {
             key: key.clone(),
             value,
-            prev_kv: dice.one_in(2),
+            prev_kv: rng.one_in(2),
             ..PutRequest::default()
         };
-        let choice = dice.below(14);
+        let choice = rng.below(14);
         encode(id, |request| match choice {
             0 | 1 => {
-                let range_end = if dice.one_in(3) { "k3" } else { "" };
+                let range_end = if rng.one_in(3) { "k3" } else { "" };
                 request.delete_range = Some(DeleteRangeRequest {
                     key,
                     range_end: range_end.into(),
@@ -264,12 +273,12 @@ impl Client {
                 request.lease_grant = Some(LeaseGrantRequest { id, ttl });
             }
             6 if !self.leases.is_empty() => {
-                let place = dice.below(self.leases.len() as u64) as usize;
-                let id = self.leases.remove(place);
+                let index = rng.below(self.leases.len() as u64) as usize;
+                let id = self.leases.remove(index);
                 request.lease_revoke = Some(LeaseRevokeRequest { id });
             }
             7 | 8 if !self.leases.is_empty() => {
-                let lease = dice.pick(&self.leases);
+                let lease = rng.pick(&self.leases);
                 request.put = Some(PutRequest { lease, ..put });
             }
             _ => request.put = Some(put),
@@ -333,45 +342,47 @@ impl Member {
     /// Executes a client's call.
     fn call(&mut self, request: u64, call: Call, world: &mut World) -> Result<(), Failure> {
         match call {
-            Call::SerializableRead => self.answer_read(request, false, world)?,
-            _ if !self.is_voter() => world.client_is_free(request),
+            Call::SerializableRead => self.serve_read(request, false, world)?,
+            _ if !self.is_voter() => world.abort_request(request),
             Call::Write(data) => {
                 self.waiting.insert(request);
-                self.ask(move |member| member.propose(request, Content::Request(data), None));
+                self.enqueue(move |member| {
+                    member.propose(request, ProposalContent::Request(data), None);
+                });
             }
-            Call::Read if self.reads_locally() => self.answer_read(request, true, world)?,
-            Call::Renew(lease) if self.has(Bug::RenewalWithoutQuorum) => {
+            Call::Read if self.reads_locally() => self.serve_read(request, true, world)?,
+            Call::Renew(lease) if self.has_bug(Bug::RenewalWithoutQuorum) => {
                 self.renew(request, lease, world)?;
             }
             // Another leader may already exist and have revoked a lease, so a quorum must confirm the leadership first.
-            Call::Renew(lease) => self.ask(move |member| member.read((request, Some(lease)))),
-            Call::Read => self.ask(move |member| member.read((request, None))),
+            Call::Renew(lease) => self.enqueue(move |member| member.read((request, Some(lease)))),
+            Call::Read => self.enqueue(move |member| member.read((request, None))),
         }
         Ok(())
     }
 
-    pub(crate) fn answer_read(
+    pub(crate) fn serve_read(
         &self,
         read: u64,
         is_linearizable: bool,
         world: &mut World,
     ) -> Result<(), Failure> {
         let (clients, view) = (&mut world.clients, &self.applier.view);
-        clients.answer_read(read, is_linearizable, view, &world.model)
+        clients.on_read_response(read, is_linearizable, view, &world.model)
     }
 }
 
 impl World {
-    pub(crate) fn client_turn(&mut self, place: usize) -> Result<(), Failure> {
-        let wait = self.around(self.scenario.client_gap);
-        self.after(wait, move |world| world.client_turn(place));
-        if !self.is_busy || self.clients.all[place].waits_for.is_some() {
+    pub(crate) fn client_turn(&mut self, index: usize) -> Result<(), Failure> {
+        let wait = self.random_delay(self.scenario.client_gap);
+        self.after(wait, move |world| world.client_turn(index));
+        if !self.clients_active || self.clients.all[index].pending_request.is_some() {
             return Ok(());
         }
-        if self.dice.one_in(self.scenario.switch_odds) {
-            self.call_elsewhere(place);
+        if self.rng.one_in(self.scenario.switch_odds) {
+            self.switch_host(index);
         }
-        let (request, call) = self.clients.begin(place, self.now, &mut self.dice);
+        let (request, call) = self.clients.next_call(index, self.now, &mut self.rng);
         self.call(request, call);
         Ok(())
     }
@@ -379,48 +390,48 @@ impl World {
     /// Starts a linearizable read through a host.
     pub(crate) fn read_through(&mut self, host: u64) {
         self.clients.all[0].host = host;
-        let request = self.clients.open(0, self.now);
+        let request = self.clients.start_request(0, self.now);
         self.call(request, Call::Read);
     }
 
     fn call(&mut self, request: u64, call: Call) {
-        let host = self.clients.all[place_of(request)].host;
-        let Some(who) = self.who(host) else {
-            self.client_is_free(request);
+        let host = self.clients.all[client_index(request)].host;
+        let Some(instance) = self.running_instance(host) else {
+            self.abort_request(request);
             return;
         };
-        let wait = self.around(MILLISECOND);
+        let wait = self.random_delay(MILLISECOND);
         self.at_host(wait, host, move |world| {
-            world.step(who, |member, world| member.call(request, call, world))
+            world.step(instance, |member, world| member.call(request, call, world))
         });
-        self.after(PATIENCE, move |world| {
+        self.after(TIMEOUT, move |world| {
             if world.clients.waiting(request).is_some() {
-                world.note(|| format!("request {request:x} to {host} gets no response"));
-                if let Some(member) = world.member(who) {
+                world.log(|| format!("request {request:x} to {host} gets no response"));
+                if let Some(member) = world.member(instance) {
                     member.waiting.remove(&request);
                 }
-                world.client_is_free(request);
+                world.abort_request(request);
             }
             Ok(())
         });
     }
 
-    fn call_elsewhere(&mut self, place: usize) {
+    fn switch_host(&mut self, index: usize) {
         let hosts: Vec<u64> = self.hosts.keys().copied().collect();
-        self.clients.all[place].host = self.dice.pick(&hosts);
+        self.clients.all[index].host = self.rng.pick(&hosts);
     }
 
     /// The client waiting for this request, if any, abandons it and switches to another member.
-    pub(crate) fn client_is_free(&mut self, request: u64) {
+    pub(crate) fn abort_request(&mut self, request: u64) {
         if self.clients.release(request).is_some() {
-            self.call_elsewhere(place_of(request));
+            self.switch_host(client_index(request));
         }
     }
 
-    pub(crate) fn connections_break(&mut self, host: u64) {
+    pub(crate) fn break_connections(&mut self, host: u64) {
         let clients = self.clients.all.iter();
         let broken = clients.filter(|client| client.host == host);
-        let broken: Vec<u64> = broken.filter_map(|client| client.waits_for).collect();
-        broken.into_iter().for_each(|it| self.client_is_free(it));
+        let broken: Vec<u64> = broken.filter_map(|client| client.pending_request).collect();
+        broken.into_iter().for_each(|it| self.abort_request(it));
     }
 }

@@ -8,32 +8,32 @@ use consensus::{
     ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, Index, NodeId, Options, Term,
 };
 use member::{
-    ApplyLoop, Beginning, Created, Journal, KeptFiles, Notice, Paths, Receiving,
-    clean_snapshot_folder, create, reopen, start_consensus,
+    ApplyLoop, ApplyStartState, CreatedDataDir, DataDirPaths, IncomingSnapshot, Journal,
+    RetentionOptions, StartupNotice, clean_snapshot_dir, create, reopen, start_consensus,
 };
 use state_machine::{Member as MemberRecord, MemberId};
 use storage::disk::Disk;
-use storage::wal::{self, Preparation};
-use storage::{Committed, Copy};
+use storage::wal::{self, ZeroFillMode};
+use storage::{BackupReader, Committed};
 
-use crate::applier::{Applier, SETTINGS, pace_of};
+use crate::applier::{Applier, SETTINGS, apply_pace};
 use crate::member::Member;
 use crate::planted::Bug;
 use crate::scenario::Scenario;
-use crate::world::{Failure, Who};
+use crate::world::{Failure, MemberInstance};
 
 /// The size of the writes that copy a database.
-const COPY_PIECE: usize = 64 << 10;
+const COPY_CHUNK_BYTES: usize = 64 << 10;
 /// The number of log segments and raft snapshots to keep.
 const FILES_KEPT: usize = 2;
 const CLUSTER: u64 = 0xc1;
 
-pub(crate) fn paths() -> Paths {
-    Paths::in_dir(Path::new("/"), None)
+pub(crate) fn paths() -> DataDirPaths {
+    DataDirPaths::in_dir(Path::new("/"), None)
 }
 
 /// The data of a configuration change that adds or promotes a member.
-pub(crate) fn change_of(
+pub(crate) fn conf_change(
     kind: ConfigurationChangeKind,
     id: u64,
     promotes: bool,
@@ -63,7 +63,7 @@ fn bootstrap(members: u64) -> Vec<Entry> {
         kind: EntryKind::ConfigurationChange,
         term: Term(1),
         index: Index(id),
-        data: change_of(ConfigurationChangeKind::AddNode, id, false).encode(),
+        data: conf_change(ConfigurationChangeKind::AddNode, id, false).encode(),
     };
     (1..=members).map(entry).collect()
 }
@@ -72,7 +72,7 @@ fn bootstrap(members: u64) -> Vec<Entry> {
 /// all data from the others.
 pub(crate) fn open(
     disk: Arc<dyn Disk>,
-    who: Who,
+    instance: MemberInstance,
     joins: bool,
     scenario: &Arc<Scenario>,
 ) -> Result<Member, Failure> {
@@ -80,20 +80,20 @@ pub(crate) fn open(
     let options = wal::Options {
         segment_size: scenario.segment_size,
         zeros_ahead: scenario.segment_size / 2,
-        preparation: Preparation::Inline,
+        fill_mode: ZeroFillMode::Inline,
     };
     let opened = match wal::Log::exists(&*disk, &paths.wal)? {
-        true => continue_on(&disk, &paths, options)?,
+        true => reopen_existing(&disk, &paths, options)?,
         false => {
             let metadata = wal::Metadata {
-                node_id: wal::NodeId(who.id),
+                node_id: wal::NodeId(instance.id),
                 cluster_id: wal::ClusterId(CLUSTER),
             };
             let entries = bootstrap(if joins { 0 } else { scenario.members });
             create(&disk, &paths, SETTINGS, metadata, entries, options)?
         }
     };
-    let Created {
+    let CreatedDataDir {
         store,
         machine,
         log,
@@ -104,47 +104,56 @@ pub(crate) fn open(
     }
     let snapshot_index = initial.snapshot.index.0;
     let options = Options {
-        id: NodeId(who.id),
+        id: NodeId(instance.id),
         election_ticks: scenario.election_ticks,
         heartbeat_ticks: 1,
         commit_with_entries: true,
-        seed: scenario.seed ^ who.life,
+        seed: scenario.seed ^ instance.generation,
         applied: Index(0),
     };
     let (node, configuration) = start_consensus(options, initial, &machine)?;
-    let beginning = Beginning {
+    let initial_state = ApplyStartState {
         machine,
         settings: SETTINGS,
         configuration,
         snapshot_index,
-        has_old_requests: false,
+        has_v2_requests: false,
     };
-    let applying = ApplyLoop::new(beginning, pace_of(scenario));
-    let applier = Applier::new(who, store, applying, scenario);
-    let files = KeptFiles {
+    let applying = ApplyLoop::new(initial_state, apply_pace(scenario));
+    let applier = Applier::new(instance, store, applying, scenario);
+    let files = RetentionOptions {
         disk,
-        snapshot_folder: paths.snap,
+        snapshot_dir: paths.snap,
         segments_max: FILES_KEPT,
         entries_kept: scenario.catch_up,
         snapshots_max: FILES_KEPT,
     };
     let journal = Journal::new(log, files);
-    Ok(Member::new(who, scenario.clone(), node, journal, applier))
+    Ok(Member::new(
+        instance,
+        scenario.clone(),
+        node,
+        journal,
+        applier,
+    ))
 }
 
-fn continue_on(
+fn reopen_existing(
     disk: &Arc<dyn Disk>,
-    paths: &Paths,
+    paths: &DataDirPaths,
     options: wal::Options,
-) -> Result<Created, Failure> {
+) -> Result<CreatedDataDir, Failure> {
     let reopened = reopen(disk, paths, SETTINGS, "3.7.0", |notice| {
-        assert!(matches!(notice, Notice::TookReceived(_)), "{notice:?}");
+        assert!(
+            matches!(notice, StartupNotice::AdoptedSnapshotDb(_)),
+            "{notice:?}"
+        );
     })?;
     let initial = reopened.initial();
     let (log, _) = reopened.log.open(options)?;
     let applied = wal::Index(reopened.machine.applied().index);
-    clean_snapshot_folder(&**disk, &paths.snap, applied)?;
-    Ok(Created {
+    clean_snapshot_dir(&**disk, &paths.snap, applied)?;
+    Ok(CreatedDataDir {
         store: reopened.store,
         machine: reopened.machine,
         log,
@@ -159,14 +168,14 @@ pub(crate) fn receive(
     database: &Committed,
     bug: Option<Bug>,
 ) -> Result<(), Failure> {
-    let mut receiving = Receiving::begin(disk, &paths().snap, index.0)?;
-    let mut copy = Copy::of(database)?;
+    let mut receiving = IncomingSnapshot::create(disk, &paths().snap, index.0)?;
+    let mut copy = BackupReader::new(database)?;
     loop {
-        let piece = copy.read(COPY_PIECE)?;
-        if piece.is_empty() {
+        let chunk = copy.read(COPY_CHUNK_BYTES)?;
+        if chunk.is_empty() {
             break;
         }
-        receiving.write(&piece)?;
+        receiving.write(&chunk)?;
     }
     if bug != Some(Bug::ReceivedNotSynced) {
         receiving.sync()?;

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use holdfast_tests::dice::Dice;
+use holdfast_tests::dice::Rng;
 use storage::disk::Disk;
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 
 use crate::directory;
 use crate::member::Member;
-use crate::scenario::{Micros, Moment, Scenario, TICK};
-use crate::world::{Failure, Who};
+use crate::scenario::{CrashPoint, Micros, Scenario, TICK};
+use crate::world::{Failure, MemberInstance};
 
 pub(crate) struct Host {
     /// The host's id, and how many times a member has started on it.
-    pub(crate) who: Who,
+    pub(crate) instance: MemberInstance,
     /// Whether its first member joins a running cluster.
     joins: bool,
     pub(crate) disk: SimulatedDisk,
@@ -23,29 +23,29 @@ pub(crate) struct Host {
     pub(crate) paused_until: Micros,
     pub(crate) sync_time: Micros,
     /// Whether its disk will lose power in a call, or fail a sync.
-    pub(crate) is_fault_arranged: bool,
+    pub(crate) is_fault_scheduled: bool,
     /// The host loses power soon after its member reaches this point.
-    pub(crate) awaited: Option<Moment>,
+    pub(crate) crash_point: Option<CrashPoint>,
     /// The member knows that it was removed, and never starts again.
     pub(crate) is_removed: bool,
 }
 
 impl Host {
-    pub(crate) fn new(id: u64, joins: bool, scenario: &Scenario, dice: &mut Dice) -> Host {
-        let rate = match scenario.clocks_differ {
-            true => 90 + dice.below(21),
+    pub(crate) fn new(id: u64, joins: bool, scenario: &Scenario, rng: &mut Rng) -> Host {
+        let rate = match scenario.clock_drift {
+            true => 90 + rng.below(21),
             false => 100,
         };
         Host {
-            who: Who { id, life: 0 },
+            instance: MemberInstance { id, generation: 0 },
             joins,
             disk: SimulatedDisk::new(),
             member: None,
             tick: TICK * 100 / rate,
             paused_until: 0,
             sync_time: scenario.sync_time,
-            is_fault_arranged: false,
-            awaited: None,
+            is_fault_scheduled: false,
+            crash_point: None,
             is_removed: false,
         }
     }
@@ -55,8 +55,8 @@ impl Host {
     }
 
     pub(crate) fn start(&mut self, scenario: &Arc<Scenario>) -> Result<(), Failure> {
-        self.who.life += 1;
-        let member = directory::open(self.shared_disk(), self.who, self.joins, scenario)?;
+        self.instance.generation += 1;
+        let member = directory::open(self.shared_disk(), self.instance, self.joins, scenario)?;
         self.member = Some(Box::new(member));
         Ok(())
     }
@@ -64,7 +64,7 @@ impl Host {
     /// Kills the process; the disk keeps everything that was written, synced or not.
     pub(crate) fn kill(&mut self) {
         self.member = None;
-        self.is_fault_arranged = false;
+        self.is_fault_scheduled = false;
         self.disk.resume();
     }
 
@@ -76,11 +76,11 @@ impl Host {
 }
 
 /// Chooses at random which unsynced data survives.
-pub(crate) fn any_loss(dice: &mut Dice) -> PowerLoss {
-    match dice.below(4) {
+pub(crate) fn random_power_loss(rng: &mut Rng) -> PowerLoss {
+    match rng.below(4) {
         0 => PowerLoss::NothingKept,
         1 => PowerLoss::AllKept,
-        2 => PowerLoss::LastWriteTorn(dice.word()),
-        _ => PowerLoss::Random(dice.word()),
+        2 => PowerLoss::LastWriteTorn(rng.next_u64()),
+        _ => PowerLoss::Random(rng.next_u64()),
     }
 }

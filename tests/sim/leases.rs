@@ -7,14 +7,14 @@ use crate::scenario::{Micros, SECOND};
 
 /// The guaranteed lifetime of each lease, and when it ended.
 #[derive(Default)]
-pub(crate) struct LeasePromises {
+pub(crate) struct LeaseChecker {
     /// The earliest time at which each lease may expire, unless a client revokes it.
     until: BTreeMap<i64, Micros>,
     /// The time at which each lease ended.
     ended: BTreeMap<i64, Micros>,
 }
 
-impl LeasePromises {
+impl LeaseChecker {
     /// Handles a successful grant or keepalive that began at `since`.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl LeasePromises {
     ///
     /// # Errors
     /// If it exists.
-    pub(crate) fn is_gone(&self, lease: i64) -> Result<(), String> {
+    pub(crate) fn check_gone(&self, lease: i64) -> Result<(), String> {
         match self.until.contains_key(&lease) && !self.ended.contains_key(&lease) {
             true => Err(format!(
                 "lease {lease:x} exists, but a keepalive did not find it"
@@ -46,10 +46,10 @@ impl LeasePromises {
     ///
     /// # Errors
     /// If the leader revoked it too early.
-    pub(crate) fn end(&mut self, lease: i64, by_clock: bool, now: Micros) -> Result<(), String> {
+    pub(crate) fn end(&mut self, lease: i64, expired: bool, now: Micros) -> Result<(), String> {
         self.ended.insert(lease, now);
         match self.until.get(&lease) {
-            Some(until) if by_clock && *until > now => Err(format!(
+            Some(until) if expired && *until > now => Err(format!(
                 "lease {lease:x} expired {} us too early",
                 until - now
             )),

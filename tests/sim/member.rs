@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use consensus::{Index, Node, Role, Term, Work};
-use member::{Content, Journal, RaftLoop, Reads, Refusal};
+use member::{Journal, ProposalContent, ProposalFailure, RaftLoop, ReadBatcher};
 use mvcc::LeaseId;
 use proto::etcdserverpb::LeaseRevokeRequest;
 use state_machine::{LeaseRenewal, MemberId, RequestId};
@@ -18,40 +18,40 @@ use storage::raft_snapshot::RaftSnapshot;
 use crate::applier::Applier;
 use crate::clients;
 use crate::planted::Bug;
-use crate::scenario::{MILLISECOND, Micros, Moment, Scenario, TICK};
-use crate::world::{Failure, Who, World};
+use crate::scenario::{CrashPoint, MILLISECOND, Micros, Scenario, TICK};
+use crate::world::{Failure, MemberInstance, World};
 
 /// The interval at which a leader looks for expired leases.
-const LEASES_LOOK: Micros = 500 * MILLISECOND;
+const LEASE_CHECK_INTERVAL: Micros = 500 * MILLISECOND;
 /// The time after which it retries a revocation.
 const REVOCATION_RETRY: Duration = Duration::from_secs(1);
 /// The number of proposals that wait for a leader.
 const HELD_MAX: usize = 1024;
 /// The id of proposals whose result nobody waits for.
-pub(crate) const NOBODY: u64 = 0;
+pub(crate) const UNTRACKED_ID: u64 = 0;
 
 /// A client's linearizable read, and the lease that is renewed instead of it, if any.
-pub(crate) type Reader = (u64, Option<i64>);
+pub(crate) type ReadRequest = (u64, Option<i64>);
 
 /// An action that consensus requests.
-pub(crate) type Effect = member::Effect<Reader, ()>;
+pub(crate) type Effect = member::Effect<ReadRequest, ()>;
 
 /// An input of the raft thread, as the closure that handles it.
 type Input = Box<dyn FnOnce(&mut Member) -> Result<(), Failure>>;
 
 pub(crate) struct Member {
-    pub(crate) who: Who,
+    pub(crate) instance: MemberInstance,
     pub(crate) scenario: Arc<Scenario>,
-    pub(crate) raft: RaftLoop<Reader, ()>,
+    pub(crate) raft: RaftLoop<ReadRequest, ()>,
     raft_effects: Vec<Effect>,
     journal: Journal,
     inbox: VecDeque<Input>,
     /// The context of the next ReadIndex request.
     next_context: Arc<AtomicU64>,
     /// For a planted bug: reads that wait for a leader.
-    unconfirmed: Vec<Reader>,
+    unconfirmed: Vec<ReadRequest>,
     /// Confirmed reads that wait for their index to be applied.
-    confirmed: Vec<(Reader, Index)>,
+    confirmed: Vec<(ReadRequest, Index)>,
     /// A state that has applied this index serves linearizable reads without ReadIndex.
     local_reads_from: Option<Index>,
     /// Work that is written but not synced yet.
@@ -76,19 +76,21 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn new(
-        who: Who,
+        instance: MemberInstance,
         scenario: Arc<Scenario>,
         node: Node,
         journal: Journal,
         applier: Applier,
     ) -> Member {
-        let next_context = Arc::new(AtomicU64::new(who.id << 48 | who.life << 32 | 1));
+        let next_context = Arc::new(AtomicU64::new(
+            instance.id << 48 | instance.generation << 32 | 1,
+        ));
         // Each context is used once unless a bug is planted.
         let step = u64::from(scenario.bug != Some(Bug::ReadContextUsedTwice));
         let next = next_context.clone();
-        let reads = Reads::new(Box::new(move || next.fetch_add(step, Ordering::Relaxed)));
+        let reads = ReadBatcher::new(Box::new(move || next.fetch_add(step, Ordering::Relaxed)));
         Member {
-            who,
+            instance,
             scenario,
             raft: RaftLoop::new(node, reads, HELD_MAX),
             raft_effects: Vec::new(),
@@ -112,7 +114,7 @@ impl Member {
         }
     }
 
-    pub(crate) fn has(&self, bug: Bug) -> bool {
+    pub(crate) fn has_bug(&self, bug: Bug) -> bool {
         self.scenario.bug == Some(bug)
     }
 
@@ -121,7 +123,7 @@ impl Member {
     }
 
     /// Queues an input for the raft thread.
-    pub(crate) fn ask(&mut self, input: impl FnOnce(&mut Member) + 'static) {
+    pub(crate) fn enqueue(&mut self, input: impl FnOnce(&mut Member) + 'static) {
         self.inbox.push_back(Box::new(|member| {
             input(member);
             Ok(())
@@ -141,8 +143,8 @@ impl Member {
     pub(crate) fn tick(&mut self, world: &mut World) -> Result<(), Failure> {
         self.is_tick_due = true;
         if world.now >= self.leases_due {
-            self.leases_due = world.now + LEASES_LOOK;
-            self.end_leases(world);
+            self.leases_due = world.now + LEASE_CHECK_INTERVAL;
+            self.revoke_expired_leases(world);
         }
         self.turn(world)
     }
@@ -154,7 +156,7 @@ impl Member {
             return Ok(());
         }
         if std::mem::take(&mut self.is_tick_due) {
-            let is_waiting = |id| is_waited_for(&self.waiting, id);
+            let is_waiting = |id| has_waiter(&self.waiting, id);
             let effects = &mut self.raft_effects;
             self.raft.tick(world.time(), &is_waiting, effects);
             self.journal.write_commit()?;
@@ -177,57 +179,59 @@ impl Member {
     fn work(&mut self, world: &mut World) -> Result<(), Failure> {
         loop {
             self.read_without_quorum();
-            let is_waiting = |id| is_waited_for(&self.waiting, id);
+            let is_waiting = |id| has_waiter(&self.waiting, id);
             let effects = &mut self.raft_effects;
-            let work = self.raft.work(world.time(), &is_waiting, effects);
+            let work = self.raft.next_work(world.time(), &is_waiting, effects);
             for effect in std::mem::take(&mut self.raft_effects) {
-                self.carry_out(effect, world)?;
+                self.execute(effect, world)?;
             }
             let Some(mut work) = work else {
-                if self.raft.owes_commit() && !std::mem::replace(&mut self.is_commit_due, true) {
-                    world.ask_soon(self.who, |member| {
+                if self.raft.has_unsent_commit()
+                    && !std::mem::replace(&mut self.is_commit_due, true)
+                {
+                    world.send_input_soon(self.instance, |member| {
                         member.is_commit_due = false;
-                        member.raft.tell_commit();
+                        member.raft.broadcast_commit();
                     });
                 }
                 return Ok(());
             };
             if self.journal.write(&work, |_| {})? {
                 let moment = match work.entries.is_empty() {
-                    true => Moment::VoteWritten,
-                    false => Moment::EntriesWritten,
+                    true => CrashPoint::VoteWritten,
+                    false => CrashPoint::EntriesWritten,
                 };
-                if self.has(Bug::AnswersBeforeSync) {
+                if self.has_bug(Bug::AnswersBeforeSync) {
                     world.send(std::mem::take(&mut work.messages_after_sync));
                 }
                 self.persisting = Some(work);
-                world.disk_is_busy(self.who, moment, Member::synced);
+                world.after_disk_io(self.instance, moment, Member::synced);
                 return Ok(());
             }
             self.raft.persisted(work, &mut self.raft_effects);
         }
     }
 
-    fn carry_out(&mut self, effect: Effect, world: &mut World) -> Result<(), Failure> {
+    fn execute(&mut self, effect: Effect, world: &mut World) -> Result<(), Failure> {
         match effect {
             Effect::Send(envelopes) => world.send(envelopes),
             Effect::SendSnapshot(_) | Effect::Install(_) => self.applier.inbox.push_back(effect),
             Effect::Apply(ref committed) => {
-                world.committed(self.who.id, committed)?;
+                world.committed(self.instance.id, committed)?;
                 self.applier.inbox.push_back(effect);
             }
-            Effect::Readable(reads, index) => {
-                if self.has(Bug::ReadContextUsedTwice) {
+            Effect::ReadIndexReady(reads, index) => {
+                if self.has_bug(Bug::ReadContextUsedTwice) {
                     self.next_context.fetch_add(1, Ordering::Relaxed);
                 }
                 let reads = reads.into_iter().map(|read| (read, index));
                 self.confirmed.extend(reads);
             }
             // The proposal may still be applied, so its client keeps waiting.
-            Effect::Refuse(_, Refusal::LeaderFailed) => {}
-            Effect::Refuse(RequestId(id), _) => {
+            Effect::Reject(_, ProposalFailure::LeaderFailed) => {}
+            Effect::Reject(RequestId(id), _) => {
                 if self.waiting.remove(&id) {
-                    world.client_is_free(id);
+                    world.abort_request(id);
                 }
             }
             Effect::LocalReads(from) => self.local_reads_from = from,
@@ -237,20 +241,25 @@ impl Member {
     }
 
     /// Proposes an entry. With `as_leader_in`, only if this member is the leader in that term.
-    pub(crate) fn propose(&mut self, id: u64, content: Content, as_leader_in: Option<Term>) {
+    pub(crate) fn propose(
+        &mut self,
+        id: u64,
+        content: ProposalContent,
+        as_leader_in: Option<Term>,
+    ) {
         let proposal = member::Proposal {
             id: RequestId(id),
             content,
-            as_leader_in,
+            required_leader_term: as_leader_in,
             trace: None,
         };
-        let is_waiting = |id| is_waited_for(&self.waiting, id);
+        let is_waiting = |id| has_waiter(&self.waiting, id);
         let effects = &mut self.raft_effects;
         self.raft.propose(proposal, &is_waiting, effects);
     }
 
-    pub(crate) fn read(&mut self, read: Reader) {
-        match self.has(Bug::ReadWithoutQuorum) {
+    pub(crate) fn read(&mut self, read: ReadRequest) {
+        match self.has_bug(Bug::ReadWithoutQuorum) {
             true => self.unconfirmed.push(read),
             false => self.raft.read(read),
         }
@@ -258,9 +267,9 @@ impl Member {
 
     /// Whether the published state can serve linearizable reads without ReadIndex, as in the server.
     pub(crate) fn reads_locally(&self) -> bool {
-        if self.has(Bug::LocalReadDuringPromotion) {
+        if self.has_bug(Bug::LocalReadDuringPromotion) {
             let status = self.raft.status();
-            let is_current = self.applier.applying.applied().term == status.term.0;
+            let is_current = self.applier.apply_loop.applied().term == status.term.0;
             return status.role == Role::Leader && status.voters == [status.id] && is_current;
         }
         let from = self.local_reads_from;
@@ -269,8 +278,8 @@ impl Member {
 
     /// Whether this member votes, by the state that it has applied. Others serve only serializable reads.
     pub(crate) fn is_voter(&self) -> bool {
-        let members = self.applier.applying.machine().members();
-        let own = members.get(MemberId(self.who.id));
+        let members = self.applier.apply_loop.machine().members();
+        let own = members.get(MemberId(self.instance.id));
         own.is_some_and(|own| !own.learner)
     }
 
@@ -288,8 +297,8 @@ impl Member {
     }
 
     /// Notifies the raft thread that everything up to an index was applied.
-    pub(crate) fn has_applied(&mut self, index: Index) {
-        self.ask(move |member| member.raft.applied(index, &mut member.raft_effects));
+    pub(crate) fn notify_applied(&mut self, index: Index) {
+        self.enqueue(move |member| member.raft.applied(index, &mut member.raft_effects));
     }
 
     /// Has the raft thread save a raft snapshot and truncate the log.
@@ -302,57 +311,58 @@ impl Member {
     }
 
     /// Serves the reads whose index is applied.
-    pub(crate) fn answer_reads(&mut self, world: &mut World) -> Result<(), Failure> {
-        let applied = match self.has(Bug::ReadBeforeApplied) {
+    pub(crate) fn serve_ready_reads(&mut self, world: &mut World) -> Result<(), Failure> {
+        let applied = match self.has_bug(Bug::ReadBeforeApplied) {
             true => u64::MAX,
             false => self.applier.published_index,
         };
-        let is_ready = |(_, index): &mut (Reader, Index)| index.0 <= applied;
+        let is_ready = |(_, index): &mut (ReadRequest, Index)| index.0 <= applied;
         let ready: Vec<_> = self.confirmed.extract_if(.., is_ready).collect();
         for ((read, renewed), _) in ready {
             match renewed {
                 Some(lease) => self.renew(read, lease, world)?,
-                None => self.answer_read(read, true, world)?,
+                None => self.serve_read(read, true, world)?,
             }
         }
         Ok(())
     }
 
     /// Whether this member's clock decides lease expiry, as in the server.
-    fn keeps_leases(&mut self, now: Micros) -> bool {
+    fn is_primary_lessor(&mut self, now: Micros) -> bool {
         let status = self.raft.status();
-        let (term, applied) = (status.term.0, self.applier.applying.applied());
+        let (term, applied) = (status.term.0, self.applier.apply_loop.applied());
         let leads = status.role == Role::Leader && applied.term == term;
         let clocks = &mut self.applier.leases;
         if !leads {
             clocks.stop_leading();
-        } else if clocks.leads_in() != Some(term) {
+        } else if clocks.leader_term() != Some(term) {
             let start = now + self.scenario.election_ticks as u64 * TICK;
-            clocks.lead(term, Duration::from_micros(start));
+            clocks.start_leading(term, Duration::from_micros(start));
         }
         leads
     }
 
     /// Revokes the leases that expired by the clock of this member, if it leads.
-    fn end_leases(&mut self, world: &mut World) {
-        if !self.keeps_leases(world.now) {
+    fn revoke_expired_leases(&mut self, world: &mut World) {
+        if !self.is_primary_lessor(world.now) {
             return;
         }
-        let term = Some(self.raft.status().term).filter(|_| !self.has(Bug::DeposedLeaderRevokes));
+        let term =
+            Some(self.raft.status().term).filter(|_| !self.has_bug(Bug::DeposedLeaderRevokes));
         let clocks = &mut self.applier.leases;
         for LeaseId(id) in clocks.expired(world.time(), REVOCATION_RETRY) {
-            let data = clients::encode(NOBODY, |request| {
+            let data = clients::encode(UNTRACKED_ID, |request| {
                 request.lease_revoke = Some(LeaseRevokeRequest { id });
             });
-            world.ask_soon(self.who, move |member| {
-                member.propose(NOBODY, Content::Request(data), term);
+            world.send_input_soon(self.instance, move |member| {
+                member.propose(UNTRACKED_ID, ProposalContent::Request(data), term);
             });
         }
     }
 
     /// Serves a keepalive.
     pub(crate) fn renew(&mut self, id: u64, lease: i64, world: &mut World) -> Result<(), Failure> {
-        let renewed = match self.keeps_leases(world.now) {
+        let renewed = match self.is_primary_lessor(world.now) {
             true => {
                 let clocks = &mut self.applier.leases;
                 clocks.renew(LeaseId(lease), world.time())
@@ -360,15 +370,15 @@ impl Member {
             false => LeaseRenewal::NotPrimary,
         };
         match renewed {
-            LeaseRenewal::Renewed(ttl) => world.clients.answer_renewal(id, lease, ttl)?,
-            LeaseRenewal::Unknown => world.clients.answer_renewal(id, lease, 0)?,
+            LeaseRenewal::Renewed(ttl) => world.clients.on_renewal_response(id, lease, ttl)?,
+            LeaseRenewal::Unknown => world.clients.on_renewal_response(id, lease, 0)?,
             // The client will try another member, or later.
-            _ => world.client_is_free(id),
+            _ => world.abort_request(id),
         }
         Ok(())
     }
 }
 
-fn is_waited_for(waiting: &BTreeSet<u64>, RequestId(id): RequestId) -> bool {
-    id == NOBODY || waiting.contains(&id)
+fn has_waiter(waiting: &BTreeSet<u64>, RequestId(id): RequestId) -> bool {
+    id == UNTRACKED_ID || waiting.contains(&id)
 }

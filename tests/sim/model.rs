@@ -9,14 +9,14 @@ use mvcc::{KeyRange, KeyValue, Revision};
 use prost::Message;
 use proto::mvccpb as wire;
 use state_machine::{
-    Answer, Command, Compare, DeleteRangeAnswer, Operand, Operation, OperationAnswer, Put,
-    PutAnswer, PutLease, Refusal, Request, Txn, TxnAnswer,
+    Command, CommandResult, Compare, CompareOperand, DeleteRangeResult, Operation, OperationResult,
+    Put, PutLease, PutResult, Request, RequestError, Txn, TxnResult,
 };
 
 /// The result of a request, and the revision after it.
 #[derive(Debug)]
-pub(crate) struct Effect {
-    pub(crate) result: Result<Answer, Refusal>,
+pub(crate) struct ExpectedResult {
+    pub(crate) result: Result<CommandResult, RequestError>,
     pub(crate) revision: i64,
     /// Whether the request created that revision.
     pub(crate) changed: bool,
@@ -34,7 +34,7 @@ pub(crate) struct Model {
     keys: BTreeMap<Bytes, Vec<usize>>,
     pub(crate) compacted: i64,
     pub(crate) leases: BTreeSet<i64>,
-    effects: BTreeMap<u64, Effect>,
+    effects: BTreeMap<u64, ExpectedResult>,
 }
 
 impl Model {
@@ -50,8 +50,8 @@ impl Model {
     ) -> Result<Vec<(i64, bool)>, String> {
         let mut revoked = Vec::new();
         for entry in entries {
-            let place = entry.index.0 as usize - 1;
-            match self.log.get(place) {
+            let position = entry.index.0 as usize - 1;
+            match self.log.get(position) {
                 Some(agreed) if agreed == entry => {}
                 Some(agreed) => {
                     return Err(format!(
@@ -59,7 +59,7 @@ impl Model {
                         entry.index, entry.term, agreed.term
                     ));
                 }
-                None if place > self.log.len() => {
+                None if position > self.log.len() => {
                     return Err(format!("member {id} skips to entry {}", entry.index));
                 }
                 None => {
@@ -89,16 +89,16 @@ impl Model {
     }
 
     /// The result of a request; `None` until it is committed.
-    pub(crate) fn effect(&self, request: u64) -> Option<&Effect> {
+    pub(crate) fn effect(&self, request: u64) -> Option<&ExpectedResult> {
         self.effects.get(&request)
     }
 
     /// All keys at a revision.
     pub(crate) fn at(&self, revision: i64) -> impl Iterator<Item = &KeyValue> {
-        self.keys.values().filter_map(move |places| {
-            let is_past = |place: &usize| self.changes[*place].mod_revision.0 <= revision;
-            let behind = places.partition_point(is_past);
-            let last = &self.changes[places[behind.checked_sub(1)?]];
+        self.keys.values().filter_map(move |positions| {
+            let is_past = |position: &usize| self.changes[*position].mod_revision.0 <= revision;
+            let end = positions.partition_point(is_past);
+            let last = &self.changes[positions[end.checked_sub(1)?]];
             Some(last).filter(|last| last.create_revision.0 > 0)
         })
     }
@@ -122,8 +122,8 @@ impl Model {
         }
         let command = Command::decode(&entry.data).map_err(|error| error.to_string())?;
         let before = self.revision();
-        let effect = Effect {
-            result: self.carry_out(&command.request, before + 1),
+        let effect = ExpectedResult {
+            result: self.execute(&command.request, before + 1),
             revision: self.revision(),
             changed: self.revision() > before,
         };
@@ -139,38 +139,43 @@ impl Model {
     }
 
     /// Changes keys at the next revision.
-    fn carry_out(&mut self, request: &Request, next: i64) -> Result<Answer, Refusal> {
+    fn execute(&mut self, request: &Request, next: i64) -> Result<CommandResult, RequestError> {
         match request {
-            Request::Put(put) => self.put(put, next).map(Answer::Put),
+            Request::Put(put) => self.put(put, next).map(CommandResult::Put),
             Request::DeleteRange(delete) => {
                 let deleted = self.delete(next, |pair| delete.keys.contains(pair.key()));
                 let previous = Vec::new();
-                Ok(Answer::DeleteRange(DeleteRangeAnswer { deleted, previous }))
+                Ok(CommandResult::DeleteRange(DeleteRangeResult {
+                    deleted,
+                    previous,
+                }))
             }
-            Request::Txn(txn) => self.txn(txn, next).map(Answer::Txn),
-            Request::Compact(at) if at.0 <= self.compacted => Err(Refusal::Compacted),
-            Request::Compact(at) if at.0 >= next => Err(Refusal::FutureRevision),
+            Request::Txn(txn) => self.txn(txn, next).map(CommandResult::Txn),
+            Request::Compact(at) if at.0 <= self.compacted => Err(RequestError::Compacted),
+            Request::Compact(at) if at.0 >= next => Err(RequestError::FutureRevision),
             Request::Compact(at) => {
                 self.compacted = at.0;
-                Ok(Answer::Done)
+                Ok(CommandResult::Done)
             }
             Request::LeaseGrant { id, ttl } => match self.leases.insert(id.0) {
-                true => Ok(Answer::LeaseGranted(*ttl)),
-                false => Err(Refusal::LeaseExists),
+                true => Ok(CommandResult::LeaseGranted(*ttl)),
+                false => Err(RequestError::LeaseExists),
             },
-            Request::LeaseRevoke(id) if !self.leases.remove(&id.0) => Err(Refusal::LeaseNotFound),
+            Request::LeaseRevoke(id) if !self.leases.remove(&id.0) => {
+                Err(RequestError::LeaseNotFound)
+            }
             Request::LeaseRevoke(id) => {
                 self.delete(next, |pair| pair.lease == Some(*id));
-                Ok(Answer::Done)
+                Ok(CommandResult::Done)
             }
-            _ => Ok(Answer::Done),
+            _ => Ok(CommandResult::Done),
         }
     }
 
-    fn put(&mut self, put: &Put, revision: i64) -> Result<PutAnswer, Refusal> {
+    fn put(&mut self, put: &Put, revision: i64) -> Result<PutResult, RequestError> {
         let lease = match put.lease {
             PutLease::Lease(id) if !self.leases.contains(&id.0) => {
-                return Err(Refusal::LeaseNotFound);
+                return Err(RequestError::LeaseNotFound);
             }
             PutLease::Lease(id) => id.0,
             PutLease::None | PutLease::Keep => 0,
@@ -185,13 +190,13 @@ impl Model {
             value: put.value.clone().unwrap_or_default(),
             lease,
         });
-        let previous = before.filter(|_| put.previous);
-        Ok(PutAnswer { previous })
+        let previous = before.filter(|_| put.prev_kv);
+        Ok(PutResult { previous })
     }
 
     /// Deletes keys and returns how many.
-    fn delete(&mut self, revision: i64, is_wanted: impl Fn(&KeyValue) -> bool) -> u64 {
-        let gone = self.at(revision).filter(|pair| is_wanted(pair));
+    fn delete(&mut self, revision: i64, matches: impl Fn(&KeyValue) -> bool) -> u64 {
+        let gone = self.at(revision).filter(|pair| matches(pair));
         let gone: Vec<Bytes> = gone.map(KeyValue::key_bytes).collect();
         for key in &gone {
             self.change(&wire::KeyValue {
@@ -204,14 +209,14 @@ impl Model {
     }
 
     fn change(&mut self, pair: &wire::KeyValue) {
-        let places = self.keys.entry(pair.key.clone()).or_default();
-        places.push(self.changes.len());
+        let positions = self.keys.entry(pair.key.clone()).or_default();
+        positions.push(self.changes.len());
         let pair = KeyValue::decode(pair.encode_to_vec().into());
         self.changes.push(pair.expect("a valid pair"));
     }
 
     /// Applies one of the simulation's transactions: compares of revisions, then puts of different keys.
-    fn txn(&mut self, txn: &Txn, revision: i64) -> Result<TxnAnswer, Refusal> {
+    fn txn(&mut self, txn: &Txn, revision: i64) -> Result<TxnResult, RequestError> {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
         let list = match succeeded {
             true => &txn.success,
@@ -222,17 +227,17 @@ impl Model {
             let Operation::Put(put) = operation else {
                 unreachable!("no other operations are sent");
             };
-            let answer = self.put(put, revision)?;
-            operations.push(OperationAnswer::Put(answer, Revision(revision)));
+            let response = self.put(put, revision)?;
+            operations.push(OperationResult::Put(response, Revision(revision)));
         }
-        Ok(TxnAnswer {
+        Ok(TxnResult {
             succeeded,
             operations,
         })
     }
 
     fn holds(&self, compare: &Compare) -> bool {
-        let (KeyRange::Single(key), Operand::ModRevision(wanted)) =
+        let (KeyRange::Single(key), CompareOperand::ModRevision(wanted)) =
             (&compare.keys, &compare.operand)
         else {
             unreachable!("no other compares are sent");

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use holdfast_tests::dice::Dice;
+use holdfast_tests::dice::Rng;
 
 use crate::scenario::{MILLISECOND, Micros, Scenario};
 
@@ -20,7 +20,7 @@ pub(crate) struct Network {
     cuts: BTreeSet<(u64, u64)>,
     /// Hosts whose messages are all delayed.
     slow: BTreeSet<u64>,
-    is_calm: bool,
+    faults_stopped: bool,
 }
 
 impl Network {
@@ -29,7 +29,7 @@ impl Network {
             scenario: scenario.clone(),
             cuts: BTreeSet::new(),
             slow: BTreeSet::new(),
-            is_calm: false,
+            faults_stopped: false,
         }
     }
 
@@ -46,9 +46,9 @@ impl Network {
         self.slow.clear();
     }
 
-    pub(crate) fn calm_down(&mut self) {
+    pub(crate) fn stop_faults(&mut self) {
         self.heal();
-        self.is_calm = true;
+        self.faults_stopped = true;
     }
 
     pub(crate) fn is_cut(&self, from: u64, to: u64) -> bool {
@@ -56,30 +56,31 @@ impl Network {
     }
 
     /// Whether a fault with this frequency happens to a message.
-    fn befalls(&self, permille: u64, dice: &mut Dice) -> bool {
-        !self.is_calm && dice.below(1000) < permille
+    fn fault_occurs(&self, permille: u64, rng: &mut Rng) -> bool {
+        !self.faults_stopped && rng.below(1000) < permille
     }
 
     /// The delays of all copies of a message.
-    pub(crate) fn carry(&self, from: u64, to: u64, dice: &mut Dice) -> Vec<Micros> {
-        if self.is_cut(from, to) || self.befalls(self.scenario.lost_permille, dice) {
+    pub(crate) fn message_delays(&self, from: u64, to: u64, rng: &mut Rng) -> Vec<Micros> {
+        if self.is_cut(from, to) || self.fault_occurs(self.scenario.lost_permille, rng) {
             return Vec::new();
         }
-        let is_doubled = self.befalls(self.scenario.doubled_permille, dice);
+        let is_doubled = self.fault_occurs(self.scenario.duplicated_permille, rng);
         let copies = 1 + usize::from(is_doubled);
-        (0..copies).map(|_| self.delay(from, dice)).collect()
+        (0..copies).map(|_| self.delay(from, rng)).collect()
     }
 
     /// The delay of a snapshot, which is sent on its own connection: it arrives once or not at all.
-    pub(crate) fn carry_snapshot(&self, from: u64, to: u64, dice: &mut Dice) -> Option<Micros> {
-        let is_lost = self.is_cut(from, to) || self.befalls(2 * self.scenario.lost_permille, dice);
-        (!is_lost).then(|| (SNAPSHOT_FACTOR * self.delay(from, dice)).min(SNAPSHOT_MAX))
+    pub(crate) fn snapshot_delay(&self, from: u64, to: u64, rng: &mut Rng) -> Option<Micros> {
+        let is_lost =
+            self.is_cut(from, to) || self.fault_occurs(2 * self.scenario.lost_permille, rng);
+        (!is_lost).then(|| (SNAPSHOT_FACTOR * self.delay(from, rng)).min(SNAPSHOT_MAX))
     }
 
-    fn delay(&self, from: u64, dice: &mut Dice) -> Micros {
-        match self.slow.contains(&from) || self.befalls(self.scenario.late_permille, dice) {
-            true => dice.below(LATE_MAX),
-            false => 100 + dice.below(self.scenario.delay),
+    fn delay(&self, from: u64, rng: &mut Rng) -> Micros {
+        match self.slow.contains(&from) || self.fault_occurs(self.scenario.late_permille, rng) {
+            true => rng.below(LATE_MAX),
+            false => 100 + rng.below(self.scenario.delay),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-use crate::scenario::{Fault, MILLISECOND, SECOND, SLOW_LEASE, Scenario};
+use crate::scenario::{Fault, LONG_LEASE_TTL, MILLISECOND, SECOND, Scenario};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 #[value(rename_all = "verbatim")]
@@ -41,11 +41,11 @@ pub(crate) enum Bug {
 
 impl Bug {
     /// Adjusts a scenario to expose a bug that random scenarios would rarely trigger.
-    pub(crate) fn bring_out(self, scenario: &mut Scenario) {
+    pub(crate) fn tune_scenario(self, scenario: &mut Scenario) {
         match self {
             Bug::AnswersBeforeSync => {
                 scenario.faults = vec![Fault::Blackout];
-                scenario.fault_gap = 200 * MILLISECOND;
+                scenario.fault_interval = 200 * MILLISECOND;
                 scenario.sync_time = 20 * MILLISECOND;
                 scenario.election_ticks = 3;
             }
@@ -53,7 +53,8 @@ impl Bug {
             Bug::LocalReadDuringPromotion => {
                 scenario.faults = vec![Fault::Growth, Fault::SlowApply];
                 (scenario.members, scenario.clients, scenario.readers) = (1, 6, 2);
-                (scenario.trouble, scenario.fault_gap) = (3 * SECOND, 200 * MILLISECOND);
+                (scenario.fault_duration, scenario.fault_interval) =
+                    (3 * SECOND, 200 * MILLISECOND);
                 scenario.switch_odds = 3;
             }
             Bug::WatchNotMoved => (scenario.snapshot_count, scenario.catch_up) = (10, 0),
@@ -64,7 +65,7 @@ impl Bug {
             Bug::VoteForgotten => {
                 // Slow elections, in which members restart.
                 scenario.faults = vec![Fault::Kill];
-                scenario.fault_gap = 100 * MILLISECOND;
+                scenario.fault_interval = 100 * MILLISECOND;
                 (scenario.members, scenario.election_ticks) = (3, 3);
                 (scenario.delay, scenario.late_permille) = (50 * MILLISECOND, 100);
             }
@@ -72,13 +73,14 @@ impl Bug {
                 scenario.faults = vec![Fault::Pause];
                 (scenario.members, scenario.election_ticks) = (3, 3);
                 (scenario.clients, scenario.client_gap) = (6, 10 * MILLISECOND);
-                (scenario.fault_gap, scenario.switch_odds) = (1_500 * MILLISECOND, 10);
-                scenario.lease_ttl = SLOW_LEASE;
+                (scenario.fault_interval, scenario.switch_odds) = (1_500 * MILLISECOND, 10);
+                scenario.lease_ttl = LONG_LEASE_TTL;
             }
             Bug::DeposedLeaderRevokes => {
                 // Few pauses at once, so that clients can renew leases through the next leader.
                 scenario.faults = vec![Fault::Pause];
-                (scenario.trouble, scenario.fault_gap) = (14 * SECOND, 1_500 * MILLISECOND);
+                (scenario.fault_duration, scenario.fault_interval) =
+                    (14 * SECOND, 1_500 * MILLISECOND);
                 (scenario.members, scenario.election_ticks) = (3, 5);
                 (scenario.clients, scenario.client_gap) = (6, 10 * MILLISECOND);
                 scenario.lease_ttl = 2;

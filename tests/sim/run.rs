@@ -8,19 +8,19 @@ use storage::disk::simulated::PowerLoss;
 
 use crate::clients::check_content;
 use crate::host::Host;
-use crate::scenario::{MILLISECOND, Micros, SECOND, SLOW_LEASE, Scenario};
+use crate::scenario::{LONG_LEASE_TTL, MILLISECOND, Micros, SECOND, Scenario};
 use crate::watchers::Watcher;
 use crate::world::{Failure, World};
 
 /// The time limit for recovery: crashed members start, a leader is elected, snapshots are sent.
 const RECOVERY_MAX: Micros = 25 * SECOND;
 /// The interval at which recovery is checked.
-const LOOK: Micros = 100 * MILLISECOND;
+const POLL_INTERVAL: Micros = 100 * MILLISECOND;
 /// Clients continue for this long after the last fault.
-const AFTERMATH: Micros = SECOND;
+const LOAD_AFTER_FAULTS: Micros = SECOND;
 
 /// Keeps the digests at the end of a run apart from earlier ones.
-const AT_THE_END: u64 = 1 << 40;
+const FINAL_DIGEST_OFFSET: u64 = 1 << 40;
 
 /// The statistics of a successful run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,27 +39,27 @@ pub(crate) struct Report {
 /// Runs a scenario. Returns its statistics, or the violated invariant; a panic in the code under test counts as one. If
 /// `trace` is given, it gets a line for every event.
 pub(crate) fn run(scenario: &Scenario, trace: Option<&mut Vec<String>>) -> Result<Report, String> {
-    let ran = catch_unwind(AssertUnwindSafe(|| {
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut world = World::new(&Arc::new(scenario.clone()), trace.is_some());
-        let result = live_through(&mut world);
+        let result = run_phases(&mut world);
         if let Some(trace) = trace {
             trace.extend(world.trace.take().into_iter().flatten());
             trace.extend(world.describe());
         }
         result.map_err(|failure| failure.to_string())
     }));
-    ran.unwrap_or_else(|panic| Err(format!("panic: {:?}", panic.downcast_ref::<String>())))
+    outcome.unwrap_or_else(|panic| Err(format!("panic: {:?}", panic.downcast_ref::<String>())))
 }
 
-fn live_through(world: &mut World) -> Result<Report, Failure> {
-    world.run_until(world.scenario.trouble)?;
-    world.calm_down();
-    world.run_until(world.now + AFTERMATH)?;
-    world.is_busy = false;
+fn run_phases(world: &mut World) -> Result<Report, Failure> {
+    world.run_until(world.scenario.fault_duration)?;
+    world.stop_faults();
+    world.run_until(world.now + LOAD_AFTER_FAULTS)?;
+    world.clients_active = false;
     world.await_health(world.now + RECOVERY_MAX)?;
     world.check_all()?;
-    if world.scenario.ends_dark {
-        world.turn_dark();
+    if world.scenario.ends_with_blackout {
+        world.blackout();
         world.await_health(world.now + RECOVERY_MAX)?;
         world.check_all()?;
     }
@@ -69,14 +69,14 @@ fn live_through(world: &mut World) -> Result<Report, Failure> {
 impl World {
     /// [L4] Waits until every member serves a read and has all committed entries, and the watchers are up to date.
     fn await_health(&mut self, deadline: Micros) -> Result<(), Failure> {
-        let mut unwell = String::new();
+        let mut problem = String::new();
         let mut reads = 0;
         while self.now < deadline {
-            self.run_until(self.now + LOOK)?;
-            self.switch_on_and_off()?;
-            unwell = match self.unwell() {
-                Some(what) => what,
-                None => match self.configured().get(reads) {
+            self.run_until(self.now + POLL_INTERVAL)?;
+            self.reconcile_hosts()?;
+            problem = match self.first_problem() {
+                Some(description) => description,
+                None => match self.member_ids().get(reads) {
                     Some(id) => {
                         self.read_through(*id);
                         reads += 1;
@@ -86,20 +86,20 @@ impl World {
                 },
             };
         }
-        Err(format!("the cluster did not recover: {unwell}").into())
+        Err(format!("the cluster did not recover: {problem}").into())
     }
 
     /// Acts as the operator: stops hosts that were never added, or were removed without noticing it, and starts hosts
     /// that were added late.
-    fn switch_on_and_off(&mut self) -> Result<(), Failure> {
-        let members = self.configured();
+    fn reconcile_hosts(&mut self) -> Result<(), Failure> {
+        let members = self.member_ids();
         if members.is_empty() {
             return Ok(());
         }
         for id in self.hosts.keys().copied().collect::<Vec<_>>() {
             match members.contains(&id) {
                 true => self.start(id)?,
-                false if self.who(id).is_some() => self.switch_off(id),
+                false if self.running_instance(id).is_some() => self.stop_host(id),
                 false => {}
             }
         }
@@ -107,7 +107,7 @@ impl World {
     }
 
     /// The ids of the members, as the leader knows them.
-    fn configured(&self) -> Vec<u64> {
+    fn member_ids(&self) -> Vec<u64> {
         let status = self.leader().map(|leader| leader.raft.status());
         let ids = status.map(|status| [status.voters, status.learners].concat());
         let ids = ids.into_iter().flatten();
@@ -115,34 +115,45 @@ impl World {
     }
 
     /// The first remaining problem, if any.
-    fn unwell(&self) -> Option<String> {
+    fn first_problem(&self) -> Option<String> {
         let Some(leader) = self.leader() else {
             return Some("there is no leader".to_owned());
         };
         let all = self.model.last_index();
-        let led = leader.raft.status();
-        if led.commit.0 != all || led.last_index.0 != all {
+        let leader_status = leader.raft.status();
+        if leader_status.commit.0 != all || leader_status.last_index.0 != all {
             return Some(format!(
-                "the leader has {led:?}, {all} entries are committed"
+                "the leader has {leader_status:?}, {all} entries are committed"
             ));
         }
-        for id in self.configured() {
+        for id in self.member_ids() {
             let Some(member) = self.hosts.get(&id).and_then(|host| host.member.as_ref()) else {
                 return Some(format!("{id} is not running"));
             };
             let status = member.raft.status();
             let is_behind = status.applied.0 != all || member.applier.published_index != all;
-            if is_behind || (&status.voters, &status.learners) != (&led.voters, &led.learners) {
-                return Some(format!("{id} lags behind {led:?}: {status:?}"));
+            if is_behind
+                || (&status.voters, &status.learners)
+                    != (&leader_status.voters, &leader_status.learners)
+            {
+                return Some(format!("{id} lags behind {leader_status:?}: {status:?}"));
             }
         }
-        if self.scenario.lease_ttl < SLOW_LEASE
+        if self.scenario.lease_ttl < LONG_LEASE_TTL
             && let Some(lease) = self.model.leases.first()
         {
             return Some(format!("lease {lease:x} does not expire"));
         }
-        if let Some(client) = self.clients.all.iter().find(|it| it.waits_for.is_some()) {
-            return Some(format!("request {:x?} is still waiting", client.waits_for));
+        if let Some(client) = self
+            .clients
+            .all
+            .iter()
+            .find(|it| it.pending_request.is_some())
+        {
+            return Some(format!(
+                "request {:x?} is still waiting",
+                client.pending_request
+            ));
         }
         let is_late = |watcher: &&Watcher| {
             let missed = self.model.changes(watcher.next, &watcher.keys);
@@ -157,8 +168,8 @@ impl World {
 
     /// [D2] Cuts the power of all hosts at once, with the loss of all unsynced data; every acknowledged write must
     /// survive.
-    fn turn_dark(&mut self) {
-        self.note(|| "all hosts lose power".to_owned());
+    fn blackout(&mut self) {
+        self.log(|| "all hosts lose power".to_owned());
         for id in self.running() {
             self.host(id).lose_power(PowerLoss::NothingKept);
             self.after(0, move |world| world.start(id));
@@ -167,8 +178,8 @@ impl World {
 
     /// Checks the final state: equal on all members, with all committed entries, in intact files.
     fn check_all(&mut self) -> Result<(), Failure> {
-        let all_applied = AT_THE_END + self.model.last_index();
-        for id in self.configured() {
+        let all_applied = FINAL_DIGEST_OFFSET + self.model.last_index();
+        for id in self.member_ids() {
             let member = self.hosts[&id].member.as_ref().expect("it runs");
             let revision = member.applier.view.revision();
             if revision.0 != self.model.revision() {
@@ -187,10 +198,14 @@ impl World {
             simulated: self.now,
             entries: self.model.last_index(),
             elections: self.checks.leaders.len() as u64,
-            writes: self.clients.answered,
+            writes: self.clients.acknowledged_writes,
             reads: self.clients.reads,
             events: self.watchers.iter().map(|watcher| watcher.events).sum(),
-            starts: self.hosts.values().map(|host| host.who.life).sum(),
+            starts: self
+                .hosts
+                .values()
+                .map(|host| host.instance.generation)
+                .sum(),
             fingerprint: self.checks.fingerprint,
         }
     }
@@ -200,7 +215,7 @@ impl World {
         let describe = |host: &Host| {
             let member = host.member.as_ref();
             let state = member.map(|it| (it.applier.published_index, it.raft.status()));
-            format!("{}: {state:?}", host.who.id)
+            format!("{}: {state:?}", host.instance.id)
         };
         let (entries, revision) = (self.model.last_index(), self.model.revision());
         let end = format!("{entries} entries, revision {revision}:");

@@ -1,7 +1,7 @@
 //! What a seed determines in advance: the cluster, its load and its faults.
 
 use clap::ValueEnum;
-use holdfast_tests::dice::Dice;
+use holdfast_tests::dice::Rng;
 
 use crate::planted::Bug;
 
@@ -54,7 +54,7 @@ pub(crate) enum Fault {
 
 /// A critical moment for a crash, because work is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Moment {
+pub(crate) enum CrashPoint {
     /// A vote or term is written but not synced.
     VoteWritten,
     /// Entries are written but not synced.
@@ -66,7 +66,7 @@ pub(crate) enum Moment {
 }
 
 /// The TTL of a lease that outlives a run.
-pub(crate) const SLOW_LEASE: i64 = 60;
+pub(crate) const LONG_LEASE_TTL: i64 = 60;
 
 /// A run, as determined by its seed.
 #[derive(Clone, Debug)]
@@ -77,21 +77,21 @@ pub(crate) struct Scenario {
     /// The number of initial members.
     pub(crate) members: u64,
     /// The duration of the phase with faults.
-    pub(crate) trouble: Micros,
+    pub(crate) fault_duration: Micros,
     /// The kinds of faults that occur.
     pub(crate) faults: Vec<Fault>,
     /// The mean time between two faults.
-    pub(crate) fault_gap: Micros,
+    pub(crate) fault_interval: Micros,
     /// Lost messages per thousand.
     pub(crate) lost_permille: u64,
     /// Duplicated messages per thousand.
-    pub(crate) doubled_permille: u64,
+    pub(crate) duplicated_permille: u64,
     /// The longest normal delay of a message.
     pub(crate) delay: Micros,
     /// Messages per thousand that take up to 1.5 seconds.
     pub(crate) late_permille: u64,
     /// Whether clocks run at 0.9 to 1.1 of their rate.
-    pub(crate) clocks_differ: bool,
+    pub(crate) clock_drift: bool,
     /// The longest normal duration of a sync.
     pub(crate) sync_time: Micros,
     /// The longest normal pause before applying continues.
@@ -131,46 +131,46 @@ pub(crate) struct Scenario {
     /// Whether free space is reclaimed during the run.
     pub(crate) vacuum: bool,
     /// Whether all hosts lose power once more after recovery, and lose all unsynced data.
-    pub(crate) ends_dark: bool,
+    pub(crate) ends_with_blackout: bool,
 }
 
 impl Scenario {
     /// Determines the run of a seed.
-    pub(crate) fn draw(seed: u64, bug: Option<Bug>) -> Scenario {
-        let mut dice = Dice::new(seed ^ 0x5eed);
-        let dice = &mut dice;
+    pub(crate) fn from_seed(seed: u64, bug: Option<Bug>) -> Scenario {
+        let mut rng = Rng::new(seed ^ 0x5eed);
+        let rng = &mut rng;
         let mut scenario = Scenario {
             seed,
             bug,
-            members: dice.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5, 7]),
-            trouble: dice.pick(&[6, 8, 10, 14]) * SECOND,
-            faults: faults(dice),
-            fault_gap: dice.pick(&[200, 400, 700]) * MILLISECOND,
-            lost_permille: dice.pick(&[0, 0, 10, 50, 150]),
-            doubled_permille: dice.pick(&[0, 0, 10, 100]),
-            delay: dice.pick(&[1, 2, 10, 50]) * MILLISECOND,
-            late_permille: dice.pick(&[0, 0, 10, 100]),
-            clocks_differ: dice.one_in(2),
-            sync_time: dice.pick(&[200, 1_000, 5_000, 20_000]),
-            apply_time: dice.pick(&[100, 1_000, 20_000, 100_000]),
-            commit_interval: dice.pick(&[10, 50, 100, 400]) * MILLISECOND,
-            snapshot_count: dice.pick(&[10, 10, 50, 100, 1000]),
-            catch_up: dice.pick(&[0, 2, 10, 100]),
-            compaction_step: dice.pick(&[3, 10, 100, 500]),
-            election_ticks: dice.pick(&[10, 10, 5, 3]),
-            segment_size: dice.pick(&[4, 8, 32, 64]) << 10,
-            watch_queue: dice.pick(&[1, 3, 128]),
-            watch_step: dice.pick(&[1, 7, 1000]),
-            clients: dice.pick(&[2, 4, 6]),
+            members: rng.pick(&[1, 3, 3, 3, 3, 3, 4, 5, 5, 7]),
+            fault_duration: rng.pick(&[6, 8, 10, 14]) * SECOND,
+            faults: faults(rng),
+            fault_interval: rng.pick(&[200, 400, 700]) * MILLISECOND,
+            lost_permille: rng.pick(&[0, 0, 10, 50, 150]),
+            duplicated_permille: rng.pick(&[0, 0, 10, 100]),
+            delay: rng.pick(&[1, 2, 10, 50]) * MILLISECOND,
+            late_permille: rng.pick(&[0, 0, 10, 100]),
+            clock_drift: rng.one_in(2),
+            sync_time: rng.pick(&[200, 1_000, 5_000, 20_000]),
+            apply_time: rng.pick(&[100, 1_000, 20_000, 100_000]),
+            commit_interval: rng.pick(&[10, 50, 100, 400]) * MILLISECOND,
+            snapshot_count: rng.pick(&[10, 10, 50, 100, 1000]),
+            catch_up: rng.pick(&[0, 2, 10, 100]),
+            compaction_step: rng.pick(&[3, 10, 100, 500]),
+            election_ticks: rng.pick(&[10, 10, 5, 3]),
+            segment_size: rng.pick(&[4, 8, 32, 64]) << 10,
+            watch_queue: rng.pick(&[1, 3, 128]),
+            watch_step: rng.pick(&[1, 7, 1000]),
+            clients: rng.pick(&[2, 4, 6]),
             readers: 0,
             switch_odds: 30,
-            watchers: dice.pick(&[1, 2, 3]),
-            lease_ttl: dice.pick(&[2, 3, SLOW_LEASE]),
-            client_gap: dice.pick(&[10, 30, 60]) * MILLISECOND,
-            keys: dice.pick(&[2, 6, 30]),
-            compaction_odds: dice.pick(&[0, 20, 60]),
-            vacuum: dice.one_in(3),
-            ends_dark: dice.one_in(3),
+            watchers: rng.pick(&[1, 2, 3]),
+            lease_ttl: rng.pick(&[2, 3, LONG_LEASE_TTL]),
+            client_gap: rng.pick(&[10, 30, 60]) * MILLISECOND,
+            keys: rng.pick(&[2, 6, 30]),
+            compaction_odds: rng.pick(&[0, 20, 60]),
+            vacuum: rng.one_in(3),
+            ends_with_blackout: rng.one_in(3),
         };
         if scenario.members == 1 {
             (scenario.readers, scenario.switch_odds) = (1, 5);
@@ -178,21 +178,21 @@ impl Scenario {
             scenario.faults.extend([Fault::Growth, Fault::SlowApply]);
         }
         if let Some(bug) = bug {
-            bug.bring_out(&mut scenario);
+            bug.tune_scenario(&mut scenario);
         }
         scenario
     }
 }
 
 /// Most seeds have few kinds of faults, so that one kind does not hide the effects of another; some have all.
-fn faults(dice: &mut Dice) -> Vec<Fault> {
-    if dice.one_in(6) {
+fn faults(rng: &mut Rng) -> Vec<Fault> {
+    if rng.one_in(6) {
         return Fault::value_variants().to_vec();
     }
-    let count = 1 + dice.below(3);
+    let count = 1 + rng.below(3);
     let mut chosen = Vec::new();
     for _ in 0..count {
-        let fault = dice.pick(Fault::value_variants());
+        let fault = rng.pick(Fault::value_variants());
         if !chosen.contains(&fault) {
             chosen.push(fault);
         }

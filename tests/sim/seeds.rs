@@ -16,22 +16,22 @@ const SEEDS: u64 = 2_000;
 /// The number of seeds within which a planted bug must be found.
 const SEEDS_TO_FIND: u64 = 1_000;
 /// The number of trace lines printed for a failed seed.
-const LINES_TOLD: usize = 120;
+const TRACE_LINES: usize = 120;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().expect("a number"))
 }
 
 /// The planted bug that `SIM_BUG` names.
-fn wanted_bug() -> Option<Bug> {
+fn requested_bug() -> Option<Bug> {
     let wanted = std::env::var("SIM_BUG").ok()?;
     Some(Bug::from_str(&wanted, false).expect("the name of a planted bug"))
 }
 
 /// Runs a seed and prints the end of its trace.
 #[expect(clippy::print_stdout, reason = "prints the trace of a seed")]
-fn tell(scenario: &Scenario, lines: usize) {
+fn print_trace(scenario: &Scenario, lines: usize) {
     let seed = scenario.seed;
     println!("{scenario:?}");
     let mut trace = Vec::new();
@@ -41,17 +41,17 @@ fn tell(scenario: &Scenario, lines: usize) {
     }
     match outcome {
         Ok(report) => println!("{report:?}"),
-        Err(what) => panic!("seed {seed}: {what}; replay with SIM_SEED={seed}"),
+        Err(error) => panic!("seed {seed}: {error}; replay with SIM_SEED={seed}"),
     }
 }
 
 #[expect(clippy::print_stdout, reason = "reports the number of runs")]
-fn sum_up(reports: &[Report], started: Instant) {
+fn print_summary(reports: &[Report], started: Instant) {
     let seconds = started.elapsed().as_secs_f64();
     let sum = |field: fn(&Report) -> u64| reports.iter().map(field).sum::<u64>();
     println!(
         "{} seeds, {:.1} a second, {:.0} times real time: {} entries, {} elections, {} starts, \
-         {} writes and {} reads answered, {} events told",
+         {} writes and {} reads answered, {} events delivered",
         reports.len(),
         reports.len() as f64 / seconds,
         sum(|report| report.simulated) as f64 / 1e6 / seconds,
@@ -80,12 +80,15 @@ fn sum_up(reports: &[Report], started: Instant) {
     clippy::disallowed_methods,
     reason = "a soak test has a duration and reports its rate; no result depends on it"
 )]
-fn promises_hold_whatever_befalls_the_members() {
-    if number("SIM_SEED").is_some() {
+fn invariants_hold_under_random_faults() {
+    if env_number("SIM_SEED").is_some() {
         return;
     }
-    let first = number("SOAK_SEED").unwrap_or(1);
-    let (count, seconds) = (number("SIM_SEEDS").unwrap_or(SEEDS), number("SOAK_SECONDS"));
+    let first = env_number("SOAK_SEED").unwrap_or(1);
+    let (count, seconds) = (
+        env_number("SIM_SEEDS").unwrap_or(SEEDS),
+        env_number("SOAK_SECONDS"),
+    );
     let started = Instant::now();
     let next = AtomicU64::new(first);
     let reports = Mutex::new(Vec::new());
@@ -100,7 +103,7 @@ fn promises_hold_whatever_befalls_the_members() {
             if is_enough {
                 break;
             }
-            let scenario = Scenario::draw(seed, None);
+            let scenario = Scenario::from_seed(seed, None);
             match run(&scenario, None) {
                 Ok(report) => reports.lock().unwrap().push(report),
                 Err(_) => *failed.lock().unwrap() = Some(scenario),
@@ -113,46 +116,46 @@ fn promises_hold_whatever_befalls_the_members() {
         }
     });
     if let Some(scenario) = failed.into_inner().unwrap() {
-        tell(&scenario, LINES_TOLD);
+        print_trace(&scenario, TRACE_LINES);
     }
-    sum_up(&reports.into_inner().unwrap(), started);
+    print_summary(&reports.into_inner().unwrap(), started);
 }
 
 /// With `SIM_SEED=n`, and `SIM_BUG=name` for a planted bug, prints every step.
 #[test]
-fn one_seed_is_told() {
-    if let Some(seed) = number("SIM_SEED") {
-        tell(&Scenario::draw(seed, wanted_bug()), usize::MAX);
+fn replay_one_seed() {
+    if let Some(seed) = env_number("SIM_SEED") {
+        print_trace(&Scenario::from_seed(seed, requested_bug()), usize::MAX);
     }
 }
 
 #[test]
-fn a_seed_gives_the_same_run_again() {
+fn same_seed_gives_identical_run() {
     for seed in 1..=20 {
-        let scenario = Scenario::draw(seed, None);
+        let scenario = Scenario::from_seed(seed, None);
         let first = run(&scenario, None);
         let second = run(&scenario, Some(&mut Vec::new()));
         assert_eq!(first, second, "seed {seed}");
-        let different = run(&Scenario::draw(seed + 1000, None), None);
+        let different = run(&Scenario::from_seed(seed + 1000, None), None);
         assert_ne!(first, different, "seed {seed}");
     }
 }
 
 #[test]
 #[expect(clippy::print_stdout, reason = "reports when each bug was found")]
-fn planted_mistakes_are_found() {
-    if number("SIM_SEED").is_some() {
+fn planted_bugs_are_found() {
+    if env_number("SIM_SEED").is_some() {
         return;
     }
-    let bugs = wanted_bug().map_or(Bug::value_variants().to_vec(), |bug| vec![bug]);
+    let bugs = requested_bug().map_or(Bug::value_variants().to_vec(), |bug| vec![bug]);
     let mut missed = Vec::new();
     for bug in bugs {
         let found = (1..=SEEDS_TO_FIND).find_map(|seed| {
-            let outcome = run(&Scenario::draw(seed, Some(bug)), None);
-            outcome.err().map(|what| (seed, what))
+            let outcome = run(&Scenario::from_seed(seed, Some(bug)), None);
+            outcome.err().map(|error| (seed, error))
         });
         match found {
-            Some((seed, what)) => println!("{bug:?}: after {seed} seeds: {what}"),
+            Some((seed, error)) => println!("{bug:?}: after {seed} seeds: {error}"),
             None => missed.push(bug),
         }
     }

@@ -6,13 +6,13 @@ use mvcc::{KeyRange, KeyValue, Revision};
 
 use crate::model::Model;
 use crate::scenario::{MILLISECOND, Scenario};
-use crate::watches::Told;
-use crate::world::{Failure, Who, World};
+use crate::watches::WatchMessage;
+use crate::world::{Failure, MemberInstance, World};
 
 /// A watcher and its position.
 pub(crate) struct Watcher {
     pub(crate) keys: KeyRange,
-    at: Option<Who>,
+    at: Option<MemberInstance>,
     /// The first revision that the watcher has not received.
     pub(crate) next: i64,
     pub(crate) events: u64,
@@ -37,10 +37,10 @@ impl Watcher {
     }
 
     /// Handles one response.
-    fn take(&mut self, told: Told, model: &Model) -> Result<(), String> {
-        match told {
-            Told::Events(events) => self.take_events(&events, model),
-            Told::Progress(Revision(revision)) => {
+    fn on_message(&mut self, message: WatchMessage, model: &Model) -> Result<(), String> {
+        match message {
+            WatchMessage::Events(events) => self.on_events(&events, model),
+            WatchMessage::Progress(Revision(revision)) => {
                 let missed = model.changes(self.next, &self.keys).next();
                 if let Some(missed) = missed.filter(|missed| missed.mod_revision.0 <= revision) {
                     return Err(format!("received progress {revision} without {missed:?}"));
@@ -49,7 +49,7 @@ impl Watcher {
                 Ok(())
             }
             // [W3] Only compacted events may be missing, and the watcher must be notified of that.
-            Told::Compacted(Revision(oldest)) => {
+            WatchMessage::Compacted(Revision(oldest)) => {
                 if oldest > model.compacted || oldest <= self.next {
                     return Err(format!("received {oldest} as the start of history"));
                 }
@@ -60,7 +60,7 @@ impl Watcher {
     }
 
     /// A response never contains a part of a revision.
-    fn take_events(&mut self, events: &[KeyValue], model: &Model) -> Result<(), String> {
+    fn on_events(&mut self, events: &[KeyValue], model: &Model) -> Result<(), String> {
         let mut due = model.changes(self.next, &self.keys);
         for event in events {
             let expected = due.next();
@@ -81,38 +81,38 @@ impl Watcher {
 
 impl World {
     pub(crate) fn watcher_turn(&mut self, number: usize) -> Result<(), Failure> {
-        let is_slow = self.dice.one_in(20) && !self.is_calm;
-        let wait = self.around(if is_slow { 1000 } else { 20 } * MILLISECOND);
+        let is_slow = self.rng.one_in(20) && !self.faults_stopped;
+        let wait = self.random_delay(if is_slow { 1000 } else { 20 } * MILLISECOND);
         self.after(wait, move |world| world.watcher_turn(number));
         let at = self.watchers[number].at;
-        let at = at.filter(|who| self.hosts[&who.id].paused_until <= self.now);
-        let Some(member) = at.and_then(|who| self.member(who)) else {
-            self.watch_elsewhere(number);
+        let at = at.filter(|instance| self.hosts[&instance.id].paused_until <= self.now);
+        let Some(member) = at.and_then(|instance| self.member(instance)) else {
+            self.move_watcher(number);
             return Ok(());
         };
         let applier = &mut member.applier;
-        for told in applier.watches.tell(number, &applier.view)? {
+        for message in applier.watches.next_messages(number, &applier.view)? {
             let watcher = &mut self.watchers[number];
-            let taken = watcher.take(told, &self.model);
-            taken.map_err(|what| format!("watcher {number} at {}: {what}", watcher.next))?;
+            let taken = watcher.on_message(message, &self.model);
+            taken.map_err(|error| format!("watcher {number} at {}: {error}", watcher.next))?;
         }
         Ok(())
     }
 
-    fn watch_elsewhere(&mut self, number: usize) {
+    fn move_watcher(&mut self, number: usize) {
         let running = self.running();
         if running.is_empty() {
             return;
         }
-        let host = self.dice.pick(&running);
-        let next = self.who(host);
+        let host = self.rng.pick(&running);
+        let next = self.running_instance(host);
         let watcher = &mut self.watchers[number];
         let last = std::mem::replace(&mut watcher.at, next);
         let (keys, from) = (watcher.keys.clone(), Revision(watcher.next));
-        if let Some(member) = last.and_then(|who| self.member(who)) {
+        if let Some(member) = last.and_then(|instance| self.member(instance)) {
             member.applier.watches.close(number);
         }
-        if let Some(member) = next.and_then(|who| self.member(who)) {
+        if let Some(member) = next.and_then(|instance| self.member(instance)) {
             let applier = &mut member.applier;
             applier.watches.open(number, keys, from, &applier.view);
         }

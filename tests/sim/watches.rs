@@ -1,4 +1,4 @@
-//! The watches of one member: the server's [`Watchers`] and [`Stream`]s, with a stream for each watcher.
+//! The watches of one member: the server's [`Watchers`] and [`WatcherStream`]s, with a stream for each watcher.
 //!
 //! A batch that the `watch` thread takes is delivered in a later step, and so are events that a stream reads from
 //! history. Other steps interleave with them.
@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use ::watchers::{
-    CatchUp, Client, Delivery, Events, Interest, Limits, Mark, NewWatcher, Stream, Taken, Watchers,
+    CatchUp, Delivery, Limits, NewWatcher, OutgoingEvents, PendingDeliveries, ProgressMark,
+    WatchFilter, WatchSink, WatcherStream, Watchers,
 };
-use mvcc::{Changed, KeyRange, KeyValue, Revision, View};
+use mvcc::{KeyRange, KeyValue, Revision, RevisionEvents, View};
 use prost::Message;
 use proto::etcdserverpb::WatchResponse;
 use proto::mvccpb::Event;
@@ -21,7 +22,7 @@ use crate::scenario::Scenario;
 use crate::world::Failure;
 
 /// A response for a watcher's client.
-pub(crate) enum Told {
+pub(crate) enum WatchMessage {
     /// The changes of complete revisions.
     Events(Vec<KeyValue>),
     /// Progress: all events up to this revision were sent.
@@ -32,14 +33,14 @@ pub(crate) enum Told {
 
 pub(crate) struct Watches {
     all: Arc<Watchers>,
-    taken: Option<Taken>,
+    taken: Option<PendingDeliveries>,
     /// Keyed by the watcher's number, which is stable across member restarts.
     clients: BTreeMap<usize, Watch>,
     bug: Option<Bug>,
 }
 
 struct Watch {
-    stream: Stream,
+    stream: WatcherStream,
     /// The history read in progress, and the state to read from.
     reading: Option<(CatchUp, View)>,
 }
@@ -48,11 +49,11 @@ impl Watches {
     pub(crate) fn new(scenario: &Scenario, revision: Revision) -> Watches {
         let (queued, read) = (scenario.watch_queue, scenario.watch_step);
         let limits = Limits {
-            waiting_bytes: queued << 10,
-            queued,
+            pending_bytes: queued << 10,
+            queued_deliveries: queued,
             queued_bytes: queued << 8,
-            read,
-            read_bytes: read as usize * 100,
+            catch_up_revisions: read,
+            catch_up_bytes: read as usize * 100,
             ..Limits::default()
         };
         Watches {
@@ -64,11 +65,11 @@ impl Watches {
     }
 
     pub(crate) fn open(&mut self, id: usize, keys: KeyRange, from: Revision, view: &View) {
-        let interest = Interest {
+        let interest = WatchFilter {
             keys,
             puts: true,
             deletes: true,
-            previous: false,
+            prev_kv: false,
             fragment: false,
         };
         let new = NewWatcher {
@@ -76,7 +77,7 @@ impl Watches {
             start: from,
             progress_notify: id == 0,
         };
-        let mut stream = Stream::open(self.all.clone());
+        let mut stream = WatcherStream::open(self.all.clone());
         stream.add(0, new, view.revision());
         let reading = None;
         self.clients.insert(id, Watch { stream, reading });
@@ -86,7 +87,7 @@ impl Watches {
         self.clients.remove(&id);
     }
 
-    pub(crate) fn publish(&mut self, view: View, changes: Vec<Changed>) {
+    pub(crate) fn publish(&mut self, view: View, changes: Vec<RevisionEvents>) {
         self.all.publish(view, changes);
         self.deliver();
     }
@@ -107,14 +108,20 @@ impl Watches {
     }
 
     /// The next responses for a watcher.
-    pub(crate) fn tell(&mut self, id: usize, view: &View) -> Result<Vec<Told>, Failure> {
+    pub(crate) fn next_messages(
+        &mut self,
+        id: usize,
+        view: &View,
+    ) -> Result<Vec<WatchMessage>, Failure> {
         self.deliver();
-        let mut told = Received::default();
+        let mut received = Received::default();
         let Some(Watch { stream, reading }) = self.clients.get_mut(&id) else {
-            return Ok(told.0);
+            return Ok(received.0);
         };
         let mut next = match self.bug {
-            Some(Bug::ProgressEarly) => Some(Delivery::Mark(view.revision(), Mark::Asked)),
+            Some(Bug::ProgressEarly) => {
+                Some(Delivery::Mark(view.revision(), ProgressMark::Requested))
+            }
             _ => stream.try_next(),
         };
         while let Some(mut delivery) = next {
@@ -122,33 +129,33 @@ impl Watches {
             {
                 *from = from.next();
             }
-            let delivered = stream.deliver(delivery, &mut told);
+            let delivered = stream.deliver(delivery, &mut received);
             delivered.map_err(|stopped| format!("{stopped:?}"))?;
             next = stream.try_next();
         }
         if let Some((missed, state)) = reading.take() {
             let found = missed.plan(&state, usize::MAX)?.read(|bytes| bytes)?;
-            stream.caught_up(found, &mut told);
+            stream.apply_catch_up(found, &mut received);
         }
-        if stream.behind() > 0 {
+        if stream.unsynced_count() > 0 {
             *reading = Some((stream.catch_up(), view.clone()));
         }
-        let mark = match stream.is_notified() {
-            true => Mark::Tick,
-            false => Mark::Asked,
+        let mark = match stream.wants_progress_notify() {
+            true => ProgressMark::Periodic,
+            false => ProgressMark::Requested,
         };
         stream.mark(view.revision(), mark);
-        Ok(told.0)
+        Ok(received.0)
     }
 }
 
 /// What the client of a stream has received.
 #[derive(Default)]
-struct Received(Vec<Told>);
+struct Received(Vec<WatchMessage>);
 
-impl Client for Received {
-    fn events(&mut self, events: Events<'_>, ids: impl Iterator<Item = i64>) {
-        let fields = events.encoded.pieces.concat();
+impl WatchSink for Received {
+    fn send_events(&mut self, events: OutgoingEvents<'_>, ids: impl Iterator<Item = i64>) {
+        let fields = events.encoded.chunks.concat();
         let response = WatchResponse::decode(&fields[..]).expect("complete fields");
         let change = |event: &Event| {
             let pair = event.kv.as_ref().expect("every event has a pair");
@@ -157,18 +164,19 @@ impl Client for Received {
             KeyValue::decode(pair.encode_to_vec().into()).expect("a valid pair")
         };
         let changes: Vec<KeyValue> = response.events.iter().map(change).collect();
-        self.0.extend(ids.map(|_| Told::Events(changes.clone())));
+        self.0
+            .extend(ids.map(|_| WatchMessage::Events(changes.clone())));
     }
 
     fn is_full(&self) -> bool {
         false
     }
 
-    fn progress(&mut self, _id: Option<i64>, revision: Revision) {
-        self.0.push(Told::Progress(revision));
+    fn send_progress(&mut self, _id: Option<i64>, revision: Revision) {
+        self.0.push(WatchMessage::Progress(revision));
     }
 
-    fn compacted(&mut self, _id: i64, oldest: Revision) {
-        self.0.push(Told::Compacted(oldest));
+    fn send_compacted(&mut self, _id: i64, oldest: Revision) {
+        self.0.push(WatchMessage::Compacted(oldest));
     }
 }

@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{Entry, Envelope, NodeId};
-use holdfast_tests::dice::Dice;
+use holdfast_tests::dice::Rng;
 use storage::Committed;
 
 use crate::checks::Checks;
 use crate::clients::Clients;
 use crate::directory;
-use crate::host::{Host, any_loss};
+use crate::host::{Host, random_power_loss};
 use crate::member::Member;
 use crate::model::Model;
 use crate::network::Network;
-use crate::scenario::{MILLISECOND, Micros, Moment, Scenario};
+use crate::scenario::{CrashPoint, MILLISECOND, Micros, Scenario};
 use crate::watchers::Watcher;
 
 /// The first bytes of a `raftpb.Message` that is a proposal (type 2). A proposal that arrived twice would take effect
-/// twice, so the transport must never resend it; see `peer/posts.rs` of the server.
+/// twice, so the transport must never resend it; see `peer/pipeline.rs` of the server.
 const PROPOSAL: [u8; 2] = [0x08, 2];
 
 /// The error that stopped a member, as its operator would see it, or a violated invariant.
@@ -28,9 +28,9 @@ pub(crate) type Failure = Box<dyn std::error::Error>;
 
 /// One run of a member on a host, from a start to the next stop.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Who {
+pub(crate) struct MemberInstance {
     pub(crate) id: u64,
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
 }
 
 /// A scheduled event.
@@ -39,7 +39,7 @@ type Event = Box<dyn FnOnce(&mut World) -> Result<(), Failure>>;
 pub(crate) struct World {
     pub(crate) scenario: Arc<Scenario>,
     pub(crate) now: Micros,
-    pub(crate) dice: Dice,
+    pub(crate) rng: Rng,
     /// Events keyed by time and sequence number. One that is bound to a host is delayed while that host is paused.
     events: BTreeMap<(Micros, u64), (Option<u64>, Event)>,
     next_event: u64,
@@ -50,8 +50,8 @@ pub(crate) struct World {
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) checks: Checks,
     /// Whether clients start new requests.
-    pub(crate) is_busy: bool,
-    pub(crate) is_calm: bool,
+    pub(crate) clients_active: bool,
+    pub(crate) faults_stopped: bool,
     /// The initial members whose removal was requested.
     pub(crate) removals: Vec<u64>,
     /// A readable event log, if tracing is enabled.
@@ -60,12 +60,12 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(scenario: &Arc<Scenario>, is_traced: bool) -> World {
-        let mut dice = Dice::new(scenario.seed);
-        let host = |id| (id, Host::new(id, false, scenario, &mut dice));
+        let mut rng = Rng::new(scenario.seed);
+        let host = |id| (id, Host::new(id, false, scenario, &mut rng));
         let mut world = World {
             now: 0,
             hosts: (1..=scenario.members).map(host).collect(),
-            dice,
+            rng,
             events: BTreeMap::new(),
             next_event: 0,
             network: Network::new(scenario),
@@ -73,8 +73,8 @@ impl World {
             clients: Clients::new(scenario),
             watchers: Watcher::all(scenario),
             checks: Checks::default(),
-            is_busy: true,
-            is_calm: false,
+            clients_active: true,
+            faults_stopped: false,
             removals: Vec::new(),
             trace: is_traced.then(Vec::new),
             scenario: scenario.clone(),
@@ -88,7 +88,7 @@ impl World {
         for watcher in 0..scenario.watchers {
             world.after(MILLISECOND, move |world| world.watcher_turn(watcher));
         }
-        world.after(scenario.fault_gap, World::fault);
+        world.after(scenario.fault_interval, World::inject_fault);
         world
     }
 
@@ -97,7 +97,7 @@ impl World {
         Duration::from_micros(self.now)
     }
 
-    fn plan(&mut self, wait: Micros, host: Option<u64>, event: Event) {
+    fn schedule(&mut self, wait: Micros, host: Option<u64>, event: Event) {
         self.next_event += 1;
         let at = (self.now + wait, self.next_event);
         self.events.insert(at, (host, event));
@@ -107,9 +107,9 @@ impl World {
     pub(crate) fn after(
         &mut self,
         wait: Micros,
-        act: impl FnOnce(&mut World) -> Result<(), Failure> + 'static,
+        action: impl FnOnce(&mut World) -> Result<(), Failure> + 'static,
     ) {
-        self.plan(wait, None, Box::new(act));
+        self.schedule(wait, None, Box::new(action));
     }
 
     /// Schedules `action` on a host after `wait`, or once the host is no longer paused.
@@ -117,24 +117,24 @@ impl World {
         &mut self,
         wait: Micros,
         id: u64,
-        act: impl FnOnce(&mut World) -> Result<(), Failure> + 'static,
+        action: impl FnOnce(&mut World) -> Result<(), Failure> + 'static,
     ) {
-        self.plan(wait, Some(id), Box::new(act));
+        self.schedule(wait, Some(id), Box::new(action));
     }
 
     /// Schedules a step of a member after `wait`.
     fn step_after(
         &mut self,
         wait: Micros,
-        who: Who,
-        act: impl FnOnce(&mut Member, &mut World) -> Result<(), Failure> + 'static,
+        instance: MemberInstance,
+        action: impl FnOnce(&mut Member, &mut World) -> Result<(), Failure> + 'static,
     ) {
-        self.at_host(wait, who.id, move |world| world.step(who, act));
+        self.at_host(wait, instance.id, move |world| world.step(instance, action));
     }
 
     /// A random time around `mean`.
-    pub(crate) fn around(&mut self, mean: Micros) -> Micros {
-        1 + self.dice.below(2 * mean.max(1))
+    pub(crate) fn random_delay(&mut self, mean: Micros) -> Micros {
+        1 + self.rng.below(2 * mean.max(1))
     }
 
     /// Processes events until a time.
@@ -142,14 +142,14 @@ impl World {
         while let Some(first) = self.events.first_entry()
             && first.key().0 <= end
         {
-            let ((time, _), (place, event)) = first.remove_entry();
+            let ((time, _), (target_host, event)) = first.remove_entry();
             self.now = time;
-            let host = place.and_then(|id| self.hosts.get(&id));
+            let host = target_host.and_then(|id| self.hosts.get(&id));
             // A paused host does nothing; its messages wait in its sockets.
             match host.map_or(0, |host| host.paused_until) {
                 wake if wake > time => {
-                    let late = self.dice.below(20 * MILLISECOND);
-                    self.plan(wake - time + late, place, event);
+                    let late = self.rng.below(20 * MILLISECOND);
+                    self.schedule(wake - time + late, target_host, event);
                 }
                 _ => event(self)?,
             }
@@ -163,113 +163,120 @@ impl World {
     }
 
     /// A member, if it still runs.
-    pub(crate) fn member(&mut self, who: Who) -> Option<&mut Member> {
-        let host = self.hosts.get_mut(&who.id);
-        let host = host.filter(|host| host.who == who)?;
+    pub(crate) fn member(&mut self, instance: MemberInstance) -> Option<&mut Member> {
+        let host = self.hosts.get_mut(&instance.id);
+        let host = host.filter(|host| host.instance == instance)?;
         host.member.as_deref_mut()
     }
 
     /// The member that runs on a host.
-    pub(crate) fn who(&self, id: u64) -> Option<Who> {
+    pub(crate) fn running_instance(&self, id: u64) -> Option<MemberInstance> {
         let host = self.hosts.get(&id).filter(|host| host.member.is_some())?;
-        Some(host.who)
+        Some(host.instance)
     }
 
     pub(crate) fn running(&self) -> Vec<u64> {
         let ids = self.hosts.keys().copied();
-        ids.filter(|id| self.who(*id).is_some()).collect()
+        ids.filter(|id| self.running_instance(*id).is_some())
+            .collect()
     }
 
     /// Runs a step of a member, if it is still running, and checks its state.
     pub(crate) fn step(
         &mut self,
-        who: Who,
-        act: impl FnOnce(&mut Member, &mut World) -> Result<(), Failure>,
+        instance: MemberInstance,
+        action: impl FnOnce(&mut Member, &mut World) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        if self.member(who).is_none() {
+        if self.member(instance).is_none() {
             return Ok(());
         }
-        let mut member = self.host(who.id).member.take().expect("it runs");
-        let done = act(&mut member, self).and_then(|()| member.answer_reads(self));
+        let mut member = self.host(instance.id).member.take().expect("it runs");
+        let done = action(&mut member, self).and_then(|()| member.serve_ready_reads(self));
         if let Err(failure) = done {
             drop(member);
-            return self.member_failed(who.id, &failure.to_string());
+            return self.member_failed(instance.id, &failure.to_string());
         }
         if member.is_removed {
-            self.note(|| format!("{} knows that it was removed", who.id));
+            self.log(|| format!("{} knows that it was removed", instance.id));
             drop(member);
-            self.host(who.id).is_removed = true;
-            self.switch_off(who.id);
+            self.host(instance.id).is_removed = true;
+            self.stop_host(instance.id);
             return Ok(());
         }
         self.wake(&mut member);
-        let new_leader = self.checks.look_at(&member, &self.model, self.now)?;
-        self.host(who.id).member = Some(member);
+        let new_leader = self.checks.check_member(&member, &self.model, self.now)?;
+        self.host(instance.id).member = Some(member);
         if let Some(term) = new_leader {
-            self.note(|| format!("{} is the leader of term {term}", who.id));
+            self.log(|| format!("{} is the leader of term {term}", instance.id));
         }
         Ok(())
     }
 
     /// Schedules the threads of a member that have pending work.
     fn wake(&mut self, member: &mut Member) {
-        let who = member.who;
+        let instance = member.instance;
         if member.wants_turn() && !std::mem::replace(&mut member.is_turn_due, true) {
-            let wait = self.around(50);
-            self.step_after(wait, who, Member::turn);
+            let wait = self.random_delay(50);
+            self.step_after(wait, instance, Member::turn);
         }
-        if member.wants_to_apply() && !std::mem::replace(&mut member.is_apply_due, true) {
-            let wait = self.around(self.scenario.apply_time / 2);
-            self.step_after(wait, who, Member::apply);
+        if member.can_apply() && !std::mem::replace(&mut member.is_apply_due, true) {
+            let wait = self.random_delay(self.scenario.apply_time / 2);
+            self.step_after(wait, instance, Member::apply);
         }
         let due = member.applier.next_due();
         if std::mem::replace(&mut member.timer, due) != due
             && let Some(due) = due
         {
-            self.step_after(due.saturating_sub(self.now), who, Member::apply);
+            self.step_after(due.saturating_sub(self.now), instance, Member::apply);
         }
     }
 
     /// Gives a member an input.
-    pub(crate) fn ask(
+    pub(crate) fn send_input(
         &mut self,
-        who: Who,
+        instance: MemberInstance,
         input: impl FnOnce(&mut Member) + 'static,
     ) -> Result<(), Failure> {
-        self.step(who, |member, _| {
-            member.ask(input);
+        self.step(instance, |member, _| {
+            member.enqueue(input);
             Ok(())
         })
     }
 
     /// Gives a member an input soon, as from another thread.
-    pub(crate) fn ask_soon(&mut self, who: Who, input: impl FnOnce(&mut Member) + 'static) {
-        let wait = self.around(5 * MILLISECOND);
-        self.at_host(wait, who.id, move |world| world.ask(who, input));
+    pub(crate) fn send_input_soon(
+        &mut self,
+        instance: MemberInstance,
+        input: impl FnOnce(&mut Member) + 'static,
+    ) {
+        let wait = self.random_delay(5 * MILLISECOND);
+        self.at_host(wait, instance.id, move |world| {
+            world.send_input(instance, input)
+        });
     }
 
     /// Runs `then` after a simulated disk delay.
-    pub(crate) fn disk_is_busy(
+    pub(crate) fn after_disk_io(
         &mut self,
-        who: Who,
-        moment: Moment,
+        instance: MemberInstance,
+        moment: CrashPoint,
         then: fn(&mut Member, &mut World) -> Result<(), Failure>,
     ) {
-        let mean = self.host(who.id).sync_time / 2;
-        let wait = self.around(mean);
-        self.step_after(wait, who, then);
-        self.moment_has_come(who, moment);
+        let mean = self.host(instance.id).sync_time / 2;
+        let wait = self.random_delay(mean);
+        self.step_after(wait, instance, then);
+        self.reach_crash_point(instance, moment);
     }
 
-    fn moment_has_come(&mut self, who: Who, moment: Moment) {
-        let awaited = &mut self.host(who.id).awaited;
+    fn reach_crash_point(&mut self, instance: MemberInstance, moment: CrashPoint) {
+        let awaited = &mut self.host(instance.id).crash_point;
         if awaited.take_if(|awaited| *awaited == moment).is_some() {
             let time = self.scenario.sync_time + self.scenario.apply_time;
-            let wait = self.around(time / 2);
-            self.note(|| format!("{} has reached {moment:?}", who.id));
+            let wait = self.random_delay(time / 2);
+            self.log(|| format!("{} has reached {moment:?}", instance.id));
             self.after(wait, move |world| {
-                if world.member(who).is_some() {
-                    world.lose_power(who.id);
+                if world.member(instance).is_some() {
+                    world.lose_power(instance.id);
                 }
                 Ok(())
             });
@@ -278,25 +285,25 @@ impl World {
 
     /// A member considers these entries committed.
     pub(crate) fn committed(&mut self, id: u64, entries: &[Entry]) -> Result<(), Failure> {
-        for (lease, by_clock) in self.model.commit(id, entries)? {
-            self.clients.leases.end(lease, by_clock, self.now)?;
+        for (lease, expired) in self.model.commit(id, entries)? {
+            self.clients.leases.end(lease, expired, self.now)?;
         }
         Ok(())
     }
 
-    fn tick(&mut self, who: Who) -> Result<(), Failure> {
-        if self.member(who).is_some() {
-            let tick = self.host(who.id).tick;
-            self.at_host(tick, who.id, move |world| world.tick(who));
+    fn tick(&mut self, instance: MemberInstance) -> Result<(), Failure> {
+        if self.member(instance).is_some() {
+            let tick = self.host(instance.id).tick;
+            self.at_host(tick, instance.id, move |world| world.tick(instance));
         }
-        self.step(who, Member::tick)
+        self.step(instance, Member::tick)
     }
 
     pub(crate) fn send(&mut self, envelopes: Vec<Envelope>) {
         for envelope in envelopes {
             let (from, to) = (envelope.from().0, envelope.to().0);
             let message = envelope.encode();
-            let mut arrivals = self.network.carry(from, to, &mut self.dice);
+            let mut arrivals = self.network.message_delays(from, to, &mut self.rng);
             if message.starts_with(&PROPOSAL) {
                 arrivals.truncate(1);
             }
@@ -309,29 +316,34 @@ impl World {
 
     fn deliver(&mut self, to: u64, message: Bytes) -> Result<(), Failure> {
         let envelope = Envelope::decode(message)?;
-        match self.who(to) {
+        match self.running_instance(to) {
             // Errors are ignored: the message may be invalid, or its sender not known yet.
-            Some(who) => self.ask(who, |member| drop(member.raft.step(envelope))),
+            Some(who) => self.send_input(who, |member| drop(member.raft.step(envelope))),
             None => Ok(()),
         }
     }
 
-    pub(crate) fn send_snapshot(&mut self, from: Who, message: Envelope, database: Committed) {
+    pub(crate) fn send_snapshot(
+        &mut self,
+        from: MemberInstance,
+        message: Envelope,
+        database: Committed,
+    ) {
         let to = message.to().0;
         let index = message.snapshot_index();
-        self.note(|| format!("{} sends {to} a snapshot at {index:?}", from.id));
-        match self.network.carry_snapshot(from.id, to, &mut self.dice) {
+        self.log(|| format!("{} sends {to} a snapshot at {index:?}", from.id));
+        match self.network.snapshot_delay(from.id, to, &mut self.rng) {
             Some(wait) => self.at_host(wait, to, move |world| {
                 let is_stored = world.deliver_snapshot(from, message, &database)?;
-                world.tell_sender(from, to, is_stored);
+                world.report_snapshot_status(from, to, is_stored);
                 Ok(())
             }),
-            None => self.tell_sender(from, to, false),
+            None => self.report_snapshot_status(from, to, false),
         }
     }
 
-    fn tell_sender(&mut self, sender: Who, to: u64, success: bool) {
-        self.ask_soon(sender, move |member| {
+    fn report_snapshot_status(&mut self, sender: MemberInstance, to: u64, success: bool) {
+        self.send_input_soon(sender, move |member| {
             member.raft.snapshot_sent(NodeId(to), success);
         });
     }
@@ -339,25 +351,25 @@ impl World {
     /// The database is stored first, then consensus is notified. If the sender is gone, the snapshot is incomplete.
     fn deliver_snapshot(
         &mut self,
-        from: Who,
+        from: MemberInstance,
         message: Envelope,
         database: &Committed,
     ) -> Result<bool, Failure> {
         let to = message.to().0;
         let is_sent = self.member(from).is_some() && !self.network.is_cut(from.id, to);
-        let Some(who) = self.who(to).filter(|_| is_sent) else {
+        let Some(instance) = self.running_instance(to).filter(|_| is_sent) else {
             return Ok(false);
         };
         let index = message.snapshot_index().expect("a snapshot has an index");
-        self.note(|| format!("{to} receives a snapshot at {index}"));
+        self.log(|| format!("{to} receives a snapshot at {index}"));
         let disk = self.host(to).shared_disk();
-        self.step(who, |member, _| {
+        self.step(instance, |member, _| {
             directory::receive(disk, index, database, member.scenario.bug)?;
-            member.ask(|member| drop(member.raft.step(message)));
+            member.enqueue(|member| drop(member.raft.step(message)));
             Ok(())
         })?;
-        self.moment_has_come(who, Moment::DatabaseReceived);
-        Ok(self.member(who).is_some())
+        self.reach_crash_point(instance, CrashPoint::DatabaseReceived);
+        Ok(self.member(instance).is_some())
     }
 
     pub(crate) fn start(&mut self, id: u64) -> Result<(), Failure> {
@@ -367,47 +379,47 @@ impl World {
             return Ok(());
         }
         let started = host.start(&scenario);
-        let (who, tick) = (host.who, host.tick);
+        let (instance, tick) = (host.instance, host.tick);
         if let Err(failure) = started {
             return self.member_failed(id, &failure.to_string());
         }
-        self.note(|| format!("{id} starts"));
-        let first = self.around(tick / 2);
-        self.at_host(first, id, move |world| world.tick(who));
+        self.log(|| format!("{id} starts"));
+        let first = self.random_delay(tick / 2);
+        self.at_host(first, id, move |world| world.tick(instance));
         // An interrupted compaction resumes at once.
-        self.step(who, Member::apply)
+        self.step(instance, Member::apply)
     }
 
     /// Handles a member that exited on its own: expected after an injected disk fault, otherwise a bug.
     fn member_failed(&mut self, id: u64, failure: &str) -> Result<(), Failure> {
-        let is_arranged = self.host(id).is_fault_arranged;
-        if is_arranged && failure.contains("power lost") {
-            let loss = any_loss(&mut self.dice);
+        let is_scheduled = self.host(id).is_fault_scheduled;
+        if is_scheduled && failure.contains("power lost") {
+            let loss = random_power_loss(&mut self.rng);
             self.host(id).lose_power(loss);
-        } else if is_arranged && failure.contains("os error 5") {
+        } else if is_scheduled && failure.contains("os error 5") {
             self.host(id).kill();
         } else {
             return Err(format!("at member {id}: {failure}").into());
         }
-        self.note(|| format!("{id} goes down: {failure}"));
-        self.went_down(id);
+        self.log(|| format!("{id} goes down: {failure}"));
+        self.on_host_down(id);
         Ok(())
     }
 
     /// Cleans up after a host went down, for any reason.
-    pub(crate) fn went_down(&mut self, id: u64) {
-        self.connections_break(id);
-        let down = self.dice.pick(&[20, 300, 800]);
-        let wait = self.around(down * MILLISECOND);
+    pub(crate) fn on_host_down(&mut self, id: u64) {
+        self.break_connections(id);
+        let down = self.rng.pick(&[20, 300, 800]);
+        let wait = self.random_delay(down * MILLISECOND);
         self.after(wait, move |world| world.start(id));
     }
 
-    pub(crate) fn switch_off(&mut self, id: u64) {
+    pub(crate) fn stop_host(&mut self, id: u64) {
         self.host(id).kill();
-        self.connections_break(id);
+        self.break_connections(id);
     }
 
-    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn log(&mut self, line: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{:>10.6}  {}", self.now as f64 / 1e6, line()));
         }

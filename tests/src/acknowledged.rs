@@ -14,15 +14,15 @@ use proto::mvccpb::KeyValue;
 use tokio::task::JoinHandle;
 
 use crate::client::Client;
-use crate::dice::Dice;
+use crate::dice::Rng;
 use crate::member::Member;
 
 /// The writers of a round; each has its own connection.
 const WRITERS: u64 = 8;
 /// If a server acknowledges nothing for this long, it hangs.
 const PROGRESS_TIME_MAX: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_micros(200);
-/// The number of recent revisions that [`compact_until_refused`] keeps.
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
+/// The number of recent revisions that [`compact_until_failure`] keeps.
 const REVISIONS_KEPT: i64 = 20;
 
 /// One write: keys that are put together, all with the same value.
@@ -49,7 +49,7 @@ impl Writers {
         let write = |writer| {
             let name = format!("{round}/{writer}");
             let client = member.client();
-            tokio::spawn(write_until_refused(
+            tokio::spawn(write_until_failure(
                 client,
                 name,
                 value_bytes_max,
@@ -69,7 +69,7 @@ impl Writers {
     pub async fn wait_for(&self, count: u64) {
         let reached = async {
             while self.acknowledged.load(Ordering::Relaxed) < count {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let in_time = tokio::time::timeout(PROGRESS_TIME_MAX, reached).await;
@@ -81,7 +81,7 @@ impl Writers {
     ///
     /// # Panics
     /// If the writers do not fail in time.
-    pub async fn refused(self) -> Vec<Write> {
+    pub async fn join(self) -> Vec<Write> {
         let all = async {
             let mut writes = Vec::new();
             for task in self.tasks {
@@ -96,13 +96,13 @@ impl Writers {
 
 /// The outcome of all writes to a data directory.
 #[derive(Debug, Default)]
-pub struct Record {
+pub struct WriteLedger {
     acknowledged: HashMap<i64, Write>,
     unknown: Vec<Write>,
     others: i64,
 }
 
-impl Record {
+impl WriteLedger {
     /// Adds the writes of a round.
     ///
     /// # Panics
@@ -174,8 +174,8 @@ impl Record {
                 explained.insert(&part.key);
             }
         }
-        let strange = found.kvs.iter().find(|pair| !explained.contains(&pair.key));
-        assert_eq!(strange, None, "{when}: unexpected key");
+        let unexpected = found.kvs.iter().find(|pair| !explained.contains(&pair.key));
+        assert_eq!(unexpected, None, "{when}: unexpected key");
         // Each write creates one revision; the first is 2.
         let writes = self.acknowledged.len() as i64 + happened + self.others;
         assert_eq!(
@@ -186,28 +186,28 @@ impl Record {
     }
 }
 
-async fn write_until_refused(
+async fn write_until_failure(
     client: Client,
     writer: String,
     value_bytes_max: u64,
     acknowledged: Arc<AtomicU64>,
 ) -> Vec<Write> {
-    let mut dice = Dice::new(writer.bytes().map(u64::from).sum());
+    let mut rng = Rng::new(writer.bytes().map(u64::from).sum());
     let mut writes = Vec::new();
     for number in 0.. {
-        let keys = 1 + dice.below(3) * dice.below(2);
+        let keys = 1 + rng.below(3) * rng.below(2);
         let part = format!("{number}.");
         let mut write = Write {
             keys: (0..keys)
                 .map(|key| format!("{writer}/{number:05}/{key}"))
                 .collect(),
-            value: part.repeat(1 + dice.below(value_bytes_max) as usize / part.len()),
+            value: part.repeat(1 + rng.below(value_bytes_max) as usize / part.len()),
             revision: None,
         };
         write.revision = put(&client, &write).await;
-        let refused = write.revision.is_none();
+        let join = write.revision.is_none();
         writes.push(write);
-        if refused {
+        if join {
             break;
         }
         acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -245,7 +245,7 @@ async fn put(client: &Client, write: &Write) -> Option<i64> {
 }
 
 /// Compacts while others write, until the server stops.
-pub async fn compact_until_refused(client: Client) {
+pub async fn compact_until_failure(client: Client) {
     loop {
         let request = RangeRequest {
             key: "x".into(),

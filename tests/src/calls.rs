@@ -29,9 +29,11 @@ pub async fn call(
     grpc.ready()
         .await
         .map_err(|error| Status::unknown(error.to_string()))?;
-    let whole = format!("/{path}").parse().expect("a path");
-    let answer = grpc.unary(with_token(message, token), whole, Raw).await?;
-    Ok(to_json(answer.into_inner(), &output_of(path)))
+    let full_path = format!("/{path}").parse().expect("a path");
+    let response = grpc
+        .unary(with_token(message, token), full_path, RawCodec)
+        .await?;
+    Ok(to_json(response.into_inner(), &output_of(path)))
 }
 
 /// Adds a token to a request, unless the token is empty.
@@ -65,24 +67,24 @@ fn to_json(message: Bytes, kind: &MessageDescriptor) -> Value {
 }
 
 /// A codec that passes encoded messages through.
-struct Raw;
+struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
-    type Encoder = Raw;
-    type Decoder = Raw;
+    type Encoder = RawCodec;
+    type Decoder = RawCodec;
 
-    fn encoder(&mut self) -> Raw {
-        Raw
+    fn encoder(&mut self) -> RawCodec {
+        RawCodec
     }
 
-    fn decoder(&mut self) -> Raw {
-        Raw
+    fn decoder(&mut self) -> RawCodec {
+        RawCodec
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -92,7 +94,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 

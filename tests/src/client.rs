@@ -43,18 +43,18 @@ impl Client {
     /// # Panics
     /// If `url` is invalid.
     pub fn new(url: &str) -> Client {
-        Client::with_patience(url, Duration::from_secs(CALL_SECONDS_MAX))
+        Client::with_timeout(url, Duration::from_secs(CALL_SECONDS_MAX))
     }
 
-    /// A client for the member at `url`, whose calls time out after `patience`.
+    /// A client for the member at `url`, whose calls time out after `timeout`.
     ///
     /// # Panics
     /// If `url` is invalid.
-    pub fn with_patience(url: &str, patience: Duration) -> Client {
+    pub fn with_timeout(url: &str, timeout: Duration) -> Client {
         let endpoint = Endpoint::from_shared(url.to_owned()).expect("a URL");
         let channel = endpoint
-            .timeout(patience)
-            .connect_timeout(patience)
+            .timeout(timeout)
+            .connect_timeout(timeout)
             .connect_lazy();
         Client {
             channel: channel.clone(),
@@ -70,7 +70,7 @@ impl Client {
     }
 
     /// Whether the member serves linearizable reads, even if only to authenticated users.
-    pub async fn answers(&self) -> bool {
+    pub async fn is_serving(&self) -> bool {
         let request = RangeRequest {
             key: Bytes::from_static(b"\0"),
             ..Default::default()
@@ -100,7 +100,7 @@ impl Client {
     }
 
     /// Reads every key at the newest revision.
-    pub async fn everything(&self) -> RangeResponse {
+    pub async fn all_keys(&self) -> RangeResponse {
         let zero = Bytes::from_static(b"\0");
         let request = RangeRequest {
             key: zero.clone(),
@@ -112,12 +112,14 @@ impl Client {
 
     /// The hash for comparing members, at `revision` (0 is the newest).
     pub async fn hash_kv(&self, revision: i64) -> HashKvResponse {
-        let answer = self
+        let response = self
             .maintenance
             .clone()
             .hash_kv(HashKvRequest { revision })
             .await;
-        answer.expect("a hash at a readable revision").into_inner()
+        response
+            .expect("a hash at a readable revision")
+            .into_inner()
     }
 
     /// Reads the value of a key, linearizably.
@@ -126,8 +128,8 @@ impl Client {
             key: Bytes::from(key.to_owned()),
             ..Default::default()
         };
-        let answer = self.range(request).await.expect("a range");
-        answer.kvs.into_iter().next().map(|pair| pair.value)
+        let response = self.range(request).await.expect("a range");
+        response.kvs.into_iter().next().map(|pair| pair.value)
     }
 
     /// The member's status.
@@ -138,7 +140,7 @@ impl Client {
 
     /// The member's status, if it responds.
     pub async fn try_status(&self) -> Result<StatusResponse, Status> {
-        let answer = self.maintenance.clone().status(StatusRequest {}).await;
-        Ok(answer?.into_inner())
+        let response = self.maintenance.clone().status(StatusRequest {}).await;
+        Ok(response?.into_inner())
     }
 }

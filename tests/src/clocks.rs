@@ -7,12 +7,12 @@ use tempfile::TempDir;
 
 /// A wall clock for each member of a cluster.
 #[derive(Debug)]
-pub struct Clocks {
+pub struct FakeClocks {
     library: PathBuf,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Clocks {
+impl FakeClocks {
     /// Creates clocks that show the correct time.
     ///
     /// # Errors
@@ -20,17 +20,19 @@ impl Clocks {
     ///
     /// # Panics
     /// If temporary files cannot be created.
-    pub fn new(members: usize) -> Result<Clocks, String> {
+    pub fn new(members: usize) -> Result<FakeClocks, String> {
         let architecture = std::env::consts::ARCH;
         let library = format!("/usr/lib/{architecture}-linux-gnu/faketime/libfaketimeMT.so.1");
         let library = PathBuf::from(library);
         if !library.exists() {
             let missing = library.display();
-            return Err(format!("no {missing}: run packaging/tools/install-packages"));
+            return Err(format!(
+                "no {missing}: run packaging/tools/install-packages"
+            ));
         }
-        let clocks = Clocks {
+        let clocks = FakeClocks {
             library,
-            folder: tempfile::tempdir().expect("a temporary folder can be made"),
+            dir: tempfile::tempdir().expect("a temporary folder can be made"),
         };
         for member in 0..members {
             clocks.set(member, 0);
@@ -44,9 +46,9 @@ impl Clocks {
     /// If a temporary file cannot be written.
     pub fn set(&self, member: usize, days: i64) {
         // The rename is atomic for processes that read the file at the same time.
-        let aside = self.folder.path().join("aside");
-        fs::write(&aside, format!("{days:+}d\n")).expect("a file can be written");
-        fs::rename(aside, self.file(member)).expect("a file can be renamed");
+        let temporary = self.dir.path().join("aside");
+        fs::write(&temporary, format!("{days:+}d\n")).expect("a file can be written");
+        fs::rename(temporary, self.file(member)).expect("a file can be renamed");
     }
 
     /// The environment variables with which a member uses its clock.
@@ -62,7 +64,7 @@ impl Clocks {
     }
 
     /// Deletes the files that the library leaves behind for a killed process.
-    pub(crate) fn forget(process: u32) {
+    pub(crate) fn clean_up(process: u32) {
         for name in ["faketime_shm_", "sem.faketime_sem_"] {
             // Most processes did not have their own clock.
             let _ = fs::remove_file(format!("/dev/shm/{name}{process}"));
@@ -70,6 +72,6 @@ impl Clocks {
     }
 
     fn file(&self, member: usize) -> PathBuf {
-        self.folder.path().join(member.to_string())
+        self.dir.path().join(member.to_string())
     }
 }

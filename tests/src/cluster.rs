@@ -12,15 +12,15 @@ use tonic::{Code, Status};
 
 use crate::calls::with_token;
 use crate::client::Client;
-use crate::clocks::Clocks;
-use crate::folder::Folder;
-use crate::member::{Member, Place, Product, now};
+use crate::clocks::FakeClocks;
+use crate::folder::MemberDir;
+use crate::member::{Member, NetworkHost, Product, now};
 use crate::network::Network;
 use crate::proxy::Proxy;
 
 /// On a loaded machine, an election, catching up or a change may take this long.
 const SETTLE_SECONDS_MAX: u64 = 60;
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// With these flags, members of both products compare their data at startup and periodically.
 pub const CORRUPTION_CHECKS: [&str; 2] = [
@@ -46,7 +46,7 @@ impl Cluster {
     /// # Panics
     /// If a member is not ready in time.
     pub async fn start(products: &[Product], flags: &[&str]) -> Cluster {
-        Cluster::start_in(products, flags, Surroundings::default()).await
+        Cluster::start_in(products, flags, ClusterOptions::default()).await
     }
 
     /// Starts a new cluster with the given options and waits until every member is ready.
@@ -56,14 +56,14 @@ impl Cluster {
     pub async fn start_in(
         products: &[Product],
         flags: &[&str],
-        surroundings: Surroundings<'_>,
+        options: ClusterOptions<'_>,
     ) -> Cluster {
-        let folders = (0..products.len()).map(|number| surroundings.folder(number));
-        let folders: Vec<Folder> = folders.collect();
-        let urls: Vec<PeerUrls> = folders
+        let dirs = (0..products.len()).map(|number| options.dir(number));
+        let dirs: Vec<MemberDir> = dirs.collect();
+        let urls: Vec<PeerUrls> = dirs
             .iter()
             .enumerate()
-            .map(|(number, folder)| surroundings.peer_urls(folder, number))
+            .map(|(number, dir)| options.peer_urls(dir, number))
             .collect();
         let initial: Vec<String> = urls
             .iter()
@@ -72,25 +72,21 @@ impl Cluster {
             .collect();
         let initial = initial.join(",");
         let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
-        let start = |(number, (folder, &product)): (usize, (Folder, &Product))| {
-            let own = own_flags(&name(number), &urls[number], &initial, "new", &flags);
+        let start = |(number, (dir, &product)): (usize, (MemberDir, &Product))| {
+            let own = member_flags(&name(number), &urls[number], &initial, "new", &flags);
             let own: Vec<&str> = own.iter().map(String::as_str).collect();
-            let place = surroundings.network.map(|network| Place {
+            let placement = options.network.map(|network| NetworkHost {
                 namespace: network.namespace(number),
                 address: network.address(number),
             });
-            let clocks = surroundings.clocks;
+            let clocks = options.clocks;
             let clock = clocks.map_or(Vec::new(), |it| it.environment(number).into());
             let clock = clock.iter().map(|(name, value)| (*name, value.as_str()));
-            let environment: Vec<(&str, &str)> = surroundings
-                .environment
-                .iter()
-                .copied()
-                .chain(clock)
-                .collect();
-            Member::spawn_at(product, folder, &own, &environment, place)
+            let environment: Vec<(&str, &str)> =
+                options.environment.iter().copied().chain(clock).collect();
+            Member::spawn_at(product, dir, &own, &environment, placement)
         };
-        let members = folders.into_iter().zip(products).enumerate();
+        let members = dirs.into_iter().zip(products).enumerate();
         let mut cluster = Cluster {
             members: members.map(start).collect(),
             token: String::new(),
@@ -121,20 +117,20 @@ impl Cluster {
 
     /// Starts one more member as a learner, without waiting for it. Returns the member and its id.
     pub async fn join_as_learner(&mut self, product: Product) -> (Member, u64) {
-        let folder = Folder::new();
-        let urls = Surroundings::default().peer_urls(&folder, self.members.len());
+        let dir = MemberDir::new();
+        let urls = ClusterOptions::default().peer_urls(&dir, self.members.len());
         let client = self.leader().await.client();
-        let (id, own) = self.enlist(&client, &urls).await;
+        let (id, own) = self.register_learner(&client, &urls).await;
         let own: Vec<&str> = own.iter().map(String::as_str).collect();
-        (Member::spawn(product, folder, &own), id)
+        (Member::spawn(product, dir, &own), id)
     }
 
     /// Replaces a member: removes it from the cluster, stops it, and starts a learner with a new name and an empty
     /// directory in its place, which is then promoted.
-    pub async fn replace(&mut self, place: usize, surroundings: Surroundings<'_>) {
-        let old = self.members[place].client().status().await;
+    pub async fn replace(&mut self, index: usize, options: ClusterOptions<'_>) {
+        let old = self.members[index].client().status().await;
         let id = old.header.expect("a header").member_id;
-        let others = (place + 1) % self.members.len();
+        let others = (index + 1) % self.members.len();
         let client = self.members[others].client();
         let remove = MemberRemoveRequest { id };
         retry(
@@ -145,17 +141,17 @@ impl Cluster {
             },
         )
         .await;
-        self.members[place].end_at_once();
-        let folder = Folder::new();
-        let urls = surroundings.peer_urls(&folder, place);
-        let (id, own) = self.enlist(&client, &urls).await;
-        self.members[place].begin_anew(folder, own);
+        self.members[index].kill_process();
+        let dir = MemberDir::new();
+        let urls = options.peer_urls(&dir, index);
+        let (id, own) = self.register_learner(&client, &urls).await;
+        self.members[index].restart_with(dir, own);
         promote(&client, id).await;
-        self.members[place].wait_until_ready().await;
+        self.members[index].wait_until_ready().await;
     }
 
     /// Adds a learner to the cluster. Returns its id and the flags to start it with.
-    async fn enlist(&mut self, client: &Client, urls: &PeerUrls) -> (u64, Vec<String>) {
+    async fn register_learner(&mut self, client: &Client, urls: &PeerUrls) -> (u64, Vec<String>) {
         let listed = retry(async || add_learner(client, &urls.advertise).await).await;
         let new_name = name(self.started);
         self.started += 1;
@@ -176,7 +172,7 @@ impl Cluster {
             .id;
         (
             id,
-            own_flags(&new_name, urls, &initial, "existing", &self.flags),
+            member_flags(&new_name, urls, &initial, "existing", &self.flags),
         )
     }
 
@@ -185,32 +181,32 @@ impl Cluster {
     /// # Panics
     /// If there is none in time.
     pub async fn leader(&self) -> &Member {
-        let place = self.leader_place().await;
-        &self.members[place]
+        let index = self.leader_index().await;
+        &self.members[index]
     }
 
     /// The index of the leader in `members`.
     ///
     /// # Panics
     /// If there is no leader in time.
-    pub async fn leader_place(&self) -> usize {
+    pub async fn leader_index(&self) -> usize {
         let deadline = now() + Duration::from_secs(SETTLE_SECONDS_MAX);
         loop {
-            for (place, member) in self.members.iter().enumerate() {
+            for (index, member) in self.members.iter().enumerate() {
                 let mut maintenance = member.client().maintenance;
-                let asked = with_token(StatusRequest {}, &self.token);
-                let status = maintenance.status(asked).await;
+                let request = with_token(StatusRequest {}, &self.token);
+                let status = maintenance.status(request).await;
                 if let Ok(status) = status.map(tonic::Response::into_inner)
                     && status
                         .header
                         .as_ref()
                         .is_some_and(|header| header.member_id == status.leader)
                 {
-                    return place;
+                    return index;
                 }
             }
             assert!(now() < deadline, "there is no leader");
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -218,16 +214,16 @@ impl Cluster {
     ///
     /// # Panics
     /// If the hashes differ, or the members do not reach the same revision in time.
-    pub async fn same_hash(&self) -> u32 {
+    pub async fn wait_for_same_hash(&self) -> u32 {
         let deadline = now() + Duration::from_secs(SETTLE_SECONDS_MAX);
         loop {
             let mut hashes = Vec::new();
             for member in &self.members {
                 let mut maintenance = member.client().maintenance.clone();
-                let answer = maintenance.hash_kv(HashKvRequest { revision: 0 }).await;
-                let answer = answer.expect("a hash").into_inner();
-                let revision = answer.header.as_ref().expect("a header").revision;
-                hashes.push((revision, answer.compact_revision, answer.hash));
+                let response = maintenance.hash_kv(HashKvRequest { revision: 0 }).await;
+                let response = response.expect("a hash").into_inner();
+                let revision = response.header.as_ref().expect("a header").revision;
+                hashes.push((revision, response.compact_revision, response.hash));
             }
             let first = hashes[0];
             if hashes
@@ -241,19 +237,19 @@ impl Cluster {
                 return first.2;
             }
             assert!(now() < deadline, "the members do not catch up: {hashes:?}");
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Checks that the [`CORRUPTION_CHECKS`] have raised no alarm.
-    pub async fn no_alarm(&self) {
+    pub async fn assert_no_alarm(&self) {
         let request = AlarmRequest {
             action: AlarmAction::Get.into(),
             ..AlarmRequest::default()
         };
         let mut maintenance = self.members[0].client().maintenance;
-        let answer = maintenance.alarm(request).await.expect("an answer");
-        let alarms = answer.into_inner().alarms;
+        let response = maintenance.alarm(request).await.expect("an answer");
+        let alarms = response.into_inner().alarms;
         assert!(alarms.is_empty(), "{alarms:?}");
     }
 
@@ -269,7 +265,7 @@ fn name(number: usize) -> String {
 
 /// The environment of the members.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Surroundings<'n> {
+pub struct ClusterOptions<'n> {
     /// Runs each member on its own host in this network, instead of on the test's host.
     pub network: Option<&'n Network>,
     /// Members use `https` peer URLs; their flags name the certificates.
@@ -281,7 +277,7 @@ pub struct Surroundings<'n> {
     /// The data directory of one member, by its index.
     pub data: Option<(usize, &'n Path)>,
     /// A wall clock for each member, instead of the machine's.
-    pub clocks: Option<&'n Clocks>,
+    pub clocks: Option<&'n FakeClocks>,
 }
 
 /// The peer URLs of a member.
@@ -291,33 +287,33 @@ struct PeerUrls {
     advertise: String,
 }
 
-impl Surroundings<'_> {
-    fn folder(&self, number: usize) -> Folder {
+impl ClusterOptions<'_> {
+    fn dir(&self, number: usize) -> MemberDir {
         match self.data {
-            Some((of, data)) if of == number => Folder::with_data_at(data.to_owned()),
-            _ => Folder::new(),
+            Some((of, data)) if of == number => MemberDir::with_data_at(data.to_owned()),
+            _ => MemberDir::new(),
         }
     }
 
-    fn peer_urls(&self, folder: &Folder, host: usize) -> PeerUrls {
+    fn peer_urls(&self, dir: &MemberDir, host: usize) -> PeerUrls {
         let scheme = if self.https { "https" } else { "http" };
         let address = self.network.map(|network| network.address(host));
-        let mut endpoint = folder.peer_endpoint();
+        let mut endpoint = dir.peer_endpoint();
         if let Some(address) = &address {
             endpoint = endpoint.replace("127.0.0.1", address);
         }
-        let way = match (self.proxy, address) {
-            (Some(proxy), Some(address)) => proxy.way_to(&address, &endpoint),
+        let advertised = match (self.proxy, address) {
+            (Some(proxy), Some(address)) => proxy.forward_to(&address, &endpoint),
             _ => endpoint.clone(),
         };
         PeerUrls {
             listen: format!("{scheme}://{endpoint}"),
-            advertise: format!("{scheme}://{way}"),
+            advertise: format!("{scheme}://{advertised}"),
         }
     }
 }
 
-fn own_flags(
+fn member_flags(
     name: &str,
     urls: &PeerUrls,
     initial: &str,
@@ -380,10 +376,10 @@ pub async fn retry<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> T {
     let deadline = now() + Duration::from_secs(SETTLE_SECONDS_MAX);
     loop {
         match call().await {
-            Ok(answer) => return answer,
+            Ok(response) => return response,
             Err(status) => assert!(now() < deadline, "still failing: {status}"),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -392,7 +388,7 @@ pub async fn retry<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> T {
 ///
 /// # Panics
 /// If the call does not succeed in time.
-pub async fn retry_end<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) {
+pub async fn retry_delete<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) {
     retry(async || match call().await {
         Err(status) if status.code() == Code::NotFound => Ok(()),
         ended => ended.map(drop),

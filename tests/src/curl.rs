@@ -4,7 +4,7 @@ use std::process::Command;
 
 /// The response that curl received.
 #[derive(Clone, Debug)]
-pub struct Curled {
+pub struct CurlResponse {
     /// The HTTP status code.
     pub status: u16,
     /// The headers in lower case, including trailers.
@@ -12,7 +12,7 @@ pub struct Curled {
     pub body: Vec<u8>,
 }
 
-impl Curled {
+impl CurlResponse {
     /// The body as text.
     ///
     /// # Panics
@@ -41,7 +41,7 @@ impl Curled {
 ///
 /// # Panics
 /// If curl cannot be run.
-pub fn try_curl(arguments: &[&str]) -> Option<Curled> {
+pub fn try_curl(arguments: &[&str]) -> Option<CurlResponse> {
     let headers = tempfile::NamedTempFile::new().expect("a temporary file");
     let output = Command::new("curl")
         .args([
@@ -56,14 +56,14 @@ pub fn try_curl(arguments: &[&str]) -> Option<Curled> {
         .args(arguments)
         .output()
         .expect("curl can be run");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    let status = said.rsplit("status ").next()?.trim().parse().ok()?;
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    let status = stderr.rsplit("status ").next()?.trim().parse().ok()?;
     if status == 0 {
-        eprintln!("curl: {said}");
+        eprintln!("curl: {stderr}");
         return None;
     }
     let headers = std::fs::read(headers.path()).expect("curl has written the headers");
-    Some(Curled {
+    Some(CurlResponse {
         status,
         headers: String::from_utf8_lossy(&headers).to_ascii_lowercase(),
         body: output.stdout,
@@ -74,6 +74,6 @@ pub fn try_curl(arguments: &[&str]) -> Option<Curled> {
 ///
 /// # Panics
 /// If it receives no response.
-pub fn curl(arguments: &[&str]) -> Curled {
+pub fn curl(arguments: &[&str]) -> CurlResponse {
     try_curl(arguments).unwrap_or_else(|| panic!("no response to {arguments:?}"))
 }

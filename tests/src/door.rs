@@ -96,7 +96,7 @@ pub fn all_methods() -> BTreeSet<String> {
 
 /// The protocol of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum CallProtocol {
     /// gRPC.
     Grpc,
     /// JSON, through the gateway.
@@ -113,7 +113,7 @@ pub struct Call<'a> {
     /// The client's token; empty for an unauthenticated call.
     pub token: &'a str,
     /// The protocol.
-    pub way: Way,
+    pub protocol: CallProtocol,
 }
 
 impl<'a> Call<'a> {
@@ -123,7 +123,7 @@ impl<'a> Call<'a> {
             method,
             request,
             token: "",
-            way: Way::Grpc,
+            protocol: CallProtocol::Grpc,
         }
     }
 
@@ -147,31 +147,31 @@ impl<'a> Call<'a> {
 
 /// The result of a call: the first message of a stream, or the error.
 #[derive(Clone, Debug)]
-pub struct Said {
+pub struct CallOutcome {
     /// Whether the call returned a message.
-    pub is_good: bool,
+    pub is_ok: bool,
     /// The message as JSON, or the error's code and text.
     pub text: String,
 }
 
 /// A connection to one member.
 #[derive(Debug)]
-pub struct Door {
+pub struct DynamicClient {
     client: SendRequest<Bytes>,
     endpoint: String,
 }
 
-impl Door {
+impl DynamicClient {
     /// Connects to `host:port`.
     ///
     /// # Panics
     /// If the server does not listen.
-    pub async fn open(endpoint: &str) -> Door {
+    pub async fn connect(endpoint: &str) -> DynamicClient {
         let connection = tokio::net::TcpStream::connect(endpoint).await;
         let handshake = h2::client::handshake(connection.expect("the server listens")).await;
         let (client, connection) = handshake.expect("the server speaks HTTP/2");
         tokio::spawn(connection);
-        Door {
+        DynamicClient {
             client,
             endpoint: endpoint.to_owned(),
         }
@@ -181,16 +181,16 @@ impl Door {
     ///
     /// # Panics
     /// If the request does not fit the method, or there is no response.
-    pub async fn ask(&self, call: &Call<'_>) -> Said {
-        match call.way {
-            Way::Grpc => self.ask_grpc(call).await,
-            Way::Json => self.ask_json(call).await,
+    pub async fn call(&self, call: &Call<'_>) -> CallOutcome {
+        match call.protocol {
+            CallProtocol::Grpc => self.call_grpc(call).await,
+            CallProtocol::Json => self.call_json(call).await,
         }
     }
 
-    async fn ask_grpc(&self, call: &Call<'_>) -> Said {
+    async fn call_grpc(&self, call: &Call<'_>) -> CallOutcome {
         let method = call.descriptor();
-        let (head, mut body) = self.begin(call).await.into_parts();
+        let (head, mut body) = self.start_call(call).await.into_parts();
         let mut received = BytesMut::new();
         let mut headers = head.headers;
         while !headers.contains_key("grpc-status") {
@@ -203,19 +203,19 @@ impl Door {
             }
         }
         match first_message(&received) {
-            Some(message) => Said {
-                is_good: true,
+            Some(message) => CallOutcome {
+                is_ok: true,
                 text: to_json(&method, message),
             },
-            None => Said {
-                is_good: false,
-                text: refusal(&headers),
+            None => CallOutcome {
+                is_ok: false,
+                text: error_text(&headers),
             },
         }
     }
 
-    async fn ask_json(&self, call: &Call<'_>) -> Said {
-        let (head, mut body) = self.begin(call).await.into_parts();
+    async fn call_json(&self, call: &Call<'_>) -> CallOutcome {
+        let (head, mut body) = self.start_call(call).await.into_parts();
         let is_stream = call.descriptor().is_server_streaming();
         let mut received = BytesMut::new();
         while read_more(&mut body, &mut received).await {
@@ -223,8 +223,8 @@ impl Door {
                 break;
             }
         }
-        Said {
-            is_good: head.status == 200,
+        CallOutcome {
+            is_ok: head.status == 200,
             text: String::from_utf8_lossy(&received).into_owned(),
         }
     }
@@ -233,10 +233,10 @@ impl Door {
     ///
     /// # Panics
     /// If the request does not fit the method, or there is no response.
-    pub async fn begin(&self, call: &Call<'_>) -> Response<RecvStream> {
+    pub async fn start_call(&self, call: &Call<'_>) -> Response<RecvStream> {
         let token = call.token;
-        match call.way {
-            Way::Grpc => {
+        match call.protocol {
+            CallProtocol::Grpc => {
                 let input = call.descriptor().input();
                 let request = DynamicMessage::deserialize(input, call.request);
                 let message = request
@@ -247,7 +247,7 @@ impl Door {
                 let path = format!("/{}", call.method);
                 self.send(&path, &headers, framed(0, &message)).await
             }
-            Way::Json => {
+            CallProtocol::Json => {
                 let path = call.path().expect("the gateway serves the method");
                 let mut headers = vec![("content-type", "application/json")];
                 headers.extend((!token.is_empty()).then_some(("authorization", token)));
@@ -263,8 +263,8 @@ impl Door {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Response<RecvStream> {
-        let answer = self.try_send(path, headers, body).await;
-        answer.unwrap_or_else(|error| panic!("{path}: {error}"))
+        let response = self.try_send(path, headers, body).await;
+        response.unwrap_or_else(|error| panic!("{path}: {error}"))
     }
 
     /// Posts arbitrary bytes with arbitrary headers, and waits for the headers of the response.
@@ -312,22 +312,22 @@ impl Door {
     ///
     /// # Panics
     /// If a header is invalid.
-    pub async fn try_send_pieces(
+    pub async fn try_send_chunks(
         &self,
         path: &str,
         headers: &[(&str, &str)],
-        pieces: &[Bytes],
+        chunks: &[Bytes],
     ) -> Result<Response<RecvStream>, h2::Error> {
-        let (answer, mut sending) = self.open_stream(path, headers).await?;
-        for piece in pieces {
-            if !piece.is_empty() {
-                sending.send_data(piece.clone(), false)?;
+        let (response, mut sending) = self.open_stream(path, headers).await?;
+        for chunk in chunks {
+            if !chunk.is_empty() {
+                sending.send_data(chunk.clone(), false)?;
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         // The server may have responded to the complete message already.
         drop(sending.send_data(Bytes::new(), true));
-        answer.await
+        response.await
     }
 
     async fn post<V>(
@@ -340,10 +340,10 @@ impl Door {
     where
         V: Clone + TryInto<http::HeaderValue, Error: Into<http::Error>>,
     {
-        let (answer, mut sending) = self.open_stream(path, headers).await?;
+        let (response, mut sending) = self.open_stream(path, headers).await?;
         // The server may reject the request before all of it is sent.
         drop(sending.send_data(body, ends));
-        answer.await
+        response.await
     }
 
     async fn open_stream<V>(
@@ -406,13 +406,13 @@ fn to_json(method: &MethodDescriptor, message: &[u8]) -> String {
 }
 
 /// The code and text of an error.
-fn refusal(headers: &HeaderMap) -> String {
+fn error_text(headers: &HeaderMap) -> String {
     let text = |name| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value.unwrap_or("").to_owned()
     };
-    let said = text("grpc-message")
+    let message = text("grpc-message")
         .replace("%20", " ")
         .replace("%22", "\"");
-    format!("{}: {said}", text("grpc-status"))
+    format!("{}: {message}", text("grpc-status"))
 }

@@ -40,12 +40,12 @@ fn with_endpoints(version: EtcdVersion, endpoints: &str) -> Command {
 
 /// A running `etcdctl`, such as a watch. Dropping the value kills it.
 #[derive(Debug)]
-pub struct Running {
+pub struct EtcdctlProcess {
     child: Child,
-    printed: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
 }
 
-impl Running {
+impl EtcdctlProcess {
     /// Starts `etcdctl`.
     ///
     /// # Panics
@@ -54,14 +54,14 @@ impl Running {
         version: EtcdVersion,
         endpoints: &str,
         arguments: impl IntoIterator<Item = &'a str>,
-    ) -> Running {
+    ) -> EtcdctlProcess {
         let mut command = with_endpoints(version, endpoints);
         command.args(arguments).stdout(Stdio::piped());
         let mut child = command.spawn().expect("etcd's tools can be run");
-        let printed = child.stdout.take().expect("the output is piped");
-        Running {
+        let stdout = child.stdout.take().expect("the output is piped");
+        EtcdctlProcess {
             child,
-            printed: BufReader::new(printed),
+            stdout: BufReader::new(stdout),
         }
     }
 
@@ -71,7 +71,7 @@ impl Running {
     /// If the program has exited.
     pub fn line(&mut self) -> String {
         let mut line = String::new();
-        let length = self.printed.read_line(&mut line).expect("text");
+        let length = self.stdout.read_line(&mut line).expect("text");
         assert!(length > 0, "the program has exited");
         line.trim_end().to_owned()
     }
@@ -92,12 +92,12 @@ impl Running {
     /// If the output is not UTF-8.
     pub fn output(mut self) -> String {
         let mut text = String::new();
-        self.printed.read_to_string(&mut text).expect("text");
+        self.stdout.read_to_string(&mut text).expect("text");
         text
     }
 }
 
-impl Drop for Running {
+impl Drop for EtcdctlProcess {
     fn drop(&mut self) {
         // It may have exited already.
         let _ = self.child.kill();
@@ -157,11 +157,11 @@ pub fn snapshot_status(database: &Path) -> SnapshotStatus {
 fn run(mut command: Command) -> String {
     let output = command.output().expect("etcd's tools can be run");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (printed, errors) = (text(&output.stdout), text(&output.stderr));
+    let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
     assert!(
         output.status.success(),
-        "{command:?}: {}\n{printed}{errors}",
+        "{command:?}: {}\n{stdout}{stderr}",
         output.status
     );
-    printed
+    stdout
 }

@@ -1,7 +1,7 @@
 //! File systems for a single test, which can fill them up, cut them off and break them.
 //!
 //! Mounting needs root, and images need loop devices. Where these are missing, a test prints that and is skipped; with
-//! `CI` in the environment it fails instead. See [`FileSystem::or_pass_over`].
+//! `CI` in the environment it fails instead. See [`FileSystem::or_skip`].
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -30,7 +30,7 @@ const UNMOUNT_PAUSE: Duration = Duration::from_millis(50);
 pub struct FileSystem {
     source: Source,
     mounted: bool,
-    place: TempDir,
+    mount_point: TempDir,
 }
 
 #[derive(Debug)]
@@ -45,11 +45,11 @@ impl FileSystem {
     /// # Errors
     /// The system's error message, if it cannot be mounted.
     pub fn in_memory(mebibytes: u64) -> Result<FileSystem, String> {
-        let mut made = FileSystem::new(Source::Memory);
+        let mut created = FileSystem::new(Source::Memory);
         let size = format!("size={mebibytes}m");
         let arguments = ["-t", "tmpfs", "-o", &size, "holdfast-test"].map(OsStr::new);
-        made.mount(&arguments)?;
-        Ok(made)
+        created.mount(&arguments)?;
+        Ok(created)
     }
 
     /// Mounts ext4 in the new sparse file `image`.
@@ -63,24 +63,24 @@ impl FileSystem {
         let mut arguments: Vec<&OsStr> = options.split(' ').map(OsStr::new).collect();
         arguments.extend([image.as_os_str(), size.as_ref()]);
         run("mkfs.ext4", &arguments)?;
-        let mut made = FileSystem::new(Source::Image(image.to_owned()));
-        made.mount_image()?;
-        Ok(made)
+        let mut created = FileSystem::new(Source::Image(image.to_owned()));
+        created.mount_image()?;
+        Ok(created)
     }
 
     /// Returns the value that was created, or `None` on a machine that cannot create it, with a visible message.
     ///
     /// # Panics
     /// If it could not be created and this is CI.
-    pub fn or_pass_over<T>(made: Result<T, String>, test: &str) -> Option<T> {
-        match made {
-            Ok(made) => Some(made),
+    pub fn or_skip<T>(created: Result<T, String>, test: &str) -> Option<T> {
+        match created {
+            Ok(created) => Some(created),
             Err(why) => {
-                let said =
+                let message =
                     format!("SKIPPED {test}: this machine cannot mount a file system: {why}\n");
-                assert!(std::env::var_os("CI").is_none(), "{said}");
+                assert!(std::env::var_os("CI").is_none(), "{message}");
                 // Written directly, because the test runner captures the output of passing tests.
-                let _ = std::io::stderr().write_all(said.as_bytes());
+                let _ = std::io::stderr().write_all(message.as_bytes());
                 None
             }
         }
@@ -88,7 +88,7 @@ impl FileSystem {
 
     /// The mount point.
     pub fn path(&self) -> &Path {
-        self.place.path()
+        self.mount_point.path()
     }
 
     /// Fills the file system with one file until only `bytes_left` bytes are free. Deleting the file frees the space
@@ -99,8 +99,8 @@ impl FileSystem {
     pub fn fill_up_to(&self, bytes_left: u64) -> PathBuf {
         let filler = self.path().join("filler");
         let file = File::create_new(&filler).expect("a file can be made");
-        let room = statvfs(self.path()).expect("it is mounted");
-        let bytes = room.blocks_available() * room.fragment_size() - bytes_left;
+        let stats = statvfs(self.path()).expect("it is mounted");
+        let bytes = stats.blocks_available() * stats.fragment_size() - bytes_left;
         let bytes = i64::try_from(bytes).expect("test file systems are small");
         fallocate(&file, FallocateFlags::empty(), 0, bytes).expect("there is space");
         filler
@@ -138,16 +138,16 @@ impl FileSystem {
     ///
     /// # Panics
     /// If the system refuses.
-    pub fn mount_again(&mut self) {
+    pub fn remount(&mut self) {
         self.mount_image().expect("it was mounted before");
     }
 
     fn new(source: Source) -> FileSystem {
-        let place = tempfile::Builder::new().prefix("holdfast-mount-").tempdir();
+        let mount_point = tempfile::Builder::new().prefix("holdfast-mount-").tempdir();
         FileSystem {
             source,
             mounted: false,
-            place: place.expect("a temporary folder can be made"),
+            mount_point: mount_point.expect("a temporary folder can be made"),
         }
     }
 
@@ -168,7 +168,7 @@ impl FileSystem {
 
     fn mount(&mut self, arguments: &[&OsStr]) -> Result<(), String> {
         let mut arguments = arguments.to_vec();
-        arguments.push(self.place.path().as_os_str());
+        arguments.push(self.mount_point.path().as_os_str());
         run("mount", &arguments)?;
         self.mounted = true;
         Ok(())
@@ -189,14 +189,14 @@ impl Drop for FileSystem {
 ///
 /// # Panics
 /// If the system refuses for seconds.
-pub(crate) fn unmount(place: &Path) {
+pub(crate) fn unmount(mount_point: &Path) {
     for _ in 0..UNMOUNT_TRIES {
-        if run("umount", &[place.as_os_str()]).is_ok() {
+        if run("umount", &[mount_point.as_os_str()]).is_ok() {
             return;
         }
         std::thread::sleep(UNMOUNT_PAUSE);
     }
-    run("umount", &[place.as_os_str()]).expect("the file system is no longer in use");
+    run("umount", &[mount_point.as_os_str()]).expect("the file system is no longer in use");
 }
 
 fn run(program: &str, arguments: &[&OsStr]) -> Result<(), String> {

@@ -10,34 +10,34 @@ use crate::member::free_port;
 
 /// A member's data directory and identity. It is deleted with the last value that refers to it.
 #[derive(Debug)]
-pub struct Folder {
+pub struct MemberDir {
     temporary: TempDir,
     data: PathBuf,
     /// The advertised peer port, from which the member's id is computed.
     pub(crate) advertised_peer_port: u16,
 }
 
-impl Folder {
+impl MemberDir {
     /// A new directory for a cluster of one member.
     ///
     /// # Panics
     /// If a temporary folder cannot be created.
-    pub fn new() -> Folder {
+    pub fn new() -> MemberDir {
         let temporary = tempfile::Builder::new().prefix("holdfast-test-").tempdir();
         let temporary = temporary.expect("a temporary folder can be made");
-        Folder {
+        MemberDir {
             data: temporary.path().join("data"),
             temporary,
             advertised_peer_port: free_port(),
         }
     }
 
-    /// Like [`Folder::new`], but with the data in `data`, for example on its own file system. The data outlives this
+    /// Like [`MemberDir::new`], but with the data in `data`, for example on its own file system. The data outlives this
     /// value.
-    pub fn with_data_at(data: PathBuf) -> Folder {
-        Folder {
+    pub fn with_data_at(data: PathBuf) -> MemberDir {
+        MemberDir {
             data,
-            ..Folder::new()
+            ..MemberDir::new()
         }
     }
 
@@ -57,7 +57,7 @@ impl Folder {
     }
 
     /// A path next to the data directory, for logs and backups.
-    pub fn beside(&self, name: &str) -> PathBuf {
+    pub fn sibling_path(&self, name: &str) -> PathBuf {
         self.temporary.path().join(name)
     }
 
@@ -84,10 +84,10 @@ impl Folder {
     ///
     /// # Panics
     /// If a file cannot be copied.
-    pub fn copy(&self) -> Folder {
-        let copy = Folder {
+    pub fn copy(&self) -> MemberDir {
+        let copy = MemberDir {
             advertised_peer_port: self.advertised_peer_port,
-            ..Folder::new()
+            ..MemberDir::new()
         };
         copy_tree(&self.data(), &copy.data());
         copy
@@ -104,9 +104,9 @@ impl Folder {
     }
 }
 
-impl Default for Folder {
+impl Default for MemberDir {
     fn default() -> Self {
-        Folder::new()
+        MemberDir::new()
     }
 }
 
@@ -127,8 +127,8 @@ fn copy_tree(from: &Path, to: &Path) {
     }
 }
 
-fn collect(folder: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
-    for entry in fs::read_dir(folder).expect("a folder can be read") {
+fn collect(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
+    for entry in fs::read_dir(dir).expect("a folder can be read") {
         let path = entry.expect("a folder can be read").path();
         if path.is_dir() {
             found.insert(path.clone(), Vec::new());

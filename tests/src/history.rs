@@ -20,7 +20,7 @@ pub struct Call {
     /// The request.
     pub action: Action,
     /// The response, if there was one.
-    pub answer: Option<Answer>,
+    pub response: Option<CallResult>,
 }
 
 /// A request.
@@ -124,7 +124,7 @@ impl Keys {
 
 /// A response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum CallResult {
     /// To a write.
     Written {
         /// The revision in the header.
@@ -135,7 +135,7 @@ pub enum Answer {
         deleted: i64,
     },
     /// To a read.
-    Found {
+    Pairs {
         /// The revision in the header.
         revision: i64,
         /// The pairs in the order of the response.
@@ -144,7 +144,7 @@ pub enum Answer {
     /// To a read at a compacted revision.
     Compacted,
     /// To a grant or keepalive.
-    Alive {
+    LeaseAlive {
         /// The TTL.
         seconds: i64,
     },
@@ -154,17 +154,19 @@ pub enum Answer {
         revision: i64,
     },
     /// To a keepalive of an expired or unknown lease.
-    Gone,
+    LeaseNotFound,
 }
 
-impl Answer {
+impl CallResult {
     fn revision(&self) -> Option<i64> {
         match self {
-            Answer::Written { revision, .. }
-            | Answer::Found { revision, .. }
-            | Answer::Done { revision } => Some(*revision),
+            CallResult::Written { revision, .. }
+            | CallResult::Pairs { revision, .. }
+            | CallResult::Done { revision } => Some(*revision),
             // These headers contain the member's own revision, which may be old.
-            Answer::Compacted | Answer::Alive { .. } | Answer::Gone => None,
+            CallResult::Compacted | CallResult::LeaseAlive { .. } | CallResult::LeaseNotFound => {
+                None
+            }
         }
     }
 }
@@ -199,18 +201,18 @@ pub struct Change {
 
 /// What a watcher received without a gap.
 #[derive(Debug, Clone)]
-pub struct Watched {
+pub struct WatchRecord {
     /// The start revision.
     pub from: i64,
     /// The watcher has received all events up to this revision.
     pub until: i64,
     /// The events, in this order.
-    pub seen: Vec<Seen>,
+    pub seen: Vec<WatchEvent>,
 }
 
 /// An event that a watcher received.
 #[derive(Debug, Clone)]
-pub struct Seen {
+pub struct WatchEvent {
     /// The change.
     pub change: Change,
     /// The previous pair, if the event contains it.
@@ -219,10 +221,10 @@ pub struct Seen {
     pub compacted: i64,
 }
 
-impl Watched {
+impl WatchRecord {
     /// A watcher that starts at `revision` and has received nothing yet.
-    pub fn from(revision: i64) -> Watched {
-        Watched {
+    pub fn from(revision: i64) -> WatchRecord {
+        WatchRecord {
             from: revision,
             until: revision - 1,
             seen: Vec::new(),
@@ -246,7 +248,7 @@ impl<'h> History<'h> {
     ///
     /// # Errors
     /// If no store can have produced them.
-    pub fn of(changes: &'h [Change]) -> Result<History<'h>, String> {
+    pub fn from_changes(changes: &'h [Change]) -> Result<History<'h>, String> {
         let mut history = History {
             revisions: changes.chunk_by(|a, b| a.revision == b.revision).collect(),
             keys: BTreeMap::new(),
@@ -300,9 +302,9 @@ impl<'h> History<'h> {
     }
 
     fn changes(&self, revision: i64) -> &'h [Change] {
-        let place = usize::try_from(revision - FIRST_REVISION - 1);
-        let place = place.ok().and_then(|place| self.revisions.get(place));
-        place.copied().unwrap_or_default()
+        let index = usize::try_from(revision - FIRST_REVISION - 1);
+        let index = index.ok().and_then(|index| self.revisions.get(index));
+        index.copied().unwrap_or_default()
     }
 
     /// The pair of a key at a revision.
@@ -325,9 +327,9 @@ impl<'h> History<'h> {
     /// The first difference.
     pub fn check_watched(
         &self,
-        parts: &[Watched],
+        parts: &[WatchRecord],
         keys: &Keys,
-        is_told_before: bool,
+        wants_prev_kv: bool,
         compacted: i64,
     ) -> Result<(), String> {
         let until = parts.last().map_or(0, |part| part.until);
@@ -351,7 +353,7 @@ impl<'h> History<'h> {
                         "a watcher received {seen:?} instead of {expected:?}"
                     ));
                 }
-                let Some(Seen {
+                let Some(WatchEvent {
                     change,
                     before,
                     compacted,
@@ -360,7 +362,7 @@ impl<'h> History<'h> {
                     break;
                 };
                 let real = self.at(&change.key, change.revision - 1);
-                let may_miss = !is_told_before || change.revision <= *compacted;
+                let may_miss = !wants_prev_kv || change.revision <= *compacted;
                 if before.as_ref() != real && !(before.is_none() && may_miss) {
                     return Err(format!(
                         "the previous pair of {change:?} was {real:?}, not {before:?}"
@@ -377,12 +379,12 @@ impl<'h> History<'h> {
 /// # Errors
 /// The first contradiction.
 pub fn check(calls: &[Call], changes: &[Change]) -> Result<(), String> {
-    let history = History::of(changes)?;
+    let history = History::from_changes(changes)?;
     let checker = Checker::new(calls, &history)?;
     for call in calls {
         checker
             .check(call)
-            .map_err(|what| format!("{what}: {call:?}"))?;
+            .map_err(|error| format!("{error}: {call:?}"))?;
     }
     checker.check_changes()?;
     checker.check_real_time()
@@ -395,9 +397,9 @@ struct Checker<'h> {
     /// The call that puts each value.
     writers: HashMap<&'h str, &'h Call>,
     /// Acknowledged writes by their revisions.
-    made: HashMap<i64, &'h Call>,
+    writes_by_revision: HashMap<i64, &'h Call>,
     /// The earliest time at which each revision, or a higher one, was seen. Both columns ascend.
-    proofs: Vec<(i64, Duration)>,
+    first_seen: Vec<(i64, Duration)>,
     leases: HashMap<i64, Lease>,
     compactions: Vec<&'h Call>,
     /// For each key, the number of deletions without a response.
@@ -418,24 +420,24 @@ impl<'h> Checker<'h> {
             calls,
             history,
             writers: HashMap::new(),
-            made: HashMap::new(),
-            proofs: proofs(calls),
+            writes_by_revision: HashMap::new(),
+            first_seen: first_seen_times(calls),
             leases: HashMap::new(),
             compactions: Vec::new(),
             unknown_deletions: HashMap::new(),
         };
         for call in calls {
-            checker.take(call)?;
+            checker.index_call(call)?;
         }
         Ok(checker)
     }
 
-    fn take(&mut self, call: &'h Call) -> Result<(), String> {
+    fn index_call(&mut self, call: &'h Call) -> Result<(), String> {
         self.writers
             .extend(call.action.values().map(|value| (value, call)));
         if call.has_changed()
-            && let Some(revision) = call.answer.as_ref().and_then(Answer::revision)
-            && let Some(other) = self.made.insert(revision, call)
+            && let Some(revision) = call.response.as_ref().and_then(CallResult::revision)
+            && let Some(other) = self.writes_by_revision.insert(revision, call)
         {
             return Err(format!(
                 "two calls created revision {revision}: {call:?}, {other:?}"
@@ -448,14 +450,14 @@ impl<'h> Checker<'h> {
             }
             Action::Grant { lease, .. } | Action::KeepAlive { lease } => {
                 let lease = self.leases.entry(lease).or_default();
-                if let Some(Answer::Alive { seconds }) = call.answer {
+                if let Some(CallResult::LeaseAlive { seconds }) = call.response {
                     let until = call.begin + Duration::from_secs(seconds as u64);
                     lease.until = lease.until.max(until);
                 }
             }
             Action::Compact { .. } => self.compactions.push(call),
             Action::Write { ref steps, .. } => {
-                if let ([Step::Delete(keys)], None) = (&steps[..], &call.answer) {
+                if let ([Step::Delete(keys)], None) = (&steps[..], &call.response) {
                     *self.unknown_deletions.entry(&keys.first).or_default() += 1;
                 }
             }
@@ -482,7 +484,7 @@ impl<'h> Checker<'h> {
     }
 
     /// Whether the changes at a revision are exactly those of the write.
-    fn has_made(&self, call: &'h Call, revision: i64) -> bool {
+    fn matches_changes(&self, call: &'h Call, revision: i64) -> bool {
         let happened = self.history.changes(revision).iter().map(|change| {
             let pair = change.pair.as_ref();
             (
@@ -503,10 +505,10 @@ impl<'h> Checker<'h> {
 
     /// Checks a response against the history.
     fn check(&self, call: &'h Call) -> Result<(), String> {
-        match (&call.action, &call.answer) {
+        match (&call.action, &call.response) {
             (
                 Action::Write { only_if, .. },
-                Some(Answer::Written {
+                Some(CallResult::Written {
                     revision,
                     done,
                     deleted,
@@ -516,29 +518,37 @@ impl<'h> Checker<'h> {
                 let before = revision - i64::from(call.has_changed());
                 match self.holds(only_if, before) {
                     held if held != *done => Err(format!("the condition held: {held}")),
-                    true => self.check_done(call, *revision, *deleted),
+                    true => self.check_write(call, *revision, *deleted),
                     false => Ok(()),
                 }
             }
-            (Action::Read { keys, at }, Some(Answer::Found { revision, pairs })) => {
-                self.check_found(keys, *at, *revision, pairs)?;
-                match *at > 0 && *at < self.surely_compacted(call.begin) {
+            (Action::Read { keys, at }, Some(CallResult::Pairs { revision, pairs })) => {
+                self.check_read(keys, *at, *revision, pairs)?;
+                match *at > 0 && *at < self.certainly_compacted(call.begin) {
                     true => Err("the revision was already compacted".to_owned()),
                     false => Ok(()),
                 }
             }
-            (Action::Read { at, .. }, Some(Answer::Compacted)) => {
-                match self.perhaps_compacted(call.end) {
+            (Action::Read { at, .. }, Some(CallResult::Compacted)) => {
+                match self.possibly_compacted(call.end) {
                     revision if *at > 0 && *at < revision => Ok(()),
                     revision => Err(format!("nothing above revision {revision} was compacted")),
                 }
             }
-            (_, None | Some(Answer::Done { .. } | Answer::Alive { .. } | Answer::Gone)) => Ok(()),
+            (
+                _,
+                None
+                | Some(
+                    CallResult::Done { .. }
+                    | CallResult::LeaseAlive { .. }
+                    | CallResult::LeaseNotFound,
+                ),
+            ) => Ok(()),
             _ => Err("the response does not fit the request".to_owned()),
         }
     }
 
-    fn check_done(&self, call: &'h Call, revision: i64, deleted: i64) -> Result<(), String> {
+    fn check_write(&self, call: &'h Call, revision: i64, deleted: i64) -> Result<(), String> {
         if !call.has_changed() {
             return match self.effect(call, revision + 1).is_empty() {
                 true => Ok(()),
@@ -554,14 +564,14 @@ impl<'h> Checker<'h> {
         }
         let effect = self.effect(call, revision);
         let gone = effect.iter().filter(|(_, put)| put.is_none()).count() as i64;
-        match self.has_made(call, revision) {
+        match self.matches_changes(call, revision) {
             true if gone == deleted => Ok(()),
             true => Err(format!("{gone} keys should have been deleted")),
             false => Err("partly applied, or lost".to_owned()),
         }
     }
 
-    fn check_found(
+    fn check_read(
         &self,
         keys: &Keys,
         at: i64,
@@ -580,30 +590,30 @@ impl<'h> Checker<'h> {
     }
 
     /// The highest revision that was certainly compacted at that time.
-    fn surely_compacted(&self, time: Duration) -> i64 {
-        self.compactions(|call| call.answer.is_some() && call.end < Some(time))
+    fn certainly_compacted(&self, time: Duration) -> i64 {
+        self.compactions(|call| call.response.is_some() && call.end < Some(time))
     }
 
     /// The highest revision that may have been compacted by that time.
-    fn perhaps_compacted(&self, time: Option<Duration>) -> i64 {
+    fn possibly_compacted(&self, time: Option<Duration>) -> i64 {
         self.compactions(|call| Some(call.begin) <= time)
     }
 
     fn compactions(&self, which: impl Fn(&Call) -> bool) -> i64 {
-        let asked = self
+        let requested = self
             .compactions
             .iter()
             .filter_map(|call| match call.action {
                 Action::Compact { revision } if which(call) => Some(revision),
                 _ => None,
             });
-        asked.max().unwrap_or(0)
+        requested.max().unwrap_or(0)
     }
 
     /// Checks that every change has a cause.
     fn check_changes(&self) -> Result<(), String> {
         let mut ended = HashSet::new();
-        let mut lone = Vec::new();
+        let mut unattributed = Vec::new();
         for &changes in &self.history.revisions {
             let lease = changes.iter().find_map(|change| {
                 let lease = change.pair.as_ref()?.lease;
@@ -623,10 +633,10 @@ impl<'h> Checker<'h> {
                         ended.insert(lease);
                     }
                 }
-                _ => lone.push(&changes[0]),
+                _ => unattributed.push(&changes[0]),
             }
         }
-        self.check_lone_deletions(&lone)
+        self.check_unattributed_deletions(&unattributed)
     }
 
     /// Whether a client's call created a revision. If so, all of its changes must be there.
@@ -634,7 +644,7 @@ impl<'h> Checker<'h> {
         let revision = changes[0].revision;
         let put = changes.iter().find_map(|change| change.pair.as_ref());
         let author = match put {
-            None => self.made.get(&revision),
+            None => self.writes_by_revision.get(&revision),
             Some(pair) => {
                 let author = self.writers.get(&pair.value[..]);
                 Some(author.ok_or_else(|| format!("no client wrote {changes:?}"))?)
@@ -643,10 +653,13 @@ impl<'h> Checker<'h> {
         let Some(&author) = author else {
             return Ok(false);
         };
-        if matches!(author.answer, Some(Answer::Written { done: false, .. })) {
+        if matches!(
+            author.response,
+            Some(CallResult::Written { done: false, .. })
+        ) {
             return Err(format!("rejected but applied: {changes:?}, {author:?}"));
         }
-        match self.has_made(author, revision) {
+        match self.matches_changes(author, revision) {
             true => Ok(true),
             false => Err(format!("{changes:?} does not match the request {author:?}")),
         }
@@ -657,7 +670,7 @@ impl<'h> Checker<'h> {
         let before = changes[0].revision - 1;
         let lease = self.history.at(&changes[0].key, before)?.lease;
         let keys = self.history.keys.keys();
-        let mut hung = keys.filter(|key| {
+        let mut attached = keys.filter(|key| {
             self.history
                 .at(key, before)
                 .is_some_and(|it| it.lease == lease)
@@ -666,8 +679,8 @@ impl<'h> Checker<'h> {
         gone.sort_unstable();
         let all = gone
             .iter()
-            .all(|key| hung.next().is_some_and(|hung| hung == key));
-        (lease != 0 && all && hung.next().is_none()).then_some(lease)
+            .all(|key| attached.next().is_some_and(|attached| attached == key));
+        (lease != 0 && all && attached.next().is_none()).then_some(lease)
     }
 
     /// Whether a lease may have ended by the time at which a revision was seen.
@@ -675,18 +688,18 @@ impl<'h> Checker<'h> {
         let Some(lease) = self.leases.get(&lease) else {
             return false;
         };
-        let place = self
-            .proofs
+        let index = self
+            .first_seen
             .partition_point(|(proven, _)| *proven < revision);
-        self.proofs.get(place).is_none_or(|(_, seen)| {
+        self.first_seen.get(index).is_none_or(|(_, seen)| {
             lease.until <= *seen || lease.revoked.is_some_and(|revoked| revoked <= *seen)
         })
     }
 
     /// Checks deletions without a response: each needs a call of its own whose response was lost.
-    fn check_lone_deletions(&self, lone: &[&Change]) -> Result<(), String> {
+    fn check_unattributed_deletions(&self, unattributed: &[&Change]) -> Result<(), String> {
         let mut unknown = self.unknown_deletions.clone();
-        for change in lone {
+        for change in unattributed {
             let left = unknown.get_mut(&change.key[..]).filter(|left| **left > 0);
             let left = left.ok_or_else(|| format!("no client deleted this: {change:?}"))?;
             *left -= 1;
@@ -697,11 +710,11 @@ impl<'h> Checker<'h> {
     /// The revision that a call read or created, if it is known, and whether the call created it.
     fn revision(&self, call: &'h Call) -> Option<(i64, bool)> {
         let found = || self.history.values.get(call.action.values().next()?);
-        let revision = match &call.answer {
-            Some(answer) => answer.revision()?,
+        let revision = match &call.response {
+            Some(response) => response.revision()?,
             None => *found()?,
         };
-        let made = call.answer.is_none() || call.has_changed();
+        let made = call.response.is_none() || call.has_changed();
         Some((revision, made))
     }
 
@@ -739,10 +752,10 @@ impl<'h> Checker<'h> {
 }
 
 /// The earliest time at which each revision was seen by any client. Revisions and times both ascend.
-fn proofs(calls: &[Call]) -> Vec<(i64, Duration)> {
+fn first_seen_times(calls: &[Call]) -> Vec<(i64, Duration)> {
     let seen = calls
         .iter()
-        .filter_map(|call| Some((call.answer.as_ref()?.revision()?, call.end?)));
+        .filter_map(|call| Some((call.response.as_ref()?.revision()?, call.end?)));
     let mut seen: Vec<(i64, Duration)> = seen.collect();
     seen.sort_unstable();
     let mut earliest = Duration::MAX;
@@ -756,8 +769,8 @@ fn proofs(calls: &[Call]) -> Vec<(i64, Duration)> {
 impl Call {
     /// Whether the response shows that the call created a revision.
     fn has_changed(&self) -> bool {
-        match self.answer {
-            Some(Answer::Written { done, deleted, .. }) => {
+        match self.response {
+            Some(CallResult::Written { done, deleted, .. }) => {
                 done && (deleted > 0 || self.action.values().next().is_some())
             }
             _ => false,
@@ -801,18 +814,18 @@ impl Action {
 mod tests {
     use super::*;
 
-    fn call(begin: u64, end: Option<u64>, action: Action, answer: Answer) -> Call {
+    fn call(begin: u64, end: Option<u64>, action: Action, response: CallResult) -> Call {
         Call {
             begin: Duration::from_secs(begin),
             end: end.map(Duration::from_secs),
             action,
-            answer: end.map(|_| answer),
+            response: end.map(|_| response),
         }
     }
 
-    fn written(revision: i64, deleted: i64) -> Answer {
+    fn written(revision: i64, deleted: i64) -> CallResult {
         let done = true;
-        Answer::Written {
+        CallResult::Written {
             revision,
             done,
             deleted,
@@ -837,7 +850,7 @@ mod tests {
             begin,
             Some(end),
             Action::Read { keys, at },
-            Answer::Found { revision, pairs },
+            CallResult::Pairs { revision, pairs },
         )
     }
 
@@ -869,13 +882,13 @@ mod tests {
     }
 
     #[track_caller]
-    fn fails(calls: &[Call], changes: &[Change], expected: &str) {
+    fn assert_rejected(calls: &[Call], changes: &[Change], expected: &str) {
         let error = check(calls, changes).expect_err(expected);
         assert!(error.contains(expected), "{error}");
     }
 
     #[test]
-    fn what_cannot_be_is_found() {
+    fn impossible_histories_are_rejected() {
         let (a, b) = (pair("k", "a", 2, 2, 1), pair("k", "b", 2, 3, 2));
         let calls = [
             put(1, Some(2), "a", 2),
@@ -890,35 +903,35 @@ mod tests {
             "an unacknowledged write may be lost"
         );
 
-        fails(&calls, &changes[1..], "revision 2 is missing");
-        fails(&calls, &[], "acknowledged and lost");
+        assert_rejected(&calls, &changes[1..], "revision 2 is missing");
+        assert_rejected(&calls, &[], "acknowledged and lost");
         let again = change(pair("k", "a", 2, 3, 2));
-        fails(&calls, &[change(a.clone()), again], "applied twice");
+        assert_rejected(&calls, &[change(a.clone()), again], "applied twice");
         let other = change(pair("k", "c", 2, 3, 2));
-        fails(&calls, &[change(a.clone()), other], "no client wrote");
+        assert_rejected(&calls, &[change(a.clone()), other], "no client wrote");
         let wrong = change(pair("k", "b", 2, 3, 1));
-        fails(&calls, &[change(a.clone()), wrong], "cannot follow");
+        assert_rejected(&calls, &[change(a.clone()), wrong], "cannot follow");
         let (put_a, put_b) = (put(1, Some(2), "a", 2), put(3, Some(4), "b", 3));
         let stale = get(5, 6, 0, 2, vec![a.clone()]);
-        fails(
+        assert_rejected(
             &[put_a.clone(), put_b.clone(), stale],
             &changes,
             "an earlier call had ended",
         );
         let lost = get(3, 4, 0, 2, vec![]);
-        fails(&[put_a.clone(), lost], &changes[..1], "there was");
+        assert_rejected(&[put_a.clone(), lost], &changes[..1], "there was");
         let early = put(1, Some(2), "b", 3);
-        fails(
+        assert_rejected(
             &[put(3, Some(4), "a", 2), early],
             &changes,
             "an earlier call had ended",
         );
         let old = get(5, 6, 2, 3, vec![b]);
-        fails(&[put_a, put_b, old], &changes, "at revision 2 there was");
+        assert_rejected(&[put_a, put_b, old], &changes, "at revision 2 there was");
     }
 
     #[test]
-    fn a_condition_that_was_not_looked_at_is_found() {
+    fn ignored_condition_is_detected() {
         let a = change(pair("k", "a", 2, 2, 1));
         let swap = |seen: Option<(String, i64)>, done| {
             let put = Action::put("k", "b");
@@ -928,14 +941,14 @@ mod tests {
             });
             let steps = put.steps().to_vec();
             let revision = if done { 3 } else { 2 };
-            let answer = Answer::Written {
+            let response = CallResult::Written {
                 revision,
                 done,
                 deleted: 0,
             };
             [
                 put_a(),
-                call(3, Some(4), Action::Write { only_if, steps }, answer),
+                call(3, Some(4), Action::Write { only_if, steps }, response),
             ]
         };
         fn put_a() -> Call {
@@ -945,13 +958,13 @@ mod tests {
         let both = [a.clone(), b];
         let seen = Some(("a".to_owned(), 2));
         assert_eq!(check(&swap(seen.clone(), true), &both), Ok(()));
-        fails(&swap(None, true), &both, "the condition held: false");
-        fails(&swap(seen, false), &both[..1], "the condition held: true");
-        fails(&swap(None, false), &both, "rejected but applied");
+        assert_rejected(&swap(None, true), &both, "the condition held: false");
+        assert_rejected(&swap(seen, false), &both[..1], "the condition held: true");
+        assert_rejected(&swap(None, false), &both, "rejected but applied");
     }
 
     #[test]
-    fn deletions_are_somebodys() {
+    fn every_deletion_needs_a_cause() {
         let put = put(1, Some(2), "a", 2);
         let changes = [change(pair("k", "a", 2, 2, 1)), deletion(3)];
         let with = |deletions: &[Call]| [std::slice::from_ref(&put), deletions].concat();
@@ -959,17 +972,17 @@ mod tests {
         assert_eq!(check(&with(&[delete(3, None, 0, 0)]), &changes), Ok(()));
         let nothing = delete(5, Some(6), 3, 0);
         assert_eq!(check(&with(&[deleted.clone(), nothing]), &changes), Ok(()));
-        fails(&with(&[]), &changes, "no client deleted");
+        assert_rejected(&with(&[]), &changes, "no client deleted");
         let twice = with(&[deleted.clone(), deleted]);
-        fails(&twice, &changes, "two calls created revision 3");
+        assert_rejected(&twice, &changes, "two calls created revision 3");
         let missed = with(&[delete(3, Some(4), 2, 0)]);
-        fails(&missed, &changes[..1], "a key was not deleted");
+        assert_rejected(&missed, &changes[..1], "a key was not deleted");
         let lost = with(&[delete(3, Some(4), 3, 1)]);
-        fails(&lost, &changes[..1], "lost");
+        assert_rejected(&lost, &changes[..1], "lost");
     }
 
     #[test]
-    fn a_transaction_happens_as_a_whole() {
+    fn partial_transaction_is_rejected() {
         let steps = ["k", "l"].map(|key| Step::Put {
             key: key.to_owned(),
             value: "a".to_owned(),
@@ -989,12 +1002,12 @@ mod tests {
     }
 
     #[test]
-    fn leases_end_when_they_may() {
+    fn lease_ends_only_after_ttl_or_revocation() {
         let grant = Action::Grant {
             lease: 7,
             seconds: 5,
         };
-        let alive = Answer::Alive { seconds: 5 };
+        let alive = CallResult::LeaseAlive { seconds: 5 };
         let step = Step::Put {
             key: "k".to_owned(),
             value: "a".to_owned(),
@@ -1011,13 +1024,13 @@ mod tests {
                 get(3, seen, 0, 3, vec![]),
             ]
         };
-        let hung = Pair {
+        let attached = Pair {
             lease: 7,
             ..pair("k", "a", 2, 2, 1)
         };
-        let changes = [change(hung.clone()), deletion(3)];
+        let changes = [change(attached.clone()), deletion(3)];
         assert_eq!(check(&calls(5), &changes), Ok(()));
-        fails(&calls(4), &changes, "no client deleted");
+        assert_rejected(&calls(4), &changes, "no client deleted");
         let mut kept = calls(5);
         kept.push(call(
             2,
@@ -1025,22 +1038,22 @@ mod tests {
             Action::KeepAlive { lease: 7 },
             alive.clone(),
         ));
-        fails(&kept, &changes, "no client deleted");
+        assert_rejected(&kept, &changes, "no client deleted");
         let mut revoked = calls(4);
-        let done = Answer::Done { revision: 3 };
+        let done = CallResult::Done { revision: 3 };
         revoked.push(call(3, Some(4), Action::Revoke { lease: 7 }, done));
         assert_eq!(check(&revoked, &changes), Ok(()));
         let late = Pair {
             created: 4,
             revision: 4,
-            ..hung
+            ..attached
         };
         let changes = [changes.to_vec(), vec![change(late)]].concat();
-        fails(&calls(5), &changes, "applied twice");
+        assert_rejected(&calls(5), &changes, "applied twice");
     }
 
     #[test]
-    fn what_is_forgotten_stays_forgotten() {
+    fn reads_must_respect_compaction() {
         let (a, b) = (pair("k", "a", 2, 2, 1), pair("k", "b", 2, 3, 2));
         let changes = [change(a.clone()), change(b)];
         let compact = Action::Compact { revision: 3 };
@@ -1051,36 +1064,36 @@ mod tests {
         let mut calls = vec![
             put(1, Some(2), "a", 2),
             put(1, Some(2), "b", 3),
-            call(4, Some(5), read, Answer::Compacted),
+            call(4, Some(5), read, CallResult::Compacted),
         ];
-        fails(&calls, &changes, "nothing above revision");
-        calls.push(call(3, Some(4), compact, Answer::Done { revision: 3 }));
+        assert_rejected(&calls, &changes, "nothing above revision");
+        calls.push(call(3, Some(4), compact, CallResult::Done { revision: 3 }));
         assert_eq!(check(&calls, &changes), Ok(()));
         calls.push(get(5, 6, 2, 3, vec![a]));
-        fails(&calls, &changes, "already compacted");
+        assert_rejected(&calls, &changes, "already compacted");
     }
 
     #[test]
-    fn watchers_see_what_happened() {
+    fn watch_events_must_match_history() {
         let (a, b) = (pair("k", "a", 2, 2, 1), pair("k", "b", 2, 3, 2));
         let changes = [change(a.clone()), change(b.clone()), deletion(4)];
-        let history = History::of(&changes).expect("a history");
+        let history = History::from_changes(&changes).expect("a history");
         let keys = Keys::one("k");
         let befores = [None, Some(a), Some(b)];
         let events = changes.iter().cloned().zip(befores);
-        let seen: Vec<Seen> = events
-            .map(|(change, before)| Seen {
+        let seen: Vec<WatchEvent> = events
+            .map(|(change, before)| WatchEvent {
                 change,
                 before,
                 compacted: 0,
             })
             .collect();
-        let part = |from, until, seen: &[_]| Watched {
+        let part = |from, until, seen: &[_]| WatchRecord {
             from,
             until,
             seen: seen.to_vec(),
         };
-        let check = |seen: &[Seen]| {
+        let check = |seen: &[WatchEvent]| {
             let parts = [part(2, 4, seen)];
             history.check_watched(&parts, &keys, true, 0)
         };
@@ -1101,11 +1114,11 @@ mod tests {
         bare[2].before = bare[0].change.pair.clone();
         check(&bare).expect_err("the previous pair is wrong");
         let short = [part(2, 3, &seen[..2])];
-        let told = history.check_watched(&short, &keys, true, 0);
-        told.expect_err("the end is missing");
+        let result = history.check_watched(&short, &keys, true, 0);
+        result.expect_err("the end is missing");
         let parts = [part(2, 2, &seen[..1]), part(4, 4, &seen[2..])];
         assert_eq!(history.check_watched(&parts, &keys, true, 4), Ok(()));
-        let told = history.check_watched(&parts, &keys, true, 3);
-        told.expect_err("the revision was not compacted");
+        let result = history.check_watched(&parts, &keys, true, 3);
+        result.expect_err("the revision was not compacted");
     }
 }

@@ -5,11 +5,11 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 /// If a page takes longer than this, the server hangs.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The status code.
     pub status: u16,
     /// The headers as received, without the status line.
@@ -22,7 +22,7 @@ pub struct Answer {
 ///
 /// # Panics
 /// If there is no valid HTTP response.
-pub fn request(method: &str, endpoint: &str, path: &str) -> Answer {
+pub fn request(method: &str, endpoint: &str, path: &str) -> HttpResponse {
     exchange(method, endpoint, path, &[], &[])
 }
 
@@ -30,7 +30,7 @@ pub fn request(method: &str, endpoint: &str, path: &str) -> Answer {
 ///
 /// # Panics
 /// If there is no valid HTTP response.
-pub fn post(endpoint: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
+pub fn post(endpoint: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> HttpResponse {
     let length = body.len().to_string();
     let mut headers = headers.to_vec();
     headers.push(("Content-Length", &length));
@@ -43,10 +43,10 @@ fn exchange(
     path: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Answer {
+) -> HttpResponse {
     let mut stream = TcpStream::connect(endpoint).expect("the server listens");
     stream
-        .set_read_timeout(Some(ANSWER_TIME_MAX))
+        .set_read_timeout(Some(RESPONSE_TIMEOUT))
         .expect("a time-out can be set");
     let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n");
     for (name, value) in headers {
@@ -68,18 +68,18 @@ fn exchange(
     let chunked = head
         .to_ascii_lowercase()
         .contains("transfer-encoding: chunked");
-    Answer {
+    HttpResponse {
         status: status.unwrap_or_else(|| panic!("no status in {first:?}")),
         head: head.to_owned(),
         body: if chunked {
-            unchunked(body)
+            decode_chunked(body)
         } else {
             body.to_owned()
         },
     }
 }
 
-fn unchunked(mut rest: &str) -> String {
+fn decode_chunked(mut rest: &str) -> String {
     let mut whole = String::new();
     while let Some((size, after)) = rest.split_once("\r\n") {
         let size = usize::from_str_radix(size.trim(), 16).expect("a chunk has a size");

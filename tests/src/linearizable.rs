@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use crate::history::{Action, Answer, Call, Keys, Step};
+use crate::history::{Action, Call, CallResult, Keys, Step};
 
 /// A call about one key.
 #[derive(Debug, Clone)]
@@ -38,9 +38,9 @@ impl Effect {
         match self {
             Effect::Write(value) => Some(value.clone()),
             Effect::Read(value) => (value == now).then(|| now.clone()),
-            Effect::Swap(seen, value, told) => {
+            Effect::Swap(seen, value, succeeded) => {
                 let done = seen == now;
-                let fits = told.is_none_or(|told| told == done);
+                let fits = succeeded.is_none_or(|succeeded| succeeded == done);
                 fits.then(|| {
                     if done {
                         Some(value.clone())
@@ -67,13 +67,15 @@ pub fn operations(calls: &[Call], key: &str, first: usize) -> Vec<Operation> {
 
 fn operation(call: &Call, key: &str, until: Duration) -> Option<Operation> {
     let end = call.end.filter(|end| *end < until);
-    let answer = call.answer.as_ref().filter(|_| end.is_some());
-    let effect = match (&call.action, answer) {
-        (Action::Read { keys, at: 0 }, Some(Answer::Found { pairs, .. })) if keys.contains(key) => {
+    let response = call.response.as_ref().filter(|_| end.is_some());
+    let effect = match (&call.action, response) {
+        (Action::Read { keys, at: 0 }, Some(CallResult::Pairs { pairs, .. }))
+            if keys.contains(key) =>
+        {
             let pair = pairs.iter().find(|pair| pair.key == key);
             Effect::Read(pair.map(|pair| pair.value.clone()))
         }
-        (Action::Write { only_if, steps }, answer) => {
+        (Action::Write { only_if, steps }, response) => {
             let written = steps.iter().find_map(|step| match step {
                 Step::Put {
                     key: other, value, ..
@@ -84,9 +86,9 @@ fn operation(call: &Call, key: &str, until: Duration) -> Option<Operation> {
                 (None, written) => Effect::Write(written),
                 (Some(condition), written) => {
                     let seen = condition.seen.as_ref().map(|(value, _)| value.clone());
-                    let told =
-                        answer.map(|answer| matches!(answer, Answer::Written { done: true, .. }));
-                    Effect::Swap(seen, written?, told)
+                    let succeeded = response
+                        .map(|response| matches!(response, CallResult::Written { done: true, .. }));
+                    Effect::Swap(seen, written?, succeeded)
                 }
             }
         }
@@ -104,24 +106,24 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
     let mut operations: Vec<&Operation> = operations.iter().collect();
     // Operations without a response come first, so that they are tried last.
     operations.sort_by_key(|operation| std::cmp::Reverse(operation.latest()));
-    let start = Way {
+    let start = SearchState {
         done: vec![0; operations.len().div_ceil(WORD)],
         value: None,
     };
     let mut tried = HashSet::new();
-    let mut ways = vec![start];
-    while let Some(way) = ways.pop() {
-        let left = || (0..operations.len()).filter(|place| !way.has_done(*place));
+    let mut stack = vec![start];
+    while let Some(state) = stack.pop() {
+        let left = || (0..operations.len()).filter(|index| !state.has_done(*index));
         // The next operation to take effect must have begun before the first of the others ended.
-        let first_end = left().map(|place| operations[place].latest()).min();
+        let first_end = left().map(|index| operations[index].latest()).min();
         let first_end = first_end.unwrap_or(Duration::MAX);
         if first_end == Duration::MAX {
             return true;
         }
-        let may_be_next = left().filter(|place| operations[*place].begin <= first_end);
-        ways.extend(may_be_next.filter_map(|place| {
-            let value = operations[place].effect.apply(&way.value)?;
-            let next = way.and(place, value);
+        let may_be_next = left().filter(|index| operations[*index].begin <= first_end);
+        stack.extend(may_be_next.filter_map(|index| {
+            let value = operations[index].effect.apply(&state.value)?;
+            let next = state.with_applied(index, value);
             tried.insert(next.clone()).then_some(next)
         }));
     }
@@ -136,7 +138,7 @@ impl Operation {
 
 /// The set of operations that have taken effect, in any order, and the resulting value.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Way {
+struct SearchState {
     /// One bit for each operation.
     done: Vec<u64>,
     value: Option<String>,
@@ -144,15 +146,15 @@ struct Way {
 
 const WORD: usize = u64::BITS as usize;
 
-impl Way {
-    fn has_done(&self, place: usize) -> bool {
-        self.done[place / WORD] >> (place % WORD) & 1 == 1
+impl SearchState {
+    fn has_done(&self, index: usize) -> bool {
+        self.done[index / WORD] >> (index % WORD) & 1 == 1
     }
 
-    fn and(&self, place: usize, value: Option<String>) -> Way {
+    fn with_applied(&self, index: usize, value: Option<String>) -> SearchState {
         let mut done = self.done.clone();
-        done[place / WORD] |= 1 << (place % WORD);
-        Way { done, value }
+        done[index / WORD] |= 1 << (index % WORD);
+        SearchState { done, value }
     }
 }
 
@@ -181,12 +183,16 @@ mod tests {
         operation(begin, end, Effect::Read(value(text)))
     }
 
-    fn swap(begin: u64, end: u64, from: &str, to: &str, told: Option<bool>) -> Operation {
-        operation(begin, end, Effect::Swap(value(from), to.to_owned(), told))
+    fn swap(begin: u64, end: u64, from: &str, to: &str, succeeded: Option<bool>) -> Operation {
+        operation(
+            begin,
+            end,
+            Effect::Swap(value(from), to.to_owned(), succeeded),
+        )
     }
 
     #[test]
-    fn what_can_be_is_accepted() {
+    fn linearizable_histories_are_accepted() {
         let good: [&[Operation]; 7] = [
             &[],
             &[
@@ -224,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn non_linearizable_histories_are_rejected() {
         let bad: [(&str, &[Operation]); 7] = [
             (
                 "stale read",
@@ -274,9 +280,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_answered_later_is_not_known_yet() {
+    fn response_after_the_cutoff_counts_as_unknown() {
         let call = |begin, end, text: &str| {
-            let answer = Answer::Written {
+            let response = CallResult::Written {
                 revision: begin as i64,
                 done: true,
                 deleted: 0,
@@ -285,7 +291,7 @@ mod tests {
                 begin: Duration::from_secs(begin),
                 end: Some(Duration::from_secs(end)),
                 action: Action::put("k", text),
-                answer: Some(answer),
+                response: Some(response),
             }
         };
         let calls = [call(3, 4, "c"), call(2, 9, "b"), call(1, 2, "a")];
@@ -300,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn many_calls_at_once_and_a_stale_read_among_them() {
+    fn stale_read_is_found_among_concurrent_calls() {
         let mut operations = Vec::new();
         for number in 0..100 {
             let (begin, text) = (number * 10, number.to_string());

@@ -10,7 +10,7 @@ use std::ffi::{OsStr, OsString};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::dice::Dice;
+use crate::dice::Rng;
 
 /// The unit of atomic writes.
 pub(crate) const PAGE_BYTES: usize = 4096;
@@ -23,28 +23,28 @@ pub enum Loss {
     /// All of it is lost.
     Everything,
     /// A random part of it is lost.
-    ByChance(Dice),
+    Random(Rng),
 }
 
 impl Loss {
     fn keeps(&mut self) -> bool {
         match self {
             Loss::Everything => false,
-            Loss::ByChance(dice) => dice.one_in(2),
+            Loss::Random(rng) => rng.one_in(2),
         }
     }
 
-    fn keeps_of(&mut self, count: usize) -> usize {
+    fn kept_count(&mut self, count: usize) -> usize {
         match self {
             Loss::Everything => 0,
-            Loss::ByChance(dice) => dice.below(count as u64 + 1) as usize,
+            Loss::Random(rng) => rng.below(count as u64 + 1) as usize,
         }
     }
 }
 
 /// The amount of lost data.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Lost {
+pub struct LossStats {
     /// Pages of files.
     pub pages: usize,
     /// Changes of folder entries.
@@ -56,7 +56,7 @@ pub struct Lost {
 pub(crate) enum Power {
     On,
     /// The power fails at the next sync of a file with unsynced data.
-    EndsAtSync,
+    FailsAtSync,
     Off,
 }
 
@@ -65,9 +65,9 @@ pub(crate) enum Power {
 pub(crate) struct Disk {
     pub(crate) power: Power,
     /// The minimum duration of a file sync.
-    pub(crate) sync_takes: Duration,
+    pub(crate) sync_delay: Duration,
     nodes: BTreeMap<u64, Node>,
-    numbers_given: u64,
+    last_inode: u64,
 }
 
 #[derive(Debug)]
@@ -79,7 +79,7 @@ pub(crate) struct Node {
 #[derive(Debug)]
 pub(crate) enum Kind {
     File(File),
-    Folder(Folder),
+    Dir(Dir),
 }
 
 type Names = BTreeMap<OsString, u64>;
@@ -87,15 +87,15 @@ type Names = BTreeMap<OsString, u64>;
 type Change = Vec<(OsString, Option<u64>)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Folder {
-    now: Names,
+pub(crate) struct Dir {
+    current: Names,
     synced: Names,
     unsynced: Vec<Change>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct File {
-    now: Content,
+    current: Content,
     synced: Content,
     /// The smallest size since the last sync: the content beyond it was truncated.
     smallest: u64,
@@ -114,19 +114,19 @@ impl Disk {
     pub(crate) fn new() -> Disk {
         let mut disk = Disk {
             power: Power::On,
-            sync_takes: Duration::ZERO,
+            sync_delay: Duration::ZERO,
             nodes: BTreeMap::new(),
-            numbers_given: 0,
+            last_inode: 0,
         };
-        disk.add(0o755, Kind::Folder(Folder::default()));
+        disk.add(0o755, Kind::Dir(Dir::default()));
         disk
     }
 
     /// Adds a node without a name.
     pub(crate) fn add(&mut self, mode: u16, kind: Kind) -> u64 {
-        self.numbers_given += 1;
-        self.nodes.insert(self.numbers_given, Node { mode, kind });
-        self.numbers_given
+        self.last_inode += 1;
+        self.nodes.insert(self.last_inode, Node { mode, kind });
+        self.last_inode
     }
 
     pub(crate) fn node(&mut self, number: u64) -> Option<&mut Node> {
@@ -136,25 +136,25 @@ impl Disk {
     pub(crate) fn file(&mut self, number: u64) -> Option<&mut File> {
         match &mut self.nodes.get_mut(&number)?.kind {
             Kind::File(file) => Some(file),
-            Kind::Folder(_) => None,
+            Kind::Dir(_) => None,
         }
     }
 
-    pub(crate) fn folder(&mut self, number: u64) -> Option<&mut Folder> {
+    pub(crate) fn dir(&mut self, number: u64) -> Option<&mut Dir> {
         match &mut self.nodes.get_mut(&number)?.kind {
-            Kind::Folder(folder) => Some(folder),
+            Kind::Dir(dir) => Some(dir),
             Kind::File(_) => None,
         }
     }
 
     /// Applies the loss. The remaining state becomes current and durable, and the disk works again.
-    pub(crate) fn lose(&mut self, mut loss: Loss) -> Lost {
+    pub(crate) fn apply_loss(&mut self, mut loss: Loss) -> LossStats {
         self.power = Power::On;
-        let mut lost = Lost::default();
+        let mut lost = LossStats::default();
         for node in self.nodes.values_mut() {
             match &mut node.kind {
-                Kind::File(file) => lost.pages += file.lose(&mut loss),
-                Kind::Folder(folder) => lost.changes += folder.lose(&mut loss),
+                Kind::File(file) => lost.pages += file.apply_loss(&mut loss),
+                Kind::Dir(dir) => lost.changes += dir.apply_loss(&mut loss),
             }
         }
         let mut named = BTreeSet::new();
@@ -165,39 +165,39 @@ impl Disk {
 
     fn collect(&self, number: u64, named: &mut BTreeSet<u64>) {
         named.insert(number);
-        if let Kind::Folder(folder) = &self.nodes[&number].kind {
-            for inner in folder.now.values() {
+        if let Kind::Dir(dir) = &self.nodes[&number].kind {
+            for inner in dir.current.values() {
                 self.collect(*inner, named);
             }
         }
     }
 }
 
-impl Folder {
+impl Dir {
     pub(crate) fn names(&self) -> &BTreeMap<OsString, u64> {
-        &self.now
+        &self.current
     }
 
     pub(crate) fn number(&self, name: &OsStr) -> Option<u64> {
-        self.now.get(name).copied()
+        self.current.get(name).copied()
     }
 
     pub(crate) fn change(&mut self, change: Change) {
-        apply(&change, &mut self.now);
+        apply(&change, &mut self.current);
         self.unsynced.push(change);
     }
 
     pub(crate) fn sync(&mut self) {
-        self.synced.clone_from(&self.now);
+        self.synced.clone_from(&self.current);
         self.unsynced.clear();
     }
 
-    fn lose(&mut self, loss: &mut Loss) -> usize {
-        let kept = loss.keeps_of(self.unsynced.len());
+    fn apply_loss(&mut self, loss: &mut Loss) -> usize {
+        let kept = loss.kept_count(self.unsynced.len());
         for change in &self.unsynced[..kept] {
             apply(change, &mut self.synced);
         }
-        self.now.clone_from(&self.synced);
+        self.current.clone_from(&self.synced);
         let lost = self.unsynced.len() - kept;
         self.unsynced.clear();
         lost
@@ -215,20 +215,20 @@ fn apply(change: &Change, names: &mut Names) {
 
 impl File {
     pub(crate) fn size(&self) -> u64 {
-        self.now.size
+        self.current.size
     }
 
     /// The number of pages that are not holes.
     pub(crate) fn pages(&self) -> u64 {
-        self.now.pages.len() as u64
+        self.current.pages.len() as u64
     }
 
     /// Reads up to `count` bytes, fewer at the end of the file.
     pub(crate) fn read(&self, offset: u64, count: u64) -> Vec<u8> {
-        let end = self.now.size.min(offset + count).max(offset);
+        let end = self.current.size.min(offset + count).max(offset);
         let mut bytes = vec![0; (end - offset) as usize];
         for (page, inside, part) in parts(offset, bytes.len()) {
-            if let Some(page) = self.now.pages.get(&page) {
+            if let Some(page) = self.current.pages.get(&page) {
                 bytes[part.clone()].copy_from_slice(&page[inside..inside + part.len()]);
             }
         }
@@ -237,16 +237,16 @@ impl File {
 
     pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) {
         for (number, inside, part) in parts(offset, bytes.len()) {
-            let page = self.now.pages.entry(number);
+            let page = self.current.pages.entry(number);
             let page = Arc::make_mut(page.or_insert_with(|| Arc::new([0; PAGE_BYTES])));
             page[inside..inside + part.len()].copy_from_slice(&bytes[part]);
             self.unsynced.insert(number);
         }
-        self.now.size = self.now.size.max(offset + bytes.len() as u64);
+        self.current.size = self.current.size.max(offset + bytes.len() as u64);
     }
 
     pub(crate) fn resize(&mut self, size: u64) {
-        self.now.resize(size);
+        self.current.resize(size);
         self.smallest = self.smallest.min(size);
     }
 
@@ -257,13 +257,13 @@ impl File {
     pub(crate) fn sync(&mut self) {
         self.synced.resize(self.smallest);
         for page in std::mem::take(&mut self.unsynced) {
-            self.synced.take_page(page, &self.now);
+            self.synced.copy_page(page, &self.current);
         }
-        self.synced.resize(self.now.size);
-        self.smallest = self.now.size;
+        self.synced.resize(self.current.size);
+        self.smallest = self.current.size;
     }
 
-    fn lose(&mut self, loss: &mut Loss) -> usize {
+    fn apply_loss(&mut self, loss: &mut Loss) -> usize {
         let is_resized = loss.keeps();
         if is_resized {
             self.synced.resize(self.smallest);
@@ -272,17 +272,17 @@ impl File {
         for page in std::mem::take(&mut self.unsynced) {
             let was_there = (page + 1) * PAGE_BYTES as u64 <= self.smallest;
             match (is_resized || was_there) && loss.keeps() {
-                true => self.synced.take_page(page, &self.now),
+                true => self.synced.copy_page(page, &self.current),
                 false => lost += 1,
             }
         }
         let size = if is_resized {
-            self.now.size
+            self.current.size
         } else {
             self.synced.size
         };
         self.synced.resize(size);
-        self.now = self.synced.clone();
+        self.current = self.synced.clone();
         self.smallest = size;
         lost
     }
@@ -300,7 +300,7 @@ impl Content {
         self.size = size;
     }
 
-    fn take_page(&mut self, number: u64, from: &Content) {
+    fn copy_page(&mut self, number: u64, from: &Content) {
         match from.pages.get(&number) {
             Some(page) => self.pages.insert(number, page.clone()),
             None => self.pages.remove(&number),

@@ -1,10 +1,10 @@
 //! A FUSE file system, served by the test's own process, that loses unsynced data.
 //!
-//! Mounting needs root and `/dev/fuse`; see [`FileSystem::or_pass_over`] for machines without them. The kernel does not
+//! Mounting needs root and `/dev/fuse`; see [`FileSystem::or_skip`] for machines without them. The kernel does not
 //! cache writes, so every write of a killed process has been seen here. The kernel caches pages for reads and mappings
 //! until the file system is mounted again. It handles file locks itself.
 //!
-//! [`FileSystem::or_pass_over`]: crate::file_system::FileSystem::or_pass_over
+//! [`FileSystem::or_skip`]: crate::file_system::FileSystem::or_pass_over
 
 use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
@@ -22,23 +22,23 @@ use fuser::{
 use tempfile::TempDir;
 
 use crate::file_system::unmount;
-use crate::losing_disk::{Disk, File, Folder, Kind, Loss, Lost, PAGE_BYTES, Power};
+use crate::losing_disk::{Dir, Disk, File, Kind, Loss, LossStats, PAGE_BYTES, Power};
 
 /// The lifetime of cached entries: nothing changes here without the kernel's knowledge.
-const TRUE_FOR: Duration = Duration::from_secs(86_400);
+const CACHE_TTL: Duration = Duration::from_secs(86_400);
 const BLOCK_BYTES: u64 = 512;
 /// The reported size of the disk; it is not enforced.
-const ROOM_BYTES: u64 = 64 << 30;
+const CAPACITY_BYTES: u64 = 64 << 30;
 
 /// A mounted file system. Dropping the value unmounts it.
 #[derive(Debug)]
-pub struct LosingFileSystem {
+pub struct LossyFileSystem {
     disk: Arc<Mutex<Disk>>,
     session: Option<BackgroundSession>,
-    place: TempDir,
+    mount_point: TempDir,
 }
 
-impl LosingFileSystem {
+impl LossyFileSystem {
     /// Mounts an empty file system.
     ///
     /// # Errors
@@ -46,12 +46,12 @@ impl LosingFileSystem {
     ///
     /// # Panics
     /// If a temporary folder cannot be created.
-    pub fn new() -> Result<LosingFileSystem, String> {
-        let place = tempfile::Builder::new().prefix("holdfast-mount-").tempdir();
-        let mut made = LosingFileSystem {
+    pub fn new() -> Result<LossyFileSystem, String> {
+        let mount_point = tempfile::Builder::new().prefix("holdfast-mount-").tempdir();
+        let mut made = LossyFileSystem {
             disk: Arc::new(Mutex::new(Disk::new())),
             session: None,
-            place: place.expect("a temporary folder can be made"),
+            mount_point: mount_point.expect("a temporary folder can be made"),
         };
         made.mount()?;
         Ok(made)
@@ -59,25 +59,25 @@ impl LosingFileSystem {
 
     /// The mount point.
     pub fn path(&self) -> &Path {
-        self.place.path()
+        self.mount_point.path()
     }
 
     /// Cuts the power just before the next sync of a file: from then on every change and sync fails, until
     /// [`Self::crash_and_remount`].
     pub fn lose_power_at_next_sync(&self) {
-        lock(&self.disk).power = Power::EndsAtSync;
+        lock(&self.disk).power = Power::FailsAtSync;
     }
 
     /// Makes each later sync of a file take this much longer; all other requests wait for it.
     pub fn slow_down(&self, sync: Duration) {
-        lock(&self.disk).sync_takes = sync;
+        lock(&self.disk).sync_delay = sync;
     }
 
     /// Loses unsynced data and mounts the file system again with the rest. It must not be in use.
     ///
     /// # Panics
     /// If it is in use.
-    pub fn lose(&mut self, loss: Loss) -> Lost {
+    pub fn crash_and_remount(&mut self, loss: Loss) -> LossStats {
         let session = self.session.take().expect("it is mounted");
         unmount(self.path());
         match session.join() {
@@ -85,7 +85,7 @@ impl LosingFileSystem {
             Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
             ended => ended.expect("the session ends without an error"),
         }
-        let lost = lock(&self.disk).lose(loss);
+        let lost = lock(&self.disk).apply_loss(loss);
         self.mount().expect("it was mounted before");
         lost
     }
@@ -94,14 +94,14 @@ impl LosingFileSystem {
         let mut config = Config::default();
         let name = MountOption::FSName("holdfast-test".to_owned());
         config.mount_options = vec![name, MountOption::DefaultPermissions];
-        let disk = Served(self.disk.clone());
+        let disk = FuseHandler(self.disk.clone());
         let session = fuser::spawn_mount(disk, self.path(), &config);
         self.session = Some(session.map_err(|error| format!("FUSE: {error}"))?);
         Ok(())
     }
 }
 
-impl Drop for LosingFileSystem {
+impl Drop for LossyFileSystem {
     fn drop(&mut self) {
         if self.session.is_some() {
             // Like `FileSystem`: it may still be in use, and nothing more can be done.
@@ -111,78 +111,78 @@ impl Drop for LosingFileSystem {
 }
 
 /// Serves the kernel's requests from the disk.
-struct Served(Arc<Mutex<Disk>>);
+struct FuseHandler(Arc<Mutex<Disk>>);
 
 fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
     disk.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Served {
+impl FuseHandler {
     fn file<T>(&self, number: INodeNo, act: impl FnOnce(&mut File) -> T) -> Result<T, Errno> {
         lock(&self.0).file(number.0).map(act).ok_or(Errno::EISDIR)
     }
 
-    fn folder<T>(&self, number: INodeNo, act: impl FnOnce(&mut Folder) -> T) -> Result<T, Errno> {
+    fn dir<T>(&self, number: INodeNo, act: impl FnOnce(&mut Dir) -> T) -> Result<T, Errno> {
         let mut disk = lock(&self.0);
-        disk.folder(number.0).map(act).ok_or(Errno::ENOTDIR)
+        disk.dir(number.0).map(act).ok_or(Errno::ENOTDIR)
     }
 
     fn find(&self, parent: INodeNo, name: &OsStr) -> Result<INodeNo, Errno> {
-        let number = self.folder(parent, |folder| folder.number(name))?;
+        let number = self.dir(parent, |dir| dir.number(name))?;
         number.map(INodeNo).ok_or(Errno::ENOENT)
     }
 
     /// Checked by every request that changes something.
-    fn has_power(&self) -> Result<(), Errno> {
+    fn check_power(&self) -> Result<(), Errno> {
         match lock(&self.0).power {
             Power::Off => Err(Errno::EIO),
-            Power::On | Power::EndsAtSync => Ok(()),
+            Power::On | Power::FailsAtSync => Ok(()),
         }
     }
 
     fn sync(&self, number: INodeNo) -> Result<(), Errno> {
-        let sync_takes = lock(&self.0).sync_takes;
-        std::thread::sleep(sync_takes);
+        let sync_delay = lock(&self.0).sync_delay;
+        std::thread::sleep(sync_delay);
         let is_synced = self.file(number, |file| file.is_synced())?;
         let mut disk = lock(&self.0);
-        if disk.power == Power::EndsAtSync && !is_synced {
+        if disk.power == Power::FailsAtSync && !is_synced {
             disk.power = Power::Off;
         }
         drop(disk);
-        self.has_power()?;
+        self.check_power()?;
         self.file(number, File::sync)
     }
 
     fn add(&self, parent: INodeNo, name: &OsStr, mode: u32, kind: Kind) -> Result<FileAttr, Errno> {
-        self.has_power()?;
+        self.check_power()?;
         let number = lock(&self.0).add((mode & 0o7777) as u16, kind);
         let change = vec![(name.to_owned(), Some(number))];
-        self.folder(parent, |folder| folder.change(change))?;
+        self.dir(parent, |dir| dir.change(change))?;
         self.attributes(INodeNo(number))
     }
 
     fn remove(&self, parent: INodeNo, name: &OsStr) -> Result<(), Errno> {
-        self.has_power()?;
+        self.check_power()?;
         let change = vec![(name.to_owned(), None)];
-        self.folder(parent, |folder| folder.change(change))
+        self.dir(parent, |dir| dir.change(change))
     }
 
-    fn remove_folder(&self, parent: INodeNo, name: &OsStr) -> Result<(), Errno> {
+    fn remove_dir(&self, parent: INodeNo, name: &OsStr) -> Result<(), Errno> {
         let number = self.find(parent, name)?;
-        match self.folder(number, |folder| folder.names().is_empty())? {
+        match self.dir(number, |dir| dir.names().is_empty())? {
             true => self.remove(parent, name),
             false => Err(Errno::ENOTEMPTY),
         }
     }
 
     fn rename(&self, parent: INodeNo, name: &OsStr, new_name: &OsStr) -> Result<(), Errno> {
-        self.has_power()?;
+        self.check_power()?;
         let number = self.find(parent, name)?;
         let change = vec![
             (name.to_owned(), None),
             (new_name.to_owned(), Some(number.0)),
         ];
-        self.folder(parent, |folder| folder.change(change))
+        self.dir(parent, |dir| dir.change(change))
     }
 
     fn attributes(&self, number: INodeNo) -> Result<FileAttr, Errno> {
@@ -190,7 +190,7 @@ impl Served {
         let node = disk.node(number.0).ok_or(Errno::ENOENT)?;
         let (kind, size, pages) = match &node.kind {
             Kind::File(file) => (FileType::RegularFile, file.size(), file.pages()),
-            Kind::Folder(_) => (FileType::Directory, 0, 0),
+            Kind::Dir(_) => (FileType::Directory, 0, 0),
         };
         Ok(FileAttr {
             ino: number,
@@ -212,8 +212,8 @@ impl Served {
     }
 
     /// The entries of a folder above an inode number, in the order of numbers.
-    fn list(&self, folder: INodeNo, above: u64) -> Result<Vec<Entry>, Errno> {
-        let names = self.folder(folder, |folder| folder.names().clone())?;
+    fn list(&self, dir: INodeNo, above: u64) -> Result<Vec<Entry>, Errno> {
+        let names = self.dir(dir, |dir| dir.names().clone())?;
         let names = names.into_iter().filter(|(_, number)| *number > above);
         let entry = |(name, number)| {
             let number = INodeNo(number);
@@ -236,14 +236,14 @@ macro_rules! answer {
     };
 }
 
-impl Filesystem for Served {
+impl Filesystem for FuseHandler {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let found = self.find(parent, name).and_then(|it| self.attributes(it));
-        answer!(reply, found, it => reply.entry(&TRUE_FOR, &it, Generation(0)));
+        answer!(reply, found, it => reply.entry(&CACHE_TTL, &it, Generation(0)));
     }
 
     fn getattr(&self, _: &Request, number: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        answer!(reply, self.attributes(number), it => reply.attr(&TRUE_FOR, &it));
+        answer!(reply, self.attributes(number), it => reply.attr(&CACHE_TTL, &it));
     }
 
     fn setattr(
@@ -268,11 +268,11 @@ impl Filesystem for Served {
             node.mode = (mode & 0o7777) as u16;
         }
         let resized = size.map_or(Ok(()), |size| {
-            self.has_power()?;
+            self.check_power()?;
             self.file(number, |file| file.resize(size))
         });
         let attributes = resized.and_then(|()| self.attributes(number));
-        answer!(reply, attributes, it => reply.attr(&TRUE_FOR, &it));
+        answer!(reply, attributes, it => reply.attr(&CACHE_TTL, &it));
     }
 
     fn create(
@@ -287,7 +287,7 @@ impl Filesystem for Served {
     ) {
         let made = self.add(parent, name, mode, Kind::File(File::default()));
         answer!(reply, made, it =>
-            reply.created(&TRUE_FOR, &it, Generation(0), FileHandle(0), FopenFlags::empty()));
+            reply.created(&CACHE_TTL, &it, Generation(0), FileHandle(0), FopenFlags::empty()));
     }
 
     fn mkdir(
@@ -299,8 +299,8 @@ impl Filesystem for Served {
         _: u32,
         reply: ReplyEntry,
     ) {
-        let made = self.add(parent, name, mode, Kind::Folder(Folder::default()));
-        answer!(reply, made, it => reply.entry(&TRUE_FOR, &it, Generation(0)));
+        let made = self.add(parent, name, mode, Kind::Dir(Dir::default()));
+        answer!(reply, made, it => reply.entry(&CACHE_TTL, &it, Generation(0)));
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -308,7 +308,7 @@ impl Filesystem for Served {
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer!(reply, self.remove_folder(parent, name), () => reply.ok());
+        answer!(reply, self.remove_dir(parent, name), () => reply.ok());
     }
 
     /// Only within one folder; otherwise the error is that of a rename between file systems.
@@ -355,7 +355,7 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let written = self.has_power();
+        let written = self.check_power();
         let written = written.and_then(|()| self.file(number, |file| file.write(offset, bytes)));
         answer!(reply, written, () => reply.written(bytes.len() as u32));
     }
@@ -365,8 +365,8 @@ impl Filesystem for Served {
     }
 
     fn fsyncdir(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let synced = self.has_power();
-        let synced = synced.and_then(|()| self.folder(number, Folder::sync));
+        let synced = self.check_power();
+        let synced = synced.and_then(|()| self.dir(number, Dir::sync));
         answer!(reply, synced, () => reply.ok());
     }
 
@@ -384,7 +384,7 @@ impl Filesystem for Served {
         if mode != 0 {
             return reply.error(Errno::EOPNOTSUPP);
         }
-        let grown = self.has_power();
+        let grown = self.check_power();
         let grown = grown.and_then(|()| {
             self.file(number, |file| {
                 if file.size() < offset + length {
@@ -416,7 +416,7 @@ impl Filesystem for Served {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        let blocks = ROOM_BYTES / PAGE_BYTES as u64;
+        let blocks = CAPACITY_BYTES / PAGE_BYTES as u64;
         reply.statfs(
             blocks,
             blocks,

@@ -63,14 +63,14 @@ impl Page {
                         text: String::new(),
                     });
                 }
-                (None, None) => page.take_line(number, line),
+                (None, None) => page.parse_line(number, line),
             }
         }
         assert!(open.is_none(), "{}: a block is not closed", path.display());
         page
     }
 
-    fn take_line(&mut self, number: usize, line: &str) {
+    fn parse_line(&mut self, number: usize, line: &str) {
         if let Some(heading) = line.strip_prefix('#') {
             self.anchors.push(anchor(heading.trim_start_matches('#')));
         }
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_taken_apart() {
+    fn page_is_parsed_into_parts() {
         let text =
             "# A b-c: `d`\nSee [e](f.md#g) and `h i`.\n```sh\nx \\\n  --y  # z\nw '# v'\n```\n";
         let page = Page::parse(Path::new("p.md"), text);
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_split_as_a_shell_splits_it() {
+    fn command_line_is_split_like_a_shell() {
         let line = r#"a "b c" $(d e) < f && g -h '{"i": 1}' > j"#;
         let expected = [vec!["a", "b c", "$(d e)"], vec!["g", "-h", r#"{"i": 1}"#]];
         assert_eq!(simple_commands(line), expected);

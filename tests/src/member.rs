@@ -12,8 +12,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, SysconfVar, sysconf};
 
 use crate::client::Client;
-use crate::clocks::Clocks;
-use crate::folder::Folder;
+use crate::clocks::FakeClocks;
+use crate::folder::MemberDir;
 use crate::offline_tool;
 use crate::tools::{self, EtcdVersion};
 
@@ -23,10 +23,10 @@ const START_SECONDS_MAX: u64 = 60;
 const STOP_SECONDS_MAX: u64 = 10;
 /// While other members fail, a leader first tries to transfer its leadership, and connections do not close by
 /// themselves.
-const STOP_IN_TROUBLE_SECONDS_MAX: u64 = 30;
+const STOP_UNDER_FAULTS_SECONDS_MAX: u64 = 30;
 /// Writing a line of the log takes less than this, whatever else the machine does.
 const LOG_SECONDS_MAX: u64 = 10;
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Lines of a server's log that are printed when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
 /// Attempts to find a port that no other test of this run has used.
@@ -75,17 +75,17 @@ impl Product {
 pub struct Member {
     product: Product,
     child: Option<Child>,
-    folder: Option<Folder>,
+    dir: Option<MemberDir>,
     client_port: u16,
     flags: Vec<String>,
     environment: Vec<(String, String)>,
     log: PathBuf,
-    place: Option<Place>,
+    network_host: Option<NetworkHost>,
 }
 
 /// A host in a [`crate::network::Network`].
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct NetworkHost {
     /// Its network namespace.
     pub namespace: String,
     /// Its address.
@@ -95,15 +95,15 @@ pub struct Place {
 impl Member {
     /// Starts a new cluster of one member and waits until it is ready.
     pub async fn start(product: Product) -> Member {
-        Member::start_on(product, Folder::new(), &[]).await
+        Member::start_on(product, MemberDir::new(), &[]).await
     }
 
     /// Starts a member on a data directory, with additional flags, and waits until it is ready.
     ///
     /// # Panics
     /// If it exits or is not ready in time.
-    pub async fn start_on(product: Product, folder: Folder, flags: &[&str]) -> Member {
-        let mut member = Member::spawn(product, folder, flags);
+    pub async fn start_on(product: Product, dir: MemberDir, flags: &[&str]) -> Member {
+        let mut member = Member::spawn(product, dir, flags);
         member.wait_until_ready().await;
         member
     }
@@ -112,8 +112,8 @@ impl Member {
     ///
     /// # Panics
     /// If the program cannot be run.
-    pub fn spawn(product: Product, folder: Folder, flags: &[&str]) -> Member {
-        Member::spawn_in(product, folder, flags, &[])
+    pub fn spawn(product: Product, dir: MemberDir, flags: &[&str]) -> Member {
+        Member::spawn_in(product, dir, flags, &[])
     }
 
     /// Starts a member with environment variables, without waiting until it is ready.
@@ -122,11 +122,11 @@ impl Member {
     /// If the program cannot be run.
     pub fn spawn_in(
         product: Product,
-        folder: Folder,
+        dir: MemberDir,
         flags: &[&str],
         environment: &[(&str, &str)],
     ) -> Member {
-        Member::spawn_at(product, folder, flags, environment, None)
+        Member::spawn_at(product, dir, flags, environment, None)
     }
 
     /// Starts a member on a host of a test network, without waiting until it is ready.
@@ -135,16 +135,16 @@ impl Member {
     /// If the program cannot be run.
     pub fn spawn_at(
         product: Product,
-        folder: Folder,
+        dir: MemberDir,
         flags: &[&str],
         environment: &[(&str, &str)],
-        place: Option<Place>,
+        network_host: Option<NetworkHost>,
     ) -> Member {
-        let log = folder.beside("log");
+        let log = dir.sibling_path("log");
         let mut member = Member {
             product,
             child: None,
-            folder: Some(folder),
+            dir: Some(dir),
             client_port: free_port(),
             flags: flags.iter().map(ToString::to_string).collect(),
             environment: environment
@@ -152,7 +152,7 @@ impl Member {
                 .map(|(name, value)| (name.to_string(), value.to_string()))
                 .collect(),
             log,
-            place,
+            network_host,
         };
         member.launch();
         member
@@ -173,11 +173,11 @@ impl Member {
 
     /// The command line. Environment variables that a server would read are removed.
     fn command(&self) -> Command {
-        let mut command = match &self.place {
+        let mut command = match &self.network_host {
             None => Command::new(self.product.program()),
-            Some(place) => {
+            Some(network_host) => {
                 let mut command = Command::new("ip");
-                command.args(["netns", "exec", &place.namespace]);
+                command.args(["netns", "exec", &network_host.namespace]);
                 command.arg(self.product.program());
                 command
             }
@@ -191,13 +191,13 @@ impl Member {
                 command.env_remove(name);
             }
         }
-        let folder = self.folder();
+        let dir = self.dir();
         let client = self.url();
-        let advertised = format!("http://127.0.0.1:{}", folder.advertised_peer_port);
+        let advertised = format!("http://127.0.0.1:{}", dir.advertised_peer_port);
         let listen_peer = format!("http://127.0.0.1:{}", free_port());
         command
             .args(["--name", "one", "--data-dir"])
-            .arg(folder.data())
+            .arg(dir.data())
             .args([
                 "--listen-client-urls",
                 &client,
@@ -218,7 +218,7 @@ impl Member {
             command.args(["--logger", "zap"]);
         }
         let flags = self.flags.iter().map(|flag| match self.product {
-            Product::Etcd(version) => version.spell(flag),
+            Product::Etcd(version) => version.translate_flag(flag),
             Product::Holdfast => flag.clone(),
         });
         command
@@ -232,7 +232,7 @@ impl Member {
     /// # Panics
     /// If it exits or does not in time.
     pub async fn wait_until_ready(&mut self) {
-        if let Some(status) = self.wait_until_ready_or_ended().await {
+        if let Some(status) = self.wait_until_ready_or_exit().await {
             panic!(
                 "{:?} exited with {status} before it was ready",
                 self.product
@@ -244,15 +244,15 @@ impl Member {
     ///
     /// # Panics
     /// If neither happens in time.
-    pub async fn wait_until_ready_or_ended(&mut self) -> Option<ExitStatus> {
+    pub async fn wait_until_ready_or_exit(&mut self) -> Option<ExitStatus> {
         let deadline = deadline(START_SECONDS_MAX);
         loop {
             let ended = self.exited();
-            if ended.is_some() || self.client().answers().await {
+            if ended.is_some() || self.client().is_serving().await {
                 return ended;
             }
             assert!(now() < deadline, "{:?} was not ready in time", self.product);
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -263,8 +263,8 @@ impl Member {
 
     /// `host:port` for clients.
     pub fn endpoint(&self) -> String {
-        let place = self.place.as_ref();
-        let host = place.map_or("127.0.0.1", |place| &place.address);
+        let network_host = self.network_host.as_ref();
+        let host = network_host.map_or("127.0.0.1", |network_host| &network_host.address);
         format!("{host}:{}", self.client_port)
     }
 
@@ -286,11 +286,11 @@ impl Member {
     ///
     /// # Panics
     /// If the member does not respond.
-    pub async fn set_level(&self, release: EtcdVersion, who: &[&str]) {
+    pub async fn set_level(&self, release: EtcdVersion, auth_flags: &[&str]) {
         if self.product == Product::Holdfast {
             let endpoint = self.endpoint();
             let level = ["level", release.name(), "--endpoints", &endpoint];
-            let level = [&level, who].concat();
+            let level = [&level, auth_flags].concat();
             let level: Vec<String> = level.into_iter().map(ToOwned::to_owned).collect();
             // The members may reach each other through a proxy that runs on this runtime, which must not be blocked.
             let set = tokio::task::spawn_blocking(|| offline_tool::run(level)).await;
@@ -299,7 +299,7 @@ impl Member {
     }
 
     /// The flags that it was started with, followed by `more`.
-    pub fn flags_and(&self, more: &[&str]) -> Vec<String> {
+    pub fn flags_with(&self, more: &[&str]) -> Vec<String> {
         let more = more.iter().map(ToString::to_string);
         self.flags.iter().cloned().chain(more).collect()
     }
@@ -310,8 +310,8 @@ impl Member {
     }
 
     /// Its data directory.
-    pub fn folder(&self) -> &Folder {
-        self.folder
+    pub fn dir(&self) -> &MemberDir {
+        self.dir
             .as_ref()
             .expect("a member has its folder until it is taken")
     }
@@ -329,7 +329,7 @@ impl Member {
     ///
     /// # Panics
     /// If there is none in time.
-    pub async fn logged(&self, text: &str, from: usize) -> String {
+    pub async fn wait_for_log_line(&self, text: &str, from: usize) -> String {
         let deadline = deadline(LOG_SECONDS_MAX);
         loop {
             let log = self.log();
@@ -339,7 +339,7 @@ impl Member {
             }
             let late = now() >= deadline;
             assert!(!late, "{:?} has not logged {text:?}: {log}", self.product);
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -378,7 +378,7 @@ impl Member {
     ///
     /// # Panics
     /// If it is not running.
-    pub fn resident(&self) -> u64 {
+    pub fn resident_bytes(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid()));
         let status = status.expect("a running process has a status");
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -393,7 +393,7 @@ impl Member {
     ///
     /// # Panics
     /// If it does not exit in time, or fails.
-    pub fn stop(mut self) -> Folder {
+    pub fn stop(mut self) -> MemberDir {
         let status = self.terminate();
         // etcd exits by re-raising the signal.
         let by_signal = matches!(self.product, Product::Etcd(_));
@@ -402,12 +402,12 @@ impl Member {
             "{:?} stopped with {status}",
             self.product
         );
-        self.give_back()
+        self.take_dir()
     }
 
     /// The data directory of a server that has exited.
-    pub fn into_folder(self) -> Folder {
-        self.give_back()
+    pub fn into_dir(self) -> MemberDir {
+        self.take_dir()
     }
 
     /// Sends SIGTERM and waits until it exits.
@@ -416,22 +416,22 @@ impl Member {
     /// If it does not exit in time.
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
-        self.wait_for_end(STOP_SECONDS_MAX)
+        self.wait_for_exit(STOP_SECONDS_MAX)
     }
 
     /// Like [`Member::terminate`], for a cluster with faults; other tasks of the thread continue.
     ///
     /// # Panics
     /// If it does not exit in time.
-    pub async fn terminate_meanwhile(&mut self) -> ExitStatus {
+    pub async fn terminate_async(&mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
-        let deadline = deadline(STOP_IN_TROUBLE_SECONDS_MAX);
+        let deadline = deadline(STOP_UNDER_FAULTS_SECONDS_MAX);
         loop {
             if let Some(status) = self.exited() {
                 return status;
             }
             assert!(now() < deadline, "{:?} does not exit", self.product);
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -439,7 +439,7 @@ impl Member {
     ///
     /// # Panics
     /// If it does not in time.
-    pub fn wait_for_end(&mut self, seconds_max: u64) -> ExitStatus {
+    pub fn wait_for_exit(&mut self, seconds_max: u64) -> ExitStatus {
         let deadline = deadline(seconds_max);
         loop {
             if let Some(status) = self.exited() {
@@ -451,23 +451,23 @@ impl Member {
                 "{:?} did not exit within {seconds_max} s",
                 self.product
             );
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Kills it with SIGKILL and returns its data directory.
-    pub fn kill(mut self) -> Folder {
-        self.end_at_once();
-        self.give_back()
+    pub fn kill(mut self) -> MemberDir {
+        self.kill_process();
+        self.take_dir()
     }
 
     /// Kills it with SIGKILL, so that [`Member::launch`] can start it again.
-    pub fn end_at_once(&mut self) {
+    pub fn kill_process(&mut self) {
         if let Some(mut child) = self.child.take() {
             // It may have exited already.
             let _ = child.kill();
             let _ = child.wait();
-            Clocks::forget(child.id());
+            FakeClocks::clean_up(child.id());
         }
     }
 
@@ -476,18 +476,18 @@ impl Member {
     ///
     /// # Panics
     /// If the program cannot be run.
-    pub fn begin_anew(&mut self, folder: Folder, flags: Vec<String>) {
-        self.end_at_once();
-        let log = folder.beside("log");
+    pub fn restart_with(&mut self, dir: MemberDir, flags: Vec<String>) {
+        self.kill_process();
+        let log = dir.sibling_path("log");
         fs::copy(&self.log, &log).expect("a log can be copied");
         self.log = log;
-        self.folder = Some(folder);
+        self.dir = Some(dir);
         self.flags = flags;
         self.launch();
     }
 
     /// Selects the program for the next [`Member::launch`].
-    pub fn become_product(&mut self, product: Product) {
+    pub fn set_product(&mut self, product: Product) {
         self.product = product;
     }
 
@@ -504,17 +504,17 @@ impl Member {
         child.try_wait().expect("the exit status of a child")
     }
 
-    fn give_back(mut self) -> Folder {
-        self.end_at_once();
-        self.folder.take().expect("taken only once")
+    fn take_dir(mut self) -> MemberDir {
+        self.kill_process();
+        self.dir.take().expect("taken only once")
     }
 }
 
 impl Drop for Member {
     #[expect(clippy::print_stderr, reason = "the log of a server in a failed test")]
     fn drop(&mut self) {
-        self.end_at_once();
-        if std::thread::panicking() && self.folder.is_some() {
+        self.kill_process();
+        if std::thread::panicking() && self.dir.is_some() {
             let log = fs::read(&self.log).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
             let lines: Vec<&str> = log.lines().collect();

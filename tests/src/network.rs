@@ -2,7 +2,7 @@
 //! namespace connects them, and the test's clients run there too.
 //!
 //! Creating them needs root. Without root, a test prints that and is skipped; with `CI` in the environment it fails
-//! instead. See [`crate::file_system::FileSystem::or_pass_over`].
+//! instead. See [`crate::file_system::FileSystem::or_skip`].
 
 use std::fs::File;
 use std::process::Command;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use nix::sched::{CloneFlags, setns};
 
 /// The MAC address of no network interface: packets to it are lost.
-const NOBODY: &str = "02:de:ad:be:ef:00";
+const BLACKHOLE_MAC: &str = "02:de:ad:be:ef:00";
 /// The switch is the last host of the network.
 const SWITCH_HOST: usize = 254;
 
@@ -106,7 +106,7 @@ impl Network {
             "replace",
             &to,
             "lladdr",
-            NOBODY,
+            BLACKHOLE_MAC,
             "dev",
             "e0",
             "nud",
@@ -127,7 +127,7 @@ impl Network {
     }
 
     /// Restores all links.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         for from in 0..self.hosts {
             for to in (0..self.hosts).filter(|to| *to != from) {
                 // This fails for links that were not cut, and for neighbours that the kernel has resolved by itself.

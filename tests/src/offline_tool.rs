@@ -7,31 +7,31 @@ use crate::tools;
 
 /// The result of a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ran {
+pub struct CommandOutput {
     /// Its exit code.
     pub code: i32,
-    pub printed: String,
-    pub errors: String,
+    pub stdout: String,
+    pub stderr: String,
 }
 
-impl Ran {
+impl CommandOutput {
     /// The output of a successful run.
     ///
     /// # Panics
     /// If the tool failed.
     pub fn success(self) -> String {
-        assert_eq!(self.code, 0, "{}{}", self.printed, self.errors);
-        self.printed
+        assert_eq!(self.code, 0, "{}{}", self.stdout, self.stderr);
+        self.stdout
     }
 
     /// The error message of a run that failed with this exit code.
     ///
     /// # Panics
     /// If the exit code differs.
-    pub fn refusal(self, code: i32) -> String {
-        assert_eq!(self.code, code, "{}{}", self.printed, self.errors);
-        assert_eq!(self.printed, "", "a failed tool prints no result");
-        self.errors
+    pub fn failure(self, code: i32) -> String {
+        assert_eq!(self.code, code, "{}{}", self.stdout, self.stderr);
+        assert_eq!(self.stdout, "", "a failed tool prints no result");
+        self.stderr
     }
 }
 
@@ -55,16 +55,16 @@ where
 ///
 /// # Panics
 /// If it cannot be run, or was killed by a signal.
-pub fn run<I, S>(arguments: I) -> Ran
+pub fn run<I, S>(arguments: I) -> CommandOutput
 where
     I: IntoIterator<Item = S>,
     S: AsRef<OsStr>,
 {
     let output = command(arguments).output().expect("the tool can be run");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Ran {
+    CommandOutput {
         code: output.status.code().expect("no signal ended it"),
-        printed: text(&output.stdout),
-        errors: text(&output.stderr),
+        stdout: text(&output.stdout),
+        stderr: text(&output.stderr),
     }
 }

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::dice::Dice;
+use crate::dice::Rng;
 use crate::network::Network;
 
 /// The largest chunk that is read at once.
@@ -28,7 +28,7 @@ const MICROS: u64 = 1_000_000;
 
 /// The quality of one direction between two hosts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Quality {
+pub struct LinkQuality {
     /// The latency.
     pub delay: Duration,
     /// The maximum additional random latency; the order of bytes is kept.
@@ -57,17 +57,19 @@ struct Shared {
     seed: u64,
     connections: AtomicU64,
     /// By the addresses of the sending and the receiving host.
-    links: HashMap<(String, String), watch::Sender<Quality>>,
+    links: HashMap<(String, String), watch::Sender<LinkQuality>>,
 }
 
 impl Proxy {
     /// Creates a proxy between the hosts of a network, which this thread must have entered.
     pub fn new(network: &Network, seed: u64) -> Proxy {
         let hosts: Vec<String> = network.addresses().collect();
-        let ways = hosts
+        let pairs = hosts
             .iter()
             .flat_map(|from| hosts.iter().map(move |to| (from.clone(), to.clone())));
-        let links = ways.map(|way| (way, watch::Sender::default())).collect();
+        let links = pairs
+            .map(|direction| (direction, watch::Sender::default()))
+            .collect();
         Proxy {
             address: network.switch_address(),
             shared: Arc::new(Shared {
@@ -82,7 +84,7 @@ impl Proxy {
     ///
     /// # Panics
     /// If there is no free port, or outside of a runtime.
-    pub fn way_to(&self, to: &str, endpoint: &str) -> String {
+    pub fn forward_to(&self, to: &str, endpoint: &str) -> String {
         let listener = std::net::TcpListener::bind((&self.address[..], 0)).expect("a free port");
         let here = listener.local_addr().expect("a bound socket's address");
         listener.set_nonblocking(true).expect("a plain option");
@@ -99,10 +101,10 @@ impl Proxy {
     ///
     /// # Panics
     /// If there is no such host.
-    pub fn set(&self, from: &str, to: &str, quality: Quality) {
+    pub fn set(&self, from: &str, to: &str, quality: LinkQuality) {
         let link = &self.shared.links[&(from.to_owned(), to.to_owned())];
         link.send_modify(|now| {
-            *now = Quality {
+            *now = LinkQuality {
                 is_cut: now.is_cut,
                 ..quality
             };
@@ -110,7 +112,7 @@ impl Proxy {
     }
 
     /// Sets the quality of all directions from and to a host.
-    pub fn set_around(&self, host: &str, quality: Quality) {
+    pub fn set_for_host(&self, host: &str, quality: LinkQuality) {
         for (from, to) in self.shared.links.keys() {
             if from == host || to == host {
                 self.set(from, to, quality);
@@ -119,7 +121,7 @@ impl Proxy {
     }
 
     /// Sets the quality of all directions.
-    pub fn set_all(&self, quality: Quality) {
+    pub fn set_all(&self, quality: LinkQuality) {
         for (from, to) in self.shared.links.keys() {
             self.set(from, to, quality);
         }
@@ -135,7 +137,7 @@ impl Proxy {
     }
 
     /// Removes all cuts.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         for link in self.shared.links.values() {
             link.send_modify(|now| now.is_cut = false);
         }
@@ -147,16 +149,16 @@ impl Shared {
         // `accept` fails while there is no free file descriptor, and may succeed later.
         loop {
             if let Ok((stream, from)) = listener.accept().await {
-                let carried = self
+                let forwarded = self
                     .clone()
-                    .carry(stream, from, to.clone(), endpoint.clone());
-                tokio::spawn(carried);
+                    .forward(stream, from, to.clone(), endpoint.clone());
+                tokio::spawn(forwarded);
             }
         }
     }
 
     /// Forwards one connection until it ends.
-    async fn carry(
+    async fn forward(
         self: Arc<Self>,
         near: TcpStream,
         from: SocketAddr,
@@ -167,7 +169,7 @@ impl Shared {
         let number = self.connections.fetch_add(1, Ordering::Relaxed);
         let direction = |from: &String, to: &String, side: u64| Direction {
             quality: self.links[&(from.clone(), to.clone())].subscribe(),
-            dice: Dice::new(self.seed ^ (number << 1 | side) << 32),
+            rng: Rng::new(self.seed ^ (number << 1 | side) << 32),
             due: Instant::now(),
         };
         let (mut there, mut back) = (direction(&from, &to, 0), direction(&to, &from, 1));
@@ -181,11 +183,11 @@ impl Shared {
         let _ = (near.set_nodelay(true), far.set_nodelay(true));
         let (near_read, near_write) = near.split();
         let (far_read, far_write) = far.split();
-        let carried = tokio::try_join!(
+        let forwarded = tokio::try_join!(
             pump(near_read, far_write, there),
             pump(far_read, near_write, back)
         );
-        if carried.is_err() {
+        if forwarded.is_err() {
             // Resets both sides at once; data in flight is lost.
             let _ = (near.set_zero_linger(), far.set_zero_linger());
         }
@@ -194,63 +196,69 @@ impl Shared {
 
 /// One direction of one connection.
 struct Direction {
-    quality: watch::Receiver<Quality>,
-    dice: Dice,
+    quality: watch::Receiver<LinkQuality>,
+    rng: Rng,
     /// When the previous chunk is due.
     due: Instant,
 }
 
 impl Direction {
     /// The time at which a chunk is due; `None` if the connection is reset instead.
-    fn draw(&mut self, bytes: usize) -> Option<Instant> {
+    fn delivery_time(&mut self, bytes: usize) -> Option<Instant> {
         let quality = *self.quality.borrow();
-        let mut hits = |odds: u64| odds > 0 && self.dice.one_in(odds);
+        let mut hits = |odds: u64| odds > 0 && self.rng.one_in(odds);
         if hits(quality.reset_odds) {
             return None;
         }
         let stalls = hits(quality.stall_odds);
-        let mut late = quality.delay + self.up_to(quality.jitter);
+        let mut latency = quality.delay + self.up_to(quality.jitter);
         if stalls {
-            late += self.up_to(quality.stall_max);
+            latency += self.up_to(quality.stall_max);
         }
-        let narrow = (bytes as u64 * MICROS).checked_div(quality.bytes_per_second);
-        let narrow = Duration::from_micros(narrow.unwrap_or(0));
-        self.due = self.due.max(Instant::now() + late) + narrow;
+        let transmission = (bytes as u64 * MICROS).checked_div(quality.bytes_per_second);
+        let transmission = Duration::from_micros(transmission.unwrap_or(0));
+        self.due = self.due.max(Instant::now() + latency) + transmission;
         Some(self.due)
     }
 
     fn up_to(&mut self, longest: Duration) -> Duration {
-        Duration::from_micros(self.dice.below(longest.as_micros() as u64 + 1))
+        Duration::from_micros(self.rng.below(longest.as_micros() as u64 + 1))
     }
 }
 
-async fn until_open(quality: &mut watch::Receiver<Quality>) {
+async fn until_open(quality: &mut watch::Receiver<LinkQuality>) {
     let open = quality.wait_for(|quality| !quality.is_cut).await;
     open.expect("the sender lives as long as the tasks");
 }
 
 /// Forwards bytes until the end of the stream or an error, which also ends the other direction.
-async fn pump(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut way: Direction) -> io::Result<()> {
-    let mut quality = way.quality.clone();
-    let (sender, mut under_way) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
-    let take = async move {
+async fn pump(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    mut direction: Direction,
+) -> io::Result<()> {
+    let mut quality = direction.quality.clone();
+    let (sender, mut in_flight) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
+    let receive = async move {
         loop {
             let mut chunk = vec![0; CHUNK_BYTES];
             let read = from.read(&mut chunk).await?;
             chunk.truncate(read);
-            let due = way.draw(read).ok_or(io::ErrorKind::ConnectionReset)?;
+            let due = direction
+                .delivery_time(read)
+                .ok_or(io::ErrorKind::ConnectionReset)?;
             if read == 0 || sender.send((due, chunk)).await.is_err() {
                 return Ok(());
             }
         }
     };
-    let give = async {
-        while let Some((due, chunk)) = under_way.recv().await {
+    let deliver = async {
+        while let Some((due, chunk)) = in_flight.recv().await {
             sleep_until(due).await;
             until_open(&mut quality).await;
             to.write_all(&chunk).await?;
         }
         to.shutdown().await
     };
-    tokio::try_join!(take, give).map(drop)
+    tokio::try_join!(receive, deliver).map(drop)
 }

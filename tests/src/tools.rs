@@ -21,7 +21,7 @@ pub enum EtcdVersion {
 
 impl EtcdVersion {
     /// The releases that can permanently share a cluster with Holdfast.
-    pub const NEIGHBOURS: [EtcdVersion; 3] =
+    pub const MIXED_CLUSTER_VERSIONS: [EtcdVersion; 3] =
         [EtcdVersion::V3_5, EtcdVersion::V3_6, EtcdVersion::V3_7];
 
     /// All of them.
@@ -38,13 +38,16 @@ impl EtcdVersion {
     ///
     /// # Panics
     /// If the variable has an unknown value, or one is missing in CI.
-    pub fn chosen(usual: &[EtcdVersion]) -> Vec<EtcdVersion> {
+    pub fn selected(defaults: &[EtcdVersion]) -> Vec<EtcdVersion> {
         let named = env::var("TEST_ETCD").ok();
-        let chosen = match &named {
-            None => usual.to_vec(),
+        let selected = match &named {
+            None => defaults.to_vec(),
             Some(list) => list.split(',').map(EtcdVersion::named).collect(),
         };
-        chosen.into_iter().filter(|it| it.is_there()).collect()
+        selected
+            .into_iter()
+            .filter(|it| it.is_installed())
+            .collect()
     }
 
     fn named(name: &str) -> EtcdVersion {
@@ -56,7 +59,7 @@ impl EtcdVersion {
     /// A flag as this release spells it. The tests use the names of 3.5, which Holdfast accepts too; 3.7 has removed
     /// them.
     #[must_use]
-    pub fn spell(self, flag: &str) -> String {
+    pub fn translate_flag(self, flag: &str) -> String {
         let Some(name) = flag.strip_prefix("--experimental-") else {
             return flag.to_owned();
         };
@@ -86,24 +89,24 @@ impl EtcdVersion {
     ///
     /// # Panics
     /// If it is missing in CI.
-    pub fn is_there(self) -> bool {
-        let is_there = tools_folder().join(self.name()).join("etcd").is_file();
-        if !is_there {
+    pub fn is_installed(self) -> bool {
+        let is_installed = tools_dir().join(self.name()).join("etcd").is_file();
+        if !is_installed {
             let version = self.name();
-            let said = format!(
+            let message = format!(
                 "NOT TESTED against etcd {version}, which is missing: run `tests/tools/install-etcd {version}`\n"
             );
-            assert!(env::var_os("CI").is_none(), "{said}");
+            assert!(env::var_os("CI").is_none(), "{message}");
             // Written directly, because the test runner captures the output of passing tests.
-            let _ = std::io::stderr().write_all(said.as_bytes());
+            let _ = std::io::stderr().write_all(message.as_bytes());
         }
-        is_there
+        is_installed
     }
 }
 
-fn tools_folder() -> PathBuf {
+fn tools_dir() -> PathBuf {
     match env::var_os("ETCD_TOOLS_DIR") {
-        Some(folder) => PathBuf::from(folder),
+        Some(dir) => PathBuf::from(dir),
         None => checkout().join("target/etcd"),
     }
 }
@@ -113,7 +116,7 @@ fn tools_folder() -> PathBuf {
 /// # Panics
 /// If it is missing; the message names the command that installs it.
 pub fn etcd_program(version: EtcdVersion, name: &str) -> PathBuf {
-    let program = tools_folder().join(version.name()).join(name);
+    let program = tools_dir().join(version.name()).join(name);
     let fetch = format!("run `tests/tools/install-etcd {}` first", version.name());
     assert!(
         program.is_file(),
@@ -142,7 +145,7 @@ pub fn grpc_client(name: &str) -> PathBuf {
 /// # Panics
 /// If it is missing; the message names the command that builds it.
 pub fn holdfast() -> PathBuf {
-    built("holdfast", "HOLDFAST_BIN")
+    built_binary("holdfast", "HOLDFAST_BIN")
 }
 
 /// The provisioner: `PROVISION_BIN`, or the binary built next to this test.
@@ -150,10 +153,10 @@ pub fn holdfast() -> PathBuf {
 /// # Panics
 /// If it is missing; the message names the command that builds it.
 pub fn provision() -> PathBuf {
-    built("provision", "PROVISION_BIN")
+    built_binary("provision", "PROVISION_BIN")
 }
 
-fn built(name: &str, variable: &str) -> PathBuf {
+fn built_binary(name: &str, variable: &str) -> PathBuf {
     if let Some(program) = env::var_os(variable) {
         let program = PathBuf::from(program);
         assert!(
@@ -165,18 +168,11 @@ fn built(name: &str, variable: &str) -> PathBuf {
     }
     let own = env::current_exe().expect("this program has a path");
     // <target>/<profile>/deps/it-<hash>, or <target>/<profile>/bench.
-    let beside = own
-        .ancestors()
-        .skip(1)
-        .take(2)
-        .map(|folder| folder.join(name));
+    let beside = own.ancestors().skip(1).take(2).map(|dir| dir.join(name));
     let found = beside.clone().find(|program| program.is_file());
     let wanted = beside.last().unwrap_or_default();
     found.unwrap_or_else(|| {
-        let release = if wanted
-            .parent()
-            .is_some_and(|folder| folder.ends_with("release"))
-        {
+        let release = if wanted.parent().is_some_and(|dir| dir.ends_with("release")) {
             " --release"
         } else {
             ""
@@ -194,7 +190,7 @@ fn built(name: &str, variable: &str) -> PathBuf {
 /// If there is none.
 pub fn checkout() -> PathBuf {
     let here = env::current_dir().expect("there is a current folder");
-    let is_top = |folder: &&Path| folder.join("tests/tools/install-etcd").is_file();
+    let is_top = |dir: &&Path| dir.join("tests/tools/install-etcd").is_file();
     let top = here.ancestors().find(is_top);
     top.expect("tests run inside the project's checkout")
         .to_path_buf()

@@ -14,37 +14,41 @@ use tonic::{Status, Streaming};
 use crate::client::Client;
 
 /// If a response takes longer than this, the server hangs.
-const ANSWER_SECONDS_MAX: u64 = 30;
+const RESPONSE_SECONDS_MAX: u64 = 30;
 
 /// An open stream.
 #[derive(Debug)]
-pub struct Watching {
+pub struct WatchSession {
     requests: Option<mpsc::UnboundedSender<WatchRequest>>,
-    answers: Streaming<WatchResponse>,
+    responses: Streaming<WatchResponse>,
     /// Responses that arrived while the client waited for a different one.
-    early: VecDeque<WatchResponse>,
+    buffered: VecDeque<WatchResponse>,
 }
 
-impl Watching {
+impl WatchSession {
     /// Opens a stream with its first watcher: etcd sends no headers before its first response.
     ///
     /// # Panics
     /// If the server rejects it.
-    pub async fn open(client: &Client, first: WatchCreateRequest) -> Watching {
-        Watching::open_with(client, "", first).await
+    pub async fn open(client: &Client, first: WatchCreateRequest) -> WatchSession {
+        WatchSession::open_with(client, "", first).await
     }
 
-    /// Like [`Watching::open`], with a token unless it is empty.
+    /// Like [`WatchSession::open`], with a token unless it is empty.
     ///
     /// # Panics
     /// If the server rejects it.
-    pub async fn open_with(client: &Client, token: &str, first: WatchCreateRequest) -> Watching {
-        Watching::begin(client, token, first)
+    pub async fn open_with(
+        client: &Client,
+        token: &str,
+        first: WatchCreateRequest,
+    ) -> WatchSession {
+        WatchSession::start(client, token, first)
             .await
             .expect("a stream")
     }
 
-    /// Like [`Watching::open_with`], for a server that may be down.
+    /// Like [`WatchSession::open_with`], for a server that may be down.
     ///
     /// # Errors
     /// The server's or connection's error.
@@ -52,15 +56,15 @@ impl Watching {
         client: &Client,
         token: &str,
         first: WatchCreateRequest,
-    ) -> Result<Watching, Status> {
-        Watching::begin(client, token, first).await
+    ) -> Result<WatchSession, Status> {
+        WatchSession::start(client, token, first).await
     }
 
-    async fn begin(
+    async fn start(
         client: &Client,
         token: &str,
         first: WatchCreateRequest,
-    ) -> Result<Watching, Status> {
+    ) -> Result<WatchSession, Status> {
         let (requests, receiver) = mpsc::unbounded_channel();
         let first = RequestUnion::CreateRequest(first);
         let first = WatchRequest {
@@ -73,11 +77,11 @@ impl Watching {
             let token = token.parse().expect("a token is ASCII");
             call.metadata_mut().insert("token", token);
         }
-        let answers = client.watch.clone().watch(call).await?;
-        Ok(Watching {
+        let responses = client.watch.clone().watch(call).await?;
+        Ok(WatchSession {
             requests: Some(requests),
-            answers: answers.into_inner(),
-            early: VecDeque::new(),
+            responses: responses.into_inner(),
+            buffered: VecDeque::new(),
         })
     }
 
@@ -86,13 +90,13 @@ impl Watching {
     /// # Errors
     /// The error that ended the stream.
     pub async fn next_or_end(&mut self) -> Result<Option<WatchResponse>, Status> {
-        self.answers.message().await
+        self.responses.message().await
     }
 
     /// Sends a request.
     ///
     /// # Panics
-    /// After [`Watching::half_close`].
+    /// After [`WatchSession::half_close`].
     pub fn send(&self, request: Option<RequestUnion>) {
         let requests = self.requests.as_ref().expect("not closed");
         let request = WatchRequest {
@@ -114,7 +118,7 @@ impl Watching {
     }
 
     /// Requests the progress of all watchers.
-    pub fn ask_progress(&self) {
+    pub fn request_progress(&self) {
         self.send(Some(RequestUnion::ProgressRequest(WatchProgressRequest {})));
     }
 
@@ -131,13 +135,13 @@ impl Watching {
     /// # Panics
     /// If there is none in time, or the stream ended without an error.
     pub async fn try_next(&mut self) -> Result<WatchResponse, Status> {
-        if let Some(early) = self.early.pop_front() {
-            return Ok(early);
+        if let Some(buffered) = self.buffered.pop_front() {
+            return Ok(buffered);
         }
-        let wait = Duration::from_secs(ANSWER_SECONDS_MAX);
-        let answer = tokio::time::timeout(wait, self.answers.message());
-        let answer = answer.await.expect("a response in time")?;
-        Ok(answer.expect("the stream is open"))
+        let wait = Duration::from_secs(RESPONSE_SECONDS_MAX);
+        let response = tokio::time::timeout(wait, self.responses.message());
+        let response = response.await.expect("a response in time")?;
+        Ok(response.expect("the stream is open"))
     }
 
     /// The next response.
@@ -153,15 +157,15 @@ impl Watching {
     /// # Panics
     /// If there is none in time.
     pub async fn created(&mut self) -> WatchResponse {
-        let mut early = VecDeque::new();
+        let mut buffered = VecDeque::new();
         loop {
-            let answer = self.next().await;
-            if answer.created {
-                early.append(&mut self.early);
-                self.early = early;
-                return answer;
+            let response = self.next().await;
+            if response.created {
+                buffered.append(&mut self.buffered);
+                self.buffered = buffered;
+                return response;
             }
-            early.push_back(answer);
+            buffered.push_back(response);
         }
     }
 
@@ -170,25 +174,25 @@ impl Watching {
     /// # Panics
     /// If the stream has ended.
     pub async fn next_within(&mut self, time: Duration) -> Option<WatchResponse> {
-        if let Some(early) = self.early.pop_front() {
-            return Some(early);
+        if let Some(buffered) = self.buffered.pop_front() {
+            return Some(buffered);
         }
-        let answer = tokio::time::timeout(time, self.answers.message())
+        let response = tokio::time::timeout(time, self.responses.message())
             .await
             .ok()?;
-        Some(answer.expect("no error").expect("the stream is open"))
+        Some(response.expect("no error").expect("the stream is open"))
     }
 
     /// Whether no response arrives within `time`.
     pub async fn is_silent(&mut self, time: Duration) -> bool {
-        if !self.early.is_empty() {
+        if !self.buffered.is_empty() {
             return false;
         }
-        match tokio::time::timeout(time, self.answers.message()).await {
+        match tokio::time::timeout(time, self.responses.message()).await {
             Err(_) => true,
-            Ok(answer) => {
-                let answer = answer.expect("no error").expect("the stream is open");
-                self.early.push_back(answer);
+            Ok(response) => {
+                let response = response.expect("no error").expect("the stream is open");
+                self.buffered.push_back(response);
                 false
             }
         }

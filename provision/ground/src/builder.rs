@@ -13,7 +13,7 @@ pub const PROGRAM: &str = "provision-image";
 pub const PACKAGE: &str = "holdfast-image";
 /// The environment variable with the path of the calling `provision`, which is the binary that is installed in the
 /// image.
-pub const CALLER: &str = "PROVISION_PROGRAM";
+pub const CALLER_ENV: &str = "PROVISION_PROGRAM";
 
 /// The builder's subcommands.
 #[derive(Debug, Subcommand)]
@@ -62,12 +62,12 @@ pub struct BaseArguments {
     pub system: PathBuf,
     /// Output and cache directories.
     #[command(flatten)]
-    pub places: Places,
+    pub places: OutputDirs,
 }
 
 /// Output and cache directories.
 #[derive(Debug, Args)]
-pub struct Places {
+pub struct OutputDirs {
     /// Directory for the image and intermediate files
     #[arg(long, value_name = "DIR", default_value = "target/images")]
     pub out: PathBuf,
@@ -84,7 +84,7 @@ pub struct BuildArguments {
     pub image: PathBuf,
     /// Output and cache directories.
     #[command(flatten)]
-    pub places: Places,
+    pub places: OutputDirs,
     /// The server binary [default: target/release/holdfast, else the one next to this binary or in PATH]
     #[arg(long, value_name = "FILE")]
     pub holdfast: Option<PathBuf>,

@@ -61,7 +61,7 @@ pub enum EntryCheck {
         empty: Option<bool>,
     },
     /// A folder.
-    Folder {
+    Dir {
         /// Its absolute path.
         path: String,
         /// Its owner and mode.
@@ -88,7 +88,7 @@ pub struct Attributes {
 
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Verdict {
+pub struct CheckResult {
     /// The name of the check.
     pub name: String,
     /// Whether the assertion holds.
@@ -98,11 +98,11 @@ pub struct Verdict {
 }
 
 /// Read access to a file system: that of this host, or the one in an image file.
-pub trait Place {
+pub trait FileSystemView {
     /// The metadata of a path, or `None` if it does not exist. Symlinks are not followed.
     fn entry(&self, path: &str) -> Result<Option<Entry>, String>;
     /// The names of a directory's entries.
-    fn names(&self, folder: &str) -> Result<Vec<String>, String>;
+    fn names(&self, dir: &str) -> Result<Vec<String>, String>;
 }
 
 /// The metadata of a path.
@@ -119,29 +119,29 @@ pub struct Entry {
 impl Checks {
     /// Parses a checks file. The error names the problem and its line.
     pub fn parse(text: &str) -> Result<Checks, String> {
-        let typed: TypedChecks = toml::from_str(text).map_err(|error| error.to_string())?;
+        let raw: RawChecks = toml::from_str(text).map_err(|error| error.to_string())?;
         Ok(Checks {
-            sealed: checked(text, typed.sealed, |check| match check {
+            sealed: validate_all(text, raw.sealed, |check| match check {
                 Check::Entry(check) => Ok(check),
                 other => {
                     let name = other.name();
                     Err(format!("{name:?} needs a running system: say [[booted]]"))
                 }
             })?,
-            booted: checked(text, typed.booted, Ok)?,
+            booted: validate_all(text, raw.booted, Ok)?,
         })
     }
 }
 
 /// Validates the checks of one section; an error names the line.
-fn checked<C>(
+fn validate_all<C>(
     text: &str,
-    typed: Vec<toml::Spanned<TypedCheck>>,
+    raw: Vec<toml::Spanned<RawCheck>>,
     of_kind: impl Fn(Check) -> Result<C, String>,
 ) -> Result<Vec<C>, String> {
-    let checked = typed.into_iter().map(|check| {
+    let checked = raw.into_iter().map(|check| {
         let line = text[..check.span().start].matches('\n').count() + 1;
-        let check = check.into_inner().checked().and_then(&of_kind);
+        let check = check.into_inner().validate().and_then(&of_kind);
         check.map_err(|message| format!("line {line}: {message}"))
     });
     checked.collect()
@@ -160,16 +160,16 @@ impl Check {
     }
 
     /// Builds the result from the observed state, which is `Err` if the check failed.
-    pub fn verdict(&self, found: Result<String, String>) -> Verdict {
-        Verdict::new(self.name(), found)
+    pub fn to_result(&self, found: Result<String, String>) -> CheckResult {
+        CheckResult::new(self.name(), found)
     }
 }
 
-impl Verdict {
-    fn new(name: String, found: Result<String, String>) -> Verdict {
+impl CheckResult {
+    fn new(name: String, found: Result<String, String>) -> CheckResult {
         let passed = found.is_ok();
         let (Ok(found) | Err(found)) = found;
-        Verdict {
+        CheckResult {
             name,
             passed,
             found,
@@ -181,45 +181,45 @@ impl EntryCheck {
     fn name(&self) -> String {
         match self {
             EntryCheck::File { path, .. } => format!("file {path}"),
-            EntryCheck::Folder { path, .. } => format!("folder {path}"),
+            EntryCheck::Dir { path, .. } => format!("folder {path}"),
             EntryCheck::Absent { path } => format!("absent {path}"),
         }
     }
 
     /// Evaluates the check.
-    pub fn verdict(&self, place: &dyn Place) -> Verdict {
-        Verdict::new(self.name(), self.look(place))
+    pub fn evaluate(&self, file_system: &dyn FileSystemView) -> CheckResult {
+        CheckResult::new(self.name(), self.inspect(file_system))
     }
 
     /// Returns a description of the observed state: `Ok` if it matches, `Err` otherwise.
-    pub fn look(&self, place: &dyn Place) -> Result<String, String> {
+    pub fn inspect(&self, file_system: &dyn FileSystemView) -> Result<String, String> {
         match self {
             EntryCheck::File {
                 path,
                 attributes,
                 empty,
             } => {
-                let entry = place.entry(path)?.ok_or("is not there")?;
+                let entry = file_system.entry(path)?.ok_or("is not there")?;
                 if entry.mode & KIND_BITS != REGULAR_FILE {
                     return Err("is no file".to_owned());
                 }
                 expect_empty(*empty, entry.bytes == 0, &format!("{} bytes", entry.bytes))?;
-                attributes.look(&entry)
+                attributes.inspect(&entry)
             }
-            EntryCheck::Folder {
+            EntryCheck::Dir {
                 path,
                 attributes,
                 empty,
                 without_prefix,
             } => {
-                let entry = place.entry(path)?.ok_or("is not there")?;
-                if entry.mode & KIND_BITS != FOLDER {
+                let entry = file_system.entry(path)?.ok_or("is not there")?;
+                if entry.mode & KIND_BITS != DIR {
                     return Err("is no folder".to_owned());
                 }
-                look_at_names(&place.names(path)?, *empty, without_prefix.as_deref())?;
-                attributes.look(&entry)
+                check_names(&file_system.names(path)?, *empty, without_prefix.as_deref())?;
+                attributes.inspect(&entry)
             }
-            EntryCheck::Absent { path } => match place.entry(path)? {
+            EntryCheck::Absent { path } => match file_system.entry(path)? {
                 None => Ok("absent".to_owned()),
                 Some(_) => Err("is there".to_owned()),
             },
@@ -229,10 +229,10 @@ impl EntryCheck {
 
 const KIND_BITS: u32 = 0o170_000;
 const REGULAR_FILE: u32 = 0o100_000;
-const FOLDER: u32 = 0o040_000;
+const DIR: u32 = 0o040_000;
 
 impl Attributes {
-    fn look(&self, entry: &Entry) -> Result<String, String> {
+    fn inspect(&self, entry: &Entry) -> Result<String, String> {
         let mode = entry.mode & 0o7777;
         let found = format!("{mode:04o} {}", entry.owner);
         if self.mode.is_some_and(|wanted| wanted != mode)
@@ -251,15 +251,15 @@ impl Attributes {
     }
 }
 
-fn expect_empty(wanted: Option<bool>, is: bool, found: &str) -> Result<(), String> {
-    match wanted {
-        Some(true) if !is => Err(format!("holds {found}")),
-        Some(false) if is => Err("is empty".to_owned()),
+fn expect_empty(expected: Option<bool>, is_empty: bool, found: &str) -> Result<(), String> {
+    match expected {
+        Some(true) if !is_empty => Err(format!("holds {found}")),
+        Some(false) if is_empty => Err("is empty".to_owned()),
         _ => Ok(()),
     }
 }
 
-fn look_at_names(
+fn check_names(
     names: &[String],
     empty: Option<bool>,
     without_prefix: Option<&str>,
@@ -272,16 +272,16 @@ fn look_at_names(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TypedChecks {
+struct RawChecks {
     #[serde(default)]
-    sealed: Vec<toml::Spanned<TypedCheck>>,
+    sealed: Vec<toml::Spanned<RawCheck>>,
     #[serde(default)]
-    booted: Vec<toml::Spanned<TypedCheck>>,
+    booted: Vec<toml::Spanned<RawCheck>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct TypedCheck {
+struct RawCheck {
     file: Option<String>,
     folder: Option<String>,
     absent: Option<String>,
@@ -300,9 +300,9 @@ struct TypedCheck {
     value: Option<String>,
 }
 
-impl TypedCheck {
-    fn checked(self) -> Result<Check, String> {
-        self.one_subject()?;
+impl RawCheck {
+    fn validate(self) -> Result<Check, String> {
+        self.require_one_subject()?;
         let attributes = self.attributes()?;
         let check = match self {
             Self {
@@ -319,7 +319,7 @@ impl TypedCheck {
                 empty,
                 without_prefix,
                 ..
-            } => Check::Entry(EntryCheck::Folder {
+            } => Check::Entry(EntryCheck::Dir {
                 path: absolute(path)?,
                 attributes,
                 empty,
@@ -380,7 +380,7 @@ impl TypedCheck {
     }
 
     /// Requires exactly one subject, and only the keys that apply to it.
-    fn one_subject(&self) -> Result<(), String> {
+    fn require_one_subject(&self) -> Result<(), String> {
         let subjects = [
             ("file", self.file.is_some(), &["mode", "owner", "empty"][..]),
             (
@@ -412,7 +412,7 @@ impl TypedCheck {
         ];
         match words
             .iter()
-            .find(|(word, is_said)| *is_said && !allowed.contains(word))
+            .find(|(word, is_set)| *is_set && !allowed.contains(word))
         {
             Some((word, _)) => Err(format!("{word} says nothing about a {subject}")),
             None => Ok(()),
@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_are_read_or_refused_with_the_reason() {
+    fn checks_parse_or_fail_with_a_reason() {
         let attributes = Attributes {
             mode: Some(0o640),
             owner: Some("root:holdfast".to_owned()),
@@ -505,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn the_finished_file_can_only_be_asked_about_its_files() {
+    fn sealed_section_accepts_only_path_checks() {
         let message = Checks::parse("\n\n[[sealed]]\nport = 1\n").expect_err("refused");
         assert_eq!(
             message,

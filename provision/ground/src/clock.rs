@@ -55,10 +55,10 @@ impl Deadline {
 }
 
 /// Calls `poll` until it returns a value or `limit` has passed.
-pub fn wait_for<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+pub fn wait_for<T>(limit: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = now() + limit;
     loop {
-        if let Some(seen) = look() {
+        if let Some(seen) = poll() {
             return Some(seen);
         }
         if now() >= deadline {

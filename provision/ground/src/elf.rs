@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_test_is_a_program_of_this_architecture() {
+    fn test_binary_has_the_host_architecture() {
         let own = std::fs::read("/proc/self/exe").expect("own program");
         let expected = match std::env::consts::ARCH {
             "x86_64" => "amd64",

@@ -11,7 +11,7 @@ use clap::error::ErrorKind as Usage;
 use serde_json::{Value, json};
 
 use crate::exit_code::Exit;
-use crate::progress::Bar;
+use crate::progress::ProgressLine;
 
 /// The version of the JSON lines; increases when a key changes its meaning.
 const JSON_VERSION: u32 = 1;
@@ -34,7 +34,7 @@ pub enum StepStatus {
 }
 
 impl StepStatus {
-    fn word(self) -> &'static str {
+    fn label(self) -> &'static str {
         match self {
             StepStatus::Ok => "ok",
             StepStatus::Changed => "changed",
@@ -72,7 +72,7 @@ pub struct Output {
     colour: bool,
     journal: bool,
     /// The first error while writing to stdout.
-    lost: Arc<OnceLock<io::Error>>,
+    write_error: Arc<OnceLock<io::Error>>,
 }
 
 impl Output {
@@ -84,14 +84,14 @@ impl Output {
             json,
             colour: !json && !journal && !no_colour && std::io::stdout().is_terminal(),
             journal,
-            lost: Arc::default(),
+            write_error: Arc::default(),
         }
     }
 
     /// The final exit code of a command that would end with `exit`: if its output could not be written, it has
     /// failed. A pipe that the reader closed changes nothing.
-    pub fn ended(&self, exit: Exit) -> Exit {
-        match self.lost.get() {
+    pub fn final_exit(&self, exit: Exit) -> Exit {
+        match self.write_error.get() {
             Some(error) if error.kind() != ErrorKind::BrokenPipe => {
                 self.error(&format!("the output is incomplete: {error}"));
                 match exit {
@@ -104,8 +104,8 @@ impl Output {
     }
 
     /// Whether stdout has failed or was closed.
-    pub fn is_lost(&self) -> bool {
-        self.lost.get().is_some()
+    pub fn has_write_error(&self) -> bool {
+        self.write_error.get().is_some()
     }
 
     /// Whether the output is JSON.
@@ -120,7 +120,7 @@ impl Output {
             let mut event = json!({
                 "v": JSON_VERSION,
                 "phase": line.phase,
-                "status": line.status.word().to_ascii_lowercase(),
+                "status": line.status.label().to_ascii_lowercase(),
                 "detail": line.detail,
             });
             if let Some(elapsed) = line.elapsed {
@@ -136,7 +136,7 @@ impl Output {
             }
             _ => String::new(),
         };
-        let word = self.paint(line.status.colour(), &format!("{:<7}", line.status.word()));
+        let word = self.paint(line.status.colour(), &format!("{:<7}", line.status.label()));
         self.stdout(&format!(
             "{}{word}  {:<11}  {}{elapsed}",
             self.priority(line.status.priority()),
@@ -190,12 +190,12 @@ impl Output {
     /// Reports progress on stderr; nothing with `--json`.
     pub fn progress(&self, text: &str) {
         if !self.json {
-            tell(&format!("{}{text}", self.priority(6)));
+            print_stderr(&format!("{}{text}", self.priority(6)));
         }
     }
 
     /// Whether stdout is a terminal that can be redrawn.
-    pub fn is_drawn_on(&self) -> bool {
+    pub fn is_interactive(&self) -> bool {
         !self.json && !self.journal && std::io::stdout().is_terminal()
     }
 
@@ -204,7 +204,7 @@ impl Output {
         // Cursor home; clear each line to its end, then everything below.
         let mut text = "\x1b[H".to_owned();
         for line in lines {
-            text.push_str(&harmless(line));
+            text.push_str(&sanitize(line));
             text.push_str("\x1b[K\r\n");
         }
         text.push_str("\x1b[J");
@@ -212,9 +212,9 @@ impl Output {
     }
 
     /// A progress line for long work; shown on a terminal only.
-    pub fn bar(&self, phase: &'static str) -> Bar {
+    pub fn bar(&self, phase: &'static str) -> ProgressLine {
         let is_shown = !self.json && !self.journal && std::io::stderr().is_terminal();
-        Bar::new(phase, is_shown)
+        ProgressLine::new(phase, is_shown)
     }
 
     /// Prints to stderr why a command fails; with `--json` also an event.
@@ -227,7 +227,7 @@ impl Output {
             } else {
                 "       ".to_owned()
             };
-            tell(&format!("{prefix}{label}{line}"));
+            print_stderr(&format!("{prefix}{label}{line}"));
         }
         self.event(json!({ "error": text }));
     }
@@ -255,7 +255,7 @@ impl Output {
     }
 
     fn stdout(&self, line: &str) {
-        self.write(format!("{}\n", harmless(line)).as_bytes());
+        self.write(format!("{}\n", sanitize(line)).as_bytes());
     }
 
     /// The only place that writes to stdout.
@@ -264,13 +264,13 @@ impl Output {
         let written = stdout.write_all(bytes).and_then(|()| stdout.flush());
         if let Err(error) = written {
             // Keep the first error: it names the cause.
-            let _ = self.lost.set(error);
+            let _ = self.write_error.set(error);
         }
     }
 }
 
 /// Prints help to stdout and usage errors to stderr, as clap does. Returns the exit code.
-pub fn refuse(error: &clap::Error) -> Exit {
+pub fn print_clap_error(error: &clap::Error) -> Exit {
     let printed = error.print();
     match error.kind() {
         Usage::DisplayHelp | Usage::DisplayVersion => match printed {
@@ -298,35 +298,35 @@ pub struct StepLine<'a> {
 }
 
 /// Prints a line to stderr. There is nowhere left to report a failure of stderr itself.
-fn tell(line: &str) {
-    let _ = writeln!(io::stderr(), "{}", harmless(line));
+fn print_stderr(line: &str) {
+    let _ = writeln!(io::stderr(), "{}", sanitize(line));
 }
 
 /// `text` without control characters other than line breaks, tabs and our colours. The output contains names and
 /// messages from other hosts, which must not control the terminal.
-pub fn harmless(text: &str) -> String {
-    let mut harmless = String::with_capacity(text.len());
+pub fn sanitize(text: &str) -> String {
+    let mut sanitized = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find(|c: char| c.is_control() && !"\n\t".contains(c)) {
         let (before, from) = rest.split_at(at);
-        harmless.push_str(before);
+        sanitized.push_str(before);
         let colour = from.strip_prefix("\x1b[").and_then(|code| {
             let digits = code.find(|c: char| !c.is_ascii_digit())?;
             code[digits..].starts_with('m').then_some(digits + 3)
         });
         let length = colour.unwrap_or_else(|| from.chars().next().map_or(0, char::len_utf8));
-        harmless.push_str(match colour {
+        sanitized.push_str(match colour {
             Some(length) => &from[..length],
             None => "\u{fffd}",
         });
         rest = &from[length..];
     }
-    harmless.push_str(rest);
-    harmless
+    sanitized.push_str(rest);
+    sanitized
 }
 
 /// Wraps `text` into lines of at most `width` characters.
-pub fn wrapped(text: &str, width: usize) -> Vec<String> {
+pub fn wrap_text(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split_whitespace() {
         let line = lines.last_mut().expect("at least one line");
@@ -359,24 +359,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_else_steers_the_terminal() {
+    fn control_characters_are_sanitized() {
         for kept in ["", "a\tb\nc", "\x1b[31merror:\x1b[0m it is so", "größer"] {
-            assert_eq!(harmless(kept), kept);
+            assert_eq!(sanitize(kept), kept);
         }
-        for (said, shown) in [
+        for (input, expected) in [
             ("n1\x1b[2J\x1b[H", "n1\u{fffd}[2J\u{fffd}[H"),
             ("\x1b]0;title\x07", "\u{fffd}]0;title\u{fffd}"),
             ("a\rb\x1b", "a\u{fffd}b\u{fffd}"),
             ("\u{9b}2J", "\u{fffd}2J"),
         ] {
-            assert_eq!(harmless(said), shown, "{said:?}");
+            assert_eq!(sanitize(input), expected, "{input:?}");
         }
     }
 
     #[test]
     fn lines_break_between_words() {
-        assert_eq!(wrapped("a bb ccc dddd", 4), ["a bb", "ccc", "dddd"]);
-        assert_eq!(wrapped("longer-than-that x", 4), ["longer-than-that", "x"]);
-        assert_eq!(wrapped("", 4), [""]);
+        assert_eq!(wrap_text("a bb ccc dddd", 4), ["a bb", "ccc", "dddd"]);
+        assert_eq!(
+            wrap_text("longer-than-that x", 4),
+            ["longer-than-that", "x"]
+        );
+        assert_eq!(wrap_text("", 4), [""]);
     }
 }

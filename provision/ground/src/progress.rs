@@ -14,16 +14,16 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// A progress line. It disappears when this is dropped.
 #[derive(Debug)]
-pub struct Bar {
+pub struct ProgressLine {
     phase: &'static str,
     screen: MultiProgress,
     line: RefCell<ProgressBar>,
 }
 
-impl Bar {
+impl ProgressLine {
     /// Shown on a terminal only: in a log, the lines would stay.
-    pub fn new(phase: &'static str, is_shown: bool) -> Bar {
-        Bar::on(
+    pub fn new(phase: &'static str, is_shown: bool) -> ProgressLine {
+        ProgressLine::with_target(
             phase,
             match is_shown {
                 true => ProgressDrawTarget::stderr(),
@@ -32,8 +32,8 @@ impl Bar {
         )
     }
 
-    fn on(phase: &'static str, target: ProgressDrawTarget) -> Bar {
-        Bar {
+    fn with_target(phase: &'static str, target: ProgressDrawTarget) -> ProgressLine {
+        ProgressLine {
             phase,
             screen: MultiProgress::with_draw_target(target),
             line: RefCell::new(ProgressBar::hidden()),
@@ -46,22 +46,22 @@ impl Bar {
     }
 
     /// Shows the current activity, for work of unknown size.
-    pub fn say(&self, what: &str) {
-        if self.is_new(what) {
-            let line = self.begin(UNKNOWN, what, 0);
+    pub fn message(&self, label: &str) {
+        if self.is_new(label) {
+            let line = self.start(UNKNOWN, label, 0);
             line.force_draw();
             line.enable_steady_tick(TICK);
         }
     }
 
     /// Shows that `done` of `total` bytes are complete. Cheap enough to call for every chunk.
-    pub fn bytes(&self, what: &str, done: u64, whole: u64) {
-        self.part(BYTES, what, done, whole);
+    pub fn bytes(&self, label: &str, done: u64, total: u64) {
+        self.show_progress(BYTES, label, done, total);
     }
 
     /// Like [`ProgressLine::bytes`], for other units.
-    pub fn count(&self, what: &str, done: u64, whole: u64) {
-        self.part(COUNTED, what, done, whole);
+    pub fn count(&self, label: &str, done: u64, total: u64) {
+        self.show_progress(COUNTED, label, done, total);
     }
 
     /// Removes the line.
@@ -69,37 +69,37 @@ impl Bar {
         self.line.replace(ProgressBar::hidden()).finish_and_clear();
     }
 
-    fn part(&self, template: &str, what: &str, done: u64, whole: u64) {
+    fn show_progress(&self, template: &str, label: &str, done: u64, total: u64) {
         if !self.is_shown() {
             return;
         }
-        if whole == 0 {
-            return self.say(what);
+        if total == 0 {
+            return self.message(label);
         }
-        if self.is_new(what) || self.line.borrow().length() != Some(whole) {
-            self.begin(template, what, whole);
+        if self.is_new(label) || self.line.borrow().length() != Some(total) {
+            self.start(template, label, total);
         }
         self.line.borrow().set_position(done);
     }
 
-    fn is_new(&self, what: &str) -> bool {
-        self.is_shown() && self.line.borrow().message() != what
+    fn is_new(&self, label: &str) -> bool {
+        self.is_shown() && self.line.borrow().message() != label
     }
 
-    fn begin(&self, template: &str, what: &str, whole: u64) -> ProgressBar {
+    fn start(&self, template: &str, label: &str, total: u64) -> ProgressBar {
         self.clear();
         let style = ProgressStyle::with_template(template).expect("our templates are valid");
-        let line = ProgressBar::with_draw_target(Some(whole), ProgressDrawTarget::hidden())
+        let line = ProgressBar::with_draw_target(Some(total), ProgressDrawTarget::hidden())
             .with_style(style.progress_chars("=> "))
             .with_prefix(self.phase)
-            .with_message(what.to_owned());
+            .with_message(label.to_owned());
         let line = self.screen.add(line);
         self.line.replace(line.clone());
         line
     }
 }
 
-impl Drop for Bar {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         self.clear();
     }
@@ -112,10 +112,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_tells_how_much_is_done_and_goes() {
+    fn bar_shows_progress_and_clears_on_drop() {
         let terminal = InMemoryTerm::new(2, 120);
         let target = ProgressDrawTarget::term_like(Box::new(terminal.clone()));
-        let bar = Bar::on("backup", target);
+        let bar = ProgressLine::with_target("backup", target);
         bar.bytes("sending", 0, 4 << 20);
         bar.bytes("sending", 1 << 20, 4 << 20);
         bar.line.borrow().force_draw();
@@ -127,7 +127,7 @@ mod tests {
         assert!(seen.contains(" 25 % of 4.00 MiB"), "{seen}");
         bar.clear();
         assert_eq!(terminal.contents(), "");
-        bar.say("hashing it");
+        bar.message("hashing it");
         assert_eq!(
             terminal.contents(),
             "...      backup         0s  hashing it"

@@ -14,9 +14,9 @@ use ground::builder::AcceleratorChoice;
 use ground::clock;
 
 /// A kernel under working KVM prints its first line in well under a second.
-const PROBE_LIMIT: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The start of the Linux boot banner.
-const KERNEL_SIGN: &str = "Linux version";
+const KERNEL_BANNER: &str = "Linux version";
 
 /// The QEMU accelerator for guests.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -29,14 +29,14 @@ impl Accelerator {
     /// Resolves `choice`. For `Auto`, boots `kernel` as a probe if the host appears to support KVM.
     pub(super) fn choose(choice: AcceleratorChoice, kernel: Option<&Path>) -> Self {
         let (chosen, reason) = match choice {
-            AcceleratorChoice::Kvm => (Self::Kvm, "as asked".to_owned()),
-            AcceleratorChoice::Tcg => (Self::Tcg, "as asked".to_owned()),
+            AcceleratorChoice::Kvm => (Self::Kvm, "as requested".to_owned()),
+            AcceleratorChoice::Tcg => (Self::Tcg, "as requested".to_owned()),
             AcceleratorChoice::Auto => match probe(kernel) {
-                Ok(()) => (Self::Kvm, "a trial guest ran".to_owned()),
+                Ok(()) => (Self::Kvm, "the probe guest booted".to_owned()),
                 Err(reason) => (Self::Tcg, reason),
             },
         };
-        progress::skip("guest", format!("runs by {}: {reason}", chosen.name()));
+        progress::skip("guest", format!("uses {}: {reason}", chosen.name()));
         chosen
     }
 
@@ -62,7 +62,7 @@ impl Accelerator {
     }
 
     /// Timeout for a guest to boot and respond: ten times what an idle host needs, because tests share the host.
-    pub(super) fn boot_limit(self) -> Duration {
+    pub(super) fn boot_timeout(self) -> Duration {
         match self {
             Self::Kvm => Duration::from_secs(120),
             Self::Tcg => Duration::from_secs(600),
@@ -71,9 +71,9 @@ impl Accelerator {
 }
 
 fn probe(kernel: Option<&Path>) -> Result<(), String> {
-    let processor = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     // arm64 CPUs have no virtualisation flag in cpuinfo, so only the probe boot decides there.
-    if Architecture::HOST == Architecture::Amd64 && !can_virtualise(&processor) {
+    if Architecture::HOST == Architecture::Amd64 && !can_virtualise(&cpuinfo) {
         return Err("the processor shows neither vmx nor svm".to_owned());
     }
     OpenOptions::new()
@@ -81,12 +81,12 @@ fn probe(kernel: Option<&Path>) -> Result<(), String> {
         .write(true)
         .open("/dev/kvm")
         .map_err(|error| format!("/dev/kvm cannot be opened: {error}"))?;
-    let kernel = kernel.ok_or("there is no kernel to try KVM with")?;
-    trial_boot(kernel)
+    let kernel = kernel.ok_or("there is no kernel to probe KVM with")?;
+    probe_boot(kernel)
 }
 
-fn can_virtualise(processor: &str) -> bool {
-    processor
+fn can_virtualise(cpuinfo: &str) -> bool {
+    cpuinfo
         .lines()
         .filter(|line| line.starts_with("flags"))
         .any(|line| {
@@ -95,7 +95,7 @@ fn can_virtualise(processor: &str) -> bool {
         })
 }
 
-fn trial_boot(kernel: &Path) -> Result<(), String> {
+fn probe_boot(kernel: &Path) -> Result<(), String> {
     let log = std::env::temp_dir().join(format!("kvm-probe-{}.log", std::process::id()));
     let host = Architecture::HOST;
     let mut child = Command::new(host.qemu())
@@ -120,7 +120,7 @@ fn trial_boot(kernel: &Path) -> Result<(), String> {
         .stderr(Stdio::null())
         .spawn()
         .map_err(|error| format!("{} cannot be run: {error}", host.qemu()))?;
-    let seen = clock::wait_for(PROBE_LIMIT, || said_hello(&log, &mut child)).unwrap_or(false);
+    let seen = clock::wait_for(PROBE_TIMEOUT, || poll_banner(&log, &mut child)).unwrap_or(false);
     // It may have exited already.
     let _ = child.kill();
     let _ = child.wait();
@@ -128,14 +128,14 @@ fn trial_boot(kernel: &Path) -> Result<(), String> {
     if seen {
         Ok(())
     } else {
-        Err("a trial guest under KVM printed nothing".to_owned())
+        Err("the probe guest printed nothing under KVM".to_owned())
     }
 }
 
-fn said_hello(log: &Path, child: &mut Child) -> Option<bool> {
+fn poll_banner(log: &Path, child: &mut Child) -> Option<bool> {
     let ended = child.try_wait().ok().flatten().is_some();
     let printed = fs::read(log).unwrap_or_default();
-    if String::from_utf8_lossy(&printed).contains(KERNEL_SIGN) {
+    if String::from_utf8_lossy(&printed).contains(KERNEL_BANNER) {
         return Some(true);
     }
     ended.then_some(false)
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_processor_virtualises_only_by_its_own_flags() {
+    fn virtualisation_is_detected_from_cpu_flags_only() {
         assert!(can_virtualise("model name: x\nflags\t\t: fpu vmx sse\n"));
         assert!(can_virtualise("flags\t\t: svm\n"));
         assert!(!can_virtualise(

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use super::accelerator::Accelerator;
 use super::architecture::Architecture;
 use super::digest;
-use super::fault::{ImageError, file};
-use super::guest::{Guest, KeyValueClient, SshKey};
+use super::fault::{ImageError, file_error};
+use super::guest::{EtcdctlClient, Guest, SshKey};
 use super::health;
-use super::lock::FolderLock;
-use super::machine::{Firmware, Forward, MachinePlan, free_port};
-use super::progress::{Step, say, skip};
-use super::sealed::SealedImage;
-use super::tool::Tool;
+use super::lock::DirLock;
+use super::machine::{Firmware, MachinePlan, PortForward, free_port};
+use super::progress::{Step, print_line, skip};
+use super::sealed::OfflineImage;
+use super::tool::Subprocess;
 use super::trial::make_overlay;
 use ground::builder::AcceleratorChoice;
 use ground::clock;
@@ -27,19 +27,19 @@ const NAME: &str = "appliance";
 const CLIENT_PORT: u16 = 2379;
 const SSH_PORT: u16 = 22;
 /// Tried first, because it is easy to remember.
-const SSH_PORT_WANTED: u16 = 2222;
+const PREFERRED_SSH_PORT: u16 = 2222;
 const KEY: &str = "hello";
 /// The server may take a minute to stop, and an emulated guest another minute.
-const POWER_OFF_LIMIT: Duration = Duration::from_secs(180);
+const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(180);
 /// Time for QEMU to exit after SIGTERM.
-const END_LIMIT: Duration = Duration::from_secs(20);
+const QEMU_EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Settings for starting an appliance.
 #[derive(Debug)]
 pub(super) struct AppliancePlan {
     pub(super) image: PathBuf,
     /// Folder for its disk, key and logs.
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) etcdctl: PathBuf,
     pub(super) accelerator: AcceleratorChoice,
     pub(super) memory_mib: u32,
@@ -66,40 +66,40 @@ pub(super) fn start(plan: &AppliancePlan) -> Result<Appliance, ImageError> {
             remedy: "make it with `provision image build`".to_owned(),
         });
     }
-    let _lock = FolderLock::take(&plan.folder)?;
-    let folder = fs::canonicalize(&plan.folder).map_err(file("find", &plan.folder))?;
-    let appliance = match running(&folder) {
+    let _lock = DirLock::acquire(&plan.dir)?;
+    let dir = fs::canonicalize(&plan.dir).map_err(file_error("find", &plan.dir))?;
+    let appliance = match running(&dir) {
         Some(appliance) => {
             let process = appliance.process;
             skip(
                 "boot",
-                format!("the appliance runs already, as process {process}"),
+                format!("the appliance is already running as process {process}"),
             );
-            if appliance.disk != disk_of(&plan.image, &folder)? {
-                say("It runs from an earlier image: stop it first to boot the new one.");
+            if appliance.disk != disk_path(&plan.image, &dir)? {
+                print_line("It is running an earlier image; stop it first to boot the new one.");
             }
             appliance
         }
-        None => boot(plan, &folder)?,
+        None => boot(plan, &dir)?,
     };
-    prove(plan, &appliance)?;
+    smoke_test(plan, &appliance)?;
     Ok(appliance)
 }
 
 /// Powers the guest off, and terminates QEMU if that times out.
-pub(super) fn stop(folder: &Path) -> Result<(), ImageError> {
-    if !folder.exists() {
+pub(super) fn stop(dir: &Path) -> Result<(), ImageError> {
+    if !dir.exists() {
         skip("stop", "no appliance was ever started here");
         return Ok(());
     }
-    let _lock = FolderLock::take(folder)?;
-    let folder = fs::canonicalize(folder).map_err(file("find", folder))?;
-    let Some(appliance) = running(&folder) else {
-        skip("stop", "no appliance runs");
+    let _lock = DirLock::acquire(dir)?;
+    let dir = fs::canonicalize(dir).map_err(file_error("find", dir))?;
+    let Some(appliance) = running(&dir) else {
+        skip("stop", "no appliance is running");
         return Ok(());
     };
-    let mut step = Step::begin("stop", "asks the appliance to power off");
-    let key = SshKey::in_folder(&folder)?;
+    let mut step = Step::start("stop", "powering off the appliance");
+    let key = SshKey::load_or_generate(&dir)?;
     let guest = Guest {
         ssh_port: appliance.ssh_port,
         key,
@@ -107,38 +107,38 @@ pub(super) fn stop(folder: &Path) -> Result<(), ImageError> {
     };
     // The result is ignored: QEMU's exit shows whether the command worked.
     drop(guest.try_text(&["systemctl", "poweroff"]));
-    let ended = clock::wait_for(POWER_OFF_LIMIT, || {
+    let ended = clock::wait_for(POWER_OFF_TIMEOUT, || {
         step.tick(String::new);
-        (!is_ours(appliance.process, &folder)).then_some(())
+        (!is_our_qemu(appliance.process, &dir)).then_some(())
     });
-    if ended.is_none() && is_ours(appliance.process, &folder) {
+    if ended.is_none() && is_our_qemu(appliance.process, &dir) {
         // The process may exit between the check and the signal.
         let _ = kill(Pid::from_raw(appliance.process), Signal::SIGTERM);
-        clock::wait_for(END_LIMIT, || {
-            (!is_ours(appliance.process, &folder)).then_some(())
+        clock::wait_for(QEMU_EXIT_TIMEOUT, || {
+            (!is_our_qemu(appliance.process, &dir)).then_some(())
         });
-        step.done("it did not, so QEMU was ended");
+        step.done("timed out; QEMU was terminated");
     } else {
         step.done("");
     }
-    for left_over in [pid_file(&folder), state_file(&folder)] {
+    for left_over in [pid_file(&dir), state_file(&dir)] {
         // QEMU may already have removed its PID file.
         let _ = fs::remove_file(left_over);
     }
-    say(&format!(
-        "Its disk with all keys stays: {}",
+    print_line(&format!(
+        "Its disk and data are kept: {}",
         appliance.disk.display()
     ));
     Ok(())
 }
 
-fn boot(plan: &AppliancePlan, folder: &Path) -> Result<Appliance, ImageError> {
-    let disk = disk_for(&plan.image, folder)?;
-    let accelerator = choose_accelerator(plan, folder)?;
-    let key = SshKey::in_folder(folder)?;
+fn boot(plan: &AppliancePlan, dir: &Path) -> Result<Appliance, ImageError> {
+    let disk = ensure_disk(&plan.image, dir)?;
+    let accelerator = choose_accelerator(plan, dir)?;
+    let key = SshKey::load_or_generate(dir)?;
     let (client_port, ssh_port) = (
         free_port(Some(CLIENT_PORT))?,
-        free_port(Some(SSH_PORT_WANTED))?,
+        free_port(Some(PREFERRED_SSH_PORT))?,
     );
     let machine = MachinePlan {
         name: NAME.to_owned(),
@@ -146,15 +146,15 @@ fn boot(plan: &AppliancePlan, folder: &Path) -> Result<Appliance, ImageError> {
         architecture: Architecture::HOST,
         accelerator,
         firmware: Firmware::Bios,
-        processors: 2,
+        cpus: 2,
         memory_mib: plan.memory_mib,
-        folder: folder.to_owned(),
+        dir: dir.to_owned(),
         forwards: vec![
-            Forward {
+            PortForward {
                 host: client_port,
                 guest: CLIENT_PORT,
             },
-            Forward {
+            PortForward {
                 host: ssh_port,
                 guest: SSH_PORT,
             },
@@ -166,13 +166,13 @@ fn boot(plan: &AppliancePlan, folder: &Path) -> Result<Appliance, ImageError> {
         short_credentials: Vec::new(),
         volatile: false,
     };
-    let mut step = Step::begin("boot", format!("boots {}", plan.image.display()));
-    Tool::new(Architecture::HOST.qemu())
+    let mut step = Step::start("boot", format!("boots {}", plan.image.display()));
+    Subprocess::new(Architecture::HOST.qemu())
         .args(machine.arguments())
         .args(["-daemonize", "-pidfile"])
-        .arg(pid_file(folder))
+        .arg(pid_file(dir))
         .run()?;
-    let process = read_pid(folder).ok_or_else(|| machine.fault("QEMU left no process id"))?;
+    let process = read_pid(dir).ok_or_else(|| machine.error("QEMU left no process id"))?;
     let guest = Guest {
         ssh_port,
         key,
@@ -186,30 +186,30 @@ fn boot(plan: &AppliancePlan, folder: &Path) -> Result<Appliance, ImageError> {
         ssh_port,
         client_port,
     };
-    write_state(folder, &appliance)?;
-    let answered = clock::wait_for(accelerator.boot_limit(), || {
+    write_state(dir, &appliance)?;
+    let responded = clock::wait_for(accelerator.boot_timeout(), || {
         step.tick(String::new);
         if health::is_healthy(client_port) {
             return Some(true);
         }
-        (!is_ours(process, folder)).then_some(false)
+        (!is_our_qemu(process, dir)).then_some(false)
     });
-    match answered {
+    match responded {
         Some(true) => {
             step.done("the server answers");
             Ok(appliance)
         }
-        Some(false) => Err(machine.fault("QEMU ended before the server answered")),
-        None => Err(machine.fault(format!(
+        Some(false) => Err(machine.error("QEMU exited before the server responded")),
+        None => Err(machine.error(format!(
             "the server did not answer within {} s; `make appliance-stop` ends the guest",
-            accelerator.boot_limit().as_secs()
+            accelerator.boot_timeout().as_secs()
         ))),
     }
 }
 
-fn prove(plan: &AppliancePlan, appliance: &Appliance) -> Result<(), ImageError> {
-    let step = Step::begin("prove", "etcdctl puts and gets a key");
-    let client = KeyValueClient::new(&plan.etcdctl, appliance.client_port);
+fn smoke_test(plan: &AppliancePlan, appliance: &Appliance) -> Result<(), ImageError> {
+    let step = Step::start("prove", "etcdctl puts and gets a key");
+    let client = EtcdctlClient::new(&plan.etcdctl, appliance.client_port);
     let value = format!("from make appliance, at second {}", clock::unix_seconds());
     client.put(KEY, &value)?;
     let got = client.get(KEY)?;
@@ -224,43 +224,40 @@ fn prove(plan: &AppliancePlan, appliance: &Appliance) -> Result<(), ImageError> 
 
 /// Returns the overlay disk for this image, creating it if needed. Each overlay is backed by its own hard link to the
 /// image, so that rebuilding the image never invalidates an older disk.
-fn disk_for(image: &Path, folder: &Path) -> Result<PathBuf, ImageError> {
-    let disk = disk_of(image, folder)?;
+fn ensure_disk(image: &Path, dir: &Path) -> Result<PathBuf, ImageError> {
+    let disk = disk_path(image, dir)?;
     if disk.exists() {
-        skip(
-            "boot",
-            format!("goes on with the keys in {}", disk.display()),
-        );
+        skip("boot", format!("reusing the data in {}", disk.display()));
         return Ok(disk);
     }
-    for earlier in earlier_disks(folder)? {
-        say(&format!(
-            "The disk of an earlier image stays: {}",
+    for earlier in earlier_disks(dir)? {
+        print_line(&format!(
+            "Keeping the disk of an earlier image: {}",
             earlier.display()
         ));
     }
-    let ground = folder.join(format!("image-{}.qcow2", mark(image)?));
+    let backing_file = dir.join(format!("image-{}.qcow2", short_digest(image)?));
     // It may be left over from an interrupted run.
-    let _ = fs::remove_file(&ground);
-    if fs::hard_link(image, &ground).is_err() {
+    let _ = fs::remove_file(&backing_file);
+    if fs::hard_link(image, &backing_file).is_err() {
         // Hard links fail across file systems, so copy instead.
-        fs::copy(image, &ground).map_err(file("copy", image))?;
+        fs::copy(image, &backing_file).map_err(file_error("copy", image))?;
     }
-    make_overlay(&ground, &disk)?;
+    make_overlay(&backing_file, &disk)?;
     Ok(disk)
 }
 
-fn disk_of(image: &Path, folder: &Path) -> Result<PathBuf, ImageError> {
-    Ok(folder.join(format!("disk-{}.qcow2", mark(image)?)))
+fn disk_path(image: &Path, dir: &Path) -> Result<PathBuf, ImageError> {
+    Ok(dir.join(format!("disk-{}.qcow2", short_digest(image)?)))
 }
 
 /// A short digest that identifies the image in file names.
-fn mark(image: &Path) -> Result<String, ImageError> {
+fn short_digest(image: &Path) -> Result<String, ImageError> {
     Ok(digest::of_file(image)?[..12].to_owned())
 }
 
-fn earlier_disks(folder: &Path) -> Result<Vec<PathBuf>, ImageError> {
-    let entries = fs::read_dir(folder).map_err(file("list", folder))?;
+fn earlier_disks(dir: &Path) -> Result<Vec<PathBuf>, ImageError> {
+    let entries = fs::read_dir(dir).map_err(file_error("list", dir))?;
     let is_disk = |path: &PathBuf| {
         path.file_name()
             .is_some_and(|name| name.to_string_lossy().starts_with("disk-"))
@@ -272,51 +269,47 @@ fn earlier_disks(folder: &Path) -> Result<Vec<PathBuf>, ImageError> {
         .collect())
 }
 
-fn choose_accelerator(plan: &AppliancePlan, folder: &Path) -> Result<Accelerator, ImageError> {
+fn choose_accelerator(plan: &AppliancePlan, dir: &Path) -> Result<Accelerator, ImageError> {
     // Extract the kernel from the image only if KVM might work.
     if plan.accelerator != AcceleratorChoice::Auto || !Path::new("/dev/kvm").exists() {
         return Ok(Accelerator::choose(plan.accelerator, None));
     }
-    let kernel = SealedImage::open(&plan.image, folder)?.kernel(folder)?;
+    let kernel = OfflineImage::open(&plan.image, dir)?.extract_kernel(dir)?;
     Ok(Accelerator::choose(plan.accelerator, kernel.as_deref()))
 }
 
 /// The appliance of this directory, if its process is alive.
-fn running(folder: &Path) -> Option<Appliance> {
-    let text = fs::read_to_string(state_file(folder)).ok()?;
+fn running(dir: &Path) -> Option<Appliance> {
+    let text = fs::read_to_string(state_file(dir)).ok()?;
     let appliance: Appliance = serde_json::from_str(&text).ok()?;
-    is_ours(appliance.process, folder).then_some(appliance)
+    is_our_qemu(appliance.process, dir).then_some(appliance)
 }
 
 /// Whether a process is this directory's QEMU. The PID alone is not enough, because PIDs are reused.
-fn is_ours(process: i32, folder: &Path) -> bool {
+fn is_our_qemu(process: i32, dir: &Path) -> bool {
     let command = fs::read(format!("/proc/{process}/cmdline")).unwrap_or_default();
-    let mark = pid_file(folder).display().to_string();
+    let pid_path = pid_file(dir).display().to_string();
     String::from_utf8_lossy(&command)
         .split('\0')
-        .any(|word| word == mark)
+        .any(|word| word == pid_path)
 }
 
-fn read_pid(folder: &Path) -> Option<i32> {
-    fs::read_to_string(pid_file(folder))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
+fn read_pid(dir: &Path) -> Option<i32> {
+    fs::read_to_string(pid_file(dir)).ok()?.trim().parse().ok()
 }
 
-fn write_state(folder: &Path, appliance: &Appliance) -> Result<(), ImageError> {
-    let path = state_file(folder);
+fn write_state(dir: &Path, appliance: &Appliance) -> Result<(), ImageError> {
+    let path = state_file(dir);
     let text = serde_json::to_string_pretty(appliance).expect("it has only plain values");
-    fs::write(&path, text).map_err(file("write", &path))
+    fs::write(&path, text).map_err(file_error("write", &path))
 }
 
-fn pid_file(folder: &Path) -> PathBuf {
-    folder.join("qemu.pid")
+fn pid_file(dir: &Path) -> PathBuf {
+    dir.join("qemu.pid")
 }
 
-fn state_file(folder: &Path) -> PathBuf {
-    folder.join("appliance.json")
+fn state_file(dir: &Path) -> PathBuf {
+    dir.join("appliance.json")
 }
 
 #[cfg(test)]
@@ -324,22 +317,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_image_has_a_disk_of_its_own_that_outlives_the_image() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let image = folder.path().join("baked.qcow2");
+    fn each_image_gets_a_disk_that_survives_rebuilds() {
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let image = dir.path().join("baked.qcow2");
         let create = |path: &Path, size: &str| {
-            let tool = Tool::new("qemu-img").args(["create", "-q", "-f", "qcow2"]);
+            let tool = Subprocess::new("qemu-img").args(["create", "-q", "-f", "qcow2"]);
             tool.arg(path).arg(size).run().expect("qemu-img runs");
         };
         create(&image, "1M");
-        let first = disk_for(&image, folder.path()).expect("it can be made");
-        assert_eq!(disk_for(&image, folder.path()).expect("it is there"), first);
+        let first = ensure_disk(&image, dir.path()).expect("it can be made");
+        assert_eq!(ensure_disk(&image, dir.path()).expect("it is there"), first);
         fs::remove_file(&image).expect("it is there");
         create(&image, "2M");
-        let second = disk_for(&image, folder.path()).expect("it can be made");
+        let second = ensure_disk(&image, dir.path()).expect("it can be made");
         assert_ne!(first, second);
         for disk in [first, second] {
-            Tool::new("qemu-img")
+            Subprocess::new("qemu-img")
                 .arg("check")
                 .arg(disk)
                 .run()
@@ -348,10 +341,10 @@ mod tests {
     }
 
     #[test]
-    fn a_process_of_somebody_else_is_never_ours() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
+    fn unrelated_process_is_not_taken_for_qemu() {
+        let dir = tempfile::tempdir().expect("a folder can be made");
         let own = i32::try_from(std::process::id()).expect("it is small");
-        assert!(!is_ours(own, folder.path()));
-        assert!(running(folder.path()).is_none());
+        assert!(!is_our_qemu(own, dir.path()));
+        assert!(running(dir.path()).is_none());
     }
 }

@@ -55,7 +55,7 @@ impl Architecture {
     }
 
     /// The firmware that a guest needs to boot; on amd64, QEMU's bundled BIOS suffices.
-    pub(super) fn needed_firmware(self) -> Option<&'static str> {
+    pub(super) fn required_firmware(self) -> Option<&'static str> {
         match self {
             Self::Amd64 => None,
             Self::Arm64 => Some("/usr/share/qemu-efi-aarch64/QEMU_EFI.fd"),

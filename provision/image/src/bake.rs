@@ -7,32 +7,32 @@ use std::time::Duration;
 use super::accelerator::Accelerator;
 use super::architecture::Architecture;
 use super::base;
-use super::crates::{self, Linked};
-use super::description::Description;
+use super::crates::{self, LinkedCrates};
+use super::description::ImageDescription;
 use super::digest;
-use super::evidence::Evidence;
-use super::fault::{ImageError, file};
+use super::evidence::ImageArtifacts;
+use super::fault::{ImageError, file_error};
 use super::guest::SshKey;
-use super::lock::FolderLock;
-use super::manifest::{self, Format, ImageFile, Manifest, Program};
+use super::lock::DirLock;
+use super::manifest::{self, BinaryInfo, ImageFile, ImageFormat, Manifest};
 use super::progress::{Step, skip};
 use super::remove::remove;
 use super::sbom;
-use super::sealed::SealedImage;
-use super::tool::Tool;
+use super::sealed::OfflineImage;
+use super::tool::Subprocess;
 use ground::builder::AcceleratorChoice;
 use ground::clock;
 
 /// Ten times the duration of a build without KVM on an idle host.
-const PACKER_LIMIT: Duration = Duration::from_secs(1500);
-const COMPRESS_LIMIT: Duration = Duration::from_secs(300);
+const PACKER_TIMEOUT: Duration = Duration::from_secs(1500);
+const COMPRESS_TIMEOUT: Duration = Duration::from_secs(300);
 /// Part of the build stamp: increase it when the build procedure changes.
 const RECIPE_VERSION: &str = "1";
 
 /// The inputs and options of an image build.
 #[derive(Debug)]
 pub(super) struct BakePlan {
-    pub(super) description: Description,
+    pub(super) description: ImageDescription,
     pub(super) server: PathBuf,
     pub(super) provisioner: PathBuf,
     /// The source directory of both binaries, if known.
@@ -51,67 +51,67 @@ pub(super) struct BakePlan {
 }
 
 /// The binaries and SSH key that Packer uploads.
-struct Inputs {
-    folder: PathBuf,
+struct PackerInputs {
+    dir: PathBuf,
     server: PathBuf,
     provisioner: PathBuf,
     key: SshKey,
 }
 
 /// Builds the image and its metadata files, unless they are up to date.
-pub(super) fn build(plan: &BakePlan) -> Result<Evidence, ImageError> {
-    let _lock = FolderLock::take(&plan.out)?;
-    let out = fs::canonicalize(&plan.out).map_err(file("find", &plan.out))?;
+pub(super) fn build(plan: &BakePlan) -> Result<ImageArtifacts, ImageError> {
+    let _lock = DirLock::acquire(&plan.out)?;
+    let out = fs::canonicalize(&plan.out).map_err(file_error("find", &plan.out))?;
     let name = &plan.description.name;
-    let baked = Evidence::of(&out, name);
-    let (image, raw) = (baked.image(Format::Qcow2), baked.image(Format::Raw));
+    let artifacts = ImageArtifacts::new(&out, name);
+    let (image, raw) = (
+        artifacts.image(ImageFormat::Qcow2),
+        artifacts.image(ImageFormat::Raw),
+    );
     let base = base::build(&plan.description.system, &out, &plan.cache)?;
     let inputs = prepare(plan, &out)?;
     let stamp_file = out.join(format!("{name}.stamp"));
     let stamp = stamp(plan, &base, &inputs)?;
     let same = fs::read_to_string(&stamp_file).is_ok_and(|found| found == stamp);
-    let is_made = same && !plan.force && image.exists();
-    if is_made {
-        skip(
-            "bake",
-            format!("{}: made of the same parts", image.display()),
-        );
+    let is_up_to_date = same && !plan.force && image.exists();
+    if is_up_to_date {
+        skip("bake", format!("{}: up to date", image.display()));
     } else {
-        remove(&baked.sums())?;
+        remove(&artifacts.sums())?;
         let accelerator = Accelerator::choose(plan.accelerator, Some(&base.kernel));
         let disk = run_packer(plan, &base, &inputs, accelerator)?;
         remove(&stamp_file)?;
         compress(plan, &disk, &image)?;
         remove(&raw)?;
-        fs::write(&stamp_file, stamp).map_err(file("write", &stamp_file))?;
-        let output = inputs.folder.join("packer");
-        fs::remove_dir_all(&output).map_err(file("remove", &output))?;
+        fs::write(&stamp_file, stamp).map_err(file_error("write", &stamp_file))?;
+        let output = inputs.dir.join("packer");
+        fs::remove_dir_all(&output).map_err(file_error("remove", &output))?;
     }
     let wants_raw = plan.raw && !raw.exists();
     if wants_raw {
-        remove(&baked.sums())?;
+        remove(&artifacts.sums())?;
         unpack(&image, &raw)?;
     }
-    if !is_made || wants_raw || !baked.is_complete() {
-        write_evidence(plan, &inputs, &baked)?;
+    if !is_up_to_date || wants_raw || !artifacts.is_complete() {
+        write_provenance(plan, &inputs, &artifacts)?;
     }
     if let Some(key) = &plan.signing_key {
-        let step = Step::begin("bake", "signs the digests");
-        step.done(baked.sign(key)?.display());
+        let step = Step::start("bake", "signing the checksums");
+        step.done(artifacts.sign(key)?.display());
     }
-    Ok(baked)
+    Ok(artifacts)
 }
 
 /// Prepares the files that Packer uploads: both binaries, stripped, and an SSH key for this build.
 pub(super) fn prepare_inputs(plan: &BakePlan) -> Result<PathBuf, ImageError> {
-    let _lock = FolderLock::take(&plan.out)?;
-    let out = fs::canonicalize(&plan.out).map_err(file("find", &plan.out))?;
-    Ok(prepare(plan, &out)?.folder)
+    let _lock = DirLock::acquire(&plan.out)?;
+    let out = fs::canonicalize(&plan.out).map_err(file_error("find", &plan.out))?;
+    Ok(prepare(plan, &out)?.dir)
 }
 
-fn prepare(plan: &BakePlan, out: &Path) -> Result<Inputs, ImageError> {
-    let folder = out.join("bake");
-    fs::create_dir_all(&folder).map_err(file("create", &folder))?;
+fn prepare(plan: &BakePlan, out: &Path) -> Result<PackerInputs, ImageError> {
+    let dir = out.join("bake");
+    fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
     let stripped = |from: &Path, name: &str| {
         if !from.is_file() {
             return Err(ImageError::Missing {
@@ -122,8 +122,8 @@ fn prepare(plan: &BakePlan, out: &Path) -> Result<Inputs, ImageError> {
                 ),
             });
         }
-        let to = folder.join(name);
-        Tool::new("strip")
+        let to = dir.join(name);
+        Subprocess::new("strip")
             .arg("-o")
             .arg(&to)
             .arg(from)
@@ -132,18 +132,22 @@ fn prepare(plan: &BakePlan, out: &Path) -> Result<Inputs, ImageError> {
     };
     let server = stripped(&plan.server, "holdfast")?;
     let provisioner = stripped(&plan.provisioner, "provision")?;
-    let key = SshKey::in_folder(&folder)?;
-    Ok(Inputs {
-        folder,
+    let key = SshKey::load_or_generate(&dir)?;
+    Ok(PackerInputs {
+        dir,
         server,
         provisioner,
         key,
     })
 }
 
-fn stamp(plan: &BakePlan, base: &base::BaseFiles, inputs: &Inputs) -> Result<String, ImageError> {
-    let made_of = fs::read_to_string(&base.stamp).map_err(file("read", &base.stamp))?;
-    let mut parts = vec![RECIPE_VERSION.to_owned(), made_of];
+fn stamp(
+    plan: &BakePlan,
+    base: &base::BaseFiles,
+    inputs: &PackerInputs,
+) -> Result<String, ImageError> {
+    let base_stamp = fs::read_to_string(&base.stamp).map_err(file_error("read", &base.stamp))?;
+    let mut parts = vec![RECIPE_VERSION.to_owned(), base_stamp];
     for path in [
         &inputs.server,
         &inputs.provisioner,
@@ -152,7 +156,7 @@ fn stamp(plan: &BakePlan, base: &base::BaseFiles, inputs: &Inputs) -> Result<Str
         parts.push(digest::of_file(path)?);
     }
     let mut templates: Vec<PathBuf> = fs::read_dir(&plan.template)
-        .map_err(file("list", &plan.template))?
+        .map_err(file_error("list", &plan.template))?
         .flatten()
         .map(|entry| entry.path())
         .collect();
@@ -166,14 +170,14 @@ fn stamp(plan: &BakePlan, base: &base::BaseFiles, inputs: &Inputs) -> Result<Str
 fn run_packer(
     plan: &BakePlan,
     base: &base::BaseFiles,
-    inputs: &Inputs,
+    inputs: &PackerInputs,
     accelerator: Accelerator,
 ) -> Result<PathBuf, ImageError> {
-    let output = inputs.folder.join("packer");
+    let output = inputs.dir.join("packer");
     let name = &plan.description.name;
     let provision_file = plan.description.provision_file();
     let provision_file =
-        fs::canonicalize(&provision_file).map_err(file("find", &provision_file))?;
+        fs::canonicalize(&provision_file).map_err(file_error("find", &provision_file))?;
     let variables = [
         ("base_image", absolute(&base.disk)?),
         (
@@ -188,7 +192,7 @@ fn run_packer(
         ("image_name", name.clone()),
         ("accelerator", accelerator.name().to_owned()),
     ];
-    let mut packer = Tool::new("packer").args(["build", "-color=false", "-force"]);
+    let mut packer = Subprocess::new("packer").args(["build", "-color=false", "-force"]);
     if Architecture::HOST == Architecture::Arm64 {
         let values = plan.template.join("../vars/qemu-arm64.pkrvars.hcl");
         packer = packer.arg(format!("-var-file={}", values.display()));
@@ -201,11 +205,11 @@ fn run_packer(
         // Disables Packer's telemetry and update check.
         .env("CHECKPOINT_DISABLE", "1")
         .env("PACKER_CACHE_DIR", plan.cache.join("packer"))
-        .log(&inputs.folder.join("packer.log"))
-        .limit(PACKER_LIMIT)
-        .run_as(Step::begin(
+        .log(&inputs.dir.join("packer.log"))
+        .timeout(PACKER_TIMEOUT)
+        .run_step(Step::start(
             "bake",
-            format!("Packer bakes {name} by {}", accelerator.name()),
+            format!("Packer is building {name} with {}", accelerator.name()),
         ))?;
     Ok(output.join(format!("{name}.qcow2")))
 }
@@ -213,7 +217,7 @@ fn run_packer(
 /// An image that exceeds its size budget is left as a `.part` file for inspection.
 fn compress(plan: &BakePlan, disk: &Path, image: &Path) -> Result<(), ImageError> {
     let part = image.with_extension("part");
-    Tool::new("qemu-img")
+    Subprocess::new("qemu-img")
         .args([
             "convert",
             "-c",
@@ -224,58 +228,62 @@ fn compress(plan: &BakePlan, disk: &Path, image: &Path) -> Result<(), ImageError
         ])
         .arg(disk)
         .arg(&part)
-        .limit(COMPRESS_LIMIT)
-        .run_as(Step::begin("bake", "compresses the image"))?;
+        .timeout(COMPRESS_TIMEOUT)
+        .run_step(Step::start("bake", "compressing the image"))?;
     let description = &plan.description;
     description
         .budget
-        .allows_file(&description.name, length(&part)?)?;
+        .check_file_size(&description.name, file_size(&part)?)?;
     // Rename instead of overwriting: a guest may still be running from the old file.
-    fs::rename(&part, image).map_err(file("rename", &part))
+    fs::rename(&part, image).map_err(file_error("rename", &part))
 }
 
 fn unpack(image: &Path, raw: &Path) -> Result<(), ImageError> {
     let part = raw.with_extension("part");
-    Tool::new("qemu-img")
+    Subprocess::new("qemu-img")
         .args(["convert", "-O", "raw"])
         .arg(image)
         .arg(&part)
-        .limit(COMPRESS_LIMIT)
-        .run_as(Step::begin("bake", "unpacks the image to its raw form"))?;
-    fs::rename(&part, raw).map_err(file("rename", &part))
+        .timeout(COMPRESS_TIMEOUT)
+        .run_step(Step::start("bake", "converting the image to raw"))?;
+    fs::rename(&part, raw).map_err(file_error("rename", &part))
 }
 
-fn write_evidence(plan: &BakePlan, inputs: &Inputs, baked: &Evidence) -> Result<(), ImageError> {
-    let step = Step::begin("bake", "writes down what is in the image");
-    let image = baked.image(Format::Qcow2);
-    let sealed = SealedImage::open(&image, &inputs.folder)?;
+fn write_provenance(
+    plan: &BakePlan,
+    inputs: &PackerInputs,
+    artifacts: &ImageArtifacts,
+) -> Result<(), ImageError> {
+    let step = Step::start("bake", "writing the manifest and SBOM");
+    let image = artifacts.image(ImageFormat::Qcow2);
+    let sealed = OfflineImage::open(&image, &inputs.dir)?;
     let packages = manifest::packages(&sealed.read_text("/var/lib/dpkg/status")?);
     drop(sealed);
     let target = Architecture::HOST.rust_target();
     let programs = ["holdfast", "provision"];
     let linked = match &plan.workspace {
-        Some(workspace) => crates::linked(workspace, target, &programs)?,
+        Some(workspace) => crates::resolve_linked(workspace, target, &programs)?,
         // Installed binaries come without sources.
-        None => programs.iter().map(|_| Linked::unknown()).collect(),
+        None => programs.iter().map(|_| LinkedCrates::unknown()).collect(),
     };
     let [server, provisioner] = &linked[..] else {
         unreachable!("one for each program");
     };
     let mut files = Vec::new();
-    for format in [Format::Qcow2, Format::Raw] {
-        let path = baked.image(format);
+    for format in [ImageFormat::Qcow2, ImageFormat::Raw] {
+        let path = artifacts.image(format);
         if path.exists() {
             files.push(ImageFile {
                 file: format!("{}.{}", plan.description.name, format.name()),
                 format,
                 sha256: digest::of_file(&path)?,
-                bytes: length(&path)?,
+                bytes: file_size(&path)?,
             });
         }
     }
     let sums: Vec<(PathBuf, String)> = files
         .iter()
-        .map(|image| (baked.image(image.format), image.sha256.clone()))
+        .map(|image| (artifacts.image(image.format), image.sha256.clone()))
         .collect();
     let manifest = Manifest {
         schema: 2,
@@ -291,13 +299,13 @@ fn write_evidence(plan: &BakePlan, inputs: &Inputs, baked: &Evidence) -> Result<
     };
     let sbom = sbom::describe(&manifest, server, provisioner);
     for (path, text) in [
-        (baked.manifest(), manifest.json()),
-        (baked.sbom(), sbom.json()),
+        (artifacts.manifest(), manifest.json()),
+        (artifacts.sbom(), sbom.json()),
     ] {
-        fs::write(&path, text).map_err(file("write", &path))?;
+        fs::write(&path, text).map_err(file_error("write", &path))?;
     }
-    baked.write_sums(&sums)?;
-    let bytes = length(&image)?;
+    artifacts.write_sums(&sums)?;
+    let bytes = file_size(&image)?;
     step.done(format!(
         "{}, {:.1} MiB, {} packages, {} and {} crates",
         image.display(),
@@ -309,22 +317,24 @@ fn write_evidence(plan: &BakePlan, inputs: &Inputs, baked: &Evidence) -> Result<
     Ok(())
 }
 
-fn program(path: &Path) -> Result<Program, ImageError> {
-    let said = Tool::new(path).arg("--version").run()?.text();
-    Ok(Program {
-        version: said.lines().next().unwrap_or_default().to_owned(),
+fn program(path: &Path) -> Result<BinaryInfo, ImageError> {
+    let version_output = Subprocess::new(path).arg("--version").run()?.text();
+    Ok(BinaryInfo {
+        version: version_output.lines().next().unwrap_or_default().to_owned(),
         sha256: digest::of_file(path)?,
-        bytes: length(path)?,
+        bytes: file_size(path)?,
     })
 }
 
-fn length(path: &Path) -> Result<u64, ImageError> {
-    Ok(fs::metadata(path).map_err(file("look at", path))?.len())
+fn file_size(path: &Path) -> Result<u64, ImageError> {
+    Ok(fs::metadata(path)
+        .map_err(file_error("look at", path))?
+        .len())
 }
 
 fn absolute(path: &Path) -> Result<String, ImageError> {
     Ok(fs::canonicalize(path)
-        .map_err(file("find", path))?
+        .map_err(file_error("find", path))?
         .display()
         .to_string())
 }

@@ -12,14 +12,14 @@ use super::fault::ImageError;
 /// `[budget]` in `image.toml`; an omitted value means no limit.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct TypedBudget {
+pub(super) struct RawBudget {
     file: Option<String>,
-    boot: TypedBoot,
+    boot: RawBootBudget,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct TypedBoot {
+struct RawBootBudget {
     kvm: Option<String>,
     tcg: Option<String>,
 }
@@ -39,7 +39,7 @@ pub(super) struct BootTime {
     /// Wall-clock time.
     pub(super) elapsed: Duration,
     /// CPU time of all threads of the guest.
-    pub(super) worked: Duration,
+    pub(super) cpu_time: Duration,
 }
 
 /// Parses `90s` or `1m30s`.
@@ -52,58 +52,58 @@ fn duration(text: &str) -> Result<Duration, String> {
 }
 
 impl Budget {
-    pub(super) fn checked(typed: &TypedBudget) -> Result<Self, String> {
+    pub(super) fn from_raw(raw: &RawBudget) -> Result<Self, String> {
         Ok(Self {
-            file_bytes: typed.file.as_deref().map(parse_size).transpose()?,
-            boot_by_kvm: typed.boot.kvm.as_deref().map(duration).transpose()?,
-            boot_by_tcg: typed.boot.tcg.as_deref().map(duration).transpose()?,
+            file_bytes: raw.file.as_deref().map(parse_size).transpose()?,
+            boot_by_kvm: raw.boot.kvm.as_deref().map(duration).transpose()?,
+            boot_by_tcg: raw.boot.tcg.as_deref().map(duration).transpose()?,
         })
     }
 
     /// Checks a file size against the budget.
-    pub(super) fn allows_file(&self, image: &str, bytes: u64) -> Result<String, ImageError> {
-        let Some(most) = self.file_bytes else {
+    pub(super) fn check_file_size(&self, image: &str, bytes: u64) -> Result<String, ImageError> {
+        let Some(limit) = self.file_bytes else {
             return Ok("no budget".to_owned());
         };
-        let said = format!("{} of {}", mebibytes(bytes), mebibytes(most));
-        if bytes <= most {
-            return Ok(said);
+        let usage = format!("{} of {}", mebibytes(bytes), mebibytes(limit));
+        if bytes <= limit {
+            return Ok(usage);
         }
-        Err(over(image, "its file", &said))
+        Err(over_budget(image, "its file", &usage))
     }
 
     /// Checks a boot time against the budget: wall-clock time under KVM, but CPU time under emulation, where wall-clock
     /// time depends on the host's other load.
-    pub(super) fn allows_boot(
+    pub(super) fn check_boot_time(
         &self,
         image: &str,
         accelerator: Accelerator,
         took: BootTime,
     ) -> Result<String, ImageError> {
-        let (most, took, of) = match accelerator {
-            Accelerator::Kvm => (self.boot_by_kvm, took.elapsed, "by the clock"),
-            Accelerator::Tcg => (self.boot_by_tcg, took.worked, "of processor time"),
+        let (limit, took, of) = match accelerator {
+            Accelerator::Kvm => (self.boot_by_kvm, took.elapsed, "of wall-clock time"),
+            Accelerator::Tcg => (self.boot_by_tcg, took.cpu_time, "of processor time"),
         };
-        let Some(most) = most else {
+        let Some(limit) = limit else {
             return Ok("no budget".to_owned());
         };
-        let said = format!(
+        let usage = format!(
             "{:.1} s of {:.1} s {of}",
             took.as_secs_f64(),
-            most.as_secs_f64()
+            limit.as_secs_f64()
         );
-        if took <= most {
-            return Ok(said);
+        if took <= limit {
+            return Ok(usage);
         }
-        Err(over(image, "its boot", &said))
+        Err(over_budget(image, "its boot", &usage))
     }
 }
 
-fn over(image: &str, what: &str, said: &str) -> ImageError {
+fn over_budget(image: &str, what: &str, usage: &str) -> ImageError {
     ImageError::OverBudget {
         image: image.to_owned(),
         what: what.to_owned(),
-        said: said.to_owned(),
+        usage: usage.to_owned(),
     }
 }
 
@@ -117,17 +117,17 @@ mod tests {
     use super::*;
 
     fn budget(text: &str) -> Budget {
-        let typed: TypedBudget = toml::from_str(text).expect("it is right");
-        Budget::checked(&typed).expect("it is right")
+        let raw: RawBudget = toml::from_str(text).expect("it is right");
+        Budget::from_raw(&raw).expect("it is right")
     }
 
     #[test]
-    fn a_file_may_have_its_budget_and_not_a_byte_more() {
+    fn file_size_limit_is_exact() {
         let budget = budget("file = '2MiB'");
-        let said = budget.allows_file("x", 2 << 20).expect("it is within");
-        assert_eq!(said, "2.0 MiB of 2.0 MiB");
+        let usage = budget.check_file_size("x", 2 << 20).expect("it is within");
+        assert_eq!(usage, "2.0 MiB of 2.0 MiB");
         let error = budget
-            .allows_file("x", (2 << 20) + 1)
+            .check_file_size("x", (2 << 20) + 1)
             .expect_err("it is over");
         assert!(
             error.to_string().starts_with("x: its file is over budget"),
@@ -136,13 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn an_emulated_boot_is_judged_by_its_work_and_a_real_one_by_the_clock() {
+    fn boot_limit_uses_cpu_time_only_under_emulation() {
         let budget = budget("boot = { kvm = '10s', tcg = '1m' }");
-        let took = |elapsed, worked| BootTime {
+        let took = |elapsed, cpu_time| BootTime {
             elapsed: Duration::from_secs(elapsed),
-            worked: Duration::from_secs(worked),
+            cpu_time: Duration::from_secs(cpu_time),
         };
-        let allows = |accelerator, took| budget.allows_boot("x", accelerator, took).is_ok();
+        let allows = |accelerator, took| budget.check_boot_time("x", accelerator, took).is_ok();
         assert!(allows(Accelerator::Kvm, took(10, 99)));
         assert!(!allows(Accelerator::Kvm, took(11, 1)));
         assert!(allows(Accelerator::Tcg, took(999, 60)));
@@ -150,9 +150,9 @@ mod tests {
     }
 
     #[test]
-    fn no_budget_is_no_limit_and_a_misspelt_one_is_an_error() {
+    fn missing_budget_is_unlimited_and_invalid_one_fails() {
         let free = Budget::default();
-        assert!(free.allows_file("x", u64::MAX).is_ok());
+        assert!(free.check_file_size("x", u64::MAX).is_ok());
         for text in [
             "files = '1MiB'",
             "boot = { kvm = '1' }",
@@ -160,8 +160,8 @@ mod tests {
             "boot = { xen = '1s' }",
             "file = '1MB'",
         ] {
-            let typed = toml::from_str::<TypedBudget>(text);
-            let checked = typed.map(|typed| Budget::checked(&typed));
+            let raw = toml::from_str::<RawBudget>(text);
+            let checked = raw.map(|raw| Budget::from_raw(&raw));
             assert!(!matches!(checked, Ok(Ok(_))), "{text}");
         }
     }

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use include_dir::{Dir, DirEntry, include_dir};
 
-use super::fault::{ImageError, file};
+use super::fault::{ImageError, file_error};
 
 static IMAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../images");
 static PACKER: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../packer");
 
 /// Returns `named` if it exists. Otherwise extracts the built-in directory of that name below `store` and returns its
 /// path.
-pub(super) fn folder(named: &Path, store: &Path) -> Result<PathBuf, ImageError> {
+pub(super) fn resolve_dir(named: &Path, store: &Path) -> Result<PathBuf, ImageError> {
     let is_built_in = files().any(|(path, _)| path.starts_with(named));
     if named.exists() || !is_built_in {
         return Ok(named.to_owned());
@@ -42,7 +42,7 @@ pub(super) fn export(into: &Path) -> Result<usize, ImageError> {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 missing.push((path, content));
             }
-            Err(error) => return Err(file("read", &path)(error)),
+            Err(error) => return Err(file_error("read", &path)(error)),
         }
     }
     for (path, content) in &missing {
@@ -53,56 +53,58 @@ pub(super) fn export(into: &Path) -> Result<usize, ImageError> {
 
 /// All built-in files, with their paths relative to the repository root.
 fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
-    let of = |name: &'static str, folder: &'static Dir<'static>| {
-        let files = below(folder).into_iter();
+    let of = |name: &'static str, dir: &'static Dir<'static>| {
+        let files = files_below(dir).into_iter();
         files.map(move |(path, content)| (Path::new(name).join(path), content))
     };
     of("images", &IMAGES).chain(of("packer", &PACKER))
 }
 
-fn below(folder: &'static Dir<'static>) -> Vec<(&'static Path, &'static [u8])> {
-    let each = folder.entries().iter().flat_map(|entry| match entry {
-        DirEntry::Dir(inner) => below(inner),
+fn files_below(dir: &'static Dir<'static>) -> Vec<(&'static Path, &'static [u8])> {
+    let each = dir.entries().iter().flat_map(|entry| match entry {
+        DirEntry::Dir(inner) => files_below(inner),
         DirEntry::File(file) => vec![(file.path(), file.contents())],
     });
     each.collect()
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<(), ImageError> {
-    let folder = path.parent().unwrap_or(Path::new(""));
-    fs::create_dir_all(folder).map_err(file("create", folder))?;
-    fs::write(path, content).map_err(file("write", path))
+    let dir = path.parent().unwrap_or(Path::new(""));
+    fs::create_dir_all(dir).map_err(file_error("create", dir))?;
+    fs::write(path, content).map_err(file_error("write", path))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::description::Description;
+    use crate::description::ImageDescription;
 
     #[test]
-    fn an_image_is_described_without_the_sources() {
+    fn built_in_description_works_without_a_checkout() {
         let store = tempfile::tempdir().expect("a temporary folder");
         // Tests run in the folder of their crate, which has no images.
-        let single = folder(Path::new("images/single"), store.path()).expect("it is built in");
+        let single = resolve_dir(Path::new("images/single"), store.path()).expect("it is built in");
         assert!(single.starts_with(store.path()));
-        let description = Description::read(&single).expect("it can be read");
+        let description = ImageDescription::read(&single).expect("it can be read");
         assert!(!description.system.overlay().expect("files").is_empty());
-        let template = folder(Path::new("packer/image"), store.path()).expect("it is built in");
+        let template =
+            resolve_dir(Path::new("packer/image"), store.path()).expect("it is built in");
         assert!(template.join("build.pkr.hcl").is_file());
-        let own = folder(store.path(), store.path()).expect("it exists");
+        let own = resolve_dir(store.path(), store.path()).expect("it exists");
         assert_eq!(own, store.path());
-        let unknown = folder(Path::new("images/other"), store.path()).expect("the caller reports");
+        let unknown =
+            resolve_dir(Path::new("images/other"), store.path()).expect("the caller reports");
         assert_eq!(unknown, Path::new("images/other"));
     }
 
     #[test]
-    fn exported_files_are_those_of_the_sources_and_changed_ones_stay() {
+    fn export_matches_sources_and_keeps_modified_files() {
         let into = tempfile::tempdir().expect("a temporary folder");
         let written = export(into.path()).expect("an empty folder");
         assert!(written > 20, "{written}");
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         for (path, _) in files() {
-            let read = |folder: &Path| fs::read(folder.join(&path)).expect("it is there");
+            let read = |dir: &Path| fs::read(dir.join(&path)).expect("it is there");
             assert_eq!(read(into.path()), read(&sources), "{}", path.display());
         }
         assert_eq!(export(into.path()).expect("all is there"), 0);

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use ground::builder::{
-    BaseArguments, BuildArguments, BuilderCommand, CALLER, DiffArguments, ExportArguments, Places,
-    SignArguments, StartArguments, TestArguments, VerifyArguments,
+    BaseArguments, BuildArguments, BuilderCommand, CALLER_ENV, DiffArguments, ExportArguments,
+    OutputDirs, SignArguments, StartArguments, TestArguments, VerifyArguments,
 };
 use ground::elf::libc_version;
 use ground::exit_code::Exit;
@@ -18,23 +18,23 @@ use super::appliance::{self, AppliancePlan};
 use super::bake::{self, BakePlan};
 use super::base;
 use super::built_in;
-use super::content::Content;
-use super::description::{Description, System};
-use super::difference::Difference;
-use super::evidence::{Evidence, Verified};
-use super::fault::{ImageError, file};
+use super::content::SystemContent;
+use super::description::{BaseSystem, ImageDescription};
+use super::difference::SystemDiff;
+use super::evidence::{ImageArtifacts, VerifiedImage};
+use super::fault::{ImageError, file_error};
 use super::guest::find_etcdctl;
-use super::lock::FolderLock;
-use super::manifest::Format;
+use super::lock::DirLock;
+use super::manifest::ImageFormat;
 use super::progress::Step;
-use super::trial::{self, TrialPlan};
+use super::trial::{self, BootTestPlan};
 
 /// Linkers put the symbol names near the start of a binary, within this many bytes.
-const SYMBOLS_WITHIN: u64 = 16 << 20;
+const SYMBOL_SCAN_BYTES: u64 = 16 << 20;
 
 /// Executes a command and returns its exit code. Results go to stdout, progress to stderr.
 pub(super) fn run(command: &BuilderCommand, output: &Output) -> Exit {
-    let ended = match command {
+    let result = match command {
         BuilderCommand::Build(arguments) => build(arguments, output),
         BuilderCommand::Test(arguments) => test(arguments, output),
         BuilderCommand::Start(arguments) => start(arguments, output),
@@ -46,7 +46,7 @@ pub(super) fn run(command: &BuilderCommand, output: &Output) -> Exit {
         BuilderCommand::Base(arguments) => base(arguments, output),
         BuilderCommand::Inputs(arguments) => inputs(arguments, output),
     };
-    match ended {
+    match result {
         Ok(()) => Exit::Done,
         Err(error) => {
             output.error(&error.to_string());
@@ -66,16 +66,16 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
         None => find_server(&provisioner),
     };
     let libc = [&server, &provisioner].map(|program| needed_libc(program));
-    let description = Description::read(&built_in::folder(&arguments.image, &store)?)?;
+    let description = ImageDescription::read(&built_in::resolve_dir(&arguments.image, &store)?)?;
     Ok(BakePlan {
-        description: description.fit(libc.into_iter().flatten().max())?,
+        description: description.select_system(libc.into_iter().flatten().max())?,
         server,
         provisioner,
-        template: built_in::folder(&arguments.template, &store)?,
+        template: built_in::resolve_dir(&arguments.template, &store)?,
         out: arguments.places.out.clone(),
         cache: arguments.places.cache.clone(),
         accelerator: arguments.accelerator,
-        workspace: arguments.workspace.clone().or_else(workspace_here),
+        workspace: arguments.workspace.clone().or_else(current_workspace),
         force: arguments.force,
         raw: arguments.raw,
         signing_key: arguments.sign.clone(),
@@ -86,17 +86,17 @@ fn bake_plan(arguments: &BuildArguments) -> Result<BakePlan, ImageError> {
 fn needed_libc(program: &Path) -> Option<(u32, u32)> {
     let mut start = Vec::new();
     let file = std::fs::File::open(program).ok()?;
-    file.take(SYMBOLS_WITHIN).read_to_end(&mut start).ok()?;
+    file.take(SYMBOL_SCAN_BYTES).read_to_end(&mut start).ok()?;
     libc_version(&start)
 }
 
 /// The directory into which built-in descriptions are extracted.
-fn built_in_store(places: &Places) -> PathBuf {
-    places.cache.join("built-in")
+fn built_in_store(dirs: &OutputDirs) -> PathBuf {
+    dirs.cache.join("built-in")
 }
 
 /// The current directory, if it is the Holdfast workspace.
-fn workspace_here() -> Option<PathBuf> {
+fn current_workspace() -> Option<PathBuf> {
     let lock = fs::read_to_string("Cargo.lock").ok()?;
     lock.contains("name = \"holdfast\"")
         .then(|| PathBuf::from("."))
@@ -104,10 +104,10 @@ fn workspace_here() -> Option<PathBuf> {
 
 /// The calling `provision`, or else the one next to this binary or in PATH.
 fn find_provisioner() -> Result<PathBuf, ImageError> {
-    if let Some(caller) = std::env::var_os(CALLER) {
+    if let Some(caller) = std::env::var_os(CALLER_ENV) {
         return Ok(PathBuf::from(caller));
     }
-    let own = std::env::current_exe().map_err(file("find", Path::new("this program")))?;
+    let own = std::env::current_exe().map_err(file_error("find", Path::new("this program")))?;
     let beside = own.with_file_name("provision");
     Ok(first_file(&[&beside], "provision").unwrap_or(beside))
 }
@@ -122,7 +122,7 @@ fn find_server(provisioner: &Path) -> PathBuf {
 /// The first of these that is a file, or else the program of this name in PATH.
 fn first_file(candidates: &[&Path], name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let in_path = std::env::split_paths(&path).map(|folder| folder.join(name));
+    let in_path = std::env::split_paths(&path).map(|dir| dir.join(name));
     let candidates = candidates.iter().map(|candidate| (*candidate).to_owned());
     let mut candidates = candidates.chain(in_path);
     candidates.find(|candidate| candidate.is_file())
@@ -139,48 +139,48 @@ fn export(arguments: &ExportArguments, output: &Output) -> Result<(), ImageError
 fn build(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError> {
     let baked = bake::build(&bake_plan(arguments)?)?;
     let manifest = baked.manifest();
-    let text = fs::read_to_string(&manifest).map_err(file("read", &manifest))?;
-    output.line(&baked.image(Format::Qcow2).display().to_string());
+    let text = fs::read_to_string(&manifest).map_err(file_error("read", &manifest))?;
+    output.line(&baked.image(ImageFormat::Qcow2).display().to_string());
     output.result(serde_json::from_str(&text).unwrap_or_default());
     Ok(())
 }
 
 fn sign(arguments: &SignArguments, output: &Output) -> Result<(), ImageError> {
-    let signature = Evidence::beside(&arguments.image_file)?.sign(&arguments.key)?;
+    let signature = ImageArtifacts::from_path(&arguments.image_file)?.sign(&arguments.key)?;
     output.line(&signature.display().to_string());
     output.result(json!({ "signature": signature }));
     Ok(())
 }
 
 fn verify(arguments: &VerifyArguments, output: &Output) -> Result<(), ImageError> {
-    let evidence = Evidence::beside(&arguments.image_file)?;
-    let Verified { files, signer } = evidence.verify(arguments.signers.as_deref())?;
+    let evidence = ImageArtifacts::from_path(&arguments.image_file)?;
+    let VerifiedImage { files, signer } = evidence.verify(arguments.signers.as_deref())?;
     for name in &files {
         output.line(&format!("ok    {name}"));
     }
     match &signer {
         Some(signer) => output.line(&format!("signed by {signer}")),
-        None => output.line("the signature was not looked at"),
+        None => output.line("the signature was not checked"),
     }
     output.result(json!({ "files": files, "signer": signer }));
     Ok(())
 }
 
 fn diff(arguments: &DiffArguments, output: &Output) -> Result<(), ImageError> {
-    let _lock = FolderLock::take(&arguments.work)?;
+    let _lock = DirLock::acquire(&arguments.work)?;
     let read = |system: &Path| {
-        let step = Step::begin("diff", format!("reads {}", system.display()));
-        let content = Content::of(system, &arguments.work)?;
+        let step = Step::start("diff", format!("reads {}", system.display()));
+        let content = SystemContent::read(system, &arguments.work)?;
         step.done(format!("{} files", content.entries.len()));
         Ok(content)
     };
     let (first, second) = (read(&arguments.first)?, read(&arguments.second)?);
-    let difference = Difference::between(&first, &second);
+    let difference = SystemDiff::between(&first, &second);
     for line in difference.lines() {
         output.line(&line);
     }
     output.result(json!(difference));
-    if difference.is_none() {
+    if difference.is_empty() {
         return Ok(());
     }
     Err(ImageError::Different {
@@ -190,9 +190,9 @@ fn diff(arguments: &DiffArguments, output: &Output) -> Result<(), ImageError> {
 }
 
 fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
-    let folder = built_in::folder(&arguments.system, &built_in_store(&arguments.places))?;
-    let system = System::read(&folder)?;
-    let Places { out, cache } = &arguments.places;
+    let dir = built_in::resolve_dir(&arguments.system, &built_in_store(&arguments.places))?;
+    let system = BaseSystem::read(&dir)?;
+    let OutputDirs { out, cache } = &arguments.places;
     let made = base::build(&system, out, cache)?;
     output.line(&made.disk.display().to_string());
     output.result(json!({ "disk": made.disk, "kernel": made.kernel }));
@@ -200,16 +200,16 @@ fn base(arguments: &BaseArguments, output: &Output) -> Result<(), ImageError> {
 }
 
 fn inputs(arguments: &BuildArguments, output: &Output) -> Result<(), ImageError> {
-    let folder = bake::prepare_inputs(&bake_plan(arguments)?)?;
-    output.line(&folder.display().to_string());
-    output.result(json!({ "folder": folder }));
+    let dir = bake::prepare_inputs(&bake_plan(arguments)?)?;
+    output.line(&dir.display().to_string());
+    output.result(json!({ "folder": dir }));
     Ok(())
 }
 
 fn test(arguments: &TestArguments, output: &Output) -> Result<(), ImageError> {
-    let plan = TrialPlan {
+    let plan = BootTestPlan {
         image: arguments.image_file.clone(),
-        description: Description::read(&built_in::folder(
+        description: ImageDescription::read(&built_in::resolve_dir(
             &arguments.image,
             &arguments.work.join("built-in"),
         )?)?,
@@ -226,7 +226,7 @@ fn test(arguments: &TestArguments, output: &Output) -> Result<(), ImageError> {
         ("report.junit.xml", report.junit()),
     ] {
         let path = plan.work.join(name);
-        fs::write(&path, text).map_err(file("write", &path))?;
+        fs::write(&path, text).map_err(file_error("write", &path))?;
     }
     output.line(report.table().trim_end());
     output.result(json!(report));
@@ -235,13 +235,13 @@ fn test(arguments: &TestArguments, output: &Output) -> Result<(), ImageError> {
         .iter()
         .map(|case| case.name.clone())
         .collect();
-    verified(&report.image, &names, report.cases.len())
+    fail_on_failed_cases(&report.image, &names, report.cases.len())
 }
 
 fn start(arguments: &StartArguments, output: &Output) -> Result<(), ImageError> {
     let plan = AppliancePlan {
         image: arguments.image_file.clone(),
-        folder: arguments.place.folder.clone(),
+        dir: arguments.place.folder.clone(),
         etcdctl: find_etcdctl(arguments.etcdctl.as_deref())?,
         accelerator: arguments.accelerator,
         memory_mib: arguments.memory,
@@ -250,7 +250,7 @@ fn start(arguments: &StartArguments, output: &Output) -> Result<(), ImageError> 
     let etcdctl = plan.etcdctl.display();
     let (endpoint, log_in) = (&appliance.endpoint, &appliance.log_in);
     output.line(&format!(
-        "\nThe appliance runs.\n\
+        "\nThe appliance is running.\n\
          \x20 reach it   ETCDCTL_API=3 {etcdctl} --endpoints {endpoint} get --prefix \"\"\n\
          \x20 health     curl {endpoint}/health\n\
          \x20 log in     {log_in}\n\
@@ -262,7 +262,7 @@ fn start(arguments: &StartArguments, output: &Output) -> Result<(), ImageError> 
     Ok(())
 }
 
-fn verified(image: &str, failed: &[String], total: usize) -> Result<(), ImageError> {
+fn fail_on_failed_cases(image: &str, failed: &[String], total: usize) -> Result<(), ImageError> {
     if failed.is_empty() {
         return Ok(());
     }

@@ -18,16 +18,16 @@ use std::path::{Path, PathBuf};
 use ext4_view::{Ext4, Ext4Read};
 
 use super::digest;
-use super::fault::{ImageError, file};
+use super::fault::{ImageError, file_error};
 use super::manifest::{self, Package};
-use super::sealed::SealedImage;
+use super::sealed::OfflineImage;
 
 /// dpkg's database of installed packages.
 const DPKG_STATUS: &str = "/var/lib/dpkg/status";
 
 /// A system's files by their absolute paths, and its packages.
 #[derive(Debug)]
-pub(super) struct Content {
+pub(super) struct SystemContent {
     pub(super) entries: BTreeMap<PathBuf, Entry>,
     pub(super) packages: Vec<Package>,
 }
@@ -35,7 +35,7 @@ pub(super) struct Content {
 /// One file, folder or link.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Entry {
-    pub(super) kind: Kind,
+    pub(super) kind: EntryKind,
     /// Permission bits; 0 for symlinks, whose permissions are ignored.
     pub(super) mode: u32,
     /// Numeric user and group IDs.
@@ -43,8 +43,8 @@ pub(super) struct Entry {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Kind {
-    Folder,
+pub(super) enum EntryKind {
+    Dir,
     File {
         bytes: u64,
         sha256: String,
@@ -56,11 +56,11 @@ pub(super) enum Kind {
     Other,
 }
 
-impl Content {
+impl SystemContent {
     /// Reads an image, or a directory as a root file system. A temporary copy of the image is placed in `work`.
-    pub(super) fn of(system: &Path, work: &Path) -> Result<Self, ImageError> {
+    pub(super) fn read(system: &Path, work: &Path) -> Result<Self, ImageError> {
         if system.is_dir() {
-            return Self::of_folder(system);
+            return Self::read_tree(system);
         }
         if !system.is_file() {
             return Err(ImageError::Missing {
@@ -69,28 +69,28 @@ impl Content {
                 remedy: "make it with `provision image build`".to_owned(),
             });
         }
-        let sealed = SealedImage::open(system, work)?;
+        let sealed = OfflineImage::open(system, work)?;
         let status = sealed.read_text(DPKG_STATUS)?;
         let root = sealed.file_system()?;
         let mut entries = BTreeMap::new();
-        read_image(&root, &mut entries).map_err(file("read the files of", system))?;
+        read_image(&root, &mut entries).map_err(file_error("read the files of", system))?;
         Ok(Self {
             entries,
             packages: manifest::packages(&status),
         })
     }
 
-    fn of_folder(root: &Path) -> Result<Self, ImageError> {
+    fn read_tree(root: &Path) -> Result<Self, ImageError> {
         let mut entries = BTreeMap::new();
-        let mut folders = vec![root.to_owned()];
-        while let Some(folder) = folders.pop() {
-            for found in fs::read_dir(&folder).map_err(file("list", &folder))? {
-                let path = found.map_err(file("list", &folder))?.path();
+        let mut dirs = vec![root.to_owned()];
+        while let Some(dir) = dirs.pop() {
+            for found in fs::read_dir(&dir).map_err(file_error("list", &dir))? {
+                let path = found.map_err(file_error("list", &dir))?.path();
                 let entry = entry_of(&path)?;
                 let target = path.strip_prefix(root).unwrap_or(&path);
                 entries.insert(Path::new("/").join(target), entry.clone());
-                if entry.kind == Kind::Folder {
-                    folders.push(path);
+                if entry.kind == EntryKind::Dir {
+                    dirs.push(path);
                 }
             }
         }
@@ -105,7 +105,7 @@ impl Content {
     /// The total size of all files.
     pub(super) fn bytes(&self) -> u64 {
         let bytes = self.entries.values().map(|entry| match entry.kind {
-            Kind::File { bytes, .. } => bytes,
+            EntryKind::File { bytes, .. } => bytes,
             _ => 0,
         });
         bytes.sum()
@@ -113,19 +113,19 @@ impl Content {
 }
 
 fn entry_of(path: &Path) -> Result<Entry, ImageError> {
-    let metadata = fs::symlink_metadata(path).map_err(file("look at", path))?;
+    let metadata = fs::symlink_metadata(path).map_err(file_error("look at", path))?;
     let kind = if metadata.is_dir() {
-        Kind::Folder
+        EntryKind::Dir
     } else if metadata.is_symlink() {
-        let to = fs::read_link(path).map_err(file("read", path))?;
-        Kind::Link { to }
+        let to = fs::read_link(path).map_err(file_error("read", path))?;
+        EntryKind::Link { to }
     } else if metadata.is_file() {
-        Kind::File {
+        EntryKind::File {
             bytes: metadata.len(),
             sha256: digest::of_file(path)?,
         }
     } else {
-        Kind::Other
+        EntryKind::Other
     };
     Ok(Entry {
         mode: mode_of(&kind, metadata.mode()),
@@ -135,27 +135,27 @@ fn entry_of(path: &Path) -> Result<Entry, ImageError> {
 }
 
 fn read_image(root: &Ext4, entries: &mut BTreeMap<PathBuf, Entry>) -> io::Result<()> {
-    let mut folders = vec![ext4_view::PathBuf::new("/")];
-    while let Some(folder) = folders.pop() {
-        for found in root.read_dir(&folder)? {
+    let mut dirs = vec![ext4_view::PathBuf::new("/")];
+    while let Some(dir) = dirs.pop() {
+        for found in root.read_dir(&dir)? {
             let found = found?;
             if [b".".as_slice(), b".."].contains(&found.file_name().as_ref()) {
                 continue;
             }
             let (path, metadata) = (found.path(), found.metadata()?);
             let kind = if metadata.is_dir() {
-                folders.push(path.clone());
-                Kind::Folder
+                dirs.push(path.clone());
+                EntryKind::Dir
             } else if metadata.is_symlink() {
                 let to = root.read_link(&path)?.into();
-                Kind::Link { to }
+                EntryKind::Link { to }
             } else if metadata.file_type().is_regular_file() {
-                Kind::File {
+                EntryKind::File {
                     bytes: metadata.len(),
-                    sha256: digest::of(root.open(&path)?)?,
+                    sha256: digest::of_reader(root.open(&path)?)?,
                 }
             } else {
-                Kind::Other
+                EntryKind::Other
             };
             let entry = Entry {
                 mode: mode_of(&kind, u32::from(metadata.mode())),
@@ -170,20 +170,20 @@ fn read_image(root: &Ext4, entries: &mut BTreeMap<PathBuf, Entry>) -> io::Result
     Ok(())
 }
 
-fn mode_of(kind: &Kind, mode: u32) -> u32 {
+fn mode_of(kind: &EntryKind, mode: u32) -> u32 {
     match kind {
-        Kind::Link { .. } => 0,
+        EntryKind::Link { .. } => 0,
         _ => mode & 0o7777,
     }
 }
 
 /// A file system at an offset within a disk file.
-pub(super) struct Part {
+pub(super) struct PartitionReader {
     pub(super) disk: File,
     pub(super) offset_bytes: u64,
 }
 
-impl Ext4Read for Part {
+impl Ext4Read for PartitionReader {
     fn read(
         &mut self,
         start_byte: u64,

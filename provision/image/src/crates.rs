@@ -9,8 +9,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::fault::{ImageError, file};
-use super::tool::Tool;
+use super::fault::{ImageError, file_error};
+use super::tool::Subprocess;
 
 /// The name and version of a crate, which identify it in a registry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,36 +26,36 @@ pub(super) struct Crate {
     pub(super) licence: Option<String>,
     /// The checksum of the registry's archive.
     pub(super) sha256: Option<String>,
-    pub(super) needs: BTreeSet<CrateId>,
+    pub(super) dependencies: BTreeSet<CrateId>,
 }
 
 /// The registry crates that are linked into a binary.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Linked {
+pub(super) struct LinkedCrates {
     /// The version of the binary itself.
     pub(super) version: String,
     /// The direct registry dependencies of the binary and of the workspace crates that it uses.
-    pub(super) needs: BTreeSet<CrateId>,
+    pub(super) dependencies: BTreeSet<CrateId>,
     pub(super) crates: BTreeMap<CrateId, Crate>,
 }
 
-impl Linked {
+impl LinkedCrates {
     /// For a binary of this release whose crates are unknown.
-    pub(super) fn unknown() -> Linked {
-        Linked {
+    pub(super) fn unknown() -> LinkedCrates {
+        LinkedCrates {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            needs: BTreeSet::new(),
+            dependencies: BTreeSet::new(),
             crates: BTreeMap::new(),
         }
     }
 }
 
 /// Resolves the crates of each of `programs` in `workspace`, for a target such as x86_64-unknown-linux-gnu.
-pub(super) fn linked(
+pub(super) fn resolve_linked(
     workspace: &Path,
     target: &str,
     programs: &[&str],
-) -> Result<Vec<Linked>, ImageError> {
+) -> Result<Vec<LinkedCrates>, ImageError> {
     let manifest = workspace.join("Cargo.toml");
     let lock = workspace.join("Cargo.lock");
     if !lock.is_file() {
@@ -65,19 +65,19 @@ pub(super) fn linked(
             remedy: "name the folder that the programs were built in with --workspace".to_owned(),
         });
     }
-    let said = Tool::new("cargo")
+    let outcome = Subprocess::new("cargo")
         .args(["metadata", "--format-version=1", "--locked"])
         .arg(format!("--filter-platform={target}"))
         .arg("--manifest-path")
         .arg(&manifest)
         .run()?;
-    let metadata: Metadata = serde_json::from_slice(&said.output).map_err(|error| {
+    let metadata: Metadata = serde_json::from_slice(&outcome.stdout).map_err(|error| {
         ImageError::description("cargo metadata", format!("cannot be read: {error}"))
     })?;
-    let text = fs::read_to_string(&lock).map_err(file("read", &lock))?;
-    let lock: Lock = toml::from_str(&text)
+    let text = fs::read_to_string(&lock).map_err(file_error("read", &lock))?;
+    let lock: LockFile = toml::from_str(&text)
         .map_err(|error| ImageError::description(lock.display().to_string(), error.to_string()))?;
-    let graph = Graph::new(&metadata, &lock);
+    let graph = DependencyGraph::new(&metadata, &lock);
     let found = programs.iter().map(|program| {
         graph.linked(program).ok_or_else(|| {
             let message = format!("has no package {program}");
@@ -133,12 +133,12 @@ struct DependencyKind {
 }
 
 #[derive(Deserialize)]
-struct Lock {
-    package: Vec<Locked>,
+struct LockFile {
+    package: Vec<LockedPackage>,
 }
 
 #[derive(Deserialize)]
-struct Locked {
+struct LockedPackage {
     name: String,
     version: String,
     checksum: Option<String>,
@@ -158,15 +158,15 @@ impl Package {
     }
 }
 
-struct Graph<'a> {
+struct DependencyGraph<'a> {
     packages: BTreeMap<&'a str, &'a Package>,
     /// Only the dependencies that are linked.
-    needs: BTreeMap<&'a str, Vec<&'a Package>>,
+    dependencies: BTreeMap<&'a str, Vec<&'a Package>>,
     checksums: BTreeMap<(&'a str, &'a str), &'a str>,
 }
 
-impl<'a> Graph<'a> {
-    fn new(metadata: &'a Metadata, lock: &'a Lock) -> Self {
+impl<'a> DependencyGraph<'a> {
+    fn new(metadata: &'a Metadata, lock: &'a LockFile) -> Self {
         let packages: BTreeMap<&str, &Package> = metadata
             .packages
             .iter()
@@ -176,12 +176,12 @@ impl<'a> Graph<'a> {
             let mut kinds = dependency.dep_kinds.iter();
             kinds.any(|dependency| dependency.kind.is_none())
         };
-        let mut needs = BTreeMap::new();
+        let mut dependencies = BTreeMap::new();
         for node in &metadata.resolve.nodes {
             let linked = node.deps.iter().filter(is_linked);
             let linked = linked.filter_map(|dependency| packages.get(dependency.pkg.as_str()));
             let linked = linked.filter(|package| !package.is_macro()).copied();
-            needs.insert(node.id.as_str(), linked.collect());
+            dependencies.insert(node.id.as_str(), linked.collect());
         }
         let checksums = lock.package.iter().filter_map(|locked| {
             let key = (locked.name.as_str(), locked.version.as_str());
@@ -189,39 +189,39 @@ impl<'a> Graph<'a> {
         });
         Self {
             packages,
-            needs,
+            dependencies,
             checksums: checksums.collect(),
         }
     }
 
-    fn linked(&self, program: &str) -> Option<Linked> {
+    fn linked(&self, program: &str) -> Option<LinkedCrates> {
         let root = self
             .packages
             .values()
             .find(|package| package.name == program && package.source.is_none())?;
         let mut crates = BTreeMap::new();
         let mut own = BTreeSet::new();
-        let mut waiting = vec![*root];
-        while let Some(package) = waiting.pop() {
+        let mut pending = vec![*root];
+        while let Some(package) = pending.pop() {
             let is_new = if package.source.is_none() {
                 own.insert(package.id.as_str())
             } else {
-                let new = crates.insert(package.crate_id(), self.described(package));
+                let new = crates.insert(package.crate_id(), self.crate_info(package));
                 new.is_none()
             };
             if is_new {
-                waiting.extend(self.needs_of(&package.id));
+                pending.extend(self.dependencies_of(&package.id));
             }
         }
-        let needs = own.iter().flat_map(|id| self.registry_needs_of(id));
-        Some(Linked {
+        let dependencies = own.iter().flat_map(|id| self.registry_dependencies_of(id));
+        Some(LinkedCrates {
             version: root.version.clone(),
-            needs: needs.collect(),
+            dependencies: dependencies.collect(),
             crates,
         })
     }
 
-    fn described(&self, package: &Package) -> Crate {
+    fn crate_info(&self, package: &Package) -> Crate {
         let key = (package.name.as_str(), package.version.as_str());
         Crate {
             // "A/B" is the legacy spelling of "A OR B".
@@ -230,17 +230,17 @@ impl<'a> Graph<'a> {
                 .as_ref()
                 .map(|licence| licence.replace('/', " OR ")),
             sha256: self.checksums.get(&key).map(|&sum| sum.to_owned()),
-            needs: self.registry_needs_of(&package.id).collect(),
+            dependencies: self.registry_dependencies_of(&package.id).collect(),
         }
     }
 
-    fn needs_of(&self, id: &str) -> &[&'a Package] {
-        self.needs.get(id).map_or(&[], Vec::as_slice)
+    fn dependencies_of(&self, id: &str) -> &[&'a Package] {
+        self.dependencies.get(id).map_or(&[], Vec::as_slice)
     }
 
-    fn registry_needs_of(&self, id: &str) -> impl Iterator<Item = CrateId> {
-        let needs = self.needs_of(id).iter();
-        needs
+    fn registry_dependencies_of(&self, id: &str) -> impl Iterator<Item = CrateId> {
+        let dependencies = self.dependencies_of(id).iter();
+        dependencies
             .filter(|package| package.source.is_some())
             .map(|package| package.crate_id())
     }
@@ -256,8 +256,8 @@ mod tests {
 
     /// Uses this workspace, some of whose dependencies are known.
     #[test]
-    fn what_is_linked_counts_and_what_only_builds_or_tests_does_not() {
-        let found = linked(
+    fn build_and_dev_dependencies_are_excluded() {
+        let found = resolve_linked(
             &workspace(),
             "x86_64-unknown-linux-gnu",
             &["provision", "holdfast"],
@@ -267,7 +267,8 @@ mod tests {
             panic!("two were asked for");
         };
         assert_eq!(provision.version, env!("CARGO_PKG_VERSION"));
-        let has = |linked: &Linked, name: &str| linked.crates.keys().any(|id| id.name == name);
+        let has =
+            |linked: &LinkedCrates, name: &str| linked.crates.keys().any(|id| id.name == name);
         for name in ["serde", "toml", "sha2", "prost"] {
             assert!(has(provision, name), "{name}");
         }
@@ -280,24 +281,25 @@ mod tests {
             let sum = found.sha256.as_deref().unwrap_or_default();
             assert_eq!(sum.len(), 64, "{id:?}");
             assert!(found.licence.is_some(), "{id:?}");
-            for needed in &found.needs {
+            for needed in &found.dependencies {
                 assert!(provision.crates.contains_key(needed), "{id:?} {needed:?}");
             }
         }
         // A dependency of a workspace crate, not of the binary itself.
-        assert!(server.needs.iter().any(|id| id.name == "raft"));
-        assert!(!server.needs.iter().any(|id| id.name == "storage"));
+        assert!(server.dependencies.iter().any(|id| id.name == "raft"));
+        assert!(!server.dependencies.iter().any(|id| id.name == "storage"));
     }
 
     #[test]
-    fn a_program_or_workspace_that_is_not_there_is_named() {
+    fn missing_package_or_workspace_is_reported() {
         let target = "x86_64-unknown-linux-gnu";
-        let error = linked(&workspace(), target, &["nobody"]).expect_err("there is none");
+        let error = resolve_linked(&workspace(), target, &["nobody"]).expect_err("there is none");
         assert!(
             error.to_string().contains("has no package nobody"),
             "{error}"
         );
-        let error = linked(Path::new("/nowhere"), target, &["provision"]).expect_err("no folder");
+        let error =
+            resolve_linked(Path::new("/nowhere"), target, &["provision"]).expect_err("no folder");
         assert!(error.to_string().contains("--workspace"), "{error}");
     }
 }

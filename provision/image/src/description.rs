@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use super::architecture::Architecture;
-use super::budget::{Budget, TypedBudget};
-use super::fault::{ImageError, file};
+use super::budget::{Budget, RawBudget};
+use super::fault::{ImageError, file_error};
 
 /// The smallest disk that holds a system and leaves space for data.
 const DISK_BYTES_MIN: u64 = 1 << 30;
@@ -19,12 +19,12 @@ const DISK_BYTES_MAX: u64 = 16 << 40;
 
 /// A validated `image.toml`, with its directory and base system.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Description {
-    pub(super) folder: PathBuf,
+pub(super) struct ImageDescription {
+    pub(super) dir: PathBuf,
     pub(super) name: String,
-    pub(super) system: System,
+    pub(super) system: BaseSystem,
     /// The base system for binaries that need a newer glibc.
-    newer: Option<System>,
+    newer: Option<BaseSystem>,
     pub(super) budget: Budget,
     /// The number of guests in its cluster test.
     pub(super) members: usize,
@@ -34,8 +34,8 @@ pub(super) struct Description {
 
 /// A validated `system.toml`, with its directory.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct System {
-    pub(super) folder: PathBuf,
+pub(super) struct BaseSystem {
+    pub(super) dir: PathBuf,
     /// The directory of the parent system, whose files and checks it inherits.
     like: Option<PathBuf>,
     pub(super) name: String,
@@ -48,7 +48,7 @@ pub(super) struct System {
     pub(super) early_files: Vec<String>,
     pub(super) dpkg_exclude: Vec<String>,
     pub(super) dpkg_include: Vec<String>,
-    pub(super) units: Units,
+    pub(super) units: UnitSettings,
 }
 
 /// The major and minor version of glibc.
@@ -57,7 +57,7 @@ type LibcVersion = (u32, u32);
 /// The systemd units to enable, disable or mask in the base system.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Units {
+pub(super) struct UnitSettings {
     pub(super) enable: Vec<String>,
     pub(super) disable: Vec<String>,
     pub(super) mask: Vec<String>,
@@ -65,7 +65,7 @@ pub(super) struct Units {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TypedDescription {
+struct RawDescription {
     name: String,
     /// The directory of the base system, relative to this one.
     system: Option<PathBuf>,
@@ -73,13 +73,13 @@ struct TypedDescription {
     newer_system: Option<PathBuf>,
     /// The directory of a parent image, from which this one inherits system, budget and checks.
     like: Option<PathBuf>,
-    budget: Option<TypedBudget>,
+    budget: Option<RawBudget>,
     members: Option<usize>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct TypedSystem {
+struct RawSystem {
     name: String,
     suite: String,
     libc: Option<String>,
@@ -89,72 +89,72 @@ struct TypedSystem {
     packages: Vec<String>,
     #[serde(default)]
     early_files: Vec<String>,
-    dpkg: Option<TypedDpkg>,
-    units: Option<Units>,
+    dpkg: Option<RawDpkg>,
+    units: Option<UnitSettings>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct TypedDpkg {
+struct RawDpkg {
     exclude: Vec<String>,
     include: Vec<String>,
 }
 
-impl Description {
+impl ImageDescription {
     /// Reads the description of an image and of its base system.
-    pub(super) fn read(folder: &Path) -> Result<Self, ImageError> {
-        let (path, text) = read(folder, "image.toml")?;
-        let wrong = |message| ImageError::description(path.display().to_string(), message);
-        let typed: TypedDescription =
-            toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
-        check_name("name", &typed.name).map_err(wrong)?;
-        let newer = typed.newer_system.as_ref();
-        let newer = newer.map(|newer| System::read(&folder.join(newer)));
+    pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
+        let (path, text) = read(dir, "image.toml")?;
+        let invalid = |message| ImageError::description(path.display().to_string(), message);
+        let raw: RawDescription =
+            toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        check_name("name", &raw.name).map_err(invalid)?;
+        let newer = raw.newer_system.as_ref();
+        let newer = newer.map(|newer| BaseSystem::read(&dir.join(newer)));
         let newer = newer.transpose()?;
-        let (system, newer, inherited, like) = match (typed.system, typed.like) {
-            (Some(system), None) => (System::read(&folder.join(system))?, newer, None, None),
+        let (system, newer, inherited, like) = match (raw.system, raw.like) {
+            (Some(system), None) => (BaseSystem::read(&dir.join(system))?, newer, None, None),
             (None, Some(like)) => {
-                let like = Self::read_whole(&folder.join(like))?;
+                let like = Self::read_parent(&dir.join(like))?;
                 let newer = newer.or(like.newer);
-                (like.system, newer, Some(like.budget), Some(like.folder))
+                (like.system, newer, Some(like.budget), Some(like.dir))
             }
-            _ => return Err(wrong("needs either system or like".to_owned())),
+            _ => return Err(invalid("needs either system or like".to_owned())),
         };
-        let budget = match (&typed.budget, inherited) {
+        let budget = match (&raw.budget, inherited) {
             (None, Some(inherited)) => inherited,
             (own, _) => {
-                Budget::checked(own.as_ref().unwrap_or(&TypedBudget::default())).map_err(wrong)?
+                Budget::from_raw(own.as_ref().unwrap_or(&RawBudget::default())).map_err(invalid)?
             }
         };
         Ok(Self {
-            folder: folder.to_owned(),
-            name: typed.name,
+            dir: dir.to_owned(),
+            name: raw.name,
             system,
             newer,
             budget,
-            members: typed.members.unwrap_or(1),
+            members: raw.members.unwrap_or(1),
             like,
         })
     }
 
     /// Reads a parent image, which must not have a parent itself: a single level of inheritance stays easy to follow.
-    fn read_whole(folder: &Path) -> Result<Self, ImageError> {
-        let (path, text) = read(folder, "image.toml")?;
+    fn read_parent(dir: &Path) -> Result<Self, ImageError> {
+        let (path, text) = read(dir, "image.toml")?;
         let names_another =
-            toml::from_str::<TypedDescription>(&text).is_ok_and(|typed| typed.like.is_some());
+            toml::from_str::<RawDescription>(&text).is_ok_and(|raw| raw.like.is_some());
         if names_another {
-            let message = "is itself like another image; name that one";
+            let message = "`like` cannot be chained; name the base image";
             return Err(ImageError::description(path.display().to_string(), message));
         }
-        Self::read(folder)
+        Self::read(dir)
     }
 
     /// Selects a base system that provides the required glibc version.
-    pub(super) fn fit(mut self, needed: Option<LibcVersion>) -> Result<Self, ImageError> {
+    pub(super) fn select_system(mut self, needed: Option<LibcVersion>) -> Result<Self, ImageError> {
         let Some((major, minor)) = needed else {
             return Ok(self);
         };
-        let has_it = |system: &System| system.libc.is_none_or(|libc| libc >= (major, minor));
+        let has_it = |system: &BaseSystem| system.libc.is_none_or(|libc| libc >= (major, minor));
         if has_it(&self.system) {
             return Ok(self);
         }
@@ -164,7 +164,7 @@ impl Description {
                 ..self
             }),
             None => Err(ImageError::description(
-                self.folder.display().to_string(),
+                self.dir.display().to_string(),
                 format!(
                     "the programs need glibc {major}.{minor}, and {} has an older one; build them on an older system, or name a newer one with newer_system",
                     self.system.name
@@ -175,57 +175,53 @@ impl Description {
 
     /// The configuration that the provisioner applies in the guest.
     pub(super) fn provision_file(&self) -> PathBuf {
-        self.folder.join("provision.toml")
+        self.dir.join("provision.toml")
     }
 
     /// The concatenated checks of the base system, the parent image and this image.
     pub(super) fn checks(&self) -> Result<String, ImageError> {
         let mut checks = String::new();
-        let of_system = self.system.like.as_ref().unwrap_or(&self.system.folder);
-        for folder in [of_system]
-            .into_iter()
-            .chain(&self.like)
-            .chain([&self.folder])
-        {
-            let (_, more) = read(folder, "checks.toml")?;
+        let of_system = self.system.like.as_ref().unwrap_or(&self.system.dir);
+        for dir in [of_system].into_iter().chain(&self.like).chain([&self.dir]) {
+            let (_, more) = read(dir, "checks.toml")?;
             checks = format!("{checks}\n{more}");
         }
         Ok(checks)
     }
 }
 
-impl System {
+impl BaseSystem {
     /// Reads the description of a base system.
-    pub(super) fn read(folder: &Path) -> Result<Self, ImageError> {
-        let (path, text) = read(folder, "system.toml")?;
-        let wrong = |message| ImageError::description(path.display().to_string(), message);
-        let typed: TypedSystem = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
-        let like = typed.like.as_ref();
-        let like = like.map(|like| Self::read(&folder.join(like)));
+    pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
+        let (path, text) = read(dir, "system.toml")?;
+        let invalid = |message| ImageError::description(path.display().to_string(), message);
+        let raw: RawSystem = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        let like = raw.like.as_ref();
+        let like = like.map(|like| Self::read(&dir.join(like)));
         let like = like.transpose()?;
         if like.as_ref().is_some_and(|like| like.like.is_some()) {
-            let message = "is like a system that is itself like another; name that one";
-            return Err(wrong(message.to_owned()));
+            let message = "`like` cannot be chained; name the base system";
+            return Err(invalid(message.to_owned()));
         }
-        let system = Self::checked(folder, typed, like).map_err(wrong)?;
+        let system = Self::from_raw(dir, raw, like).map_err(invalid)?;
         for early in &system.early_files {
             let path = system.file(early);
             if !path.is_file() {
                 return Err(ImageError::Missing {
                     what: "early file",
                     path,
-                    remedy: "make it, or take it out of early_files in system.toml".to_owned(),
+                    remedy: "create it, or remove it from early_files in system.toml".to_owned(),
                 });
             }
         }
         Ok(system)
     }
 
-    fn checked(folder: &Path, typed: TypedSystem, like: Option<Self>) -> Result<Self, String> {
-        check_name("name", &typed.name)?;
-        check_name("suite", &typed.suite)?;
+    fn from_raw(dir: &Path, raw: RawSystem, like: Option<Self>) -> Result<Self, String> {
+        check_name("name", &raw.name)?;
+        check_name("suite", &raw.suite)?;
         let architecture = Architecture::HOST.debian();
-        let own_packages: Vec<String> = typed
+        let own_packages: Vec<String> = raw
             .packages
             .iter()
             .map(|package| package.replace("{architecture}", architecture))
@@ -233,46 +229,49 @@ impl System {
         for package in &own_packages {
             check_name("package", package)?;
         }
-        for early in &typed.early_files {
+        for early in &raw.early_files {
             check_inside("early_files", early)?;
         }
-        let disk_bytes = match (&typed.size, &like) {
+        let disk_bytes = match (&raw.size, &like) {
             (None, Some(like)) => like.disk_bytes,
             (None, None) => return Err("missing field `size`".to_owned()),
             (Some(size), _) => parse_size(size)?,
         };
         if !(DISK_BYTES_MIN..=DISK_BYTES_MAX).contains(&disk_bytes) {
-            let size = typed.size.unwrap_or_default();
+            let size = raw.size.unwrap_or_default();
             return Err(format!("size {size} is not between 1GiB and 16TiB"));
         }
         let mut system = like.unwrap_or_default();
         let is_like = !system.name.is_empty();
-        system.like = is_like.then(|| std::mem::take(&mut system.folder));
-        folder.clone_into(&mut system.folder);
-        system.name = typed.name;
-        system.suite = typed.suite;
-        system.libc = typed.libc.as_deref().map(parse_libc).transpose()?;
+        system.like = is_like.then(|| std::mem::take(&mut system.dir));
+        dir.clone_into(&mut system.dir);
+        system.name = raw.name;
+        system.suite = raw.suite;
+        system.libc = raw.libc.as_deref().map(parse_libc).transpose()?;
         system.disk_bytes = disk_bytes;
         system.packages.extend(own_packages);
-        system.early_files.extend(typed.early_files);
-        if let Some(dpkg) = typed.dpkg {
+        system.early_files.extend(raw.early_files);
+        if let Some(dpkg) = raw.dpkg {
             (system.dpkg_exclude, system.dpkg_include) = (dpkg.exclude, dpkg.include);
         }
-        if let Some(units) = typed.units {
+        if let Some(units) = raw.units {
             system.units = units;
         }
         Ok(system)
     }
 
     /// The overlay directories, in the order in which they are copied over the base system.
-    fn roots(&self) -> Vec<PathBuf> {
-        let folders = self.like.iter().chain([&self.folder]);
-        folders.map(|folder| folder.join("files")).collect()
+    fn overlay_dirs(&self) -> Vec<PathBuf> {
+        let dirs = self.like.iter().chain([&self.dir]);
+        dirs.map(|dir| dir.join("files")).collect()
     }
 
     /// The source of the overlay file for a path on the target.
     pub(super) fn file(&self, target: &str) -> PathBuf {
-        let paths = self.roots().into_iter().map(|root| root.join(target));
+        let paths = self
+            .overlay_dirs()
+            .into_iter()
+            .map(|root| root.join(target));
         let mut paths: Vec<PathBuf> = paths.collect();
         let own = paths.pop().unwrap_or_default();
         match own.exists() {
@@ -285,20 +284,20 @@ impl System {
     /// so that the umask of the checkout has no effect.
     pub(super) fn overlay(&self) -> Result<BTreeMap<PathBuf, OverlayFile>, ImageError> {
         let mut found = BTreeMap::new();
-        for root in self.roots() {
+        for root in self.overlay_dirs() {
             Self::collect(&root, &mut found)?;
         }
         Ok(found)
     }
 
     fn collect(root: &Path, found: &mut BTreeMap<PathBuf, OverlayFile>) -> Result<(), ImageError> {
-        let mut folders = vec![root.to_owned()];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(&folder).map_err(file("list", &folder))? {
-                let path = entry.map_err(file("list", &folder))?.path();
-                let metadata = fs::symlink_metadata(&path).map_err(file("look at", &path))?;
+        let mut dirs = vec![root.to_owned()];
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(&dir).map_err(file_error("list", &dir))? {
+                let path = entry.map_err(file_error("list", &dir))?.path();
+                let metadata = fs::symlink_metadata(&path).map_err(file_error("look at", &path))?;
                 if metadata.is_dir() {
-                    folders.push(path);
+                    dirs.push(path);
                     continue;
                 }
                 if !metadata.is_file() {
@@ -307,7 +306,7 @@ impl System {
                         "only files and folders can be copied into an image",
                     ));
                 }
-                let content = fs::read(&path).map_err(file("read", &path))?;
+                let content = fs::read(&path).map_err(file_error("read", &path))?;
                 let mode = if metadata.permissions().mode() & 0o100 == 0 {
                     0o644
                 } else {
@@ -328,9 +327,9 @@ pub(super) struct OverlayFile {
     pub(super) mode: u32,
 }
 
-fn read(folder: &Path, name: &str) -> Result<(PathBuf, String), ImageError> {
-    let path = folder.join(name);
-    let text = fs::read_to_string(&path).map_err(file("read", &path))?;
+fn read(dir: &Path, name: &str) -> Result<(PathBuf, String), ImageError> {
+    let path = dir.join(name);
+    let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
     Ok((path, text))
 }
 
@@ -370,7 +369,7 @@ fn check_name(key: &str, name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{key} {name:?} may hold only letters, digits, '+', '-' and '.'"
+        "{key} {name:?} may contain only letters, digits, '+', '-' and '.'"
     ))
 }
 
@@ -391,9 +390,9 @@ mod tests {
     use super::*;
     use ground::checks::Checks;
 
-    fn parse(text: &str) -> Result<System, String> {
-        let typed = toml::from_str(text).map_err(|error| error.to_string())?;
-        System::checked(Path::new("images/x"), typed, None)
+    fn parse(text: &str) -> Result<BaseSystem, String> {
+        let raw = toml::from_str(text).map_err(|error| error.to_string())?;
+        BaseSystem::from_raw(Path::new("images/x"), raw, None)
     }
 
     fn check(text: &str, expected: Result<u64, &str>) {
@@ -405,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_system_says_what_is_wrong_with_it() {
+    fn invalid_system_descriptions_are_rejected() {
         let base = "name = 'a'\nsuite = 'bookworm'\npackages = ['udev']\n";
         check(&format!("{base}size = '8GiB'"), Ok(8 << 30));
         check(&format!("{base}size = '8'"), Err("needs a unit"));
@@ -434,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn packages_are_those_of_the_host_s_processor() {
+    fn package_names_expand_the_host_architecture() {
         let text =
             "name = 'a'\nsuite = 'b'\nsize = '8GiB'\npackages = ['linux-image-{architecture}']";
         let system = parse(text).expect("it is right");
@@ -443,11 +442,11 @@ mod tests {
     }
 
     #[test]
-    fn programs_of_a_newer_host_get_a_newer_system() {
+    fn newer_glibc_selects_the_newer_system() {
         let single = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../images/single");
         let fit = |needed| {
-            let description = Description::read(&single).expect("it is right");
-            description.fit(needed).map(|it| it.system)
+            let description = ImageDescription::read(&single).expect("it is right");
+            description.select_system(needed).map(|it| it.system)
         };
         let older = fit(None).expect("any system will do");
         assert_eq!(fit(Some((2, 36))).expect("Debian 12 has it"), older);
@@ -472,11 +471,11 @@ mod tests {
         let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../images");
         let mut names = Vec::new();
         for entry in fs::read_dir(images).expect("images is there") {
-            let folder = entry.expect("it can be listed").path();
-            if folder.join("system.toml").exists() {
+            let dir = entry.expect("it can be listed").path();
+            if dir.join("system.toml").exists() {
                 continue;
             }
-            let description = Description::read(&folder).expect("image.toml is right");
+            let description = ImageDescription::read(&dir).expect("image.toml is right");
             let overlay = description.system.overlay().expect("files are there");
             assert!(!overlay.is_empty());
             assert!(description.provision_file().is_file());
@@ -495,13 +494,13 @@ mod tests {
     }
 
     #[test]
-    fn an_image_like_another_has_its_system_budget_and_checks() {
+    fn image_inherits_system_budget_and_checks() {
         let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../images");
-        let read = |name: &str| Description::read(&images.join(name)).expect("it is right");
+        let read = |name: &str| ImageDescription::read(&images.join(name)).expect("it is right");
         let (single, cluster) = (read("single"), read("cluster"));
         assert_eq!(cluster.system.name, single.system.name);
         assert_eq!(cluster.budget, single.budget);
-        let checks = |image: &Description| image.checks().expect("they can be read");
+        let checks = |image: &ImageDescription| image.checks().expect("they can be read");
         assert!(checks(&cluster).starts_with(&checks(&single)));
 
         let parent = tempfile::tempdir().expect("a folder can be made");
@@ -510,12 +509,12 @@ mod tests {
             ("b", "name = 'b'\nlike = '../a'"),
             ("c", "name = 'c'"),
         ] {
-            let folder = parent.path().join(name);
-            fs::create_dir(&folder).expect("it can be made");
-            fs::write(folder.join("image.toml"), text).expect("it can be written");
+            let dir = parent.path().join(name);
+            fs::create_dir(&dir).expect("it can be made");
+            fs::write(dir.join("image.toml"), text).expect("it can be written");
         }
-        for (name, part) in [("a", "like another"), ("c", "either system or like")] {
-            let error = Description::read(&parent.path().join(name)).expect_err(name);
+        for (name, part) in [("a", "cannot be chained"), ("c", "either system or like")] {
+            let error = ImageDescription::read(&parent.path().join(name)).expect_err(name);
             assert!(error.to_string().contains(part), "{error}");
         }
     }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::content::{Content, Entry, Kind};
+use super::content::{Entry, EntryKind, SystemContent};
 use super::manifest::Package;
 
 /// The changes from the first system to the second.
 #[derive(Debug, PartialEq, Serialize)]
-pub(super) struct Difference {
+pub(super) struct SystemDiff {
     pub(super) files: Vec<FileChange>,
     pub(super) packages: Vec<PackageChange>,
     /// The total size of all files in each system.
@@ -30,14 +30,14 @@ pub(super) struct PackageChange {
     pub(super) versions: [Option<String>; 2],
 }
 
-impl Difference {
-    pub(super) fn between(one: &Content, other: &Content) -> Self {
+impl SystemDiff {
+    pub(super) fn between(one: &SystemContent, other: &SystemContent) -> Self {
         let mut files = Vec::new();
         for (path, entry) in &one.entries {
             let what = match other.entries.get(path) {
                 None => "removed".to_owned(),
                 Some(now) if now == entry => continue,
-                Some(now) => told(entry, now),
+                Some(now) => describe_change(entry, now),
             };
             files.push(FileChange {
                 path: path.clone(),
@@ -55,12 +55,12 @@ impl Difference {
         files.sort_by(|one, other| one.path.cmp(&other.path));
         Self {
             files,
-            packages: packages(&one.packages, &other.packages),
+            packages: package_changes(&one.packages, &other.packages),
             bytes: [one.bytes(), other.bytes()],
         }
     }
 
-    pub(super) fn is_none(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.files.is_empty() && self.packages.is_empty()
     }
 
@@ -91,17 +91,19 @@ impl Difference {
     }
 }
 
-fn told(before: &Entry, after: &Entry) -> String {
+fn describe_change(before: &Entry, after: &Entry) -> String {
     let mut what = Vec::new();
     match (&before.kind, &after.kind) {
         (one, other) if one == other => {}
-        (Kind::File { bytes: one, .. }, Kind::File { bytes: other, .. }) if one == other => {
+        (EntryKind::File { bytes: one, .. }, EntryKind::File { bytes: other, .. })
+            if one == other =>
+        {
             what.push("content".to_owned());
         }
-        (Kind::File { bytes: one, .. }, Kind::File { bytes: other, .. }) => {
+        (EntryKind::File { bytes: one, .. }, EntryKind::File { bytes: other, .. }) => {
             what.push(format!("content ({one} -> {other} bytes)"));
         }
-        (one, other) => what.push(format!("{} -> {}", word(one), word(other))),
+        (one, other) => what.push(format!("{} -> {}", kind_label(one), kind_label(other))),
     }
     if before.mode != after.mode {
         what.push(format!("mode {:04o} -> {:04o}", before.mode, after.mode));
@@ -117,16 +119,16 @@ fn told(before: &Entry, after: &Entry) -> String {
     what.join(", ")
 }
 
-fn word(kind: &Kind) -> String {
+fn kind_label(kind: &EntryKind) -> String {
     match kind {
-        Kind::Folder => "folder".to_owned(),
-        Kind::File { .. } => "file".to_owned(),
-        Kind::Link { to } => format!("link to {}", Path::display(to)),
-        Kind::Other => "special file".to_owned(),
+        EntryKind::Dir => "folder".to_owned(),
+        EntryKind::File { .. } => "file".to_owned(),
+        EntryKind::Link { to } => format!("link to {}", Path::display(to)),
+        EntryKind::Other => "special file".to_owned(),
     }
 }
 
-fn packages(one: &[Package], other: &[Package]) -> Vec<PackageChange> {
+fn package_changes(one: &[Package], other: &[Package]) -> Vec<PackageChange> {
     // The same package may be installed for two architectures.
     let mut versions: BTreeMap<(&str, &str), [Option<String>; 2]> = BTreeMap::new();
     for (index, packages) in [one, other].into_iter().enumerate() {
@@ -176,14 +178,15 @@ mod tests {
 
     fn changes(one: &Path, other: &Path) -> Vec<String> {
         let work = tempfile::tempdir().expect("a folder can be made");
-        let content = |system: &Path| Content::of(system, work.path()).expect("it can be read");
-        Difference::between(&content(one), &content(other)).lines()
+        let content =
+            |system: &Path| SystemContent::read(system, work.path()).expect("it can be read");
+        SystemDiff::between(&content(one), &content(other)).lines()
     }
 
     #[test]
-    fn every_kind_of_difference_is_told_and_nothing_else() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let (one, other) = (folder.path().join("one"), folder.path().join("other"));
+    fn diff_reports_exactly_the_changes() {
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let (one, other) = (dir.path().join("one"), dir.path().join("other"));
         tree(&one, "1");
         tree(&other, "2");
         let mode = |path: &Path, mode| {
@@ -218,12 +221,12 @@ mod tests {
     /// Reading the ext4 file system returns what was written into it.
     #[test]
     fn an_image_has_the_content_of_its_tree() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let root = folder.path().join("tree");
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let root = dir.path().join("tree");
         tree(&root, "1");
         let large: Vec<u8> = (0..300_000_u32).map(|byte| byte.to_le_bytes()[1]).collect();
         fs::write(root.join("large"), large).expect("it can be written");
-        let image = folder.path().join("image.raw");
+        let image = dir.path().join("image.raw");
         make_test_image(&root, &image);
         assert_eq!(
             changes(&root, &image),

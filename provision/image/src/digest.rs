@@ -4,19 +4,19 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-use super::fault::{ImageError, file};
+use super::fault::{ImageError, file_error};
 
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// SHA-256 of a file's content, in hexadecimal.
 pub(super) fn of_file(path: &Path) -> Result<String, ImageError> {
-    let source = File::open(path).map_err(file("open", path))?;
-    of(source).map_err(file("read", path))
+    let source = File::open(path).map_err(file_error("open", path))?;
+    of_reader(source).map_err(file_error("read", path))
 }
 
 /// SHA-256 of a reader's content, in hexadecimal.
-pub(super) fn of(mut source: impl Read) -> io::Result<String> {
+pub(super) fn of_reader(mut source: impl Read) -> io::Result<String> {
     let mut hasher = Sha256::new();
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn borders_between_parts_count() {
+    fn part_boundaries_affect_the_digest() {
         assert_ne!(of_parts(["ab", "c"]), of_parts(["a", "bc"]));
         assert_eq!(of_parts(["ab", "c"]), of_parts(["ab", "c"]));
     }

@@ -13,37 +13,37 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::digest;
-use super::fault::{ImageError, file};
-use super::manifest::Format;
+use super::fault::{ImageError, file_error};
+use super::manifest::ImageFormat;
 use super::remove::remove;
 use super::signature;
 
 /// The files of one image in a directory.
 #[derive(Debug, Clone)]
-pub(super) struct Evidence {
-    folder: PathBuf,
+pub(super) struct ImageArtifacts {
+    dir: PathBuf,
     name: String,
 }
 
 /// The result of a successful verification.
 #[derive(Debug, PartialEq)]
-pub(super) struct Verified {
+pub(super) struct VerifiedImage {
     /// The files whose checksums were verified.
     pub(super) files: Vec<String>,
     /// The signer, if a signature was required.
     pub(super) signer: Option<String>,
 }
 
-impl Evidence {
-    pub(super) fn of(folder: &Path, name: &str) -> Self {
+impl ImageArtifacts {
+    pub(super) fn new(dir: &Path, name: &str) -> Self {
         Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             name: name.to_owned(),
         }
     }
 
     /// Derives the artifacts from the path of any one of them.
-    pub(super) fn beside(given: &Path) -> Result<Self, ImageError> {
+    pub(super) fn from_path(given: &Path) -> Result<Self, ImageError> {
         let file_name = given.file_name().unwrap_or_default().to_string_lossy();
         let endings = [
             ".qcow2",
@@ -58,30 +58,30 @@ impl Evidence {
             .find_map(|ending| file_name.strip_suffix(ending))
             .ok_or_else(|| {
                 let message =
-                    "is no file of an image: its name ends with none of .qcow2, .raw, .SHA256SUMS";
+                    "is not an image file: its name must end with one of .qcow2, .raw, .SHA256SUMS";
                 ImageError::description(given.display().to_string(), message)
             })?;
-        Ok(Self::of(given.parent().unwrap_or(Path::new("")), name))
+        Ok(Self::new(given.parent().unwrap_or(Path::new("")), name))
     }
 
-    pub(super) fn image(&self, format: Format) -> PathBuf {
-        self.named(format.name())
+    pub(super) fn image(&self, format: ImageFormat) -> PathBuf {
+        self.with_suffix(format.name())
     }
 
     pub(super) fn manifest(&self) -> PathBuf {
-        self.named("manifest.json")
+        self.with_suffix("manifest.json")
     }
 
     pub(super) fn sbom(&self) -> PathBuf {
-        self.named("cdx.json")
+        self.with_suffix("cdx.json")
     }
 
     pub(super) fn sums(&self) -> PathBuf {
-        self.named("SHA256SUMS")
+        self.with_suffix("SHA256SUMS")
     }
 
     pub(super) fn signature(&self) -> PathBuf {
-        self.named("SHA256SUMS.sig")
+        self.with_suffix("SHA256SUMS.sig")
     }
 
     /// Whether all metadata files of a build exist.
@@ -102,9 +102,9 @@ impl Evidence {
         }
         remove(&self.signature())?;
         let sums = self.sums();
-        let aside = sums.with_added_extension("new");
-        fs::write(&aside, lines).map_err(file("write", &aside))?;
-        fs::rename(&aside, &sums).map_err(file("rename", &aside))
+        let temporary = sums.with_added_extension("new");
+        fs::write(&temporary, lines).map_err(file_error("write", &temporary))?;
+        fs::rename(&temporary, &sums).map_err(file_error("rename", &temporary))
     }
 
     /// Signs the checksum file.
@@ -115,43 +115,43 @@ impl Evidence {
 
     /// Verifies every file against its checksum. If `signers` is given, first verifies the signature of the checksum
     /// file.
-    pub(super) fn verify(&self, signers: Option<&Path>) -> Result<Verified, ImageError> {
+    pub(super) fn verify(&self, signers: Option<&Path>) -> Result<VerifiedImage, ImageError> {
         let path = self.find_sums()?;
         let signer = match signers {
             Some(signers) => Some(signature::verify(&path, &self.signature(), signers)?),
             None => None,
         };
-        let text = fs::read_to_string(&path).map_err(file("read", &path))?;
+        let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
         let mut files = Vec::new();
         for line in text.lines() {
-            let (sha256, name) = sum_of(line).ok_or_else(|| {
+            let (sha256, name) = parse_sum_line(line).ok_or_else(|| {
                 self.untrusted(format!("{} has the line {line:?}", path.display()))
             })?;
-            let found = digest::of_file(&self.folder.join(name))?;
+            let found = digest::of_file(&self.dir.join(name))?;
             if found != sha256 {
                 return Err(self.untrusted(format!("{name} is not the file that was released")));
             }
             files.push(name.to_owned());
         }
-        let own = |format: Format| format!("{}.{}", self.name, format.name());
-        if ![Format::Qcow2, Format::Raw]
+        let own = |format: ImageFormat| format!("{}.{}", self.name, format.name());
+        if ![ImageFormat::Qcow2, ImageFormat::Raw]
             .iter()
             .any(|format| files.contains(&own(*format)))
         {
             return Err(self.untrusted(format!("{} names no image", path.display())));
         }
         // An image file that is present but unlisted would appear to have been verified.
-        for format in [Format::Qcow2, Format::Raw] {
+        for format in [ImageFormat::Qcow2, ImageFormat::Raw] {
             if self.image(format).exists() && !files.contains(&own(format)) {
                 let message = format!("{} does not name {}", path.display(), own(format));
                 return Err(self.untrusted(message));
             }
         }
-        Ok(Verified { files, signer })
+        Ok(VerifiedImage { files, signer })
     }
 
-    fn named(&self, ending: &str) -> PathBuf {
-        self.folder.join(format!("{}.{ending}", self.name))
+    fn with_suffix(&self, ending: &str) -> PathBuf {
+        self.dir.join(format!("{}.{ending}", self.name))
     }
 
     fn find_sums(&self) -> Result<PathBuf, ImageError> {
@@ -182,7 +182,7 @@ fn sum_line(path: &Path, sha256: &str) -> String {
 }
 
 /// Parses a line into checksum and file name; `None` unless the file is in the same directory.
-fn sum_of(line: &str) -> Option<(&str, &str)> {
+fn parse_sum_line(line: &str) -> Option<(&str, &str)> {
     let (sha256, name) = line.split_once("  ")?;
     let is_digest = sha256.len() == 64 && sha256.bytes().all(|byte| byte.is_ascii_hexdigit());
     let is_name = !name.is_empty() && !name.contains('/') && name != "." && name != "..";
@@ -193,49 +193,49 @@ fn sum_of(line: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
     use crate::guest::SshKey;
-    use crate::tool::Tool;
+    use crate::tool::Subprocess;
 
-    struct Released {
-        folder: tempfile::TempDir,
-        evidence: Evidence,
+    struct SignedFixture {
+        dir: tempfile::TempDir,
+        artifacts: ImageArtifacts,
         key: PathBuf,
         signers: PathBuf,
     }
 
     /// A signed dummy image.
-    fn released() -> Released {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let evidence = Evidence::of(folder.path(), "holdfast-x");
-        let image = evidence.image(Format::Qcow2);
-        for path in [&image, &evidence.manifest(), &evidence.sbom()] {
+    fn released() -> SignedFixture {
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let artifacts = ImageArtifacts::new(dir.path(), "holdfast-x");
+        let image = artifacts.image(ImageFormat::Qcow2);
+        for path in [&image, &artifacts.manifest(), &artifacts.sbom()] {
             fs::write(path, path.display().to_string()).expect("it can be written");
         }
         let sum = digest::of_file(&image).expect("it can be read");
-        evidence
+        artifacts
             .write_sums(&[(image, sum)])
             .expect("it can be written");
-        let key = SshKey::in_folder(folder.path()).expect("ssh-keygen runs");
-        evidence.sign(&key.private).expect("it can be signed");
-        let signers = folder.path().join("signers");
+        let key = SshKey::load_or_generate(dir.path()).expect("ssh-keygen runs");
+        artifacts.sign(&key.private).expect("it can be signed");
+        let signers = dir.path().join("signers");
         let line = format!("release@example.org {}\n", key.public_line);
         fs::write(&signers, line).expect("it can be written");
-        Released {
-            folder,
-            evidence,
+        SignedFixture {
+            dir,
+            artifacts,
             key: key.private,
             signers,
         }
     }
 
-    fn reason(result: Result<Verified, ImageError>) -> String {
+    fn reason(result: Result<VerifiedImage, ImageError>) -> String {
         result.expect_err("it must not be trusted").to_string()
     }
 
     #[test]
-    fn a_released_image_is_verified_by_us_and_by_plain_tools() {
+    fn signed_image_verifies_with_standard_tools_too() {
         let released = released();
-        let verified = released.evidence.verify(Some(&released.signers));
-        let expected = Verified {
+        let verified = released.artifacts.verify(Some(&released.signers));
+        let expected = VerifiedImage {
             files: [".qcow2", ".manifest.json", ".cdx.json"]
                 .map(|ending| format!("holdfast-x{ending}"))
                 .to_vec(),
@@ -246,106 +246,107 @@ mod tests {
         let script = "cd \"$1\" && sha256sum --check --strict holdfast-x.SHA256SUMS && \
             ssh-keygen -Y verify -n holdfast-image -f signers -I release@example.org \
             -s holdfast-x.SHA256SUMS.sig < holdfast-x.SHA256SUMS";
-        Tool::new("sh")
+        Subprocess::new("sh")
             .args(["-c", script, "sh"])
-            .arg(released.folder.path())
+            .arg(released.dir.path())
             .run()
             .expect("the page about images says so");
     }
 
     #[test]
-    fn one_changed_byte_anywhere_is_found() {
+    fn any_modified_byte_is_detected() {
         for format in ["qcow2", "manifest.json", "cdx.json"] {
             let released = released();
-            let path = released.evidence.named(format);
+            let path = released.artifacts.with_suffix(format);
             let mut bytes = fs::read(&path).expect("it is there");
             bytes[0] ^= 1;
             fs::write(&path, bytes).expect("it can be written");
-            let text = reason(released.evidence.verify(Some(&released.signers)));
+            let text = reason(released.artifacts.verify(Some(&released.signers)));
             assert!(text.contains("is not the file that was released"), "{text}");
             assert!(text.contains(format), "{text}");
         }
         let released = released();
-        let sums = released.evidence.sums();
+        let sums = released.artifacts.sums();
         let text = fs::read_to_string(&sums).expect("it is there");
         fs::write(&sums, text.replace("  ", " *")).expect("it can be written");
-        let text = reason(released.evidence.verify(Some(&released.signers)));
+        let text = reason(released.artifacts.verify(Some(&released.signers)));
         assert!(text.contains("signature"), "{text}");
         // Even if no signature is required, a malformed line is an error.
-        let text = reason(released.evidence.verify(None));
+        let text = reason(released.artifacts.verify(None));
         assert!(text.contains("has the line"), "{text}");
     }
 
     #[test]
-    fn a_signature_counts_only_from_a_signer_that_is_known_and_for_an_image() {
+    fn signature_needs_known_signer_and_namespace() {
         let released = released();
         let other = tempfile::tempdir().expect("a folder can be made");
-        let stranger = SshKey::in_folder(other.path()).expect("ssh-keygen runs");
+        let stranger = SshKey::load_or_generate(other.path()).expect("ssh-keygen runs");
         let line = format!("stranger@example.org {}\n", stranger.public_line);
         let signers = other.path().join("signers");
         fs::write(&signers, line).expect("it can be written");
-        let text = reason(released.evidence.verify(Some(&signers)));
+        let text = reason(released.artifacts.verify(Some(&signers)));
         assert!(text.contains("signature"), "{text}");
 
         // The right key, but the wrong namespace.
-        let sums = released.evidence.sums();
-        fs::remove_file(released.evidence.signature()).expect("it is there");
-        Tool::new("ssh-keygen")
+        let sums = released.artifacts.sums();
+        fs::remove_file(released.artifacts.signature()).expect("it is there");
+        Subprocess::new("ssh-keygen")
             .args(["-q", "-Y", "sign", "-n", "file", "-f"])
             .arg(&released.key)
             .arg(&sums)
             .run()
             .expect("ssh-keygen runs");
-        let text = reason(released.evidence.verify(Some(&released.signers)));
+        let text = reason(released.artifacts.verify(Some(&released.signers)));
         assert!(text.contains("signature"), "{text}");
 
-        fs::remove_file(released.evidence.signature()).expect("it is there");
-        let text = reason(released.evidence.verify(Some(&released.signers)));
+        fs::remove_file(released.artifacts.signature()).expect("it is there");
+        let text = reason(released.artifacts.verify(Some(&released.signers)));
         assert!(text.contains("is not signed"), "{text}");
     }
 
     #[test]
-    fn an_image_that_no_digest_covers_is_not_verified() {
+    fn image_without_a_checksum_is_rejected() {
         let released = released();
-        fs::write(released.evidence.image(Format::Raw), "x").expect("it can be written");
-        let text = reason(released.evidence.verify(Some(&released.signers)));
+        fs::write(released.artifacts.image(ImageFormat::Raw), "x").expect("it can be written");
+        let text = reason(released.artifacts.verify(Some(&released.signers)));
         assert!(text.contains("does not name holdfast-x.raw"), "{text}");
 
-        let sums = released.evidence.sums();
+        let sums = released.artifacts.sums();
         fs::write(&sums, "").expect("it can be written");
-        let text = reason(released.evidence.verify(None));
+        let text = reason(released.artifacts.verify(None));
         assert!(text.contains("names no image"), "{text}");
     }
 
     #[test]
-    fn new_digests_take_the_old_signature_away() {
+    fn rewriting_checksums_removes_the_signature() {
         let released = released();
-        let image = released.evidence.image(Format::Qcow2);
+        let image = released.artifacts.image(ImageFormat::Qcow2);
         released
-            .evidence
+            .artifacts
             .write_sums(&[(image, "0".repeat(64))])
             .expect("it can be written");
-        assert!(!released.evidence.signature().exists());
+        assert!(!released.artifacts.signature().exists());
     }
 
     #[test]
-    fn a_line_leads_to_no_other_folder() {
+    fn checksum_lines_reject_path_traversal() {
         let digest = "0".repeat(64);
         for name in ["../x", "/etc/passwd", "", ".", ".."] {
-            assert_eq!(sum_of(&format!("{digest}  {name}")), None, "{name}");
+            assert_eq!(parse_sum_line(&format!("{digest}  {name}")), None, "{name}");
         }
-        assert_eq!(sum_of(&format!("{digest} x")), None);
-        assert_eq!(sum_of("00  x"), None);
+        assert_eq!(parse_sum_line(&format!("{digest} x")), None);
+        assert_eq!(parse_sum_line("00  x"), None);
         let line = format!("{digest}  x y");
-        assert_eq!(sum_of(&line), Some((digest.as_str(), "x y")));
+        assert_eq!(parse_sum_line(&line), Some((digest.as_str(), "x y")));
     }
 
     #[test]
-    fn any_file_of_an_image_leads_to_the_others() {
+    fn artifacts_are_found_from_any_of_their_files() {
         for name in ["a-1.2.qcow2", "a-1.2.raw", "a-1.2.SHA256SUMS.sig"] {
-            let found = Evidence::beside(&Path::new("images").join(name)).expect("it is one");
+            let found =
+                ImageArtifacts::from_path(&Path::new("images").join(name)).expect("it is one");
             assert_eq!(found.sums(), Path::new("images/a-1.2.SHA256SUMS"));
         }
-        assert!(Evidence::beside(Path::new("images/a.iso")).is_err());
+        assert!(ImageArtifacts::from_path(Path::new("images/a.iso")).is_err());
     }
 }

@@ -40,7 +40,7 @@ pub(crate) enum ImageError {
         "{program} is not installed: install the package that contains it; in a checkout of the sources, \
          packaging/tools/install-packages installs all of them"
     )]
-    NoTool {
+    ToolNotInstalled {
         /// Name of the program.
         program: String,
     },
@@ -98,7 +98,7 @@ pub(crate) enum ImageError {
     },
     /// An image exceeds the budget in its description.
     #[error(
-        "{image}: {what} is over budget: {said}; mend that, or raise [budget] in its image.toml"
+        "{image}: {what} is over budget: {usage}; reduce it, or raise [budget] in its image.toml"
     )]
     OverBudget {
         /// The image's name or file.
@@ -106,7 +106,7 @@ pub(crate) enum ImageError {
         /// The quantity that exceeds the budget.
         what: String,
         /// The actual value and the limit.
-        said: String,
+        usage: String,
     },
     /// Two systems differ.
     #[error("{first} and {second} differ")]
@@ -117,7 +117,7 @@ pub(crate) enum ImageError {
         second: String,
     },
     /// Another run holds the directory's lock.
-    #[error("{} is held by another run: wait for its end, or choose another folder", path.display())]
+    #[error("{} is held by another run: wait for it to finish, or choose another folder", path.display())]
     Busy {
         /// The lock file.
         path: PathBuf,
@@ -147,7 +147,7 @@ impl ImageError {
 }
 
 /// Returns a `map_err` adapter that adds the operation and path to an I/O error.
-pub(super) fn file<'a>(
+pub(super) fn file_error<'a>(
     attempt: &'static str,
     path: &'a Path,
 ) -> impl FnOnce(io::Error) -> ImageError + use<'a> {

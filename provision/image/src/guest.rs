@@ -5,17 +5,17 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::fault::{ImageError, file};
-use super::tool::{Outcome, Tool};
+use super::fault::{ImageError, file_error};
+use super::tool::{CommandOutput, Subprocess};
 
 /// An emulated guest responds slowly when the host is busy.
-const COMMAND_LIMIT: Duration = Duration::from_secs(900);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 /// One attempt to log in while a guest boots.
-const LOGIN_LIMIT: Duration = Duration::from_secs(60);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer output is a file's content, and is left out of the transcript.
-const SHOWN_BYTES_MAX: usize = 16 << 10;
+const TRANSCRIPT_BYTES_MAX: usize = 16 << 10;
 /// One request to the server.
-const REQUEST_LIMIT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An SSH key pair for one guest.
 #[derive(Debug, Clone)]
@@ -26,15 +26,15 @@ pub(super) struct SshKey {
 
 impl SshKey {
     /// Generates `key` and `key.pub` in a directory, or reuses an existing pair.
-    pub(super) fn in_folder(folder: &Path) -> Result<Self, ImageError> {
-        let private = folder.join("key");
-        let public = folder.join("key.pub");
+    pub(super) fn load_or_generate(dir: &Path) -> Result<Self, ImageError> {
+        let private = dir.join("key");
+        let public = dir.join("key.pub");
         if !private.exists() || !public.exists() {
             for old in [&private, &public] {
                 // The file may not exist.
                 let _ = fs::remove_file(old);
             }
-            Tool::new("ssh-keygen")
+            Subprocess::new("ssh-keygen")
                 .args([
                     "-q",
                     "-t",
@@ -48,7 +48,7 @@ impl SshKey {
                 .arg(&private)
                 .run()?;
         }
-        let public_line = fs::read_to_string(&public).map_err(file("read", &public))?;
+        let public_line = fs::read_to_string(&public).map_err(file_error("read", &public))?;
         Ok(Self {
             private,
             public_line: public_line.trim().to_owned(),
@@ -74,12 +74,12 @@ pub(super) struct Transcript {
 }
 
 impl Transcript {
-    fn add(&self, command: &[&str], input: &[u8], outcome: &Outcome) {
-        let shown = |bytes: &[u8]| match std::str::from_utf8(bytes) {
-            Ok(text) if text.len() <= SHOWN_BYTES_MAX => text.to_owned(),
+    fn add(&self, command: &[&str], input: &[u8], outcome: &CommandOutput) {
+        let display = |bytes: &[u8]| match std::str::from_utf8(bytes) {
+            Ok(text) if text.len() <= TRANSCRIPT_BYTES_MAX => text.to_owned(),
             _ => format!("({} bytes)\n", bytes.len()),
         };
-        let (given, printed) = (shown(input), shown(&outcome.output));
+        let (given, printed) = (display(input), display(&outcome.stdout));
         let failed = match outcome.status.success() {
             true => String::new(),
             false => format!("{}\n({})\n", outcome.tail(), outcome.status),
@@ -100,17 +100,21 @@ impl Transcript {
 
 impl Guest {
     /// Runs a command as root and expects exit code 0.
-    pub(super) fn run(&self, command: &[&str]) -> Result<Outcome, ImageError> {
-        self.outcome(command, &[])?.success()
+    pub(super) fn run(&self, command: &[&str]) -> Result<CommandOutput, ImageError> {
+        self.run_unchecked(command, &[])?.success()
     }
 
     /// Runs a command as root, regardless of its exit code.
-    pub(super) fn outcome(&self, command: &[&str], input: &[u8]) -> Result<Outcome, ImageError> {
+    pub(super) fn run_unchecked(
+        &self,
+        command: &[&str],
+        input: &[u8],
+    ) -> Result<CommandOutput, ImageError> {
         let outcome = self
             .ssh(command)
             .input(input)
-            .limit(COMMAND_LIMIT)
-            .outcome(None)?;
+            .timeout(COMMAND_TIMEOUT)
+            .run_unchecked(None)?;
         if let Some(transcript) = &self.transcript {
             transcript.add(command, input, &outcome);
         }
@@ -119,7 +123,11 @@ impl Guest {
 
     /// The output of a command, or `None` if it fails or the guest is not reachable yet.
     pub(super) fn try_text(&self, command: &[&str]) -> Option<String> {
-        let outcome = self.ssh(command).limit(LOGIN_LIMIT).outcome(None).ok()?;
+        let outcome = self
+            .ssh(command)
+            .timeout(LOGIN_TIMEOUT)
+            .run_unchecked(None)
+            .ok()?;
         outcome.status.success().then(|| outcome.text())
     }
 
@@ -139,9 +147,9 @@ impl Guest {
         arguments
     }
 
-    fn ssh(&self, command: &[&str]) -> Tool {
+    fn ssh(&self, command: &[&str]) -> Subprocess {
         let words: Vec<String> = command.iter().map(|word| shell_quoted(word)).collect();
-        Tool::new("ssh")
+        Subprocess::new("ssh")
             .args([
                 "-F",
                 "/dev/null",
@@ -158,14 +166,14 @@ impl Guest {
 
 /// A key-value client that runs etcdctl.
 #[derive(Debug, Clone)]
-pub(super) struct KeyValueClient {
+pub(super) struct EtcdctlClient {
     program: PathBuf,
     endpoint: String,
     /// Folder with `ca.crt`, `client.crt` and `client.key`, for a server with TLS.
     certificates: Option<PathBuf>,
 }
 
-impl KeyValueClient {
+impl EtcdctlClient {
     pub(super) fn new(program: &Path, port: u16) -> Self {
         Self {
             program: program.to_owned(),
@@ -175,7 +183,7 @@ impl KeyValueClient {
     }
 
     /// For a server that requires client certificates.
-    pub(super) fn secure(program: &Path, port: u16, certificates: &Path) -> Self {
+    pub(super) fn with_tls(program: &Path, port: u16, certificates: &Path) -> Self {
         Self {
             program: program.to_owned(),
             endpoint: format!("https://127.0.0.1:{port}"),
@@ -183,15 +191,15 @@ impl KeyValueClient {
         }
     }
 
-    pub(super) fn member(&self) -> Result<u64, ImageError> {
-        let said = self
+    pub(super) fn member_id(&self) -> Result<u64, ImageError> {
+        let status = self
             .request(&["endpoint", "status", "-w", "json"])
             .run()?
             .text();
-        let said: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
-        said[0]["Status"]["header"]["member_id"]
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
+        status[0]["Status"]["header"]["member_id"]
             .as_u64()
-            .ok_or_else(|| ImageError::description(&self.endpoint, "tells no member_id"))
+            .ok_or_else(|| ImageError::description(&self.endpoint, "reports no member_id"))
     }
 
     pub(super) fn endpoint(&self) -> &str {
@@ -209,20 +217,20 @@ impl KeyValueClient {
             .map(|outcome| outcome.text())
     }
 
-    fn request(&self, arguments: &[&str]) -> Tool {
-        let mut tool = Tool::new(&self.program).env("ETCDCTL_API", "3");
-        if let Some(folder) = &self.certificates {
+    fn request(&self, arguments: &[&str]) -> Subprocess {
+        let mut tool = Subprocess::new(&self.program).env("ETCDCTL_API", "3");
+        if let Some(dir) = &self.certificates {
             for (flag, name) in [
                 ("--cacert", "ca.crt"),
                 ("--cert", "client.crt"),
                 ("--key", "client.key"),
             ] {
-                tool = tool.arg(flag).arg(folder.join(name));
+                tool = tool.arg(flag).arg(dir.join(name));
             }
         }
         tool.args(["--endpoints", &self.endpoint, "--command-timeout=20s"])
             .args(arguments)
-            .limit(REQUEST_LIMIT)
+            .timeout(REQUEST_TIMEOUT)
     }
 }
 
@@ -233,7 +241,7 @@ pub(super) fn find_etcdctl(named: Option<&Path>) -> Result<PathBuf, ImageError> 
         Some(named) => vec![named.to_owned()],
         None => {
             let path = std::env::var_os("PATH").unwrap_or_default();
-            let in_path = std::env::split_paths(&path).map(|folder| folder.join("etcdctl"));
+            let in_path = std::env::split_paths(&path).map(|dir| dir.join("etcdctl"));
             std::iter::once(PathBuf::from(OWN)).chain(in_path).collect()
         }
     };
@@ -259,11 +267,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_survive_the_shell() {
+    fn shell_quoting_round_trips() {
         for word in ["plain", "two words", "it's", "$HOME `x` \"y\" \\ ;|&", ""] {
             let line = format!("printf %s {}", shell_quoted(word));
-            let outcome = Tool::new("sh").arg("-c").arg(line).run().expect("sh runs");
-            assert_eq!(outcome.output, word.as_bytes());
+            let outcome = Subprocess::new("sh")
+                .arg("-c")
+                .arg(line)
+                .run()
+                .expect("sh runs");
+            assert_eq!(outcome.stdout, word.as_bytes());
         }
     }
 }

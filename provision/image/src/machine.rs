@@ -10,9 +10,9 @@ use nix::unistd::{SysconfVar, sysconf};
 
 use super::accelerator::Accelerator;
 use super::architecture::Architecture;
-use super::fault::{ImageError, file};
+use super::fault::{ImageError, file_error};
 use super::progress::Step;
-use super::tool::Tool;
+use super::tool::Subprocess;
 use ground::clock;
 
 /// Lines of the serial log that an error shows.
@@ -20,10 +20,10 @@ const SERIAL_LINES_MAX: usize = 25;
 /// Only this many bytes at the end of the serial log are searched, in case a guest prints endlessly.
 const SERIAL_BYTES_MAX: usize = 4 << 20;
 /// The interval between polls of a guest; each poll costs it CPU time.
-const LOOK_INTERVAL: Duration = Duration::from_millis(300);
+const GUEST_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The value of `CLK_TCK` on all Linux systems that we know.
-const CLOCK_TICKS_USUAL: u32 = 100;
+const CLOCK_TICKS_DEFAULT: u32 = 100;
 
 /// How the guest boots.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,7 +36,7 @@ pub(super) enum Firmware {
     SecureUefi { code: PathBuf, variables: PathBuf },
     /// Direct kernel boot of the image's own kernel, with a custom command line. It needs no initramfs, because the
     /// disk driver is built in.
-    Kernel { file: PathBuf, words: String },
+    Kernel { file: PathBuf, cmdline: String },
 }
 
 /// A guest-only network, carried by a multicast group on the loopback interface.
@@ -49,14 +49,14 @@ pub(super) struct PrivateNetwork {
 
 /// A disk in addition to the root disk.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct MoreDisk {
+pub(super) struct ExtraDisk {
     pub(super) file: PathBuf,
     pub(super) serial: String,
 }
 
 /// Forwards a loopback port of the host to a port of the guest.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Forward {
+pub(super) struct PortForward {
     pub(super) host: u16,
     pub(super) guest: u16,
 }
@@ -69,15 +69,15 @@ pub(super) struct MachinePlan {
     pub(super) architecture: Architecture,
     pub(super) accelerator: Accelerator,
     pub(super) firmware: Firmware,
-    pub(super) processors: u8,
+    pub(super) cpus: u8,
     pub(super) memory_mib: u32,
     /// Where `serial.log` and `qemu.log` go.
-    pub(super) folder: PathBuf,
-    pub(super) forwards: Vec<Forward>,
+    pub(super) dir: PathBuf,
+    pub(super) forwards: Vec<PortForward>,
     /// Public key that may log in as root.
     pub(super) authorized_key: String,
     pub(super) network: Option<PrivateNetwork>,
-    pub(super) disks: Vec<MoreDisk>,
+    pub(super) disks: Vec<ExtraDisk>,
     /// systemd credentials: their names, and the files that hold them.
     pub(super) credentials: Vec<(&'static str, PathBuf)>,
     /// Further credentials, passed as SMBIOS strings.
@@ -88,7 +88,7 @@ pub(super) struct MachinePlan {
 
 impl MachinePlan {
     pub(super) fn serial_log(&self) -> PathBuf {
-        self.folder.join(format!("{}.serial.log", self.name))
+        self.dir.join(format!("{}.serial.log", self.name))
     }
 
     /// QEMU's arguments.
@@ -113,7 +113,7 @@ impl MachinePlan {
         let [accel, accelerator, cpu, model] = self.accelerator.arguments(self.architecture);
         add(accel, accelerator.to_owned());
         add(cpu, model.to_owned());
-        add("-smp", self.processors.to_string());
+        add("-smp", self.cpus.to_string());
         add("-m", self.memory_mib.to_string());
         match &self.firmware {
             Firmware::Uefi(firmware) => add("-bios", firmware.display().to_string()),
@@ -131,13 +131,13 @@ impl MachinePlan {
                 }
             }
             Firmware::Bios => {
-                if let Some(firmware) = self.architecture.needed_firmware() {
+                if let Some(firmware) = self.architecture.required_firmware() {
                     add("-bios", firmware.to_owned());
                 }
             }
-            Firmware::Kernel { file, words } => {
+            Firmware::Kernel { file, cmdline } => {
                 add("-kernel", file.display().to_string());
-                add("-append", words.clone());
+                add("-append", cmdline.clone());
             }
         }
         add("-serial", format!("file:{}", self.serial_log().display()));
@@ -170,7 +170,7 @@ impl MachinePlan {
                 format!("virtio-net-pci,netdev=private,mac={mac},romfile="),
             );
         }
-        for MoreDisk { file, serial } in &self.disks {
+        for ExtraDisk { file, serial } in &self.disks {
             let file = escaped(&file.display().to_string());
             add(
                 "-drive",
@@ -208,10 +208,10 @@ impl MachinePlan {
     pub(super) fn start(self) -> Result<Machine, ImageError> {
         let qemu = self.architecture.qemu();
         // Gives a clearer error than `setpriv` if QEMU is not installed.
-        Tool::new(qemu).arg("--version").run()?;
-        let log = self.folder.join(format!("{}.qemu.log", self.name));
-        let output = File::create(&log).map_err(file("create", &log))?;
-        let errors = output.try_clone().map_err(file("open", &log))?;
+        Subprocess::new(qemu).arg("--version").run()?;
+        let log = self.dir.join(format!("{}.qemu.log", self.name));
+        let output = File::create(&log).map_err(file_error("create", &log))?;
+        let errors = output.try_clone().map_err(file_error("open", &log))?;
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", qemu])
             .args(self.arguments())
@@ -219,17 +219,17 @@ impl MachinePlan {
             .stdout(output)
             .stderr(errors)
             .spawn()
-            .map_err(|_| ImageError::NoTool {
+            .map_err(|_| ImageError::ToolNotInstalled {
                 program: "setpriv".to_owned(),
             })?;
         Ok(Machine { plan: self, child })
     }
 
     /// An error about this guest, with the tail of its logs.
-    pub(super) fn fault(&self, message: impl Into<String>) -> ImageError {
+    pub(super) fn error(&self, message: impl Into<String>) -> ImageError {
         let log = self.serial_log();
         let printed = fs::read(&log).unwrap_or_default();
-        let qemu = fs::read(self.folder.join(format!("{}.qemu.log", self.name)));
+        let qemu = fs::read(self.dir.join(format!("{}.qemu.log", self.name)));
         let mut tail = last_lines(&String::from_utf8_lossy(&printed), SERIAL_LINES_MAX);
         for line in String::from_utf8_lossy(&qemu.unwrap_or_default())
             .lines()
@@ -263,32 +263,36 @@ impl Machine {
         step: &mut Step,
         what: &str,
         limit: Duration,
-        mut look: impl FnMut() -> Option<T>,
+        mut poll: impl FnMut() -> Option<T>,
     ) -> Result<T, ImageError> {
         let deadline = clock::now() + limit;
         loop {
-            if let Some(seen) = look() {
+            if let Some(seen) = poll() {
                 return Ok(seen);
             }
             if let Some(status) = self.child.try_wait().ok().flatten() {
                 return Err(self
                     .plan
-                    .fault(format!("QEMU ended with {status} before {what}")));
+                    .error(format!("QEMU exited with {status} before {what}")));
             }
-            if self.kernel_gave_up() {
-                return Err(self.plan.fault(format!("its kernel gave up before {what}")));
+            if self.kernel_panicked() {
+                return Err(self
+                    .plan
+                    .error(format!("its kernel panicked before {what}")));
             }
             if clock::now() >= deadline {
                 let seconds = limit.as_secs();
-                return Err(self.plan.fault(format!("not within {seconds} s: {what}")));
+                return Err(self
+                    .plan
+                    .error(format!("timed out after {seconds} s: {what}")));
             }
             step.tick(|| self.latest_line());
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(GUEST_POLL_INTERVAL);
         }
     }
 
     /// Waits until the guest has powered itself off.
-    pub(super) fn wait_for_end(
+    pub(super) fn wait_for_power_off(
         &mut self,
         step: &mut Step,
         limit: Duration,
@@ -299,26 +303,26 @@ impl Machine {
                 if status.success() {
                     return Ok(());
                 }
-                return Err(self.plan.fault(format!("QEMU ended with {status}")));
+                return Err(self.plan.error(format!("QEMU exited with {status}")));
             }
             step.tick(|| self.latest_line());
             std::thread::sleep(clock::POLL_INTERVAL);
         }
         Err(self
             .plan
-            .fault(format!("did not power off within {} s", limit.as_secs())))
+            .error(format!("did not power off within {} s", limit.as_secs())))
     }
 
     /// The host CPU time that this guest has used so far.
-    pub(super) fn worked(&self) -> Duration {
+    pub(super) fn cpu_time(&self) -> Duration {
         let path = format!("/proc/{}/stat", self.child.id());
-        let ticks = ticks_worked(&fs::read_to_string(path).unwrap_or_default());
-        let a_second = sysconf(SysconfVar::CLK_TCK).ok().flatten();
-        let a_second = a_second.and_then(|ticks| u32::try_from(ticks).ok());
-        Duration::from_secs(ticks) / a_second.unwrap_or(CLOCK_TICKS_USUAL)
+        let ticks = cpu_ticks(&fs::read_to_string(path).unwrap_or_default());
+        let ticks_per_second = sysconf(SysconfVar::CLK_TCK).ok().flatten();
+        let ticks_per_second = ticks_per_second.and_then(|ticks| u32::try_from(ticks).ok());
+        Duration::from_secs(ticks) / ticks_per_second.unwrap_or(CLOCK_TICKS_DEFAULT)
     }
 
-    fn kernel_gave_up(&self) -> bool {
+    fn kernel_panicked(&self) -> bool {
         let printed = fs::read(self.plan.serial_log()).unwrap_or_default();
         let end = &printed[printed.len().saturating_sub(SERIAL_BYTES_MAX)..];
         String::from_utf8_lossy(end).contains("Kernel panic")
@@ -339,7 +343,7 @@ impl Drop for Machine {
 }
 
 /// Parses the user and system time of all threads, in ticks, from `/proc/PID/stat`.
-fn ticks_worked(stat: &str) -> u64 {
+fn cpu_ticks(stat: &str) -> u64 {
     // The name in parentheses may contain any character; the third field follows it.
     let (_, fields) = stat.rsplit_once(')').unwrap_or_default();
     let fields: Vec<&str> = fields.split_whitespace().collect();
@@ -348,19 +352,19 @@ fn ticks_worked(stat: &str) -> u64 {
 }
 
 /// A free loopback port: the preferred one if available, else one that the system chooses.
-pub(super) fn free_port(wanted: Option<u16>) -> Result<u16, ImageError> {
-    let listener = wanted
+pub(super) fn free_port(preferred: Option<u16>) -> Result<u16, ImageError> {
+    let listener = preferred
         .and_then(|port| TcpListener::bind(("127.0.0.1", port)).ok())
         .map_or_else(|| TcpListener::bind(("127.0.0.1", 0)), Ok);
     let address = listener.and_then(|listener| listener.local_addr());
     address
         .map(|address| address.port())
-        .map_err(file("find a free port on", Path::new("127.0.0.1")))
+        .map_err(file_error("find a free port on", Path::new("127.0.0.1")))
 }
 
 /// The last non-empty lines, indented, without terminal control sequences.
 fn last_lines(text: &str, count: usize) -> String {
-    let plain = without_control(text);
+    let plain = strip_control_sequences(text);
     let lines: Vec<&str> = plain
         .lines()
         .filter(|line| !line.trim().is_empty())
@@ -373,7 +377,7 @@ fn last_lines(text: &str, count: usize) -> String {
 }
 
 /// Drops control characters and sequences like `ESC [ 1 ; 1 H`, which boot loaders print.
-fn without_control(text: &str) -> String {
+fn strip_control_sequences(text: &str) -> String {
     let mut plain = String::new();
     let mut letters = text.chars().peekable();
     while let Some(letter) = letters.next() {
@@ -425,15 +429,15 @@ mod tests {
             architecture: Architecture::Amd64,
             accelerator: Accelerator::Tcg,
             firmware: Firmware::Bios,
-            processors: 2,
+            cpus: 2,
             memory_mib: 512,
-            folder: PathBuf::from("/logs"),
+            dir: PathBuf::from("/logs"),
             forwards: vec![
-                Forward {
+                PortForward {
                     host: 40001,
                     guest: 22,
                 },
-                Forward {
+                PortForward {
                     host: 40002,
                     guest: 2379,
                 },
@@ -453,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_boots_from_its_disk_and_is_reached_on_the_loopback_alone() {
+    fn guest_boots_from_disk_and_forwards_only_loopback() {
         let arguments = plan().arguments();
         assert_eq!(
             value_of(&arguments, "-drive"),
@@ -472,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn guests_of_a_cluster_meet_on_a_network_that_nobody_else_is_on() {
+    fn cluster_guests_share_a_private_network() {
         let mut changed = plan();
         changed.network = Some(PrivateNetwork {
             port: 4001,
@@ -496,14 +500,14 @@ mod tests {
     }
 
     #[test]
-    fn the_key_arrives_as_a_credential() {
+    fn ssh_key_is_passed_as_a_credential() {
         let smbios = value_of(&plan().arguments(), "-smbios").remove(0);
         let (_, credential) = smbios.split_once("root=").expect("it is the last field");
         assert_eq!(credential, "c3NoLWVkMjU1MTkgQUFBQSB4Cg==");
     }
 
     #[test]
-    fn uefi_and_kvm_change_only_what_they_must() {
+    fn uefi_and_kvm_set_their_arguments() {
         let mut changed = plan();
         changed.firmware = Firmware::Uefi(PathBuf::from("/firmware.fd"));
         changed.accelerator = Accelerator::Kvm;
@@ -515,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn secure_boot_needs_a_machine_that_protects_its_variables() {
+    fn secure_boot_enables_smm_and_pflash() {
         let mut changed = plan();
         changed.firmware = Firmware::SecureUefi {
             code: PathBuf::from("/code.fd"),
@@ -529,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_with_arm64_is_another_machine_and_has_no_bios() {
+    fn arm64_guest_uses_virt_machine_and_uefi() {
         let mut changed = plan();
         changed.architecture = Architecture::Arm64;
         let arguments = changed.arguments();
@@ -539,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn base64_pads_as_the_standard_says() {
+    fn base64_padding_follows_the_standard() {
         for (plain, coded) in [
             ("", ""),
             ("f", "Zg=="),
@@ -552,23 +556,23 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_of_a_log_is_readable() {
+    fn log_tail_strips_control_sequences() {
         let log = "one\r\n\x1b[2J\x1b[01;01Htwo\x1b\n\n  \n\x1b[H\x1b[J\nthree [x]\n\x1b[";
         assert_eq!(last_lines(log, 2), "  two\n  three [x]");
         assert_eq!(last_lines("", 2), "");
     }
 
     #[test]
-    fn the_work_of_a_process_is_found_behind_any_name() {
+    fn cpu_ticks_are_parsed_for_any_process_name() {
         let fields = "S 1 1 1 0 -1 4194560 9 0 0 0 1200 34 5 6 20 0 1 0 7";
-        assert_eq!(ticks_worked(&format!("12 (qemu (x) 1) {fields}")), 1234);
-        assert_eq!(ticks_worked(""), 0);
+        assert_eq!(cpu_ticks(&format!("12 (qemu (x) 1) {fields}")), 1234);
+        assert_eq!(cpu_ticks(""), 0);
         let own = fs::read_to_string("/proc/self/stat").expect("it is there");
-        let before = ticks_worked(&own);
+        let before = cpu_ticks(&own);
         let deadline = clock::now() + Duration::from_secs(20);
         let grown = || {
             let now = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-            ticks_worked(&now) > before
+            cpu_ticks(&now) > before
         };
         while !grown() {
             assert!(clock::now() < deadline, "looking costs time, too");
@@ -576,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_not_given_out() {
+    fn free_port_skips_a_port_in_use() {
         let holder = TcpListener::bind("127.0.0.1:0").expect("there is a free one");
         let taken = holder.local_addr().expect("it is bound").port();
         assert_ne!(free_port(Some(taken)).expect("another is free"), taken);

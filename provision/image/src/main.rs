@@ -41,7 +41,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use ground::builder::BuilderCommand;
-use ground::output::{Output, refuse};
+use ground::output::{Output, print_clap_error};
 
 /// Builds and tests bootable images that run holdfast
 #[derive(Debug, Parser)]
@@ -51,14 +51,14 @@ struct CommandLine {
     #[arg(long, global = true)]
     json: bool,
     #[command(flatten)]
-    _of_hosts: OptionsOfHosts,
+    _of_hosts: IgnoredGlobalOptions,
     #[command(subcommand)]
-    command: Called,
+    command: Invocation,
 }
 
 /// Global options of `provision`, which forwards all its arguments. They are accepted and ignored.
 #[derive(Debug, Args)]
-struct OptionsOfHosts {
+struct IgnoredGlobalOptions {
     #[arg(long = "config", global = true, hide = true)]
     _config: Option<PathBuf>,
     #[arg(long = "profile", global = true, hide = true)]
@@ -68,7 +68,7 @@ struct OptionsOfHosts {
 }
 
 #[derive(Debug, Subcommand)]
-enum Called {
+enum Invocation {
     #[command(flatten)]
     Directly(BuilderCommand),
     /// The form in which `provision` forwards its arguments
@@ -79,11 +79,11 @@ enum Called {
 fn main() -> ExitCode {
     let exit = match CommandLine::try_parse() {
         Ok(line) => {
-            let (Called::Directly(command) | Called::Image(command)) = &line.command;
+            let (Invocation::Directly(command) | Invocation::Image(command)) = &line.command;
             let output = Output::from_process(line.json);
-            output.ended(command::run(command, &output))
+            output.final_exit(command::run(command, &output))
         }
-        Err(error) => refuse(&error),
+        Err(error) => print_clap_error(&error),
     };
     exit.into()
 }

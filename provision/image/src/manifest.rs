@@ -26,22 +26,22 @@ pub(super) struct Manifest {
     pub(super) architecture: String,
     /// Seconds since 1970.
     pub(super) created: u64,
-    pub(super) server: Program,
-    pub(super) provisioner: Program,
+    pub(super) server: BinaryInfo,
+    pub(super) provisioner: BinaryInfo,
     pub(super) packages: Vec<Package>,
 }
 
 /// The file format of a disk image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Format {
+pub(super) enum ImageFormat {
     /// Compressed, for QEMU and platforms based on it.
     Qcow2,
     /// A sparse raw disk, for all other platforms.
     Raw,
 }
 
-impl Format {
+impl ImageFormat {
     /// The file extension, which is also QEMU's name for the format.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -55,14 +55,14 @@ impl Format {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct ImageFile {
     pub(super) file: String,
-    pub(super) format: Format,
+    pub(super) format: ImageFormat,
     pub(super) sha256: String,
     pub(super) bytes: u64,
 }
 
 /// One of our binaries in the image.
 #[derive(Debug, Serialize)]
-pub(super) struct Program {
+pub(super) struct BinaryInfo {
     /// The output of `--version`.
     pub(super) version: String,
     pub(super) sha256: String,
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_installed_counts() {
+    fn only_installed_packages_are_listed() {
         let status = "Package: b\nStatus: install ok installed\nArchitecture: amd64\nVersion: 1:2.0\n\
             Source: b-source (2.0)\nDescription: x\n more: text\n\n\
             Package: gone\nStatus: deinstall ok config-files\nArchitecture: amd64\nVersion: 1\n\n\

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use ground::clock;
 
 /// The interval between heartbeat lines; longer once a step has run for a minute.
-const SIGN_INTERVAL_FIRST: Duration = Duration::from_secs(10);
-const SIGN_INTERVAL_LATER: Duration = Duration::from_secs(30);
-const LATER: Duration = Duration::from_secs(60);
+const HEARTBEAT_INTERVAL_SHORT: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL_LONG: Duration = Duration::from_secs(30);
+const LONG_STEP_THRESHOLD: Duration = Duration::from_secs(60);
 /// The maximum number of characters shown from a child's output line.
 const SHOWN_CHARACTERS_MAX: usize = 100;
 
@@ -17,19 +17,19 @@ const SHOWN_CHARACTERS_MAX: usize = 100;
 pub(super) struct Step {
     phase: &'static str,
     what: String,
-    began: Instant,
-    last_sign: Instant,
+    started: Instant,
+    last_heartbeat: Instant,
 }
 
 impl Step {
     /// Announces the step.
-    pub(super) fn begin(phase: &'static str, what: impl Display) -> Self {
-        let began = clock::now();
+    pub(super) fn start(phase: &'static str, what: impl Display) -> Self {
+        let started = clock::now();
         let step = Self {
             phase,
             what: what.to_string(),
-            began,
-            last_sign: began,
+            started,
+            last_heartbeat: started,
         };
         step.line("...", "", None);
         step
@@ -37,43 +37,43 @@ impl Step {
 
     /// Call this often while the step runs; it prints a heartbeat line when one is due.
     pub(super) fn tick(&mut self, latest: impl FnOnce() -> String) {
-        let is_late = self.began.elapsed() > LATER;
+        let is_late = self.started.elapsed() > LONG_STEP_THRESHOLD;
         let interval = if is_late {
-            SIGN_INTERVAL_LATER
+            HEARTBEAT_INTERVAL_LONG
         } else {
-            SIGN_INTERVAL_FIRST
+            HEARTBEAT_INTERVAL_SHORT
         };
-        if self.last_sign.elapsed() < interval {
+        if self.last_heartbeat.elapsed() < interval {
             return;
         }
-        self.last_sign = clock::now();
+        self.last_heartbeat = clock::now();
         let latest = latest();
         // Packer's lines begin with the name of its source.
         let latest = latest.trim().trim_start_matches("==> ");
         let latest: String = latest.chars().take(SHOWN_CHARACTERS_MAX).collect();
-        self.line("...", &latest, Some(self.began.elapsed()));
+        self.line("...", &latest, Some(self.started.elapsed()));
     }
 
     /// Reports success and returns the step's duration.
     pub(super) fn done(self, detail: impl Display) -> Duration {
-        let elapsed = self.began.elapsed();
+        let elapsed = self.started.elapsed();
         self.line("ok", &detail.to_string(), Some(elapsed));
         elapsed
     }
 
     /// Reports failure; the caller prints the error itself.
     pub(super) fn failed(self) {
-        self.line("FAIL", "", Some(self.began.elapsed()));
+        self.line("FAIL", "", Some(self.started.elapsed()));
     }
 
-    fn line(&self, verdict: &str, detail: &str, elapsed: Option<Duration>) {
+    fn line(&self, status: &str, detail: &str, elapsed: Option<Duration>) {
         let separator = if detail.is_empty() { "" } else { ": " };
         let time = elapsed
             .map(|time| format!("  ({:.1} s)", time.as_secs_f64()))
             .unwrap_or_default();
-        say(&format!(
+        print_line(&format!(
             "{}  {:<9}  {}{separator}{detail}{time}",
-            coloured(verdict),
+            coloured(status),
             self.phase,
             self.what
         ));
@@ -82,24 +82,24 @@ impl Step {
 
 /// Reports a step that is skipped because its result already exists.
 pub(super) fn skip(phase: &'static str, what: impl Display) {
-    say(&format!("{}  {phase:<9}  {what}", coloured("skip")));
+    print_line(&format!("{}  {phase:<9}  {what}", coloured("skip")));
 }
 
 /// Prints a line to stderr.
-pub(super) fn say(line: &str) {
+pub(super) fn print_line(line: &str) {
     // A write error on stderr cannot be reported anywhere.
     let _ = writeln!(std::io::stderr().lock(), "{line}");
 }
 
-fn coloured(verdict: &str) -> String {
-    let colour = match verdict {
+fn coloured(status: &str) -> String {
+    let colour = match status {
         "ok" => "32",
         "FAIL" => "31",
         _ => "2",
     };
     if std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none() {
-        format!("\x1b[{colour}m{verdict:<4}\x1b[0m")
+        format!("\x1b[{colour}m{status:<4}\x1b[0m")
     } else {
-        format!("{verdict:<4}")
+        format!("{status:<4}")
     }
 }

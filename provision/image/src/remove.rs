@@ -4,17 +4,17 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::fault::{ImageError, file};
+use super::fault::{ImageError, file_error};
 
 /// Removes a file, or a directory recursively. A missing path is not an error.
 pub(super) fn remove(path: &Path) -> Result<(), ImageError> {
-    let is_folder = path.is_dir() && !path.is_symlink();
-    let removed = match is_folder {
+    let is_dir = path.is_dir() && !path.is_symlink();
+    let removed = match is_dir {
         true => fs::remove_dir_all(path),
         false => fs::remove_file(path),
     };
     match removed {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(file("remove", path)(error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error("remove", path)(error)),
         _ => Ok(()),
     }
 }

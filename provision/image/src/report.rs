@@ -6,7 +6,7 @@ use serde::Serialize;
 
 /// The result of one test case.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct Case {
+pub(super) struct TestCase {
     /// The part of the test: `budget`, `sealed`, `bios`, `uefi`, `cluster`.
     pub(super) part: &'static str,
     pub(super) name: String,
@@ -18,7 +18,7 @@ pub(super) struct Case {
 
 /// Sizes of the image and durations of its boots.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub(super) struct Figures {
+pub(super) struct Measurements {
     /// The size of the image file.
     pub(super) image_bytes: u64,
     /// Size of the disk that a guest sees, in bytes.
@@ -38,16 +38,16 @@ pub(super) struct Figures {
 
 /// The results of one test run.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(super) struct Report {
+pub(super) struct TestReport {
     pub(super) image: String,
-    pub(super) figures: Figures,
-    pub(super) cases: Vec<Case>,
+    pub(super) figures: Measurements,
+    pub(super) cases: Vec<TestCase>,
     /// Parts that this host cannot run, with the reason.
     pub(super) skipped: Vec<String>,
 }
 
-impl Report {
-    pub(super) fn failures(&self) -> Vec<&Case> {
+impl TestReport {
+    pub(super) fn failures(&self) -> Vec<&TestCase> {
         self.cases.iter().filter(|case| !case.passed).collect()
     }
 
@@ -97,7 +97,7 @@ impl Report {
         );
         line(
             &mut text,
-            &format!("guests run by       {}", figures.accelerator),
+            &format!("accelerator         {}", figures.accelerator),
         );
         // Cluster guests are configured while they boot, so their boot time is not meaningful.
         if !self.cases.iter().any(|case| case.part == "bios") {
@@ -119,7 +119,7 @@ impl Report {
             ),
         );
         if let Some(multi_user) = &figures.multi_user {
-            line(&mut text, &format!("the guest's account {multi_user}"));
+            line(&mut text, &format!("reported by guest   {multi_user}"));
         }
         let failed = self.failures().len();
         line(
@@ -145,13 +145,13 @@ impl Report {
             &mut text,
             &format!(
                 "<testsuite name=\"image {}\" tests=\"{}\" failures=\"{}\" time=\"{total:.3}\">",
-                escaped(&self.image),
+                escape_xml(&self.image),
                 self.cases.len(),
                 self.failures().len()
             ),
         );
         for case in &self.cases {
-            let (part, name) = (case.part, escaped(&case.name));
+            let (part, name) = (case.part, escape_xml(&case.name));
             let head = format!(
                 "  <testcase classname=\"image.{part}\" name=\"{name}\" time=\"{:.3}\"",
                 case.seconds
@@ -159,13 +159,13 @@ impl Report {
             if case.passed {
                 line(&mut text, &format!("{head}/>"));
             } else {
-                let message = escaped(case.found.lines().next().unwrap_or_default());
+                let message = escape_xml(case.found.lines().next().unwrap_or_default());
                 line(&mut text, &format!("{head}>"));
                 line(
                     &mut text,
                     &format!(
                         "    <failure message=\"{message}\">{}</failure>",
-                        escaped(&case.found)
+                        escape_xml(&case.found)
                     ),
                 );
                 line(&mut text, "  </testcase>");
@@ -189,7 +189,7 @@ fn mebibytes(bytes: u64) -> f64 {
 }
 
 /// Escapes text for XML. XML 1.0 cannot represent most control characters, so they become U+FFFD.
-fn escaped(text: &str) -> String {
+fn escape_xml(text: &str) -> String {
     let mut safe = String::new();
     for letter in text.chars() {
         match letter {
@@ -211,21 +211,21 @@ fn escaped(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn report() -> Report {
-        let case = |name: &str, passed, found: &str| Case {
+    fn report() -> TestReport {
+        let case = |name: &str, passed, found: &str| TestCase {
             part: "bios",
             name: name.to_owned(),
             passed,
             found: found.to_owned(),
             seconds: 1.25,
         };
-        Report {
+        TestReport {
             image: "a.qcow2".to_owned(),
-            figures: Figures {
+            figures: Measurements {
                 image_bytes: 3 << 19,
                 accelerator: "tcg",
                 first_get_seconds: Some(24.04),
-                ..Figures::default()
+                ..Measurements::default()
             },
             cases: vec![
                 case("put & get", true, "v"),
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_tells_verdicts_and_figures() {
+    fn table_shows_results_and_measurements() {
         let table = report().table();
         assert!(table.contains("ok    bios    put & get"), "{table}");
         assert!(table.contains("FAIL  bios    unit \"x\""), "{table}");
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn junit_is_xml_whatever_a_guest_printed() {
+    fn junit_escapes_guest_output() {
         let expected = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n\
             <testsuite name=\"image a.qcow2\" tests=\"2\" failures=\"1\" time=\"2.500\">\n\
             \x20 <testcase classname=\"image.bios\" name=\"put &amp; get\" time=\"1.250\"/>\n\

@@ -8,8 +8,8 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use super::crates::{CrateId, Linked};
-use super::manifest::{Manifest, Package, Program};
+use super::crates::{CrateId, LinkedCrates};
+use super::manifest::{BinaryInfo, Manifest, Package};
 
 /// The SBOM document. It is reproducible: the same inputs give the same output.
 #[derive(Debug, Serialize)]
@@ -79,7 +79,11 @@ struct Dependency {
 }
 
 /// Builds the SBOM for the image of `manifest`.
-pub(super) fn describe(manifest: &Manifest, server: &Linked, provisioner: &Linked) -> Sbom {
+pub(super) fn describe(
+    manifest: &Manifest,
+    server: &LinkedCrates,
+    provisioner: &LinkedCrates,
+) -> Sbom {
     let image = format!("image:{}", manifest.name);
     let programs = [
         ("holdfast", &manifest.server, server),
@@ -89,11 +93,11 @@ pub(super) fn describe(manifest: &Manifest, server: &Linked, provisioner: &Linke
     let mut dependencies = Vec::new();
     let mut parts = Vec::new();
     for (name, program, linked) in programs {
-        let component = of_program(name, program, linked);
+        let component = program_component(name, program, linked);
         parts.push(component.reference.clone());
         dependencies.push(Dependency {
             reference: component.reference.clone(),
-            depends_on: linked.needs.iter().map(crate_url).collect(),
+            depends_on: linked.dependencies.iter().map(crate_url).collect(),
         });
         components.push(component);
     }
@@ -107,7 +111,7 @@ pub(super) fn describe(manifest: &Manifest, server: &Linked, provisioner: &Linke
     parts.push(system.reference.clone());
     let mut of_system = Vec::new();
     for package in &manifest.packages {
-        let component = of_package(package, &manifest.suite);
+        let component = package_component(package, &manifest.suite);
         of_system.push(component.reference.clone());
         components.push(component);
     }
@@ -125,7 +129,7 @@ pub(super) fn describe(manifest: &Manifest, server: &Linked, provisioner: &Linke
         });
         dependencies.push(Dependency {
             reference: crate_url(id),
-            depends_on: found.needs.iter().map(crate_url).collect(),
+            depends_on: found.dependencies.iter().map(crate_url).collect(),
         });
     }
     dependencies.insert(
@@ -141,7 +145,7 @@ pub(super) fn describe(manifest: &Manifest, server: &Linked, provisioner: &Linke
         serial_number: serial_number(&manifest.sha256()),
         version: 1,
         metadata: Metadata {
-            timestamp: moment::shown(manifest.created),
+            timestamp: moment::format_utc(manifest.created),
             tools: Tools {
                 components: vec![component(
                     "application",
@@ -182,7 +186,7 @@ fn component(kind: &'static str, name: &str, version: &str, reference: String) -
     }
 }
 
-fn of_program(name: &str, program: &Program, linked: &Linked) -> Component {
+fn program_component(name: &str, program: &BinaryInfo, linked: &LinkedCrates) -> Component {
     let reference = format!("program:{name}@{}", linked.version);
     Component {
         hashes: hashes(Some(program.sha256.clone())),
@@ -200,17 +204,17 @@ fn debian_release(suite: &str) -> &str {
     }
 }
 
-fn of_package(package: &Package, suite: &str) -> Component {
+fn package_component(package: &Package, suite: &str) -> Component {
     let mut url = format!(
         "pkg:deb/debian/{}@{}?arch={}&distro={}",
-        encoded(&package.name),
-        encoded(&package.version),
-        encoded(&package.architecture),
-        encoded(suite)
+        percent_encode(&package.name),
+        percent_encode(&package.version),
+        percent_encode(&package.architecture),
+        percent_encode(suite)
     );
     // Debian tracks vulnerabilities by source package.
     if let Some(source) = &package.source {
-        write!(url, "&upstream={}", encoded(source)).expect("a string takes everything");
+        write!(url, "&upstream={}", percent_encode(source)).expect("a string takes everything");
     }
     Component {
         supplier: Some(Supplier { name: "Debian" }),
@@ -219,7 +223,11 @@ fn of_package(package: &Package, suite: &str) -> Component {
 }
 
 fn crate_url(id: &CrateId) -> String {
-    format!("pkg:cargo/{}@{}", encoded(&id.name), encoded(&id.version))
+    format!(
+        "pkg:cargo/{}@{}",
+        percent_encode(&id.name),
+        percent_encode(&id.version)
+    )
 }
 
 fn hashes(sha256: Option<String>) -> Vec<Hash> {
@@ -249,7 +257,7 @@ fn serial_number(sha256: &str) -> String {
 }
 
 /// Percent-encoding for package URLs: a colon is kept, a plus sign is encoded.
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let mut safe = String::new();
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b".-_~:".contains(&byte) {
@@ -269,7 +277,7 @@ mod tests {
 
     use super::*;
     use crate::crates::Crate;
-    use crate::manifest::{Format, ImageFile};
+    use crate::manifest::{ImageFile, ImageFormat};
 
     const DIGEST: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
@@ -280,12 +288,12 @@ mod tests {
         }
     }
 
-    fn linked(version: &str, needs: &[(&str, &str)]) -> Linked {
+    fn linked(version: &str, needs: &[(&str, &str)]) -> LinkedCrates {
         let needs: BTreeSet<CrateId> = needs.iter().map(|(name, of)| id(name, of)).collect();
         let described = |id: &CrateId| Crate {
             licence: Some("MIT OR Apache-2.0".to_owned()),
             sha256: Some(DIGEST.to_owned()),
-            needs: if id.name == "log" {
+            dependencies: if id.name == "log" {
                 BTreeSet::new()
             } else {
                 needs
@@ -295,15 +303,15 @@ mod tests {
                     .collect()
             },
         };
-        Linked {
+        LinkedCrates {
             version: version.to_owned(),
             crates: needs.iter().map(|id| (id.clone(), described(id))).collect(),
-            needs,
+            dependencies: needs,
         }
     }
 
-    fn made() -> Value {
-        let program = || Program {
+    fn sample_sbom() -> Value {
+        let program = || BinaryInfo {
             version: "x 0.1.0".to_owned(),
             sha256: DIGEST.to_owned(),
             bytes: 1,
@@ -313,7 +321,7 @@ mod tests {
             name: "holdfast-single".to_owned(),
             files: vec![ImageFile {
                 file: "holdfast-single.qcow2".to_owned(),
-                format: Format::Qcow2,
+                format: ImageFormat::Qcow2,
                 sha256: DIGEST.to_owned(),
                 bytes: 1,
             }],
@@ -337,8 +345,8 @@ mod tests {
     }
 
     #[test]
-    fn a_package_is_known_by_its_url_and_its_source() {
-        let sbom = made();
+    fn package_url_includes_the_source_package() {
+        let sbom = sample_sbom();
         let components = sbom["components"].as_array().expect("there are some");
         let package = components
             .iter()
@@ -352,8 +360,8 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_of_both_programs_stands_there_once_with_licence_and_digest() {
-        let sbom = made();
+    fn shared_crate_is_listed_once_with_licence_and_hash() {
+        let sbom = sample_sbom();
         let components = sbom["components"].as_array().expect("there are some");
         let logs: Vec<_> = components
             .iter()
@@ -368,8 +376,8 @@ mod tests {
     }
 
     #[test]
-    fn every_dependency_is_a_component_and_the_image_depends_on_all_that_lies_in_it() {
-        let sbom = made();
+    fn dependency_graph_refers_only_to_known_components() {
+        let sbom = sample_sbom();
         let mut known: BTreeSet<&str> = sbom["components"]
             .as_array()
             .expect("there are some")
@@ -392,13 +400,13 @@ mod tests {
     }
 
     #[test]
-    fn one_image_has_one_number_and_one_date() {
-        let sbom = made();
+    fn serial_number_and_timestamp_are_deterministic() {
+        let sbom = sample_sbom();
         assert_eq!(
             sbom["serialNumber"],
             "urn:uuid:01234567-89ab-8def-8123-456789abcdef"
         );
         assert_eq!(sbom["metadata"]["timestamp"], "2000-02-29T00:00:00Z");
-        assert_eq!(sbom, made());
+        assert_eq!(sbom, sample_sbom());
     }
 }

@@ -9,33 +9,37 @@ use ext4_view::Ext4;
 use serde_json::Value;
 
 use super::base::SECTOR_BYTES;
-use super::content::Part;
-use super::fault::{ImageError, file};
-use super::tool::Tool;
-use ground::checks::{Entry, Place};
+use super::content::PartitionReader;
+use super::fault::{ImageError, file_error};
+use super::tool::Subprocess;
+use ground::checks::{Entry, FileSystemView};
 
 /// Enough to decompress an image on a busy host.
-const UNPACK_LIMIT: Duration = Duration::from_secs(300);
+const UNPACK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// An image's root file system. The unpacked copy is deleted on drop.
-pub(super) struct SealedImage {
+pub(super) struct OfflineImage {
     raw: PathBuf,
     root_offset_bytes: u64,
     users: BTreeMap<u32, String>,
     groups: BTreeMap<u32, String>,
 }
 
-impl SealedImage {
+impl OfflineImage {
     /// Unpacks an image into `work`, which needs enough space for the image's content.
     pub(super) fn open(image: &Path, work: &Path) -> Result<Self, ImageError> {
         let raw = work.join("sealed.raw");
-        Tool::new("qemu-img")
+        Subprocess::new("qemu-img")
             .args(["convert", "-O", "raw"])
             .arg(image)
             .arg(&raw)
-            .limit(UNPACK_LIMIT)
+            .timeout(UNPACK_TIMEOUT)
             .run()?;
-        let table = Tool::new("sfdisk").arg("--json").arg(&raw).run()?.text();
+        let table = Subprocess::new("sfdisk")
+            .arg("--json")
+            .arg(&raw)
+            .run()?
+            .text();
         let root_offset_bytes = root_start(&table).ok_or_else(|| {
             let message = "has no partition called root: it was not made by `provision image base`";
             ImageError::description(image.display().to_string(), message)
@@ -58,9 +62,9 @@ impl SealedImage {
     }
 
     /// Extracts the kernel, for the KVM probe.
-    pub(super) fn kernel(&self, to: &Path) -> Result<Option<PathBuf>, ImageError> {
-        let folder = self.list("/boot")?;
-        let Some((name, _)) = folder.iter().find(|(name, _)| name.starts_with("vmlinuz")) else {
+    pub(super) fn extract_kernel(&self, to: &Path) -> Result<Option<PathBuf>, ImageError> {
+        let dir = self.list("/boot")?;
+        let Some((name, _)) = dir.iter().find(|(name, _)| name.starts_with("vmlinuz")) else {
             return Ok(None);
         };
         let kernel = to.join("vmlinuz");
@@ -70,23 +74,23 @@ impl SealedImage {
 
     /// Opens the root file system for in-process reading.
     pub(super) fn file_system(&self) -> Result<Ext4, ImageError> {
-        let disk = File::open(&self.raw).map_err(file("open", &self.raw))?;
+        let disk = File::open(&self.raw).map_err(file_error("open", &self.raw))?;
         let offset_bytes = self.root_offset_bytes;
-        Ext4::load(Box::new(Part { disk, offset_bytes }))
-            .map_err(|error| file("read the file system of", &self.raw)(error.into()))
+        Ext4::load(Box::new(PartitionReader { disk, offset_bytes }))
+            .map_err(|error| file_error("read the file system of", &self.raw)(error.into()))
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<(String, Entry)>, ImageError> {
-        let listing = self.debugfs(&format!("ls -p \"{folder}\""))?;
+    fn list(&self, dir: &str) -> Result<Vec<(String, Entry)>, ImageError> {
+        let listing = self.debugfs(&format!("ls -p \"{dir}\""))?;
         let listing = String::from_utf8_lossy(&listing);
         Ok(listing
             .lines()
-            .filter_map(|line| self.listed(line))
+            .filter_map(|line| self.parse_listing_line(line))
             .collect())
     }
 
     /// A line of `ls -p`: `/inode/mode/user/group/name/size/`, the mode in octal.
-    fn listed(&self, line: &str) -> Option<(String, Entry)> {
+    fn parse_listing_line(&self, line: &str) -> Option<(String, Entry)> {
         let fields: Vec<&str> = line.split('/').collect();
         let [_, _, mode, user, group, name, size, ..] = fields[..] else {
             return None;
@@ -112,39 +116,39 @@ impl SealedImage {
     }
 
     fn debugfs(&self, request: &str) -> Result<Vec<u8>, ImageError> {
-        let place = format!("{}?offset={}", self.raw.display(), self.root_offset_bytes);
-        Ok(Tool::new("debugfs")
+        let device = format!("{}?offset={}", self.raw.display(), self.root_offset_bytes);
+        Ok(Subprocess::new("debugfs")
             .arg("-R")
             .arg(request)
-            .arg(place)
+            .arg(device)
             .run()?
-            .output)
+            .stdout)
     }
 }
 
-impl Place for SealedImage {
+impl FileSystemView for OfflineImage {
     fn entry(&self, path: &str) -> Result<Option<Entry>, String> {
-        let Some((folder, name)) = path.rsplit_once('/') else {
-            return Err(format!("{path} is no absolute path"));
+        let Some((dir, name)) = path.rsplit_once('/') else {
+            return Err(format!("{path} is not an absolute path"));
         };
-        let folder = if folder.is_empty() { "/" } else { folder };
-        let entries = self.list(folder).map_err(|error| error.to_string())?;
+        let dir = if dir.is_empty() { "/" } else { dir };
+        let entries = self.list(dir).map_err(|error| error.to_string())?;
         Ok(entries
             .into_iter()
             .find(|(found, _)| found == name)
             .map(|(_, entry)| entry))
     }
 
-    fn names(&self, folder: &str) -> Result<Vec<String>, String> {
-        let entries = self.list(folder).map_err(|error| error.to_string())?;
+    fn names(&self, dir: &str) -> Result<Vec<String>, String> {
+        let entries = self.list(dir).map_err(|error| error.to_string())?;
         Ok(entries.into_iter().map(|(name, _)| name).collect())
     }
 }
 
-impl Drop for SealedImage {
+impl Drop for OfflineImage {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_file(&self.raw).map_err(file("remove", &self.raw)) {
-            super::progress::say(&error.to_string());
+        if let Err(error) = fs::remove_file(&self.raw).map_err(file_error("remove", &self.raw)) {
+            super::progress::print_line(&error.to_string());
         }
     }
 }
@@ -170,11 +174,11 @@ fn names_by_id(text: &str) -> BTreeMap<u32, String> {
 /// Creates a disk image with `tree` as its root file system, for tests.
 #[cfg(test)]
 pub(super) fn make_test_image(tree: &Path, image: &Path) {
-    let layout = super::base::Layout::of_disk(1 << 30);
+    let layout = super::base::Layout::for_disk_size(1 << 30);
     let disk = fs::File::create(image).expect("it can be made");
     disk.set_len(1 << 30).expect("it can grow");
     let offset = layout.root.offset_bytes();
-    Tool::new("mke2fs")
+    Subprocess::new("mke2fs")
         .args([
             "-q",
             "-F",
@@ -190,7 +194,7 @@ pub(super) fn make_test_image(tree: &Path, image: &Path) {
         .run()
         .expect("mke2fs runs");
     let script = format!("label: gpt\nstart={}, name=root\n", offset / SECTOR_BYTES);
-    Tool::new("sfdisk")
+    Subprocess::new("sfdisk")
         .arg("--quiet")
         .arg(image)
         .input(script)
@@ -205,9 +209,9 @@ mod tests {
 
     /// The paths, owners and modes of files in a small image are read back unchanged.
     #[test]
-    fn a_finished_image_shows_its_files_without_being_booted() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let tree = folder.path().join("tree");
+    fn image_files_are_readable_without_booting() {
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let tree = dir.path().join("tree");
         for (path, text) in [
             ("etc/passwd", "root:x:0:0::/root:/bin/sh\n"),
             ("etc/group", "root:x:0:\n"),
@@ -219,10 +223,10 @@ mod tests {
             fs::write(path, text).expect("it can be written");
         }
         fs::create_dir_all(tree.join("var/empty")).expect("it can be made");
-        let image = folder.path().join("image.raw");
+        let image = dir.path().join("image.raw");
         make_test_image(&tree, &image);
 
-        let sealed = SealedImage::open(&image, folder.path()).expect("it is an image");
+        let sealed = OfflineImage::open(&image, dir.path()).expect("it is an image");
         let checks = Checks::parse(
             "[[sealed]]\nfile = '/etc/machine-id'\nempty = true\n\
              [[sealed]]\nfile = '/etc/passwd'\nempty = false\n\
@@ -231,7 +235,7 @@ mod tests {
         )
         .expect("they are right");
         for check in &checks.sealed {
-            let verdict = check.verdict(&sealed);
+            let verdict = check.evaluate(&sealed);
             assert!(verdict.passed, "{verdict:?}");
         }
         let wrong = Checks::parse(
@@ -241,10 +245,10 @@ mod tests {
         )
         .expect("they are right");
         for check in &wrong.sealed {
-            assert!(!check.verdict(&sealed).passed, "{check:?}");
+            assert!(!check.evaluate(&sealed).passed, "{check:?}");
         }
         let kernel = sealed
-            .kernel(folder.path())
+            .extract_kernel(dir.path())
             .expect("it can be read")
             .expect("it is there");
         assert_eq!(

@@ -4,14 +4,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::fault::{ImageError, file};
-use super::tool::Tool;
+use super::fault::{ImageError, file_error};
+use super::tool::Subprocess;
 
 /// The SSH signature namespace; signatures made for another purpose are rejected.
 const NAMESPACE: &str = "holdfast-image";
 
 /// Signs a file, and writes the signature next to it.
-pub(super) fn sign(what: &Path, key: &Path) -> Result<PathBuf, ImageError> {
+pub(super) fn sign(path: &Path, key: &Path) -> Result<PathBuf, ImageError> {
     if !key.is_file() {
         return Err(ImageError::Missing {
             what: "key",
@@ -20,24 +20,24 @@ pub(super) fn sign(what: &Path, key: &Path) -> Result<PathBuf, ImageError> {
                 .to_owned(),
         });
     }
-    let mut signature = what.as_os_str().to_owned();
+    let mut signature = path.as_os_str().to_owned();
     signature.push(".sig");
     let signature = PathBuf::from(signature);
     // Otherwise ssh-keygen would prompt before overwriting it.
     let _ = fs::remove_file(&signature);
-    Tool::new("ssh-keygen")
+    Subprocess::new("ssh-keygen")
         .args(["-q", "-Y", "sign", "-n", NAMESPACE, "-f"])
         .arg(key)
-        .arg(what)
+        .arg(path)
         .run()?;
     Ok(signature)
 }
 
 /// Verifies a signature against an allowed-signers file (see ssh-keygen(1)) and returns the signer. An unknown signer
 /// is an error.
-pub(super) fn verify(what: &Path, signature: &Path, signers: &Path) -> Result<String, ImageError> {
+pub(super) fn verify(path: &Path, signature: &Path, signers: &Path) -> Result<String, ImageError> {
     let untrusted = |reason: String| ImageError::Untrusted {
-        image: what.display().to_string(),
+        image: path.display().to_string(),
         reason,
     };
     if !signers.is_file() {
@@ -48,27 +48,27 @@ pub(super) fn verify(what: &Path, signature: &Path, signers: &Path) -> Result<St
         });
     }
     if !signature.is_file() {
-        let reason = format!("it is not signed: {} is not there", signature.display());
+        let reason = format!("it is not signed: {} is missing", signature.display());
         return Err(untrusted(reason));
     }
     let keygen = |verb: &str| {
-        let tool = Tool::new("ssh-keygen").args(["-Y", verb, "-n", NAMESPACE, "-f"]);
+        let tool = Subprocess::new("ssh-keygen").args(["-Y", verb, "-n", NAMESPACE, "-f"]);
         tool.arg(signers).arg("-s").arg(signature)
     };
-    let known = keygen("find-principals").outcome(None)?;
+    let known = keygen("find-principals").run_unchecked(None)?;
     let signer = known.text();
     let signer = signer.split(['\n', ',']).next().unwrap_or_default();
     if !known.status.success() || signer.is_empty() {
-        let reason = format!("its signature is of nobody in {}", signers.display());
+        let reason = format!("its signature matches no signer in {}", signers.display());
         return Err(untrusted(reason));
     }
-    let content = fs::read(what).map_err(file("read", what))?;
+    let content = fs::read(path).map_err(file_error("read", path))?;
     let checked = keygen("verify")
         .args(["-I", signer])
         .input(content)
-        .outcome(None)?;
+        .run_unchecked(None)?;
     if !checked.status.success() {
-        let reason = format!("its signature does not hold:\n{}", checked.tail());
+        let reason = format!("its signature is invalid:\n{}", checked.tail());
         return Err(untrusted(reason));
     }
     Ok(signer.to_owned())

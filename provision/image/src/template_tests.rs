@@ -4,30 +4,30 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::guest::SshKey;
-use super::tool::{Outcome, Tool};
+use super::tool::{CommandOutput, Subprocess};
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 /// Dummy inputs for a build.
-struct Inputs {
-    folder: tempfile::TempDir,
+struct DummyInputs {
+    dir: tempfile::TempDir,
 }
 
-impl Inputs {
+impl DummyInputs {
     fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        SshKey::in_folder(folder.path()).expect("ssh-keygen runs");
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        SshKey::load_or_generate(dir.path()).expect("ssh-keygen runs");
         for name in ["base", "holdfast", "provision", "firmware"] {
-            fs::write(folder.path().join(name), name).expect("it can be written");
+            fs::write(dir.path().join(name), name).expect("it can be written");
         }
-        Tool::new("openssl")
+        Subprocess::new("openssl")
             .args(["genpkey", "-quiet", "-algorithm", "RSA", "-out"])
-            .arg(folder.path().join("rsa"))
+            .arg(dir.path().join("rsa"))
             .run()
             .expect("openssl runs");
-        let rsa = fs::read_to_string(folder.path().join("rsa")).expect("it is there");
+        let rsa = fs::read_to_string(dir.path().join("rsa")).expect("it is there");
         let account = serde_json::json!({
             "type": "service_account",
             "project_id": "no-such-project",
@@ -37,17 +37,17 @@ impl Inputs {
             "client_id": "0",
             "token_uri": "http://127.0.0.1:9/token",
         });
-        let path = folder.path().join("account.json");
+        let path = dir.path().join("account.json");
         fs::write(path, account.to_string()).expect("it can be written");
-        Self { folder }
+        Self { dir }
     }
 
     fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).display().to_string()
+        self.dir.path().join(name).display().to_string()
     }
 
     /// Runs `packer validate` on a template, with these inputs and further arguments.
-    fn validated(&self, template: &str, image: &str, more: &[String]) -> Outcome {
+    fn validate(&self, template: &str, image: &str, more: &[String]) -> CommandOutput {
         let mut variables = vec![
             ("holdfast_binary", self.path("holdfast")),
             ("provision_binary", self.path("provision")),
@@ -62,7 +62,7 @@ impl Inputs {
             .into_iter()
             .map(|(name, value)| format!("-var={name}={value}"));
         let profile = repository.join("images").join(image).join("provision.toml");
-        Tool::new("packer")
+        Subprocess::new("packer")
             .args(["validate", "-machine-readable"])
             .args(given)
             .arg(format!("-var=provision_file={}", profile.display()))
@@ -76,7 +76,7 @@ impl Inputs {
             .env("AWS_SECRET_ACCESS_KEY", "nothing")
             .env("AWS_EC2_METADATA_DISABLED", "true")
             .env("GOOGLE_APPLICATION_CREDENTIALS", self.path("account.json"))
-            .outcome(None)
+            .run_unchecked(None)
             .expect("packer runs")
     }
 }
@@ -87,9 +87,9 @@ fn var_file(name: &str) -> String {
 }
 
 #[test]
-fn every_image_gets_the_same_programs() {
-    let read = |folder: &str| {
-        let path = repository().join(folder).join("programs.pkr.hcl");
+fn image_and_cloud_templates_share_programs_file() {
+    let read = |dir: &str| {
+        let path = repository().join(dir).join("programs.pkr.hcl");
         std::fs::read_to_string(path).expect("it can be read")
     };
     assert_eq!(read("packer/image"), read("packer/cloud"));
@@ -97,7 +97,7 @@ fn every_image_gets_the_same_programs() {
 
 #[test]
 fn every_template_is_valid_for_every_architecture_and_image() {
-    let inputs = Inputs::new();
+    let inputs = DummyInputs::new();
     let firmware = format!("-var=firmware={}", inputs.path("firmware"));
     let project = "-var=google_project=no-such-project".to_owned();
     for (template, image, more) in [
@@ -114,7 +114,7 @@ fn every_template_is_valid_for_every_architecture_and_image() {
             vec![project, var_file("cloud-arm64.pkrvars.hcl")],
         ),
     ] {
-        let outcome = inputs.validated(template, image, &more);
+        let outcome = inputs.validate(template, image, &more);
         assert!(
             outcome.status.success(),
             "{template} {image} {more:?}: {}",
@@ -124,8 +124,8 @@ fn every_template_is_valid_for_every_architecture_and_image() {
 }
 
 #[test]
-fn what_is_wrong_is_refused_before_anything_is_started() {
-    let inputs = Inputs::new();
+fn invalid_variables_fail_validation() {
+    let inputs = DummyInputs::new();
     for (template, wrong, message) in [
         (
             "packer/cloud",
@@ -146,7 +146,7 @@ fn what_is_wrong_is_refused_before_anything_is_started() {
             "make image-inputs",
         ),
     ] {
-        let outcome = inputs.validated(template, "single", &[format!("-var={wrong}")]);
+        let outcome = inputs.validate(template, "single", &[format!("-var={wrong}")]);
         assert!(!outcome.status.success(), "{template} {wrong}");
         assert!(outcome.tail().contains(message), "{}", outcome.tail());
     }
@@ -154,18 +154,18 @@ fn what_is_wrong_is_refused_before_anything_is_started() {
 
 /// An undeclared variable in a var file is a mistake, but Packer only warns about it.
 #[test]
-fn files_of_values_name_variables_that_are_there() {
-    let folder = repository().join("packer");
+fn var_files_set_only_declared_variables() {
+    let dir = repository().join("packer");
     let declared = |template: &str| {
         let mut text = String::new();
-        for entry in fs::read_dir(folder.join(template)).expect("it is there") {
+        for entry in fs::read_dir(dir.join(template)).expect("it is there") {
             let path = entry.expect("it can be listed").path();
             text.push_str(&fs::read_to_string(path).expect("it is text"));
         }
         text
     };
     let mut seen = 0;
-    for entry in fs::read_dir(folder.join("vars")).expect("it is there") {
+    for entry in fs::read_dir(dir.join("vars")).expect("it is there") {
         let path = entry.expect("it can be listed").path();
         let name = path
             .file_name()
@@ -195,18 +195,18 @@ fn files_of_values_name_variables_that_are_there() {
 
 #[test]
 fn templates_are_formatted() {
-    for folder in [
+    for dir in [
         "packer/image",
         "packer/cloud",
         "packer/vars",
         "packer/plugins",
     ] {
-        let outcome = Tool::new("packer")
+        let outcome = Subprocess::new("packer")
             .args(["fmt", "-check", "-diff"])
-            .arg(repository().join(folder))
+            .arg(repository().join(dir))
             .env("CHECKPOINT_DISABLE", "1")
-            .outcome(None)
+            .run_unchecked(None)
             .expect("packer runs");
-        assert!(outcome.status.success(), "{folder}:\n{}", outcome.tail());
+        assert!(outcome.status.success(), "{dir}:\n{}", outcome.tail());
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::fault::{ImageError, file};
+use super::fault::{ImageError, file_error};
 use super::progress::Step;
 use ground::clock;
 
@@ -22,32 +22,32 @@ const TAIL_LINES_MAX: usize = 30;
 /// The maximum stdout that is kept for the caller; the rest is read and discarded.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
 /// The grace period between SIGINT and SIGKILL.
-const END_GRACE: Duration = Duration::from_secs(20);
+const KILL_GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// For programs that need a second or less on an idle host.
-const LIMIT_DEFAULT: Duration = Duration::from_secs(120);
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(120);
 
 /// A builder for an external command.
-pub(super) struct Tool {
+pub(super) struct Subprocess {
     program: OsString,
     arguments: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
     input: Vec<u8>,
     log: Option<PathBuf>,
-    limit: Duration,
+    timeout: Duration,
 }
 
 /// The output and exit status of a finished command.
-pub(super) struct Outcome {
-    pub(super) output: Vec<u8>,
+pub(super) struct CommandOutput {
+    pub(super) stdout: Vec<u8>,
     pub(super) status: ExitStatus,
     command: String,
     tail: String,
 }
 
-impl Outcome {
+impl CommandOutput {
     /// Stdout as trimmed text.
     pub(super) fn text(&self) -> String {
-        String::from_utf8_lossy(&self.output).trim().to_owned()
+        String::from_utf8_lossy(&self.stdout).trim().to_owned()
     }
 
     /// Last lines of both streams.
@@ -68,7 +68,7 @@ impl Outcome {
     }
 }
 
-impl Tool {
+impl Subprocess {
     pub(super) fn new(program: impl AsRef<OsStr>) -> Self {
         Self {
             program: program.as_ref().to_owned(),
@@ -76,7 +76,7 @@ impl Tool {
             environment: Vec::new(),
             input: Vec::new(),
             log: None,
-            limit: LIMIT_DEFAULT,
+            timeout: TIMEOUT_DEFAULT,
         }
     }
 
@@ -112,19 +112,22 @@ impl Tool {
         self
     }
 
-    pub(super) fn limit(mut self, limit: Duration) -> Self {
-        self.limit = limit;
+    pub(super) fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
         self
     }
 
     /// Runs the command and requires exit code 0.
-    pub(super) fn run(self) -> Result<Outcome, ImageError> {
-        self.outcome(None)?.success()
+    pub(super) fn run(self) -> Result<CommandOutput, ImageError> {
+        self.run_unchecked(None)?.success()
     }
 
     /// Like `run`, and reports it as a progress step.
-    pub(super) fn run_as(self, mut step: Step) -> Result<Outcome, ImageError> {
-        match self.outcome(Some(&mut step)).and_then(Outcome::success) {
+    pub(super) fn run_step(self, mut step: Step) -> Result<CommandOutput, ImageError> {
+        match self
+            .run_unchecked(Some(&mut step))
+            .and_then(CommandOutput::success)
+        {
             Ok(outcome) => {
                 step.done("");
                 Ok(outcome)
@@ -137,10 +140,13 @@ impl Tool {
     }
 
     /// Runs the command regardless of its exit code. Only a spawn failure or a timeout is an error.
-    pub(super) fn outcome(self, mut step: Option<&mut Step>) -> Result<Outcome, ImageError> {
+    pub(super) fn run_unchecked(
+        self,
+        mut step: Option<&mut Step>,
+    ) -> Result<CommandOutput, ImageError> {
         let command = self.command_line();
         let mut child = self.spawn()?;
-        let lines = Arc::new(Mutex::new(Lines::open(self.log.as_deref())?));
+        let lines = Arc::new(Mutex::new(OutputLog::open(self.log.as_deref())?));
         let input = child.stdin.take().map(|mut pipe| {
             let input = self.input.clone();
             // A program may exit without reading all of its input.
@@ -159,14 +165,14 @@ impl Tool {
         let timed_out = ended.is_none();
         let status = match ended {
             Some(status) => status,
-            None => end(&mut child).map_err(file("end", Path::new(&self.program)))?,
+            None => terminate(&mut child).map_err(file_error("end", Path::new(&self.program)))?,
         };
         if timed_out {
             // Grandchildren may hold the pipes open indefinitely, so the reader threads are detached.
             let tail = lock(&lines).tail();
             return Err(ImageError::ToolTimedOut {
                 command,
-                limit: self.limit,
+                limit: self.timeout,
                 tail,
             });
         }
@@ -180,8 +186,8 @@ impl Tool {
             .and_then(|reader| reader.join().ok())
             .unwrap_or_default();
         let tail = lock(&lines).tail();
-        Ok(Outcome {
-            output,
+        Ok(CommandOutput {
+            stdout: output,
             status,
             command,
             tail,
@@ -191,10 +197,10 @@ impl Tool {
     fn wait(
         &self,
         child: &mut Child,
-        lines: &Mutex<Lines>,
+        lines: &Mutex<OutputLog>,
         step: &mut Option<&mut Step>,
     ) -> Option<ExitStatus> {
-        clock::wait_for(self.limit, || {
+        clock::wait_for(self.timeout, || {
             if let Some(step) = step {
                 step.tick(|| lock(lines).latest());
             }
@@ -215,7 +221,7 @@ impl Tool {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         command.spawn().map_err(|source| match source.kind() {
-            ErrorKind::NotFound => ImageError::NoTool {
+            ErrorKind::NotFound => ImageError::ToolNotInstalled {
                 program: self.program.to_string_lossy().into_owned(),
             },
             _ => ImageError::File {
@@ -236,12 +242,12 @@ impl Tool {
 }
 
 /// Sends SIGINT, as a terminal would, so that the child can stop its own children. Kills it after the grace period.
-fn end(child: &mut Child) -> std::io::Result<ExitStatus> {
+fn terminate(child: &mut Child) -> std::io::Result<ExitStatus> {
     if let Ok(id) = i32::try_from(child.id()) {
         // It may have exited already.
         let _ = kill(Pid::from_raw(id), Signal::SIGINT);
     }
-    if let Some(status) = clock::wait_for(END_GRACE, || child.try_wait().ok().flatten()) {
+    if let Some(status) = clock::wait_for(KILL_GRACE_PERIOD, || child.try_wait().ok().flatten()) {
         return Ok(status);
     }
     child.kill()?;
@@ -249,15 +255,15 @@ fn end(child: &mut Child) -> std::io::Result<ExitStatus> {
 }
 
 /// The last lines of a program's output, and an optional log file for all of it.
-struct Lines {
+struct OutputLog {
     last: VecDeque<String>,
     log: Option<File>,
 }
 
-impl Lines {
+impl OutputLog {
     fn open(log: Option<&Path>) -> Result<Self, ImageError> {
         let log = match log {
-            Some(path) => Some(File::create(path).map_err(file("create", path))?),
+            Some(path) => Some(File::create(path).map_err(file_error("create", path))?),
             None => None,
         };
         Ok(Self {
@@ -290,13 +296,13 @@ impl Lines {
     }
 }
 
-fn lock(lines: &Mutex<Lines>) -> MutexGuard<'_, Lines> {
+fn lock(lines: &Mutex<OutputLog>) -> MutexGuard<'_, OutputLog> {
     lines.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn read_lines(
     pipe: impl Read + Send + 'static,
-    lines: Arc<Mutex<Lines>>,
+    lines: Arc<Mutex<OutputLog>>,
 ) -> std::thread::JoinHandle<()> {
     std::thread::spawn(move || {
         let mut reader = BufReader::new(pipe);
@@ -313,7 +319,7 @@ fn read_lines(
 
 fn read_output(
     pipe: impl Read + Send + 'static,
-    lines: Arc<Mutex<Lines>>,
+    lines: Arc<Mutex<OutputLog>>,
 ) -> std::thread::JoinHandle<Vec<u8>> {
     std::thread::spawn(move || {
         let mut reader = BufReader::new(pipe);
@@ -339,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_failure_names_the_command_its_code_and_its_last_lines() {
-        let error = Tool::new("sh")
+        let error = Subprocess::new("sh")
             .args(["-c", "echo first; echo last >&2; exit 7"])
             .run()
             .err();
@@ -350,8 +356,8 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_is_not_there_is_named() {
-        let error = Tool::new("no-such-program-of-ours")
+    fn missing_program_is_named() {
+        let error = Subprocess::new("no-such-program-of-ours")
             .run()
             .err()
             .expect("there is none");
@@ -363,20 +369,20 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_does_not_end_is_ended() {
-        let tool = Tool::new("sleep")
+    fn hanging_program_times_out() {
+        let tool = Subprocess::new("sleep")
             .arg("600")
-            .limit(Duration::from_millis(50));
+            .timeout(Duration::from_millis(50));
         assert!(matches!(tool.run(), Err(ImageError::ToolTimedOut { .. })));
     }
 
     #[test]
-    fn input_reaches_the_program_and_output_the_caller() {
-        let outcome = Tool::new("cat")
+    fn stdin_is_passed_and_stdout_captured() {
+        let outcome = Subprocess::new("cat")
             .input("two\nlines\n")
             .run()
             .expect("cat runs");
-        assert_eq!(outcome.output, b"two\nlines\n");
+        assert_eq!(outcome.stdout, b"two\nlines\n");
         assert_eq!(outcome.text(), "two\nlines");
     }
 }

@@ -10,19 +10,19 @@ use std::time::{Duration, Instant};
 use super::accelerator::Accelerator;
 use super::architecture::Architecture;
 use super::budget::BootTime;
-use super::description::Description;
+use super::description::ImageDescription;
 use super::digest;
-use super::fault::{ImageError, file};
-use super::guest::{Guest, KeyValueClient, SshKey, Transcript};
+use super::fault::{ImageError, file_error};
+use super::guest::{EtcdctlClient, Guest, SshKey, Transcript};
 use super::health;
-use super::lock::FolderLock;
-use super::machine::{Firmware, Forward, Machine, MachinePlan, free_port};
+use super::lock::DirLock;
+use super::machine::{Firmware, Machine, MachinePlan, PortForward, free_port};
 use super::progress::Step;
-use super::report::{Case, Figures, Report};
-use super::sealed::SealedImage;
-use super::tool::Tool;
+use super::report::{Measurements, TestCase, TestReport};
+use super::sealed::OfflineImage;
+use super::tool::Subprocess;
 use ground::builder::AcceleratorChoice;
-use ground::checks::{Checks, Verdict};
+use ground::checks::{CheckResult, Checks};
 use ground::clock;
 
 /// The server's client port in the guest.
@@ -34,16 +34,16 @@ const TRANSCRIPT: &str = "transcript.txt";
 const KEY: &str = "image-trial/key";
 const VALUE: &str = "kept on the disk";
 /// Matches the smallest cloud instance types suitable for a server.
-const PROCESSORS: u8 = 2;
+const CPUS: u8 = 2;
 /// An emulated guest stops its services within seconds; a server may take a minute to transfer leadership.
-const POWER_OFF_LIMIT: Duration = Duration::from_secs(240);
+const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The image under test and the test's settings.
 #[derive(Debug)]
-pub(super) struct TrialPlan {
+pub(super) struct BootTestPlan {
     pub(super) image: PathBuf,
     /// The image's checks, and its size and boot time budgets.
-    pub(super) description: Description,
+    pub(super) description: ImageDescription,
     /// Folder for disks, logs and reports.
     pub(super) work: PathBuf,
     pub(super) etcdctl: PathBuf,
@@ -56,7 +56,7 @@ pub(super) struct TrialPlan {
 }
 
 /// Runs the whole boot test; the report is complete even if parts failed.
-pub(super) fn run(plan: &TrialPlan) -> Result<Report, ImageError> {
+pub(super) fn run(plan: &BootTestPlan) -> Result<TestReport, ImageError> {
     if !plan.image.is_file() {
         return Err(ImageError::Missing {
             what: "image",
@@ -64,66 +64,66 @@ pub(super) fn run(plan: &TrialPlan) -> Result<Report, ImageError> {
             remedy: "make it with `provision image build`".to_owned(),
         });
     }
-    let _lock = FolderLock::take(&plan.work)?;
-    let mut trial = Trial::prepare(plan)?;
-    trial.weigh_the_file();
-    trial.look_into_the_file()?;
+    let _lock = DirLock::acquire(&plan.work)?;
+    let mut test = BootTest::prepare(plan)?;
+    test.check_image_size();
+    test.inspect_image()?;
     if plan.description.members > 1 {
         // Failures are recorded in the report.
-        let _ = trial.of_cluster();
-        trial.compare_the_file()?;
-        return Ok(trial.report);
+        let _ = test.test_cluster();
+        test.check_image_unchanged()?;
+        return Ok(test.report);
     }
-    if let Some(disk) = trial.first_boot() {
-        trial.second_boot(disk);
+    if let Some(disk) = test.first_boot() {
+        test.second_boot(disk);
     }
-    trial.compare_the_file()?;
-    Ok(trial.report)
+    test.check_image_unchanged()?;
+    Ok(test.report)
 }
 
-struct Trial<'a> {
-    plan: &'a TrialPlan,
+struct BootTest<'a> {
+    plan: &'a BootTestPlan,
     work: PathBuf,
     checks_text: String,
     checks: Checks,
     accelerator: Accelerator,
     key: SshKey,
-    report: Report,
+    report: TestReport,
 }
 
 /// A running guest, with its SSH and etcd clients.
-struct Started {
+struct RunningGuest {
     part: &'static str,
     machine: Machine,
     guest: Guest,
     client_port: u16,
-    client: KeyValueClient,
-    began: Instant,
+    client: EtcdctlClient,
+    start_time: Instant,
 }
 
-impl<'a> Trial<'a> {
-    fn prepare(plan: &'a TrialPlan) -> Result<Self, ImageError> {
-        let folder = plan.description.folder.display().to_string();
+impl<'a> BootTest<'a> {
+    fn prepare(plan: &'a BootTestPlan) -> Result<Self, ImageError> {
+        let dir = plan.description.dir.display().to_string();
         let checks_text = plan.description.checks()?;
         let checks = Checks::parse(&checks_text)
-            .map_err(|message| failed(&format!("checks of {folder}"), &message))?;
-        let work = fs::canonicalize(&plan.work).map_err(file("find", &plan.work))?;
-        let figures = Figures {
+            .map_err(|message| failed(&format!("checks of {dir}"), &message))?;
+        let work = fs::canonicalize(&plan.work).map_err(file_error("find", &plan.work))?;
+        let figures = Measurements {
             image_bytes: fs::metadata(&plan.image)
-                .map_err(file("look at", &plan.image))?
+                .map_err(file_error("look at", &plan.image))?
                 .len(),
             disk_bytes: virtual_size(&plan.image)?,
             sha256: digest::of_file(&plan.image)?,
-            ..Figures::default()
+            ..Measurements::default()
         };
         let image = plan.image.display().to_string();
-        let report = Report {
+        let report = TestReport {
             image,
             figures,
             cases: Vec::new(),
             skipped: Vec::new(),
         };
-        let key = SshKey::in_folder(&work)?;
+        let key = SshKey::load_or_generate(&work)?;
         // Remove the transcript of the previous run.
         let _ = fs::remove_file(work.join(TRANSCRIPT));
         // Chosen after the image is inspected; emulation works everywhere.
@@ -139,22 +139,27 @@ impl<'a> Trial<'a> {
         })
     }
 
-    fn weigh_the_file(&mut self) {
+    fn check_image_size(&mut self) {
         let bytes = self.report.figures.image_bytes;
-        let Description { name, budget, .. } = &self.plan.description;
-        let result = budget.allows_file(name, bytes);
-        self.record_result("budget", "the file is small enough", clock::now(), result);
+        let ImageDescription { name, budget, .. } = &self.plan.description;
+        let result = budget.check_file_size(name, bytes);
+        self.record_result(
+            "budget",
+            "the image is within its size budget",
+            clock::now(),
+            result,
+        );
     }
 
-    fn look_into_the_file(&mut self) -> Result<(), ImageError> {
-        let step = Step::begin("sealed", "looks into the file");
-        let sealed = SealedImage::open(&self.plan.image, &self.work)?;
+    fn inspect_image(&mut self) -> Result<(), ImageError> {
+        let step = Step::start("sealed", "inspects the image");
+        let sealed = OfflineImage::open(&self.plan.image, &self.work)?;
         for check in self.checks.sealed.clone() {
-            let began = clock::now();
-            let verdict = check.verdict(&sealed);
-            self.record("sealed", began, verdict);
+            let start_time = clock::now();
+            let verdict = check.evaluate(&sealed);
+            self.record("sealed", start_time, verdict);
         }
-        let kernel = sealed.kernel(&self.work)?;
+        let kernel = sealed.extract_kernel(&self.work)?;
         step.done(format!("{} checks", self.checks.sealed.len()));
         self.accelerator = Accelerator::choose(self.plan.accelerator, kernel.as_deref());
         self.report.figures.accelerator = self.accelerator.name();
@@ -163,7 +168,8 @@ impl<'a> Trial<'a> {
 
     /// A fresh overlay, so that the file itself is only read.
     fn fresh_disk(&self, part: &str) -> Result<PathBuf, ImageError> {
-        let image = fs::canonicalize(&self.plan.image).map_err(file("find", &self.plan.image))?;
+        let image =
+            fs::canonicalize(&self.plan.image).map_err(file_error("find", &self.plan.image))?;
         let disk = self.work.join(format!("{part}.qcow2"));
         make_overlay(&image, &disk)?;
         Ok(disk)
@@ -175,8 +181,8 @@ impl<'a> Trial<'a> {
         part: &'static str,
         disk: PathBuf,
         firmware: Firmware,
-        change: impl FnOnce(&mut MachinePlan),
-    ) -> Result<Started, ImageError> {
+        customize: impl FnOnce(&mut MachinePlan),
+    ) -> Result<RunningGuest, ImageError> {
         let (ssh_port, client_port) = (free_port(None)?, free_port(None)?);
         let mut plan = MachinePlan {
             name: part.to_owned(),
@@ -184,15 +190,15 @@ impl<'a> Trial<'a> {
             architecture: Architecture::HOST,
             accelerator: self.accelerator,
             firmware,
-            processors: PROCESSORS,
+            cpus: CPUS,
             memory_mib: self.plan.memory_mib,
-            folder: self.work.clone(),
+            dir: self.work.clone(),
             forwards: vec![
-                Forward {
+                PortForward {
                     host: ssh_port,
                     guest: SSH_PORT,
                 },
-                Forward {
+                PortForward {
                     host: client_port,
                     guest: CLIENT_PORT,
                 },
@@ -204,10 +210,10 @@ impl<'a> Trial<'a> {
             short_credentials: Vec::new(),
             volatile: true,
         };
-        change(&mut plan);
-        let began = clock::now();
+        customize(&mut plan);
+        let start_time = clock::now();
         let machine = plan.start()?;
-        let client = KeyValueClient::new(&self.plan.etcdctl, client_port);
+        let client = EtcdctlClient::new(&self.plan.etcdctl, client_port);
         let guest = Guest {
             ssh_port,
             key: self.key.clone(),
@@ -216,13 +222,13 @@ impl<'a> Trial<'a> {
                 host: part,
             }),
         };
-        Ok(Started {
+        Ok(RunningGuest {
             part,
             machine,
             guest,
             client_port,
             client,
-            began,
+            start_time,
         })
     }
 
@@ -231,17 +237,17 @@ impl<'a> Trial<'a> {
         let started = self
             .fresh_disk("bios")
             .and_then(|disk| self.boot("bios", disk, Firmware::Bios, |_| {}));
-        let mut started = self.started("bios", started)?;
-        let first_get = self.first_get(&mut started, "boots and answers a get")?;
+        let mut started = self.record_start("bios", started)?;
+        let first_get = self.first_get(&mut started, "boots and serves a get")?;
         self.report.figures.first_get_seconds = Some(first_get.elapsed.as_secs_f64());
-        self.report.figures.first_get_work_seconds = Some(first_get.worked.as_secs_f64());
-        self.time_the_boot(first_get);
+        self.report.figures.first_get_work_seconds = Some(first_get.cpu_time.as_secs_f64());
+        self.check_boot_time(first_get);
         self.put_and_get(&started);
         if !self.log_in(&mut started) {
             return None;
         }
-        self.inside(&started);
-        self.maintenance(&started);
+        self.check_in_guest(&started);
+        self.check_maintenance_services(&started);
         self.power_off(started)
     }
 
@@ -254,28 +260,28 @@ impl<'a> Trial<'a> {
         });
         let is_secure = matches!(firmware, Firmware::SecureUefi { .. });
         let started = self.boot("uefi", disk, firmware, |_| {});
-        let Some(mut started) = self.started("uefi", started) else {
+        let Some(mut started) = self.record_start("uefi", started) else {
             return;
         };
-        let Some(second_get) = self.first_get(&mut started, "boots again and answers a get") else {
+        let Some(second_get) = self.first_get(&mut started, "reboots and serves a get") else {
             return;
         };
         self.report.figures.second_get_seconds = Some(second_get.elapsed.as_secs_f64());
-        self.case(started.part, "the value is still there", || {
+        self.run_case(started.part, "the value is still there", || {
             expect_value(&started.client)
         });
         if !self.log_in(&mut started) {
             return;
         }
-        self.case(
+        self.run_case(
             started.part,
             "systemctl is-system-running after the second boot",
             || is_running(&started.guest),
         );
         if is_secure {
-            self.case(
+            self.run_case(
                 started.part,
-                "Secure Boot is on, and the kernel keeps to it",
+                "Secure Boot is on, and the kernel is locked down",
                 || is_locked_down(&started.guest),
             );
         }
@@ -287,28 +293,28 @@ impl<'a> Trial<'a> {
 
     /// The firmware of the second boot, or the file that is missing.
     fn uefi(&self) -> Result<Firmware, PathBuf> {
-        let there = |path: &Path| match path.is_file() {
+        let existing = |path: &Path| match path.is_file() {
             true => Ok(path.to_owned()),
             false => Err(path.to_owned()),
         };
         match (&self.plan.firmware, Architecture::HOST.secure_firmware()) {
-            (Some(given), _) => there(given).map(Firmware::Uefi),
+            (Some(given), _) => existing(given).map(Firmware::Uefi),
             (None, Some((code, variables))) => Ok(Firmware::SecureUefi {
-                code: there(Path::new(code))?,
-                variables: there(Path::new(variables))?,
+                code: existing(Path::new(code))?,
+                variables: existing(Path::new(variables))?,
             }),
             (None, None) => {
-                let needed = Architecture::HOST.needed_firmware();
-                there(Path::new(needed.unwrap_or("/usr/share/ovmf/OVMF.fd"))).map(Firmware::Uefi)
+                let needed = Architecture::HOST.required_firmware();
+                existing(Path::new(needed.unwrap_or("/usr/share/ovmf/OVMF.fd"))).map(Firmware::Uefi)
             }
         }
     }
 
-    fn started(
+    fn record_start(
         &mut self,
         part: &'static str,
-        started: Result<Started, ImageError>,
-    ) -> Option<Started> {
+        started: Result<RunningGuest, ImageError>,
+    ) -> Option<RunningGuest> {
         match started {
             Ok(started) => Some(started),
             Err(error) => {
@@ -318,26 +324,26 @@ impl<'a> Trial<'a> {
         }
     }
 
-    fn first_get(&mut self, started: &mut Started, name: &str) -> Option<BootTime> {
-        let Started {
+    fn first_get(&mut self, started: &mut RunningGuest, name: &str) -> Option<BootTime> {
+        let RunningGuest {
             part,
             machine,
             client_port,
             client,
-            began,
+            start_time,
             ..
         } = started;
-        let (part, port, began) = (*part, *client_port, *began);
-        let mut step = Step::begin(part, name);
-        let limit = self.accelerator.boot_limit();
+        let (part, port, start_time) = (*part, *client_port, *start_time);
+        let mut step = Step::start(part, name);
+        let limit = self.accelerator.boot_timeout();
         let got = machine
             .wait(&mut step, "the server answered /health", limit, || {
                 health::is_healthy(port).then_some(())
             })
             .and_then(|()| client.get(KEY));
         let took = BootTime {
-            elapsed: began.elapsed(),
-            worked: machine.worked(),
+            elapsed: start_time.elapsed(),
+            cpu_time: machine.cpu_time(),
         };
         let answered = got.is_ok();
         if answered {
@@ -348,33 +354,40 @@ impl<'a> Trial<'a> {
         self.record_result(
             part,
             name,
-            began,
+            start_time,
             got.map(|_| format!("after {:.1} s", took.elapsed.as_secs_f64())),
         );
         answered.then_some(took)
     }
 
-    fn time_the_boot(&mut self, took: BootTime) {
-        let Description { name, budget, .. } = &self.plan.description;
-        let result = budget.allows_boot(name, self.accelerator, took);
-        self.record_result("budget", "the boot is quick enough", clock::now(), result);
+    fn check_boot_time(&mut self, took: BootTime) {
+        let ImageDescription { name, budget, .. } = &self.plan.description;
+        let result = budget.check_boot_time(name, self.accelerator, took);
+        self.record_result(
+            "budget",
+            "the boot is within its time budget",
+            clock::now(),
+            result,
+        );
     }
 
-    fn put_and_get(&mut self, started: &Started) {
-        self.case(started.part, "etcdctl puts and gets", || {
+    fn put_and_get(&mut self, started: &RunningGuest) {
+        self.run_case(started.part, "etcdctl puts and gets", || {
             started.client.put(KEY, VALUE)?;
             expect_value(&started.client)
         });
     }
 
     /// Waits for SSH, which may come up after the server.
-    fn log_in(&mut self, started: &mut Started) -> bool {
-        let mut step = Step::begin(started.part, "waits for SSH");
-        let began = clock::now();
-        let (guest, limit) = (&started.guest, self.accelerator.boot_limit());
-        let logged_in = started.machine.wait(&mut step, "SSH let us in", limit, || {
-            guest.try_text(&["true"])
-        });
+    fn log_in(&mut self, started: &mut RunningGuest) -> bool {
+        let mut step = Step::start(started.part, "waits for SSH");
+        let start_time = clock::now();
+        let (guest, limit) = (&started.guest, self.accelerator.boot_timeout());
+        let logged_in = started
+            .machine
+            .wait(&mut step, "SSH login succeeded", limit, || {
+                guest.try_text(&["true"])
+            });
         let is_in = logged_in.is_ok();
         if is_in {
             step.done("");
@@ -383,58 +396,59 @@ impl<'a> Trial<'a> {
         }
         self.record_result(
             started.part,
-            "SSH takes the credential's key",
-            began,
+            "SSH accepts the credential's key",
+            start_time,
             logged_in,
         );
         is_in
     }
 
-    fn inside(&mut self, started: &Started) {
-        let step = Step::begin(started.part, "looks around in the guest");
+    fn check_in_guest(&mut self, started: &RunningGuest) {
+        let step = Step::start(started.part, "runs the checks in the guest");
         let guest = &started.guest;
-        self.case(started.part, "systemctl is-system-running", || {
+        self.run_case(started.part, "systemctl is-system-running", || {
             is_running(guest)
         });
-        if let Some(account) = guest.try_text(&["systemd-analyze"]) {
-            self.report.figures.multi_user = Some(account.lines().collect::<Vec<_>>().join("; "));
+        if let Some(analysis) = guest.try_text(&["systemd-analyze"]) {
+            self.report.figures.multi_user = Some(analysis.lines().collect::<Vec<_>>().join("; "));
         }
-        let began = clock::now();
-        match self.ask_guest_for_verdicts(guest) {
+        let start_time = clock::now();
+        match self.run_guest_checks(guest) {
             Ok(verdicts) => {
-                let share = began.elapsed() / u32::try_from(verdicts.len().max(1)).unwrap_or(1);
+                let share =
+                    start_time.elapsed() / u32::try_from(verdicts.len().max(1)).unwrap_or(1);
                 for verdict in verdicts {
-                    self.record_share(started.part, share, verdict);
+                    self.record_with_duration(started.part, share, verdict);
                 }
             }
             Err(error) => {
-                self.record_result(started.part, "checks in the guest", began, Err(error));
+                self.record_result(started.part, "checks in the guest", start_time, Err(error));
             }
         }
         step.done("");
     }
 
-    fn ask_guest_for_verdicts(&self, guest: &Guest) -> Result<Vec<Verdict>, ImageError> {
+    fn run_guest_checks(&self, guest: &Guest) -> Result<Vec<CheckResult>, ImageError> {
         let command = ["provision", "image", "check", "--json", "-"];
-        let outcome = guest.outcome(&command, self.checks_text.as_bytes())?;
-        verdicts_in(&outcome.text()).ok_or_else(|| {
+        let outcome = guest.run_unchecked(&command, self.checks_text.as_bytes())?;
+        parse_verdicts(&outcome.text()).ok_or_else(|| {
             let message = format!("gave no verdicts:\n{}", outcome.tail());
             failed("provision image check in the guest", &message)
         })
     }
 
     /// Runs each timer-triggered service once, to verify that it works.
-    fn maintenance(&mut self, started: &Started) {
-        let step = Step::begin(started.part, "runs the maintenance services");
+    fn check_maintenance_services(&mut self, started: &RunningGuest) {
+        let step = Step::start(started.part, "runs the maintenance services");
         let guest = &started.guest;
         for unit in ["holdfast-defrag.service", "holdfast-backup.service"] {
-            self.case(
+            self.run_case(
                 started.part,
-                &format!("{unit} runs and tells the journal"),
+                &format!("{unit} runs and logs to the journal"),
                 || run_service(guest, unit),
             );
         }
-        self.case(started.part, "a backup lies in its folder", || {
+        self.run_case(started.part, "a backup file exists", || {
             let listing = guest.run(&["ls", "-A", "/var/backups/holdfast"])?.text();
             if listing.is_empty() {
                 return Err(failed("/var/backups/holdfast", "is empty"));
@@ -445,12 +459,14 @@ impl<'a> Trial<'a> {
     }
 
     /// Returns the disk if the guest shut down cleanly.
-    fn power_off(&mut self, mut started: Started) -> Option<PathBuf> {
-        let began = clock::now();
-        let mut step = Step::begin(started.part, "powers off");
+    fn power_off(&mut self, mut started: RunningGuest) -> Option<PathBuf> {
+        let start_time = clock::now();
+        let mut step = Step::start(started.part, "powers off");
         // The connection may close before the exit status arrives.
-        drop(started.guest.outcome(&["systemctl", "poweroff"], &[]));
-        let ended = started.machine.wait_for_end(&mut step, POWER_OFF_LIMIT);
+        drop(started.guest.run_unchecked(&["systemctl", "poweroff"], &[]));
+        let ended = started
+            .machine
+            .wait_for_power_off(&mut step, POWER_OFF_TIMEOUT);
         match &ended {
             Ok(()) => {
                 step.done("");
@@ -460,15 +476,15 @@ impl<'a> Trial<'a> {
         let disk = ended.is_ok().then(|| started.machine.plan().disk.clone());
         self.record_result(
             started.part,
-            "powers off by itself",
-            began,
+            "powers off cleanly",
+            start_time,
             ended.map(|()| String::new()),
         );
         disk
     }
 
-    fn compare_the_file(&mut self) -> Result<(), ImageError> {
-        let began = clock::now();
+    fn check_image_unchanged(&mut self) -> Result<(), ImageError> {
+        let start_time = clock::now();
         let after = digest::of_file(&self.plan.image)?;
         let same = after == self.report.figures.sha256;
         let found = if same {
@@ -479,8 +495,8 @@ impl<'a> Trial<'a> {
         let name = "the file was not changed by its boots".to_owned();
         self.record(
             "sealed",
-            began,
-            Verdict {
+            start_time,
+            CheckResult {
                 name,
                 passed: same,
                 found,
@@ -489,21 +505,21 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    fn case(
+    fn run_case(
         &mut self,
         part: &'static str,
         name: &str,
-        try_it: impl FnOnce() -> Result<String, ImageError>,
+        check: impl FnOnce() -> Result<String, ImageError>,
     ) {
-        let began = clock::now();
-        let result = try_it();
-        self.record_result(part, name, began, result);
+        let start_time = clock::now();
+        let result = check();
+        self.record_result(part, name, start_time, result);
     }
 
     fn skip(&mut self, part: &'static str, reason: String) {
         if self.plan.ci {
-            let verdict = Verdict {
-                name: "can be tried here".to_owned(),
+            let verdict = CheckResult {
+                name: "can run on this host".to_owned(),
                 passed: false,
                 found: reason,
             };
@@ -517,7 +533,7 @@ impl<'a> Trial<'a> {
         &mut self,
         part: &'static str,
         name: &str,
-        began: Instant,
+        start_time: Instant,
         result: Result<String, ImageError>,
     ) {
         let (passed, found) = match result {
@@ -526,8 +542,8 @@ impl<'a> Trial<'a> {
         };
         self.record(
             part,
-            began,
-            Verdict {
+            start_time,
+            CheckResult {
                 name: name.to_owned(),
                 passed,
                 found,
@@ -535,18 +551,18 @@ impl<'a> Trial<'a> {
         );
     }
 
-    fn record(&mut self, part: &'static str, began: Instant, verdict: Verdict) {
-        self.record_share(part, began.elapsed(), verdict);
+    fn record(&mut self, part: &'static str, start_time: Instant, verdict: CheckResult) {
+        self.record_with_duration(part, start_time.elapsed(), verdict);
     }
 
-    fn record_share(&mut self, part: &'static str, time: Duration, verdict: Verdict) {
-        let Verdict {
+    fn record_with_duration(&mut self, part: &'static str, time: Duration, verdict: CheckResult) {
+        let CheckResult {
             name,
             passed,
             found,
         } = verdict;
         let seconds = time.as_secs_f64();
-        self.report.cases.push(Case {
+        self.report.cases.push(TestCase {
             part,
             name,
             passed,
@@ -560,7 +576,7 @@ impl<'a> Trial<'a> {
 pub(super) fn make_overlay(image: &Path, disk: &Path) -> Result<(), ImageError> {
     // An earlier run may have left one.
     let _ = fs::remove_file(disk);
-    Tool::new("qemu-img")
+    Subprocess::new("qemu-img")
         .args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"])
         .arg(image)
         .arg(disk)
@@ -569,21 +585,21 @@ pub(super) fn make_overlay(image: &Path, disk: &Path) -> Result<(), ImageError> 
 }
 
 fn virtual_size(image: &Path) -> Result<u64, ImageError> {
-    let said = Tool::new("qemu-img")
+    let output = Subprocess::new("qemu-img")
         .args(["info", "--output=json"])
         .arg(image)
         .run()?
         .text();
-    let info: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
+    let info: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
     info["virtual-size"].as_u64().ok_or_else(|| {
         ImageError::description(
             image.display().to_string(),
-            "qemu-img does not say its size",
+            "qemu-img does not report its size",
         )
     })
 }
 
-fn expect_value(client: &KeyValueClient) -> Result<String, ImageError> {
+fn expect_value(client: &EtcdctlClient) -> Result<String, ImageError> {
     let value = client.get(KEY)?;
     if value == VALUE {
         Ok(value)
@@ -602,7 +618,7 @@ fn is_locked_down(guest: &Guest) -> Result<String, ImageError> {
 
 fn is_running(guest: &Guest) -> Result<String, ImageError> {
     let state = guest
-        .outcome(&["systemctl", "is-system-running", "--wait"], &[])?
+        .run_unchecked(&["systemctl", "is-system-running", "--wait"], &[])?
         .text();
     if state == "running" {
         return Ok(state);
@@ -623,7 +639,7 @@ fn is_running(guest: &Guest) -> Result<String, ImageError> {
 }
 
 fn run_service(guest: &Guest, unit: &str) -> Result<String, ImageError> {
-    let run = guest.outcome(&["systemctl", "start", unit], &[])?;
+    let run = guest.run_unchecked(&["systemctl", "start", unit], &[])?;
     let invocation = guest
         .run(&["systemctl", "show", "-P", "InvocationID", unit])?
         .text();
@@ -646,7 +662,7 @@ fn run_service(guest: &Guest, unit: &str) -> Result<String, ImageError> {
 }
 
 /// Extracts the verdicts from the output of `provision image check --json`: JSON lines, one of which is the result.
-fn verdicts_in(printed: &str) -> Option<Vec<Verdict>> {
+fn parse_verdicts(printed: &str) -> Option<Vec<CheckResult>> {
     printed.lines().find_map(|line| {
         let event: serde_json::Value = serde_json::from_str(line).ok()?;
         serde_json::from_value(event.get("result")?.clone()).ok()
@@ -662,13 +678,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn verdicts_are_found_among_other_events() {
+    fn parse_verdicts_skips_other_events() {
         let printed = "{\"v\":1,\"phase\":\"x\"}\n\
             {\"v\":1,\"result\":[{\"name\":\"port 1\",\"passed\":false,\"found\":\"nobody\"}]}\n\
             {\"v\":1,\"error\":\"1 of 1 failed\"}";
-        let found = verdicts_in(printed).expect("there are some");
+        let found = parse_verdicts(printed).expect("there are some");
         assert_eq!(found.len(), 1);
         assert!(!found[0].passed);
-        assert_eq!(verdicts_in("sh: provision: not found"), None);
+        assert_eq!(parse_verdicts("sh: provision: not found"), None);
     }
 }

@@ -4,16 +4,16 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 /// Runs the binary in a writable directory.
-fn builder(arguments: &[&str], folder: &Path) -> Output {
+fn run_builder(arguments: &[&str], dir: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_provision-image"));
-    let run = command.args(arguments).current_dir(folder).output();
+    let run = command.args(arguments).current_dir(dir).output();
     run.expect("it runs")
 }
 
 #[test]
-fn arguments_of_the_provisioner_mean_the_same_as_its_own() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let into = |name: &str| folder.path().join(name).display().to_string();
+fn accepts_direct_and_forwarded_arguments() {
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let into = |name: &str| dir.path().join(name).display().to_string();
     let (own, passed_on) = (into("own"), into("passed-on"));
     for (arguments, into) in [
         (&["export", "--json", &own][..], &own),
@@ -22,17 +22,17 @@ fn arguments_of_the_provisioner_mean_the_same_as_its_own() {
             &passed_on,
         ),
     ] {
-        let ended = builder(arguments, folder.path());
-        assert_eq!(ended.status.code(), Some(0), "{ended:?}");
-        let event: serde_json::Value = serde_json::from_slice(&ended.stdout).expect("one event");
+        let output = run_builder(arguments, dir.path());
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        let event: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one event");
         assert_eq!(event["result"]["folder"], **into, "{event}");
         assert!(Path::new(into).join("images/single/image.toml").is_file());
     }
 }
 
 #[test]
-fn it_ends_with_the_exit_codes_of_the_provisioner() {
-    for (arguments, code, said) in [
+fn exit_codes_match_provision() {
+    for (arguments, code, expected) in [
         (&["--help"][..], 0, "Bake an image"),
         (&["bake"], 3, "unrecognized subcommand"),
         (
@@ -41,11 +41,11 @@ fn it_ends_with_the_exit_codes_of_the_provisioner() {
             "/nowhere/image is missing",
         ),
     ] {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let ended = builder(arguments, folder.path());
-        let printed = [ended.stdout, ended.stderr].concat();
+        let dir = tempfile::tempdir().expect("a temporary folder");
+        let output = run_builder(arguments, dir.path());
+        let printed = [output.stdout, output.stderr].concat();
         let printed = String::from_utf8_lossy(&printed);
-        assert_eq!(ended.status.code(), Some(code), "{arguments:?}: {printed}");
-        assert!(printed.contains(said), "{printed}");
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {printed}");
+        assert!(printed.contains(expected), "{printed}");
     }
 }

@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 use toml::Value;
 
 use crate::member::{PeerMember, TlsFiles};
-use crate::spec::{API_SERVER_CLIENT, LeafRole, is_free_flag};
+use crate::spec::{API_SERVER_CLIENT, LeafRole, is_unreserved_flag};
 
 #[cfg(test)]
 mod tests;
 
 /// Settings that are replaced by certificate files.
-const OF_NO_USE: [&str; 2] = ["auto-tls", "peer-auto-tls"];
+const AUTO_TLS_FLAGS: [&str; 2] = ["auto-tls", "peer-auto-tls"];
 /// Prefix of settings that matter only at the first start, before the members know each other.
-const OF_FIRST_START: &str = "discovery";
+const DISCOVERY_PREFIX: &str = "discovery";
 /// The file of the members' CA, if clients have another one.
 const PEER_CA: &str = "peer-ca.crt";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Process {
+pub(crate) struct EtcdProcess {
     /// Without the program name.
     pub(crate) arguments: Vec<String>,
     pub(crate) environment: Vec<(String, String)>,
@@ -32,7 +32,7 @@ pub(crate) struct Process {
 
 /// The settings from flags, environment and configuration file, by the names of etcd's flags, as the server reads them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct Told {
+pub(crate) struct EffectiveSettings {
     settings: BTreeMap<String, String>,
     /// Settings that holdfast accepts and ignores.
     pub(crate) ignored: Vec<String>,
@@ -41,28 +41,28 @@ pub(crate) struct Told {
 /// The settings of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
-    told: Told,
-    folder: PathBuf,
+    effective: EffectiveSettings,
+    dir: PathBuf,
 }
 
 /// A certificate or key file, and its new name in `tls.dir`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Copied {
+pub(crate) struct FileToCopy {
     pub(crate) from: PathBuf,
     pub(crate) name: String,
 }
 
 impl Settings {
-    /// `folder` is the working directory of the process.
-    pub(crate) fn new(told: Told, folder: &Path) -> Settings {
+    /// `dir` is the working directory of the process.
+    pub(crate) fn new(effective: EffectiveSettings, dir: &Path) -> Settings {
         Settings {
-            told,
-            folder: folder.to_owned(),
+            effective,
+            dir: dir.to_owned(),
         }
     }
 
     fn get(&self, name: &str) -> Option<&str> {
-        self.told.settings.get(name).map(String::as_str)
+        self.effective.settings.get(name).map(String::as_str)
     }
 
     fn is_on(&self, name: &str) -> bool {
@@ -70,7 +70,7 @@ impl Settings {
     }
 
     fn path(&self, name: &str) -> Option<PathBuf> {
-        self.get(name).map(|path| whole(&self.folder.join(path)))
+        self.get(name).map(|path| normalize(&self.dir.join(path)))
     }
 
     fn urls(&self, name: &str, default: &str) -> Vec<String> {
@@ -80,11 +80,11 @@ impl Settings {
     /// The data directory.
     pub(crate) fn data_dir(&self) -> PathBuf {
         let name = self.get("name").unwrap_or("default");
-        let default = || self.folder.join(format!("{name}.etcd"));
+        let default = || self.dir.join(format!("{name}.etcd"));
         self.path("data-dir").unwrap_or_else(default)
     }
 
-    fn clients(&self) -> Vec<String> {
+    fn client_urls(&self) -> Vec<String> {
         self.urls("listen-client-urls", "http://localhost:2379")
     }
 
@@ -92,8 +92,8 @@ impl Settings {
     ///
     /// # Errors
     /// When there is none.
-    pub(crate) fn client(&self) -> Result<String, String> {
-        let first = self.clients().into_iter().next();
+    pub(crate) fn first_client_url(&self) -> Result<String, String> {
+        let first = self.client_urls().into_iter().next();
         first.ok_or_else(|| "it has no client URL".to_owned())
     }
 
@@ -102,28 +102,28 @@ impl Settings {
     /// # Errors
     /// When other programs cannot use its certificates.
     pub(crate) fn tls(&self) -> Result<Option<TlsFiles>, String> {
-        let makes_them =
+        let uses_auto_tls =
             |prefix: &str| self.is_on(&format!("{prefix}auto-tls")) && self.pair(prefix).is_none();
-        if makes_them("") || makes_them("peer-") {
+        if uses_auto_tls("") || uses_auto_tls("peer-") {
             return Err("it generates its own certificates (auto-tls), which no other program can use; configure certificate files first".to_owned());
         }
         let Some(first) = self.pair("").or_else(|| self.pair("peer-")) else {
             return Ok(None);
         };
         let authorities = self
-            .authorities()
+            .ca_file()
             .ok_or("it has certificates but no trusted-ca-file, so clients cannot verify it")?;
         // Kubeadm creates a certificate for health checks.
-        let folder = first.0.parent().unwrap_or(Path::new("/"));
-        let asking = folder.join("healthcheck-client.crt");
-        let pair = match asking.exists() {
-            true => (asking, folder.join("healthcheck-client.key")),
+        let dir = first.0.parent().unwrap_or(Path::new("/"));
+        let health_check_cert = dir.join("healthcheck-client.crt");
+        let pair = match health_check_cert.exists() {
+            true => (health_check_cert, dir.join("healthcheck-client.key")),
             // A member's certificate also works for clients, unless members have another CA.
-            false if self.peer_authorities().is_none() => self.pair("peer-").unwrap_or(first),
+            false if self.peer_ca_file().is_none() => self.pair("peer-").unwrap_or(first),
             false => first,
         };
         Ok(Some(TlsFiles {
-            authorities,
+            ca_file: authorities,
             pair: Some(pair),
         }))
     }
@@ -133,24 +133,24 @@ impl Settings {
         Some((certificate, self.path(&format!("{prefix}key-file"))?))
     }
 
-    fn authorities(&self) -> Option<PathBuf> {
+    fn ca_file(&self) -> Option<PathBuf> {
         let of_members = || self.path("peer-trusted-ca-file");
         self.path("trusted-ca-file").or_else(of_members)
     }
 
     /// The file of the members' CA, if it is not the clients' one.
-    fn peer_authorities(&self) -> Option<PathBuf> {
+    fn peer_ca_file(&self) -> Option<PathBuf> {
         let of_members = self.path("peer-trusted-ca-file");
-        of_members.filter(|path| Some(path) != self.authorities().as_ref())
+        of_members.filter(|path| Some(path) != self.ca_file().as_ref())
     }
 
     /// kubeadm's certificate directory, if this is the etcd of a control plane host and uses the files there.
     fn kubeadm_dir(&self) -> Option<PathBuf> {
-        let dir = self.authorities()?.parent()?.parent()?.to_owned();
+        let dir = self.ca_file()?.parent()?.parent()?.to_owned();
         let file = |name: &str| dir.join("etcd").join(name);
         let pair = |name: &str| Some((file(&format!("{name}.crt")), file(&format!("{name}.key"))));
-        let is_kubeadms = self.authorities()? == file("ca.crt")
-            && self.peer_authorities().is_none()
+        let is_kubeadms = self.ca_file()? == file("ca.crt")
+            && self.peer_ca_file().is_none()
             && self.pair("") == pair("server")
             && self.pair("peer-") == pair("peer")
             && file("healthcheck-client.crt").exists()
@@ -162,13 +162,17 @@ impl Settings {
     ///
     /// # Errors
     /// As [`Settings::tls`].
-    pub(crate) fn copied(&self) -> Result<Vec<Copied>, String> {
-        let Some(TlsFiles { authorities, pair }) = self.tls()? else {
+    pub(crate) fn files_to_copy(&self) -> Result<Vec<FileToCopy>, String> {
+        let Some(TlsFiles {
+            ca_file: authorities,
+            pair,
+        }) = self.tls()?
+        else {
             return Ok(Vec::new());
         };
-        let copy = |from: PathBuf, name: String| Copied { from, name };
+        let copy = |from: PathBuf, name: String| FileToCopy { from, name };
         let mut copied = vec![copy(authorities, "ca.crt".to_owned())];
-        let peer_authorities = self.peer_authorities();
+        let peer_authorities = self.peer_ca_file();
         copied.extend(peer_authorities.map(|from| copy(from, PEER_CA.to_owned())));
         let (own, of_members) = (self.pair(""), self.pair("peer-"));
         let pairs = [
@@ -191,7 +195,7 @@ impl Settings {
     pub(crate) fn configuration(&self, own: u64, members: &[PeerMember]) -> Result<String, String> {
         let own = members.iter().find(|member| member.id == own);
         let own = own.ok_or("it is not in its own member list")?;
-        let mut table = Sections::default();
+        let mut table = TomlBuilder::default();
         table.add("node", "name", text(&own.name));
         table.add(
             "node",
@@ -206,28 +210,28 @@ impl Settings {
         add_members(members, &mut table);
         self.add_listeners(&mut table);
         if members.len() == 1 {
-            let told = own.peer_urls.iter().map(String::as_str);
-            table.add("listen", "advertise_peer", list(told));
+            let advertised = own.peer_urls.iter().map(String::as_str);
+            table.add("listen", "advertise_peer", list(advertised));
         }
         self.add_tls(members, &mut table)?;
         self.add_limits(&mut table)?;
         self.add_log(&mut table);
         self.add_flags(&mut table);
-        let mut made =
+        let mut config =
             "# Created by provision adopt from the settings of the running etcd.\n".to_owned();
-        made.push_str("schema = 1\n");
-        made.push_str(&table.text);
-        Ok(made)
+        config.push_str("schema = 1\n");
+        config.push_str(&table.text);
+        Ok(config)
     }
 
     /// Keeps the certificate requirements of etcd.
-    fn add_tls(&self, members: &[PeerMember], table: &mut Sections) -> Result<(), String> {
-        let mut of_clients = self.clients();
-        of_clients.extend(self.urls("advertise-client-urls", ""));
+    fn add_tls(&self, members: &[PeerMember], table: &mut TomlBuilder) -> Result<(), String> {
+        let mut client_urls = self.client_urls();
+        client_urls.extend(self.urls("advertise-client-urls", ""));
         let mut of_members = self.urls("listen-peer-urls", "http://localhost:2380");
         of_members.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
         let is_secure = |url: &String| url.starts_with("https://");
-        let all = of_clients.iter().chain(&of_members);
+        let all = client_urls.iter().chain(&of_members);
         if !all.clone().any(is_secure) {
             return Ok(());
         }
@@ -237,19 +241,19 @@ impl Settings {
         table.add("tls", "mode", text("files"));
         // As in etcd: with a trusted CA every client must present a certificate, but only client-cert-auth makes its
         // common name a user name.
-        let names_count = self.is_on("client-cert-auth");
-        let is_asked = names_count || self.get("trusted-ca-file").is_some();
-        table.add("tls", "client_auth", is_asked);
-        if is_asked && !names_count {
+        let cn_is_user = self.is_on("client-cert-auth");
+        let requires_cert = cn_is_user || self.get("trusted-ca-file").is_some();
+        table.add("tls", "client_auth", requires_cert);
+        if requires_cert && !cn_is_user {
             table.add("tls", "names_users", false);
         }
-        let plain = [("client", &of_clients), ("peer", &of_members)];
+        let plain = [("client", &client_urls), ("peer", &of_members)];
         let plain = plain.iter().filter(|(_, urls)| !urls.iter().all(is_secure));
-        let plain: Vec<&str> = plain.map(|(whose, _)| *whose).collect();
+        let plain: Vec<&str> = plain.map(|(kind, _)| *kind).collect();
         if !plain.is_empty() {
             table.add("tls", "plain", list(plain.into_iter()));
         }
-        if self.peer_authorities().is_some() {
+        if self.peer_ca_file().is_some() {
             table.add("tls", "peer_ca", text(PEER_CA));
         }
         if let Some(dir) = self.kubeadm_dir() {
@@ -260,7 +264,7 @@ impl Settings {
         Ok(())
     }
 
-    fn add_log(&self, table: &mut Sections) {
+    fn add_log(&self, table: &mut TomlBuilder) {
         if let Some(level) = self.get("log-level") {
             let level = level.to_lowercase();
             let level = match level.as_str() {
@@ -276,14 +280,12 @@ impl Settings {
     }
 
     /// Passes settings without a key of their own to the server unchanged.
-    fn add_flags(&self, table: &mut Sections) {
-        let flags = self
-            .told
-            .settings
-            .iter()
-            .filter(|(name, _)| is_free_flag(name) && !OF_NO_USE.contains(&name.as_str()));
+    fn add_flags(&self, table: &mut TomlBuilder) {
+        let flags = self.effective.settings.iter().filter(|(name, _)| {
+            is_unreserved_flag(name) && !AUTO_TLS_FLAGS.contains(&name.as_str())
+        });
         let flags: Vec<String> = flags
-            .filter(|(name, _)| !name.starts_with(OF_FIRST_START))
+            .filter(|(name, _)| !name.starts_with(DISCOVERY_PREFIX))
             .map(|(name, value)| format!("{} = {}", text(name), text(value)))
             .collect();
         if !flags.is_empty() {
@@ -291,7 +293,7 @@ impl Settings {
         }
     }
 
-    fn add_listeners(&self, table: &mut Sections) {
+    fn add_listeners(&self, table: &mut TomlBuilder) {
         let lists = [
             ("client", "listen-client-urls", "http://localhost:2379"),
             ("peer", "listen-peer-urls", "http://localhost:2380"),
@@ -301,12 +303,12 @@ impl Settings {
             let urls = self.urls(name, default);
             table.add("listen", key, list(urls.iter().map(String::as_str)));
         }
-        if let Some(told) = self.get("advertise-client-urls") {
-            table.add("listen", "advertise_client", list(told.split(',')));
+        if let Some(advertised) = self.get("advertise-client-urls") {
+            table.add("listen", "advertise_client", list(advertised.split(',')));
         }
     }
 
-    fn add_limits(&self, table: &mut Sections) -> Result<(), String> {
+    fn add_limits(&self, table: &mut TomlBuilder) -> Result<(), String> {
         let number = |name: &str| {
             let value = self.get(name).map(str::parse::<u64>).transpose();
             value.map_err(|_| format!("its {name} is not a number"))
@@ -351,7 +353,7 @@ impl Settings {
     }
 }
 
-fn add_members(members: &[PeerMember], table: &mut Sections) {
+fn add_members(members: &[PeerMember], table: &mut TomlBuilder) {
     if members.len() == 1 {
         table.add("cluster", "mode", text("single"));
         return;
@@ -371,12 +373,12 @@ fn add_members(members: &[PeerMember], table: &mut Sections) {
 
 /// Builds a configuration section by section.
 #[derive(Default)]
-struct Sections {
+struct TomlBuilder {
     text: String,
     section: &'static str,
 }
 
-impl Sections {
+impl TomlBuilder {
     fn add(&mut self, section: &'static str, key: &str, value: impl std::fmt::Display) {
         if self.section != section {
             self.section = section;
@@ -409,16 +411,16 @@ fn urls(list: &str) -> Vec<String> {
 }
 
 /// Normalises a path: removes a trailing slash, `.` and `x/..`.
-fn whole(path: &Path) -> PathBuf {
-    let mut whole = PathBuf::new();
+fn normalize(path: &Path) -> PathBuf {
+    let mut normalized = PathBuf::new();
     for part in path.components() {
         match part {
             Component::CurDir => {}
             Component::ParentDir => {
-                whole.pop();
+                normalized.pop();
             }
-            part => whole.push(part),
+            part => normalized.push(part),
         }
     }
-    whole
+    normalized
 }

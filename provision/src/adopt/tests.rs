@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Process, Settings};
+use super::{EtcdProcess, Settings};
 use crate::host::server_tool_built;
 use crate::member::PeerMember;
 use crate::spec::{self, Spec};
@@ -15,12 +15,12 @@ fn lines(case: &Path, name: &str) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-fn process(case: &Path) -> Process {
+fn process(case: &Path) -> EtcdProcess {
     let variable = |line: String| {
         let (name, value) = line.split_once('=').expect("a variable");
         (name.to_owned(), value.to_owned())
     };
-    Process {
+    EtcdProcess {
         arguments: lines(case, "arguments"),
         environment: lines(case, "environment")
             .into_iter()
@@ -44,16 +44,16 @@ fn members(case: &Path) -> Vec<PeerMember> {
     (1..).zip(lines(case, "members")).map(member).collect()
 }
 
-fn settings(process: &Process) -> Result<Settings, String> {
-    let told = server_tool_built().settings(process, Duration::from_secs(30));
-    let told = told.map_err(|error| error.to_string())?;
-    Ok(Settings::new(told, &process.folder))
+fn settings(process: &EtcdProcess) -> Result<Settings, String> {
+    let effective = server_tool_built().settings(process, Duration::from_secs(30));
+    let effective = effective.map_err(|error| error.to_string())?;
+    Ok(Settings::new(effective, &process.folder))
 }
 
 /// The configuration for a single-member etcd with these arguments.
-fn made_of(arguments: &[&str], environment: &[(&str, &str)]) -> Result<String, String> {
+fn config_for(arguments: &[&str], environment: &[(&str, &str)]) -> Result<String, String> {
     let owned = |text: &str| text.to_owned();
-    let process = Process {
+    let process = EtcdProcess {
         arguments: arguments.iter().map(|text| owned(text)).collect(),
         environment: environment
             .iter()
@@ -72,30 +72,30 @@ fn made_of(arguments: &[&str], environment: &[(&str, &str)]) -> Result<String, S
 }
 
 fn spec_of(arguments: &[&str], environment: &[(&str, &str)]) -> Spec {
-    let made = made_of(arguments, environment).expect("it has an equivalent");
-    spec::parse(&made, None).unwrap_or_else(|faults| panic!("{faults:?} in {made}"))
+    let config = config_for(arguments, environment).expect("it has an equivalent");
+    spec::parse(&config, None).unwrap_or_else(|errors| panic!("{errors:?} in {config}"))
 }
 
 #[test]
-fn what_etcd_was_started_with_becomes_a_configuration() {
+fn etcd_settings_convert_to_golden_configurations() {
     let cases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/adopted");
     for name in ["debian", "kubeadm", "cookbook"] {
         let case = cases.join(name);
         let settings = settings(&process(&case)).expect(name);
-        let made = settings.configuration(1, &members(&case)).expect(name);
+        let config = settings.configuration(1, &members(&case)).expect(name);
         let golden = case.join("provision.toml");
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
-            std::fs::write(&golden, &made).expect("file");
+            std::fs::write(&golden, &config).expect("file");
         }
         let expected = std::fs::read_to_string(&golden).unwrap_or_default();
-        assert_eq!(made, expected, "{name}: UPDATE_GOLDEN=1 updates");
-        let spec = spec::parse(&made, None).unwrap_or_else(|faults| panic!("{name}: {faults:?}"));
+        assert_eq!(config, expected, "{name}: UPDATE_GOLDEN=1 updates");
+        let spec = spec::parse(&config, None).unwrap_or_else(|errors| panic!("{name}: {errors:?}"));
         assert_eq!(spec.data_dir.as_path(), settings.data_dir(), "{name}");
     }
 }
 
 #[test]
-fn certificates_are_renewed_only_in_the_layout_of_a_kubeadm_control_plane() {
+fn kubeadm_dir_is_set_only_for_kubeadm_layout() {
     let root = tempfile::tempdir().expect("temporary directory");
     let etcd = root.path().join("etcd");
     std::fs::create_dir(&etcd).expect("directory");
@@ -117,7 +117,7 @@ fn certificates_are_renewed_only_in_the_layout_of_a_kubeadm_control_plane() {
 }
 
 #[test]
-fn what_has_no_counterpart_is_refused() {
+fn settings_without_equivalent_are_rejected() {
     for (arguments, why) in [
         (
             &[
@@ -139,48 +139,52 @@ fn what_has_no_counterpart_is_refused() {
         (&["--no-such-flag"], "no-such-flag"),
         (&["--config-file=/missing.yml"], "/missing.yml"),
     ] {
-        let error = made_of(arguments, &[]).expect_err(why);
+        let error = config_for(arguments, &[]).expect_err(why);
         assert!(error.contains(why), "{error}");
     }
     // The notation of Chef's cookbook.
-    made_of(&["-auto-tls=false", "-peer-auto-tls=false"], &[]).expect("the settings are off");
+    config_for(&["-auto-tls=false", "-peer-auto-tls=false"], &[]).expect("the settings are off");
 }
 
 /// Etcd 3.5 to 3.7 require client certificates whenever a trusted CA is set, even with client-cert-auth=false.
 #[test]
-fn who_must_show_a_certificate_stays_as_it_was() {
+fn client_certificate_requirements_are_preserved() {
     const SECURE: [&str; 4] = [
         "--listen-client-urls=https://127.0.0.1:2379",
         "--advertise-client-urls=https://127.0.0.1:2379",
         "--cert-file=/pki/a.crt",
         "--key-file=/pki/a.key",
     ];
-    let asked = |more: &[&str], environment: &[(&str, &str)]| {
+    let client_auth = |more: &[&str], environment: &[(&str, &str)]| {
         let tls = spec_of(&[&SECURE, more].concat(), environment).tls;
         (tls.client_auth, tls.names_users)
     };
     let authorities = "--trusted-ca-file=/pki/ca.crt";
-    assert_eq!(asked(&[authorities], &[]), (true, false));
+    assert_eq!(client_auth(&[authorities], &[]), (true, false));
     for off in ["--client-cert-auth=false", "--client-cert-auth=F"] {
-        assert_eq!(asked(&[authorities, off], &[]), (true, false), "{off}");
+        assert_eq!(
+            client_auth(&[authorities, off], &[]),
+            (true, false),
+            "{off}"
+        );
     }
     for on in [
         "--client-cert-auth",
         "--client-cert-auth=T",
         "-client-cert-auth=1",
     ] {
-        assert_eq!(asked(&[authorities, on], &[]), (true, true), "{on}");
+        assert_eq!(client_auth(&[authorities, on], &[]), (true, true), "{on}");
     }
     // The notation of Jinja.
     let variable = [("ETCD_CLIENT_CERT_AUTH", "True")];
-    assert_eq!(asked(&[authorities], &variable), (true, true));
-    let of_members = "--peer-trusted-ca-file=/pki/peer-ca.crt";
-    let spec = spec_of(&[&SECURE[..], &[authorities, of_members]].concat(), &[]);
+    assert_eq!(client_auth(&[authorities], &variable), (true, true));
+    let peer_ca_flag = "--peer-trusted-ca-file=/pki/peer-ca.crt";
+    let spec = spec_of(&[&SECURE[..], &[authorities, peer_ca_flag]].concat(), &[]);
     assert_eq!(spec.tls.peer_ca.as_deref(), Some("peer-ca.crt"));
 }
 
 #[test]
-fn members_may_speak_without_tls_where_clients_do_not() {
+fn plaintext_peers_can_be_combined_with_tls_clients() {
     let secure = [
         "--listen-client-urls=https://10.0.0.1:2379,http://127.0.0.1:2379",
         "--advertise-client-urls=https://10.0.0.1:2379",
@@ -195,9 +199,9 @@ fn members_may_speak_without_tls_where_clients_do_not() {
 }
 
 #[test]
-fn a_configuration_file_is_read_as_the_server_reads_it() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let file = folder.path().join("etcd.yml");
+fn etcd_config_file_overrides_flags_and_environment() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let file = dir.path().join("etcd.yml");
     let text = "name: a\ndata-dir: /srv/a/\nheartbeat-interval: 200\nclient-transport-security:\n  cert-file: /pki/a.crt\n  key-file: /pki/a.key\n  trusted-ca-file: /pki/ca.crt\nlisten-client-urls: https://127.0.0.1:2379\nadvertise-client-urls: https://127.0.0.1:2379\nclient-cert-allowed-hostname: b\n";
     std::fs::write(&file, text).expect("file");
     let file = file.to_str().expect("a path");
@@ -210,7 +214,7 @@ fn a_configuration_file_is_read_as_the_server_reads_it() {
 }
 
 #[test]
-fn a_path_is_taken_over_however_it_is_written() {
+fn data_dir_path_is_normalized() {
     for (written, path) in [
         ("/srv/a/", "/srv/a"),
         ("srv//a", "/srv/a"),
@@ -222,7 +226,7 @@ fn a_path_is_taken_over_however_it_is_written() {
 }
 
 #[test]
-fn what_no_key_stands_for_goes_to_the_server() {
+fn unmapped_settings_become_server_flags() {
     let spec = spec_of(
         &[
             "--client-crl-file=/srv/crl.pem",

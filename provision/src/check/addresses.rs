@@ -9,21 +9,21 @@ use crate::spec::{AdvertisedUrl, HttpUrl, Spec};
 
 /// One name, and the result of the system's resolver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Name {
+pub(crate) struct ResolvedName {
     pub(crate) name: String,
-    pub(crate) whose: Whose,
+    pub(crate) owner: NameOwner,
     pub(crate) addresses: Result<BTreeSet<IpAddr>, String>,
 }
 
 /// The host that a name should resolve to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Whose {
+pub(crate) enum NameOwner {
     ThisHost,
     Peer,
 }
 
 /// Resolves the names that members connect to: those of the peers, and this host's advertised ones.
-pub(crate) fn names(spec: &Spec, peers: &[HttpUrl]) -> Vec<Name> {
+pub(crate) fn resolve_names(spec: &Spec, peers: &[HttpUrl]) -> Vec<ResolvedName> {
     let advertised = [&spec.listen.advertise_client, &spec.listen.advertise_peer];
     let own = advertised
         .into_iter()
@@ -33,14 +33,14 @@ pub(crate) fn names(spec: &Spec, peers: &[HttpUrl]) -> Vec<Name> {
             AdvertisedUrl::Fixed(url) => url.host_name().map(str::to_owned),
         });
     let others = peers.iter().filter_map(|url| url.host_name());
-    let own = own.map(|name| (Whose::ThisHost, name));
-    let others = others.map(|name| (Whose::Peer, name.to_owned()));
-    let all: BTreeSet<(Whose, String)> = own.chain(others).collect();
+    let own = own.map(|name| (NameOwner::ThisHost, name));
+    let others = others.map(|name| (NameOwner::Peer, name.to_owned()));
+    let all: BTreeSet<(NameOwner, String)> = own.chain(others).collect();
     all.into_iter()
-        .map(|(whose, name)| Name {
+        .map(|(owner, name)| ResolvedName {
             addresses: resolve(&name),
             name,
-            whose,
+            owner,
         })
         .collect()
 }
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_host_has_a_loopback_address_and_localhost_leads_there() {
+    fn loopback_is_listed_and_localhost_resolves_to_it() {
         let own = own_addresses();
         let loopback = IpAddr::from([127, 0, 0, 1]);
         assert!(own.contains(&loopback), "{own:?}");
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn each_name_is_looked_at_once_and_addresses_not_at_all() {
+    fn names_are_resolved_once_and_ip_addresses_skipped() {
         let config = "\
 [listen]
 client = [\"http://127.0.0.1:2379\"]
@@ -108,14 +108,17 @@ advertise_peer = [\"http://localhost:2380\", \"http://127.0.0.1:2382\"]
             peer("http://n2.invalid:2380"),
             peer("http://192.0.2.1:2380"),
         ];
-        let found: Vec<(Whose, String)> = names(&spec, &peers)
+        let found: Vec<(NameOwner, String)> = resolve_names(&spec, &peers)
             .into_iter()
-            .map(|name| (name.whose, name.name))
+            .map(|name| (name.owner, name.name))
             .collect();
-        let expected = [(Whose::ThisHost, "localhost"), (Whose::Peer, "n2.invalid")];
+        let expected = [
+            (NameOwner::ThisHost, "localhost"),
+            (NameOwner::Peer, "n2.invalid"),
+        ];
         assert_eq!(
             found,
-            expected.map(|(whose, name)| (whose, name.to_owned()))
+            expected.map(|(owner, name)| (owner, name.to_owned()))
         );
     }
 }

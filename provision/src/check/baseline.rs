@@ -4,18 +4,18 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::report::KeptReport;
+use super::report::SavedReport;
 
 /// The latencies of a disk when it was first measured, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Baseline {
     pub(crate) unix_seconds: u64,
-    pub(crate) sync: Option<Spread>,
-    pub(crate) commit: Option<Spread>,
+    pub(crate) sync: Option<Percentiles>,
+    pub(crate) commit: Option<Percentiles>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Spread {
+pub(crate) struct Percentiles {
     pub(crate) p50_us: u64,
     pub(crate) p99_us: u64,
 }
@@ -24,18 +24,18 @@ pub(crate) struct Spread {
 /// another.
 pub(crate) fn baseline(file: &Path) -> Option<Baseline> {
     let bytes = std::fs::read(file).ok()?;
-    let report: KeptReport = serde_json::from_slice(&bytes).ok()?;
-    let spread = |check: &str| {
+    let report: SavedReport = serde_json::from_slice(&bytes).ok()?;
+    let percentiles = |check: &str| {
         let finding = report.findings.iter().find(|found| found.check == check)?;
         let number = |key: &str| finding.numbers.get(key).and_then(Value::as_u64);
-        Some(Spread {
+        Some(Percentiles {
             p50_us: number("p50_us")?,
             p99_us: number("p99_us")?,
         })
     };
     Some(Baseline {
         unix_seconds: report.unix_seconds,
-        sync: spread("disk.fsync_p99"),
-        commit: spread("disk.commit_p99"),
+        sync: percentiles("disk.fsync_p99"),
+        commit: percentiles("disk.commit_p99"),
     })
 }

@@ -4,15 +4,15 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use crate::clock;
-use crate::host::service_reads;
-use crate::pki::{self, Folder, Row};
+use crate::host::service_can_read;
+use crate::pki::{self, CertDir, CertificateStatus};
 use crate::spec::{LeafRole, Spec};
 
 /// The contents of the certificate folder.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Certificates {
     /// One row for each expected file.
-    pub(crate) rows: Vec<Row>,
+    pub(crate) rows: Vec<CertificateStatus>,
     /// Existing files that the service has no permission to read.
     pub(crate) unreadable: Vec<PathBuf>,
 }
@@ -22,22 +22,22 @@ pub(crate) struct Certificates {
 /// # Errors
 /// When the caller has no permission.
 pub(super) fn certificates(spec: &Spec) -> Result<Certificates, String> {
-    let folder = Folder::of_host(&spec.tls);
-    if let Err(error) = std::fs::read_dir(folder.path())
+    let dir = CertDir::for_host(&spec.tls);
+    if let Err(error) = std::fs::read_dir(dir.path())
         && error.kind() == ErrorKind::PermissionDenied
     {
-        return Err(format!("no permission to read {}", folder.path().display()));
+        return Err(format!("no permission to read {}", dir.path().display()));
     }
     // The scraper's key pair is left out: it is copied to the monitoring host.
     let roles = [LeafRole::Server, LeafRole::Peer, LeafRole::Client];
-    let pairs = roles.map(|role| [folder.certificate_path(role), folder.key_path(role)]);
-    let files = pairs.into_iter().flatten().chain([folder.bundle_path()]);
+    let pairs = roles.map(|role| [dir.certificate_path(role), dir.key_path(role)]);
+    let files = pairs.into_iter().flatten().chain([dir.bundle_path()]);
     // If the service cannot enter the folder, the plan corrects the folder's owner.
-    let enters = service_reads(folder.path()) != Some(false);
+    let can_enter = service_can_read(dir.path()) != Some(false);
     Ok(Certificates {
-        rows: pki::rows(&folder, spec, &pki::host_name(), clock::unix_seconds()),
+        rows: pki::certificate_statuses(&dir, spec, &pki::host_name(), clock::unix_seconds()),
         unreadable: files
-            .filter(|path| enters && path.exists() && service_reads(path) == Some(false))
+            .filter(|path| can_enter && path.exists() && service_can_read(path) == Some(false))
             .collect(),
     })
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::host::Child;
+use crate::host::ChildCommand;
 
 /// The state of the host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,10 +14,11 @@ pub(crate) enum ClockSync {
 
 /// Queries the kernel through systemd, then the time services themselves.
 pub(crate) fn clock_sync() -> ClockSync {
-    let asked = Child::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]);
-    match asked
-        .succeed()
-        .map(|ended| ended.output.trim().to_owned())
+    let query =
+        ChildCommand::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]);
+    match query
+        .run_checked()
+        .map(|result| result.stdout.trim().to_owned())
         .as_deref()
     {
         Ok("yes") => return ClockSync::Synchronised,
@@ -27,17 +28,19 @@ pub(crate) fn clock_sync() -> ClockSync {
     if Path::new("/run/systemd/timesync/synchronized").exists() {
         return ClockSync::Synchronised;
     }
-    let asked = Child::new("chronyc").args(["-n", "tracking"]).succeed();
-    asked.map_or(ClockSync::Unknown, |ended| from_chrony(&ended.output))
+    let query = ChildCommand::new("chronyc")
+        .args(["-n", "tracking"])
+        .run_checked();
+    query.map_or(ClockSync::Unknown, |result| from_chrony(&result.stdout))
 }
 
 /// How far the clock is ahead of its source in seconds; unknown without chrony.
 pub(crate) fn clock_offset() -> Option<f64> {
-    let asked = Child::new("chronyc")
+    let query = ChildCommand::new("chronyc")
         .args(["-n", "tracking"])
-        .succeed()
+        .run_checked()
         .ok()?;
-    offset_from_chrony(&asked.output)
+    offset_from_chrony(&query.stdout)
 }
 
 /// `System time     : 0.000012 seconds slow of NTP time`
@@ -70,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chrony_s_offset_has_the_sign_of_a_clock_that_is_ahead() {
+    fn chrony_offset_is_positive_when_clock_is_ahead() {
         let text = |line: &str| format!("Stratum         : 3\nSystem time     : {line}\n");
         let offset = |line: &str| offset_from_chrony(&text(line));
         assert_eq!(offset("0.250000000 seconds fast of NTP time"), Some(0.25));
@@ -80,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn chrony_s_leap_status_tells() {
+    fn chrony_leap_status_gives_sync_state() {
         assert_eq!(
             from_chrony("Leap status     : Normal\n"),
             ClockSync::Synchronised

@@ -84,9 +84,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_empty_a_member_s_half_a_member_s_or_somebody_else_s() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path();
+    fn data_state_classifies_directory_contents() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path();
         let state = || data_state(path, None);
         assert_eq!(data_state(&path.join("missing"), None), DataState::Empty);
         std::fs::create_dir(path.join("lost+found")).expect("folder");

@@ -12,18 +12,18 @@ const STACK_DEPTH_MAX: usize = 16;
 
 /// The storage of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct PathStorage {
     pub(crate) filesystem: Filesystem,
     /// The mount point and the source of the file system.
     pub(crate) mount: Option<Mount>,
     /// The devices at the bottom of the stack; empty for file systems without a device.
-    pub(crate) leaves: Vec<Leaf>,
+    pub(crate) leaves: Vec<LeafDevice>,
 }
 
 /// A line of `/proc/self/mountinfo`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Mount {
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     pub(crate) kind: String,
     pub(crate) source: String,
     device: (u64, u64),
@@ -49,7 +49,7 @@ pub(crate) enum Filesystem {
 
 /// A device at the bottom of the stack.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Leaf {
+pub(crate) struct LeafDevice {
     pub(crate) name: String,
     pub(crate) kind: LeafKind,
     /// What the classification is based on.
@@ -61,8 +61,8 @@ pub(crate) struct Leaf {
 /// `queue/scheduler`: the active scheduler and the available ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Scheduler {
-    pub(crate) chosen: String,
-    pub(crate) offered: Vec<String>,
+    pub(crate) active: String,
+    pub(crate) available: Vec<String>,
 }
 
 /// Kinds of devices, from best to worst.
@@ -93,7 +93,7 @@ impl fmt::Display for Filesystem {
 }
 
 impl LeafKind {
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             LeafKind::LocalSsd => "local SSD",
             LeafKind::LocalEphemeral => "local SSD of a cloud instance",
@@ -107,14 +107,14 @@ impl LeafKind {
 
 /// `path`, or the deepest existing folder above it.
 pub(crate) fn existing_ancestor(path: &Path) -> PathBuf {
-    let mut folder = path;
-    while !folder.exists() {
-        match folder.parent() {
-            Some(parent) => folder = parent,
+    let mut dir = path;
+    while !dir.exists() {
+        match dir.parent() {
+            Some(parent) => dir = parent,
             None => return PathBuf::from("/"),
         }
     }
-    folder.to_owned()
+    dir.to_owned()
 }
 
 /// The storage of `path`, or of the folder that it will be created in. `proc`, `sys` and `dev` are `/proc`, `/sys` and
@@ -122,21 +122,26 @@ pub(crate) fn existing_ancestor(path: &Path) -> PathBuf {
 ///
 /// # Errors
 /// When the file system cannot be queried.
-pub(crate) fn place(path: &Path, proc: &Path, sys: &Path, dev: &Path) -> std::io::Result<Place> {
-    let folder = existing_ancestor(path).canonicalize()?;
-    let kind = nix::sys::statfs::statfs(&folder)?.filesystem_type();
-    let device = std::fs::metadata(&folder)?.dev();
+pub(crate) fn inspect_storage(
+    path: &Path,
+    proc: &Path,
+    sys: &Path,
+    dev: &Path,
+) -> std::io::Result<PathStorage> {
+    let dir = existing_ancestor(path).canonicalize()?;
+    let kind = nix::sys::statfs::statfs(&dir)?.filesystem_type();
+    let device = std::fs::metadata(&dir)?.dev();
     let device = (nix::sys::stat::major(device), nix::sys::stat::minor(device));
     let mountinfo = std::fs::read_to_string(proc.join("self/mountinfo")).unwrap_or_default();
-    let mount = mount_of(&mountinfo, &folder, device);
+    let mount = mount_of(&mountinfo, &dir, device);
     // btrfs reports an anonymous device number; the mount's source is the block device.
     let device = match (&mount, device.0) {
-        (Some(mount), 0) => number_of(&mount.source, sys),
+        (Some(mount), 0) => device_number(&mount.source, sys),
         _ => Some(device),
     };
     let mut leaves = device.map_or_else(Vec::new, |device| leaves(sys, device));
     mark_temporary_disk(dev, &mut leaves);
-    Ok(Place {
+    Ok(PathStorage {
         filesystem: filesystem(kind.0),
         mount,
         leaves,
@@ -161,13 +166,13 @@ fn filesystem(magic: i64) -> Filesystem {
     }
 }
 
-/// The mount that contains `folder`: the deepest one with its device number.
-fn mount_of(mountinfo: &str, folder: &Path, device: (u64, u64)) -> Option<Mount> {
+/// The mount that contains `dir`: the deepest one with its device number.
+fn mount_of(mountinfo: &str, dir: &Path, device: (u64, u64)) -> Option<Mount> {
     mountinfo
         .lines()
         .filter_map(parse_mount)
-        .filter(|mount| mount.device == device && folder.starts_with(&mount.folder))
-        .max_by_key(|mount| mount.folder.components().count())
+        .filter(|mount| mount.device == device && dir.starts_with(&mount.dir))
+        .max_by_key(|mount| mount.dir.components().count())
 }
 
 /// `36 35 98:0 /root /mnt rw,noatime master:1 - ext3 /dev/root rw,errors=continue`
@@ -175,10 +180,10 @@ fn parse_mount(line: &str) -> Option<Mount> {
     let (left, right) = line.split_once(" - ")?;
     let mut left = left.split(' ').skip(2);
     let (major, minor) = left.next()?.split_once(':')?;
-    let folder = PathBuf::from(unescape(left.nth(1)?));
+    let dir = PathBuf::from(unescape(left.nth(1)?));
     let mut right = right.split(' ');
     Some(Mount {
-        folder,
+        dir,
         kind: right.next()?.to_owned(),
         source: unescape(right.next()?),
         device: (major.parse().ok()?, minor.parse().ok()?),
@@ -192,7 +197,7 @@ fn unescape(text: &str) -> String {
         .replace("\\134", "\\")
 }
 
-fn number_of(source: &str, sys: &Path) -> Option<(u64, u64)> {
+fn device_number(source: &str, sys: &Path) -> Option<(u64, u64)> {
     let name = Path::new(source).strip_prefix("/dev").ok()?;
     let text = std::fs::read_to_string(sys.join("class/block").join(name).join("dev")).ok()?;
     let (major, minor) = text.trim().split_once(':')?;
@@ -200,7 +205,7 @@ fn number_of(source: &str, sys: &Path) -> Option<(u64, u64)> {
 }
 
 /// Azure's agent links the disk that is erased when the machine moves to another host.
-fn mark_temporary_disk(dev: &Path, leaves: &mut [Leaf]) {
+fn mark_temporary_disk(dev: &Path, leaves: &mut [LeafDevice]) {
     let Ok(disk) = dev.join("disk/azure/resource").canonicalize() else {
         return;
     };
@@ -212,9 +217,9 @@ fn mark_temporary_disk(dev: &Path, leaves: &mut [Leaf]) {
 }
 
 /// The devices at the bottom of the stack below `device`.
-fn leaves(sys: &Path, device: (u64, u64)) -> Vec<Leaf> {
+fn leaves(sys: &Path, device: (u64, u64)) -> Vec<LeafDevice> {
     let mut found = Vec::new();
-    let stack = Stack {
+    let stack = DeviceStack {
         depth_left: STACK_DEPTH_MAX,
         layers: Vec::new(),
     };
@@ -224,14 +229,14 @@ fn leaves(sys: &Path, device: (u64, u64)) -> Vec<Leaf> {
 
 /// The layers above the current device.
 #[derive(Clone)]
-struct Stack {
+struct DeviceStack {
     depth_left: usize,
     /// `LVM`, `dm-crypt`, from the top.
     layers: Vec<&'static str>,
 }
 
-impl Stack {
-    fn below(&self, layer: Option<&'static str>) -> Stack {
+impl DeviceStack {
+    fn below(&self, layer: Option<&'static str>) -> DeviceStack {
         let mut below = self.clone();
         below.depth_left -= 1;
         below.layers.extend(layer);
@@ -239,17 +244,17 @@ impl Stack {
     }
 }
 
-fn descend_to(sys: &Path, device: (u64, u64), stack: &Stack, found: &mut Vec<Leaf>) {
+fn descend_to(sys: &Path, device: (u64, u64), stack: &DeviceStack, found: &mut Vec<LeafDevice>) {
     let link = sys.join(format!("dev/block/{}:{}", device.0, device.1));
-    if let Ok(folder) = link.canonicalize() {
-        descend(sys, &folder, stack, found);
+    if let Ok(dir) = link.canonicalize() {
+        descend(sys, &dir, stack, found);
     }
 }
 
-fn descend(sys: &Path, folder: &Path, stack: &Stack, found: &mut Vec<Leaf>) {
-    let disk = match folder.join("partition").exists() {
-        true => folder.parent().unwrap_or(folder),
-        false => folder,
+fn descend(sys: &Path, dir: &Path, stack: &DeviceStack, found: &mut Vec<LeafDevice>) {
+    let disk = match dir.join("partition").exists() {
+        true => dir.parent().unwrap_or(dir),
+        false => dir,
     };
     let layer = layer(disk);
     // Multipath: several paths to one disk in a storage network.
@@ -293,7 +298,7 @@ fn backing_device(disk: &Path) -> Option<(u64, u64)> {
     Some((nix::sys::stat::major(device), nix::sys::stat::minor(device)))
 }
 
-fn leaf(disk: &Path, layer: Option<&'static str>, stack: &Stack) -> Leaf {
+fn leaf(disk: &Path, layer: Option<&'static str>, stack: &DeviceStack) -> LeafDevice {
     let name = disk
         .file_name()
         .unwrap_or_default()
@@ -310,7 +315,7 @@ fn leaf(disk: &Path, layer: Option<&'static str>, stack: &Stack) -> Leaf {
         evidence.push_str(", below ");
         evidence.push_str(&stack.layers.join(", "));
     }
-    Leaf {
+    LeafDevice {
         name,
         kind,
         evidence,
@@ -321,16 +326,16 @@ fn leaf(disk: &Path, layer: Option<&'static str>, stack: &Stack) -> Leaf {
 /// `none [mq-deadline] kyber bfq`
 fn scheduler(disk: &Path) -> Option<Scheduler> {
     let text = std::fs::read_to_string(disk.join("queue/scheduler")).ok()?;
-    let offered: Vec<String> = text
+    let available: Vec<String> = text
         .split_whitespace()
-        .map(|word| word.trim_matches(['[', ']']).to_owned())
+        .map(|label| label.trim_matches(['[', ']']).to_owned())
         .collect();
-    let chosen = match text.split_once('[') {
+    let active = match text.split_once('[') {
         Some((_, rest)) => rest.split(']').next()?.to_owned(),
         // Without a choice there are no brackets.
-        None => offered.first()?.clone(),
+        None => available.first()?.clone(),
     };
-    Some(Scheduler { chosen, offered })
+    Some(Scheduler { active, available })
 }
 
 fn classify(disk: &Path, name: &str) -> (LeafKind, String) {
@@ -462,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_is_known_by_its_path_its_name_and_its_model() {
+    fn device_is_classified_by_path_name_and_model() {
         use LeafKind::*;
         let rotational = |value| [("queue/rotational", value)];
         check("pci0/ata1", "sda", &rotational("0"), LocalSsd);
@@ -536,7 +541,7 @@ mod tests {
     }
 
     #[test]
-    fn azure_s_temporary_disk_is_known_by_its_link() {
+    fn azure_temporary_disk_is_detected_by_symlink() {
         let root = sysfs("pci0/host0", "sdb", &[("device/model", "Virtual Disk")]);
         let mut found = leaves(root.path(), (8, 1));
         let dev = root.path().join("dev-folder");
@@ -552,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chosen_scheduler_stands_in_brackets() {
+    fn active_scheduler_is_parsed_from_brackets() {
         let read = |text| {
             let root = sysfs("pci0/ata1", "sda", &[("queue/scheduler", text)]);
             leaves(root.path(), (8, 1))[0]
@@ -561,13 +566,13 @@ mod tests {
                 .expect("scheduler")
         };
         let found = read("none mq-deadline [bfq]");
-        assert_eq!(found.chosen, "bfq");
-        assert_eq!(found.offered, ["none", "mq-deadline", "bfq"]);
-        assert_eq!(read("none").chosen, "none");
+        assert_eq!(found.active, "bfq");
+        assert_eq!(found.available, ["none", "mq-deadline", "bfq"]);
+        assert_eq!(read("none").active, "none");
     }
 
     #[test]
-    fn a_stack_of_devices_is_followed_to_every_disk_at_its_bottom() {
+    fn stacked_devices_resolve_to_all_leaf_disks() {
         let root = sysfs("pci0/ata1", "sda", &[("queue/rotational", "0")]);
         let mapper = root.path().join("devices/virtual/block/dm-0");
         std::fs::create_dir_all(mapper.join("slaves")).expect("mapper");
@@ -603,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_mount_of_the_device_counts() {
+    fn deepest_mount_of_the_device_is_chosen() {
         let mountinfo = "\
 22 1 254:0 / / rw - ext4 /dev/vda rw
 30 22 254:16 / /var/lib rw - xfs /dev/vdb rw
@@ -612,7 +617,7 @@ mod tests {
         let mount = mount_of(mountinfo, Path::new("/var/lib/holdfast"), (254, 16));
         let mount = mount.expect("mount");
         assert_eq!(
-            (mount.folder.as_path(), mount.kind.as_str()),
+            (mount.dir.as_path(), mount.kind.as_str()),
             (Path::new("/var/lib"), "xfs")
         );
         let mount = mount_of(mountinfo, Path::new("/var/lib/x y/z"), (0, 40)).expect("mount");
@@ -621,8 +626,8 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_s_own_folders_are_found() {
-        let found = place(
+    fn missing_path_uses_nearest_existing_ancestor() {
+        let found = inspect_storage(
             Path::new("/proc/no/such"),
             Path::new("/proc"),
             Path::new("/sys"),

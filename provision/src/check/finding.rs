@@ -32,7 +32,7 @@ pub(crate) struct Finding {
 }
 
 impl Verdict {
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Verdict::Ok => "ok",
             Verdict::Warn => "warn",
@@ -74,7 +74,7 @@ impl Finding {
     pub(crate) fn to_json(&self) -> Value {
         json!({
             "check": self.id.name(),
-            "status": self.verdict.word(),
+            "status": self.verdict.label(),
             "value": self.value,
             "threshold": self.threshold,
             "fix": self.advice,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::host::Child;
+use crate::host::ChildCommand;
 use crate::spec::{Cluster, HttpUrl, Spec};
 
 const UFW_SETTINGS: &str = "/etc/ufw/ufw.conf";
@@ -15,31 +15,31 @@ pub(crate) enum Firewall {
     /// Neither of the two is active.
     Absent,
     /// It is active, and blocks these ports for all sources.
-    Active(Manager, Vec<u16>),
+    Active(FirewallManager, Vec<u16>),
     /// It is active, but its rules cannot be read.
-    Silent(Manager),
+    Unreadable(FirewallManager),
 }
 
 /// The service that manages the firewall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Manager {
+pub(crate) enum FirewallManager {
     Firewalld,
     Ufw,
 }
 
-impl Manager {
+impl FirewallManager {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Manager::Firewalld => "firewalld",
-            Manager::Ufw => "ufw",
+            FirewallManager::Firewalld => "firewalld",
+            FirewallManager::Ufw => "ufw",
         }
     }
 
     /// The command that opens a port.
-    pub(crate) fn opening(self, port: u16) -> String {
+    pub(crate) fn open_port_command(self, port: u16) -> String {
         match self {
-            Manager::Firewalld => format!("firewall-cmd --permanent --add-port={port}/tcp"),
-            Manager::Ufw => format!("ufw allow {port}/tcp"),
+            FirewallManager::Firewalld => format!("firewall-cmd --permanent --add-port={port}/tcp"),
+            FirewallManager::Ufw => format!("ufw allow {port}/tcp"),
         }
     }
 }
@@ -47,35 +47,37 @@ impl Manager {
 /// Queries the firewall about the ports that other hosts must reach.
 pub(crate) fn firewall(spec: &Spec) -> Firewall {
     let ports = ports(spec);
-    let ask = |words: &[&str]| {
-        let asked = Child::new(words[0].to_owned()).args(&words[1..]).succeed();
-        asked.ok().map(|ended| ended.output)
+    let query = |words: &[&str]| {
+        let result = ChildCommand::new(words[0].to_owned())
+            .args(&words[1..])
+            .run_checked();
+        result.ok().map(|finished| finished.stdout)
     };
-    if ask(&["firewall-cmd", "--state"]).is_some() {
+    if query(&["firewall-cmd", "--state"]).is_some() {
         let service = |name: &str| {
             let wanted = format!("--info-service={name}");
-            ask(&["firewall-cmd", &wanted]).unwrap_or_default()
+            query(&["firewall-cmd", &wanted]).unwrap_or_default()
         };
-        let zone = ask(&["firewall-cmd", "--list-all"]);
+        let zone = query(&["firewall-cmd", "--list-all"]);
         let opens = |zone: String| move |port| firewalld_opens(&zone, service, port);
-        return judged(Manager::Firewalld, &ports, zone.map(opens));
+        return evaluate_rules(FirewallManager::Firewalld, &ports, zone.map(opens));
     }
     let settings = std::fs::read_to_string(Path::new(UFW_SETTINGS)).unwrap_or_default();
     if settings.lines().any(|line| line.trim() == "ENABLED=yes") {
-        let status = ask(&["ufw", "status", "verbose"]);
+        let status = query(&["ufw", "status", "verbose"]);
         let opens = |status: String| move |port| ufw_opens(&status, port);
-        return judged(Manager::Ufw, &ports, status.map(opens));
+        return evaluate_rules(FirewallManager::Ufw, &ports, status.map(opens));
     }
     Firewall::Absent
 }
 
-fn judged(
-    manager: Manager,
+fn evaluate_rules(
+    manager: FirewallManager,
     ports: &BTreeSet<u16>,
     opens: Option<impl Fn(u16) -> bool>,
 ) -> Firewall {
     match opens {
-        None => Firewall::Silent(manager),
+        None => Firewall::Unreadable(manager),
         Some(opens) => {
             let closed = ports.iter().copied().filter(|port| !opens(*port));
             Firewall::Active(manager, closed.collect())
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_zone_opens_ports_by_number_by_service_and_as_a_whole() {
+    fn firewalld_opens_ports_by_number_service_or_target() {
         let zone = |services: &str, ports: &str, rules: &str| {
             format!(
                 "public (active)\n  target: default\n  services: {services}\n  ports: {ports}\n  source-ports: \n  rich rules: {rules}\n"
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_of_ufw_opens_a_port_for_somebody() {
+    fn ufw_allow_rule_for_any_source_opens_port() {
         let status = "Status: active\nLogging: on (low)\nDefault: deny (incoming), allow (outgoing), disabled (routed)\n\n\
             To                         Action      From\n--                         ------      ----\n\
             2379/tcp                   ALLOW IN    Anywhere                  \n\

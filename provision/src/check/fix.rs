@@ -12,16 +12,16 @@ use serde::{Deserialize, Serialize};
 
 use super::clock_sync::ClockSync;
 use super::finding::{Finding, Verdict};
-use super::judge::{PLAIN_SCHEDULERS, SLOW_GOVERNORS};
+use super::judge::{LOW_LATENCY_SCHEDULERS, SLOW_GOVERNORS};
 use super::measure::Measurements;
-use crate::host::{Child, HostError, Ownership, file_error, replace_file};
+use crate::host::{ChildCommand, HostError, Ownership, file_error, replace_file};
 use crate::paths;
 use crate::spec::{CheckId, Spec};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 const FILES_MAX: &str = "/proc/sys/fs/nr_open";
 /// Does not delay requests, and lets no reader starve.
-const DEADLINE: &str = "mq-deadline";
+const DEADLINE_SCHEDULER: &str = "mq-deadline";
 
 /// One change to the host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -80,40 +80,43 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
     let mut fixes = Vec::new();
     if is_bad(CheckId::DiskScheduler) {
         let leaves = measured
-            .place
+            .wal_storage
             .as_ref()
             .map_or(&[][..], |place| &place.leaves);
         for leaf in leaves {
             let Some(scheduler) = &leaf.scheduler else {
                 continue;
             };
-            let is_offered = scheduler.offered.iter().any(|word| word == DEADLINE);
-            if is_offered && !PLAIN_SCHEDULERS.contains(&scheduler.chosen.as_str()) {
+            let is_offered = scheduler
+                .available
+                .iter()
+                .any(|value| value == DEADLINE_SCHEDULER);
+            if is_offered && !LOW_LATENCY_SCHEDULERS.contains(&scheduler.active.as_str()) {
                 let file = format!("/sys/block/{}/queue/scheduler", leaf.name);
                 fixes.push(setting(
                     CheckId::DiskScheduler,
                     &file,
-                    &scheduler.chosen,
-                    DEADLINE,
+                    &scheduler.active,
+                    DEADLINE_SCHEDULER,
                 ));
             }
         }
     }
     if is_bad(CheckId::MemoryHugePages)
-        && let Some(word) = &machine.huge_pages
+        && let Some(value) = &machine.huge_pages
     {
         fixes.push(setting(
             CheckId::MemoryHugePages,
             HUGE_PAGES,
-            word,
+            value,
             "madvise",
         ));
     }
     if is_bad(CheckId::CpuGovernor) {
         let slow = machine.governors.iter();
-        let slow = slow.filter(|(_, word)| SLOW_GOVERNORS.contains(&word.as_str()));
+        let slow = slow.filter(|(_, value)| SLOW_GOVERNORS.contains(&value.as_str()));
         fixes.extend(
-            slow.map(|(file, word)| setting(CheckId::CpuGovernor, file, word, "performance")),
+            slow.map(|(file, value)| setting(CheckId::CpuGovernor, file, value, "performance")),
         );
     }
     if is_bad(CheckId::LimitNofile)
@@ -130,7 +133,7 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
     }
     let can_keep_time = machine
         .time_service
-        .is_some_and(|service| service.is_there && !service.is_on);
+        .is_some_and(|service| service.is_installed && !service.is_enabled);
     if is_bad(CheckId::ClockSync) && measured.clock == ClockSync::NotSynchronised && can_keep_time {
         fixes.push(Fix::TimeService);
     }
@@ -141,8 +144,8 @@ pub(crate) fn fixes(spec: &Spec, measured: &Measurements, findings: &[Finding]) 
 ///
 /// # Errors
 /// When the record of the fixes cannot be read.
-pub(crate) fn remembered(root: &Path) -> Result<Vec<Fix>, HostError> {
-    let path = below(root, paths::FIXES_STATE);
+pub(crate) fn recorded_fixes(root: &Path) -> Result<Vec<Fix>, HostError> {
+    let path = under_root(root, paths::FIXES_STATE);
     match std::fs::read(&path) {
         Ok(bytes) => serde_json::from_slice(&bytes)
             .map_err(std::io::Error::from)
@@ -157,8 +160,8 @@ pub(crate) fn remembered(root: &Path) -> Result<Vec<Fix>, HostError> {
 ///
 /// # Errors
 /// When a file cannot be written.
-pub(crate) fn mend(root: &Path, fixes: &[Fix]) -> Result<(), HostError> {
-    let mut all = remembered(root)?;
+pub(crate) fn apply_fixes(root: &Path, fixes: &[Fix]) -> Result<(), HostError> {
+    let mut all = recorded_fixes(root)?;
     for fix in fixes {
         match all.iter_mut().find(|known| is_same(known, fix)) {
             // The undo restores the first value.
@@ -171,13 +174,17 @@ pub(crate) fn mend(root: &Path, fixes: &[Fix]) -> Result<(), HostError> {
             None => all.push(fix.clone()),
         }
     }
-    let note = serde_json::to_vec_pretty(&all).expect("strings always serialize");
-    write(root, paths::FIXES_STATE, &note)?;
-    write(root, paths::FIXES_TMPFILES, boot_lines(&all).as_bytes())?;
+    let record = serde_json::to_vec_pretty(&all).expect("strings always serialize");
+    write(root, paths::FIXES_STATE, &record)?;
+    write(
+        root,
+        paths::FIXES_TMPFILES,
+        tmpfiles_config(&all).as_bytes(),
+    )?;
     for fix in fixes {
         match fix {
-            Fix::Setting { file, to, .. } => choose(root, file, to)?,
-            Fix::TimeService => switch_time_service("true")?,
+            Fix::Setting { file, to, .. } => write_setting(root, file, to)?,
+            Fix::TimeService => set_ntp("true")?,
         }
     }
     Ok(())
@@ -187,20 +194,20 @@ pub(crate) fn mend(root: &Path, fixes: &[Fix]) -> Result<(), HostError> {
 ///
 /// # Errors
 /// When a file cannot be written.
-pub(crate) fn take_back(root: &Path) -> Result<Vec<Fix>, HostError> {
+pub(crate) fn undo_fixes(root: &Path) -> Result<Vec<Fix>, HostError> {
     let mut left_alone = Vec::new();
-    for fix in remembered(root)? {
+    for fix in recorded_fixes(root)? {
         match &fix {
-            Fix::Setting { file, from, to, .. } => match current(root, file) {
-                Some(word) if word == *to => choose(root, file, from)?,
-                Some(word) if word == *from => {}
+            Fix::Setting { file, from, to, .. } => match read_setting(root, file) {
+                Some(value) if value == *to => write_setting(root, file, from)?,
+                Some(value) if value == *from => {}
                 _ => left_alone.push(fix),
             },
-            Fix::TimeService => switch_time_service("false")?,
+            Fix::TimeService => set_ntp("false")?,
         }
     }
     for path in [paths::FIXES_TMPFILES, paths::FIXES_STATE] {
-        let path = below(root, path);
+        let path = under_root(root, path);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(file_error("remove", path.display())(error));
@@ -220,7 +227,7 @@ fn is_same(left: &Fix, right: &Fix) -> bool {
 }
 
 /// Lines for systemd-tmpfiles, which writes them at every boot. The paths contain neither blanks nor quotes.
-fn boot_lines(fixes: &[Fix]) -> String {
+fn tmpfiles_config(fixes: &[Fix]) -> String {
     let mut text = "\
 # Written by provision check --fix; provision check --fix=undo restores the previous values.
 "
@@ -233,38 +240,38 @@ fn boot_lines(fixes: &[Fix]) -> String {
     text
 }
 
-fn choose(root: &Path, file: &str, word: &str) -> Result<(), HostError> {
-    let path = below(root, file);
+fn write_setting(root: &Path, file: &str, value: &str) -> Result<(), HostError> {
+    let path = under_root(root, file);
     // Kernel files cannot be created.
     std::fs::OpenOptions::new()
         .write(true)
         .truncate(true)
         .open(&path)
-        .and_then(|mut file| file.write_all(word.as_bytes()))
+        .and_then(|mut file| file.write_all(value.as_bytes()))
         .map_err(file_error("write", path.display()))
 }
 
 /// `always [madvise] never`, or a single word.
-fn current(root: &Path, file: &str) -> Option<String> {
-    let text = std::fs::read_to_string(below(root, file)).ok()?;
-    let word = match text.split_once('[') {
+fn read_setting(root: &Path, file: &str) -> Option<String> {
+    let text = std::fs::read_to_string(under_root(root, file)).ok()?;
+    let value = match text.split_once('[') {
         Some((_, rest)) => rest.split(']').next()?,
         None => text.trim(),
     };
-    Some(word.to_owned())
+    Some(value.to_owned())
 }
 
-fn switch_time_service(word: &'static str) -> Result<(), HostError> {
-    Child::new("timedatectl")
-        .args(["set-ntp", word])
-        .succeed()?;
+fn set_ntp(value: &'static str) -> Result<(), HostError> {
+    ChildCommand::new("timedatectl")
+        .args(["set-ntp", value])
+        .run_checked()?;
     Ok(())
 }
 
 fn write(root: &Path, path: &str, content: &[u8]) -> Result<(), HostError> {
-    let path = below(root, path);
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+    let path = under_root(root, path);
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     }
     let access = Ownership {
         ids: None,
@@ -273,7 +280,7 @@ fn write(root: &Path, path: &str, content: &[u8]) -> Result<(), HostError> {
     replace_file(&path, content, access)
 }
 
-fn below(root: &Path, path: &str) -> PathBuf {
+fn under_root(root: &Path, path: &str) -> PathBuf {
     root.join(path.trim_start_matches('/'))
 }
 
@@ -281,96 +288,110 @@ fn below(root: &Path, path: &str) -> PathBuf {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::super::device::{Leaf, LeafKind, Scheduler};
-    use super::super::judge::judge;
-    use super::super::judge::tests::good;
+    use super::super::device::{LeafDevice, LeafKind, Scheduler};
+    use super::super::judge::evaluate;
+    use super::super::judge::tests::healthy_host;
     use super::super::machine::TimeService;
     use super::*;
     use crate::spec::Profile;
 
-    fn wanted(config: &str, change: impl FnOnce(&mut Measurements)) -> Vec<String> {
+    fn proposed_fixes(config: &str, change: impl FnOnce(&mut Measurements)) -> Vec<String> {
         let spec = crate::spec::parse(config, Some(Profile::Prod)).expect("configuration");
-        let mut measured = good();
+        let mut measured = healthy_host();
         change(&mut measured);
-        let findings = judge(&spec, &measured);
+        let findings = evaluate(&spec, &measured);
         let fixes = fixes(&spec, &measured, &findings);
         fixes.iter().map(Fix::to_string).collect()
     }
 
     fn with_scheduler(offered: &[&str]) -> impl FnOnce(&mut Measurements) {
-        let offered = offered.iter().map(|word| (*word).to_owned()).collect();
+        let offered = offered.iter().map(|value| (*value).to_owned()).collect();
         move |measured| {
-            measured.place.as_mut().expect("place").leaves = vec![Leaf {
+            measured.wal_storage.as_mut().expect("place").leaves = vec![LeafDevice {
                 name: "sda".to_owned(),
                 kind: LeafKind::LocalSsd,
                 evidence: String::new(),
                 scheduler: Some(Scheduler {
-                    chosen: "bfq".to_owned(),
-                    offered,
+                    active: "bfq".to_owned(),
+                    available: offered,
                 }),
             }];
         }
     }
 
     #[test]
-    fn what_is_well_or_answered_is_left_alone() {
-        assert_eq!(wanted("", |_| {}), [""; 0]);
+    fn passed_or_skipped_checks_get_no_fix() {
+        assert_eq!(proposed_fixes("", |_| {}), [""; 0]);
         let always = |m: &mut Measurements| m.machine.huge_pages = Some("always".to_owned());
         assert_eq!(
-            wanted("", always),
+            proposed_fixes("", always),
             [
                 "/sys/kernel/mm/transparent_hugepage/enabled: madvise instead of always, now and at every boot"
             ]
         );
         let skip = "[preflight]\nskip = [{ name = \"mem.thp\", reason = \"measured\" }]\n";
-        assert_eq!(wanted(skip, always), [""; 0]);
+        assert_eq!(proposed_fixes(skip, always), [""; 0]);
     }
 
     #[test]
-    fn each_thing_that_can_be_mended_is() {
+    fn every_fixable_check_gets_a_fix() {
         let fix = |check: &str, fixes: Vec<String>| {
             assert_eq!(fixes.len(), 1, "{check}: {fixes:?}");
             fixes[0].clone()
         };
-        let told = fix(
+        let description = fix(
             "scheduler",
-            wanted("", with_scheduler(&["none", "mq-deadline", "bfq"])),
+            proposed_fixes("", with_scheduler(&["none", "mq-deadline", "bfq"])),
         );
-        assert!(told.starts_with("/sys/block/sda/queue/scheduler: mq-deadline instead of bfq"));
-        assert_eq!(wanted("", with_scheduler(&["none", "bfq"])), [""; 0]);
-        let told = fix(
+        assert!(
+            description.starts_with("/sys/block/sda/queue/scheduler: mq-deadline instead of bfq")
+        );
+        assert_eq!(
+            proposed_fixes("", with_scheduler(&["none", "bfq"])),
+            [""; 0]
+        );
+        let description = fix(
             "governor",
-            wanted("", |m| {
-                let one = |name: &str, word: &str| (format!("/sys/{name}"), word.to_owned());
+            proposed_fixes("", |m| {
+                let one = |name: &str, value: &str| (format!("/sys/{name}"), value.to_owned());
                 m.machine.governors =
                     BTreeMap::from([one("a", "powersave"), one("b", "performance")]);
             }),
         );
         assert!(
-            told.starts_with("/sys/a: performance instead of powersave"),
-            "{told}"
+            description.starts_with("/sys/a: performance instead of powersave"),
+            "{description}"
         );
-        let told = fix("files", wanted("", |m| m.machine.nofile_max = Some(65_000)));
+        let description = fix(
+            "files",
+            proposed_fixes("", |m| m.machine.nofile_max = Some(65_000)),
+        );
         assert!(
-            told.starts_with("/proc/sys/fs/nr_open: 1048576 instead of 65000"),
-            "{told}"
+            description.starts_with("/proc/sys/fs/nr_open: 1048576 instead of 65000"),
+            "{description}"
         );
         let few = "[resources]\nnofile = 4000\n";
         assert_eq!(
-            wanted(few, |_| {}),
+            proposed_fixes(few, |_| {}),
             [""; 0],
             "the configuration requires no more"
         );
         let clock = |is_there, is_on| {
             move |m: &mut Measurements| {
                 m.clock = ClockSync::NotSynchronised;
-                m.machine.time_service = Some(TimeService { is_there, is_on });
+                m.machine.time_service = Some(TimeService {
+                    is_installed: is_there,
+                    is_enabled: is_on,
+                });
             }
         };
-        assert_eq!(wanted("", clock(true, false)), ["timedatectl set-ntp true"]);
+        assert_eq!(
+            proposed_fixes("", clock(true, false)),
+            ["timedatectl set-ntp true"]
+        );
         // It is enabled but not synchronised yet, or there is no service to enable.
-        assert_eq!(wanted("", clock(true, true)), [""; 0]);
-        assert_eq!(wanted("", clock(false, false)), [""; 0]);
+        assert_eq!(proposed_fixes("", clock(true, true)), [""; 0]);
+        assert_eq!(proposed_fixes("", clock(false, false)), [""; 0]);
     }
 
     fn setting(file: &str, from: &str, to: &str) -> Fix {
@@ -383,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_mended_is_taken_back_and_leaves_nothing() {
+    fn undo_restores_values_and_removes_its_files() {
         let root = tempfile::tempdir().expect("temporary folder");
         let root = root.path();
         let file = |name: &str| root.join("sys").join(name);
@@ -396,7 +417,7 @@ mod tests {
             setting("/sys/a", "always", "madvise"),
             setting("/sys/b", "always", "madvise"),
         ];
-        mend(root, &both).expect("mended");
+        apply_fixes(root, &both).expect("mended");
         assert_eq!(
             (read("a").as_str(), read("b").as_str()),
             ("madvise", "madvise")
@@ -409,27 +430,27 @@ mod tests {
         );
 
         // A second fix with another value keeps the original one for the undo.
-        mend(root, &[setting("/sys/a", "madvise", "never")]).expect("mended");
+        apply_fixes(root, &[setting("/sys/a", "madvise", "never")]).expect("mended");
         assert_eq!(read("a"), "never");
         // The operator changed the setting.
         std::fs::write(file("b"), "never").expect("setting");
-        let left_alone = take_back(root).expect("taken back");
+        let left_alone = undo_fixes(root).expect("taken back");
         assert_eq!(left_alone, [setting("/sys/b", "always", "madvise")]);
         assert_eq!(
             (read("a").as_str(), read("b").as_str()),
             ("always", "never")
         );
-        assert_eq!(remembered(root).expect("nothing"), []);
+        assert_eq!(recorded_fixes(root).expect("nothing"), []);
         assert!(!root.join("etc/tmpfiles.d/60-holdfast-fixes.conf").exists());
-        assert_eq!(take_back(root).expect("nothing to do"), []);
+        assert_eq!(undo_fixes(root).expect("nothing to do"), []);
     }
 
     #[test]
-    fn a_setting_that_cannot_be_written_is_named_and_stays_noted() {
+    fn unwritable_setting_is_reported_and_stays_recorded() {
         let root = tempfile::tempdir().expect("temporary folder");
         let fix = setting("/sys/missing", "always", "madvise");
-        let error = mend(root.path(), std::slice::from_ref(&fix)).expect_err("no file");
+        let error = apply_fixes(root.path(), std::slice::from_ref(&fix)).expect_err("no file");
         assert!(error.to_string().contains("sys/missing"), "{error}");
-        assert_eq!(remembered(root.path()).expect("note"), [fix]);
+        assert_eq!(recorded_fixes(root.path()).expect("note"), [fix]);
     }
 }

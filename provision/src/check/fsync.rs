@@ -30,7 +30,7 @@ const PAGE_STEP: usize = 3_001;
 
 /// One round's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Round {
+pub(crate) struct FsyncRound {
     pub(crate) writes: usize,
     pub(crate) p50: Duration,
     pub(crate) p99: Duration,
@@ -42,7 +42,7 @@ pub(crate) struct Round {
 ///
 /// # Errors
 /// When no file can be created there.
-pub(crate) fn probe(path: &Path) -> std::io::Result<Vec<Round>> {
+pub(crate) fn probe(path: &Path) -> std::io::Result<Vec<FsyncRound>> {
     let file = zero_filled(path, WRITE_BYTES * WRITES_MAX)?;
     (0..ROUNDS).map(|_| round(&file)).collect()
 }
@@ -51,19 +51,19 @@ pub(crate) fn probe(path: &Path) -> std::io::Result<Vec<Round>> {
 ///
 /// # Errors
 /// When no file can be created there.
-pub(crate) fn probe_commits(path: &Path) -> std::io::Result<Vec<Round>> {
+pub(crate) fn probe_commits(path: &Path) -> std::io::Result<Vec<FsyncRound>> {
     let file = zero_filled(path, PAGE_BYTES * PAGES)?;
     (0..ROUNDS).map(|_| commit_round(&file)).collect()
 }
 
 fn zero_filled(path: &Path, bytes: usize) -> std::io::Result<File> {
-    let folder = super::device::existing_ancestor(path);
+    let dir = super::device::existing_ancestor(path);
     let file = OpenOptions::new()
         .read(true)
         .write(true)
         .mode(0o600)
         .custom_flags(OFlag::O_TMPFILE.bits())
-        .open(folder)?;
+        .open(dir)?;
     let zeroes = vec![0; 1 << 20];
     for mebibyte in 0..bytes.div_ceil(zeroes.len()) {
         file.write_all_at(&zeroes, to_offset(mebibyte * zeroes.len()))?;
@@ -72,11 +72,11 @@ fn zero_filled(path: &Path, bytes: usize) -> std::io::Result<File> {
     Ok(file)
 }
 
-fn commit_round(file: &File) -> std::io::Result<Round> {
+fn commit_round(file: &File) -> std::io::Result<FsyncRound> {
     let page = [0x5a; PAGE_BYTES];
     let mut times = Vec::with_capacity(COMMITS_MAX);
-    let began = clock::now();
-    while times.len() < COMMITS_MAX && began.elapsed() < COMMIT_ROUND_LIMIT {
+    let start_time = clock::now();
+    while times.len() < COMMITS_MAX && start_time.elapsed() < COMMIT_ROUND_LIMIT {
         let before = clock::now();
         for write in 0..PAGES_PER_COMMIT {
             let number = (times.len() * PAGES_PER_COMMIT + write) * PAGE_STEP % PAGES;
@@ -88,11 +88,11 @@ fn commit_round(file: &File) -> std::io::Result<Round> {
     Ok(summary(times))
 }
 
-fn round(file: &File) -> std::io::Result<Round> {
+fn round(file: &File) -> std::io::Result<FsyncRound> {
     let payload = [0x5a; WRITE_BYTES];
     let mut times = Vec::with_capacity(WRITES_MAX);
-    let began = clock::now();
-    while times.len() < WRITES_MAX && began.elapsed() < ROUND_LIMIT {
+    let start_time = clock::now();
+    while times.len() < WRITES_MAX && start_time.elapsed() < ROUND_LIMIT {
         let before = clock::now();
         file.write_all_at(&payload, to_offset(times.len() * WRITE_BYTES))?;
         file.sync_data()?;
@@ -105,12 +105,13 @@ fn to_offset(bytes: usize) -> u64 {
     u64::try_from(bytes).expect("a few mebibytes fit")
 }
 
-fn summary(mut times: Vec<Duration>) -> Round {
+fn summary(mut times: Vec<Duration>) -> FsyncRound {
     times.sort();
-    let at =
-        |share: usize| times.get((times.len() * share / 100).min(times.len().saturating_sub(1)));
-    let at = |share| at(share).copied().unwrap_or_default();
-    Round {
+    let at = |percent: usize| {
+        times.get((times.len() * percent / 100).min(times.len().saturating_sub(1)))
+    };
+    let at = |percent| at(percent).copied().unwrap_or_default();
+    FsyncRound {
         writes: times.len(),
         p50: at(50),
         p99: at(99),
@@ -120,7 +121,7 @@ fn summary(mut times: Vec<Duration>) -> Round {
 }
 
 /// The round with the median p99.
-pub(crate) fn median(rounds: &[Round]) -> Option<Round> {
+pub(crate) fn median(rounds: &[FsyncRound]) -> Option<FsyncRound> {
     let mut rounds = rounds.to_vec();
     rounds.sort_by_key(|round| round.p99);
     rounds.get(rounds.len() / 2).copied()
@@ -142,8 +143,8 @@ mod tests {
     }
 
     #[test]
-    fn the_median_is_neither_the_best_nor_the_worst_round() {
-        let round = |p99| Round {
+    fn median_picks_the_middle_round() {
+        let round = |p99| FsyncRound {
             writes: 1,
             p50: Duration::ZERO,
             p99: Duration::from_millis(p99),
@@ -156,17 +157,17 @@ mod tests {
 
     #[test]
     fn a_probe_measures_every_round_and_leaves_no_file() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let rounds = probe(&folder.path().join("not/there/yet")).expect("probe");
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let rounds = probe(&dir.path().join("not/there/yet")).expect("probe");
         assert_eq!(rounds.len(), ROUNDS);
         assert!(
             rounds
                 .iter()
                 .all(|round| round.writes > 0 && round.p99 <= round.max)
         );
-        let commits = probe_commits(folder.path()).expect("probe");
+        let commits = probe_commits(dir.path()).expect("probe");
         assert_eq!(commits.len(), ROUNDS);
         assert!(commits.iter().all(|round| round.writes > 0));
-        assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 0);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("folder").count(), 0);
     }
 }

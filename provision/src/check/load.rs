@@ -7,20 +7,20 @@ use hyper::Method;
 
 use super::ports::established;
 use crate::clock;
-use crate::net::{Listener, Question};
+use crate::net::{HttpEndpoint, HttpRequest};
 use crate::spec::{ByteSize, HttpUrl};
 
 /// Time between the two samples that give the current rate.
-const SAMPLE: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Short, because the member runs on this host.
-const PAGE_LIMIT: Duration = Duration::from_secs(2);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A metrics page has about 100 KiB.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// The load of a running member.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Load {
+pub(crate) struct MemberLoad {
     /// Connections to the client port.
     pub(crate) clients: usize,
     /// The larger of the current rate and the average since the start.
@@ -30,14 +30,14 @@ pub(crate) struct Load {
 
 /// Queries the member at `address`, whose clients use `client_port`. Returns `None` if no member responds, as before
 /// the first start.
-pub(crate) fn load(address: &HttpUrl, client_port: u16, proc: &Path) -> Option<Load> {
-    let first = page(address)?;
-    let began = clock::now();
-    std::thread::sleep(SAMPLE);
-    let second = page(address)?;
-    let seconds = began.elapsed().as_secs_f64();
+pub(crate) fn load(address: &HttpUrl, client_port: u16, proc: &Path) -> Option<MemberLoad> {
+    let first = scrape(address)?;
+    let start_time = clock::now();
+    std::thread::sleep(SAMPLE_INTERVAL);
+    let second = scrape(address)?;
+    let seconds = start_time.elapsed().as_secs_f64();
     let now = clock::unix_time().as_secs_f64();
-    Some(between(
+    Some(load_from_samples(
         &first,
         &second,
         seconds,
@@ -46,32 +46,38 @@ pub(crate) fn load(address: &HttpUrl, client_port: u16, proc: &Path) -> Option<L
     ))
 }
 
-fn page(url: &HttpUrl) -> Option<String> {
-    let question = Question {
+fn scrape(url: &HttpUrl) -> Option<String> {
+    let request = HttpRequest {
         method: &Method::GET,
         path: "/metrics",
         header: None,
         body: "",
-        limit: PAGE_LIMIT,
+        timeout: SCRAPE_TIMEOUT,
         bytes_max: PAGE_BYTES_MAX,
     };
-    let answer = Listener::at(url, None).ask(&question).ok()?;
-    (answer.status == 200).then_some(answer.body)
+    let response = HttpEndpoint::from_url(url, None).execute(&request).ok()?;
+    (response.status == 200).then_some(response.body)
 }
 
-fn between(first: &str, second: &str, seconds: f64, now: f64, clients: usize) -> Load {
+fn load_from_samples(
+    first: &str,
+    second: &str,
+    seconds: f64,
+    now: f64,
+    clients: usize,
+) -> MemberLoad {
     let requests = |page| sum(page, "grpc_server_handled_total");
-    let present = (requests(second) - requests(first)) / seconds.max(f64::MIN_POSITIVE);
+    let current_rate = (requests(second) - requests(first)) / seconds.max(f64::MIN_POSITIVE);
     let started = sum(second, "process_start_time_seconds");
-    let lasting = if started > 0.0 && now > started {
+    let average_rate = if started > 0.0 && now > started {
         requests(second) / (now - started)
     } else {
         0.0
     };
     let in_use = sum(second, "etcd_mvcc_db_total_size_in_use_in_bytes");
-    Load {
+    MemberLoad {
         clients,
-        requests_per_second: present.max(lasting),
+        requests_per_second: current_rate.max(average_rate),
         in_use: ByteSize::from_bytes(in_use.max(0.0) as u64),
     }
 }
@@ -93,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_larger_rate_counts() {
+    fn load_is_the_larger_of_current_and_average_rate() {
         let page = |handled: u32| {
             format!(
                 "# TYPE grpc_server_handled_total counter\n\
@@ -104,18 +110,18 @@ mod tests {
                  etcd_mvcc_db_total_size_in_use_in_bytes 1048576\n"
             )
         };
-        let load = between(&page(900), &page(920), 2.0, 1100.0, 7);
+        let load = load_from_samples(&page(900), &page(920), 2.0, 1100.0, 7);
         assert!((load.requests_per_second - 10.2).abs() < 1e-9, "{load:?}");
         assert_eq!((load.clients, load.in_use), (7, ByteSize::from_mib(1)));
-        let load = between(&page(0), &page(920), 1.0, 1100.0, 7);
+        let load = load_from_samples(&page(0), &page(920), 1.0, 1100.0, 7);
         assert!((load.requests_per_second - 920.0).abs() < 1e-9, "{load:?}");
         // If the clock is before the start time, there is no average since the start.
-        let load = between(&page(0), &page(0), 1.0, 10.0, 0);
+        let load = load_from_samples(&page(0), &page(0), 1.0, 10.0, 0);
         assert!(load.requests_per_second.abs() < 1e-9);
     }
 
     #[test]
-    fn where_nobody_answers_there_is_no_load() {
+    fn unreachable_member_has_no_load() {
         let (_socket, port) = crate::net::refusing_port();
         let url = HttpUrl::on_loopback(port);
         assert_eq!(load(&url, port, Path::new("/proc")), None);

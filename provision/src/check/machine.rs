@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::host::Child;
+use crate::host::ChildCommand;
 use crate::spec::ByteSize;
 
 /// The machine's resources and settings; `None` if `/proc` or `/sys` does not report them.
@@ -14,7 +14,7 @@ pub(crate) struct Machine {
     pub(crate) swaps: Option<Vec<String>>,
     /// The active mode in `transparent_hugepage/enabled`.
     pub(crate) huge_pages: Option<String>,
-    pub(crate) processors: Option<usize>,
+    pub(crate) cpus: Option<usize>,
     /// The upper bound of any process's limit on open files.
     pub(crate) nofile_max: Option<u64>,
     /// Major and minor.
@@ -33,7 +33,7 @@ pub(crate) struct Machine {
 /// The kind of host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Virtualization {
-    Metal,
+    BareMetal,
     Machine(String),
     Container(String),
 }
@@ -42,8 +42,8 @@ pub(crate) enum Virtualization {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeService {
     /// A time service is installed.
-    pub(crate) is_there: bool,
-    pub(crate) is_on: bool,
+    pub(crate) is_installed: bool,
+    pub(crate) is_enabled: bool,
 }
 
 /// Reads the machine's state; `proc` and `sys` are `/proc` and `/sys`.
@@ -53,8 +53,8 @@ pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
         memory: read(proc.join("meminfo")).and_then(|text| memory_total(&text)),
         swaps: read(proc.join("swaps")).map(|text| swaps(&text)),
         huge_pages: read(sys.join("kernel/mm/transparent_hugepage/enabled"))
-            .and_then(|text| chosen(&text)),
-        processors: std::thread::available_parallelism().ok().map(usize::from),
+            .and_then(|text| bracketed_value(&text)),
+        cpus: std::thread::available_parallelism().ok().map(usize::from),
         nofile_max: read(proc.join("sys/fs/nr_open")).and_then(|text| text.trim().parse().ok()),
         kernel: read(proc.join("sys/kernel/osrelease")).and_then(|text| kernel(&text)),
         systemd: systemd(),
@@ -68,8 +68,8 @@ pub(crate) fn machine(proc: &Path, sys: &Path) -> Machine {
 }
 
 fn governors(sys: &Path) -> BTreeMap<String, String> {
-    let folder = sys.join("devices/system/cpu");
-    let entries = std::fs::read_dir(folder).into_iter().flatten();
+    let dir = sys.join("devices/system/cpu");
+    let entries = std::fs::read_dir(dir).into_iter().flatten();
     let governor = |entry: std::io::Result<std::fs::DirEntry>| {
         let file = entry.ok()?.path().join("cpufreq/scaling_governor");
         let word = std::fs::read_to_string(&file).ok()?;
@@ -86,35 +86,38 @@ fn memory_limit(text: &str) -> Option<ByteSize> {
 }
 
 fn virtualization() -> Option<Virtualization> {
-    let ask = |kind: &str| {
+    let detect = |kind: &str| {
         // The exit code is 1 if the output is "none".
-        let ended = Child::new("systemd-detect-virt").arg(kind).end().ok()?;
-        Some(ended.output.trim().to_owned())
+        let result = ChildCommand::new("systemd-detect-virt")
+            .arg(kind)
+            .run()
+            .ok()?;
+        Some(result.stdout.trim().to_owned())
     };
-    let container = ask("--container")?;
+    let container = detect("--container")?;
     if container != "none" {
         return Some(Virtualization::Container(container));
     }
-    Some(match ask("--vm")?.as_str() {
-        "none" => Virtualization::Metal,
+    Some(match detect("--vm")?.as_str() {
+        "none" => Virtualization::BareMetal,
         machine => Virtualization::Machine(machine.to_owned()),
     })
 }
 
 fn time_service() -> Option<TimeService> {
-    let asked = Child::new("timedatectl").args(["show", "--property=CanNTP,NTP"]);
-    time_service_from(&asked.succeed().ok()?.output)
+    let query = ChildCommand::new("timedatectl").args(["show", "--property=CanNTP,NTP"]);
+    parse_time_service(&query.run_checked().ok()?.stdout)
 }
 
-fn time_service_from(output: &str) -> Option<TimeService> {
+fn parse_time_service(output: &str) -> Option<TimeService> {
     let value = |key: &str| {
         output
             .lines()
             .find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
     };
     Some(TimeService {
-        is_there: value("CanNTP")? == "yes",
-        is_on: value("NTP")? == "yes",
+        is_installed: value("CanNTP")? == "yes",
+        is_enabled: value("NTP")? == "yes",
     })
 }
 
@@ -136,7 +139,7 @@ fn swaps(text: &str) -> Vec<String> {
 }
 
 /// The word in brackets: `always [madvise] never`.
-fn chosen(text: &str) -> Option<String> {
+fn bracketed_value(text: &str) -> Option<String> {
     let (_, rest) = text.split_once('[')?;
     Some(rest.split_once(']')?.0.to_owned())
 }
@@ -150,8 +153,11 @@ fn systemd() -> Option<u32> {
     if !Path::new("/run/systemd/system").is_dir() {
         return None;
     }
-    let ended = Child::new("systemctl").arg("--version").succeed().ok()?;
-    systemd_version(&ended.output)
+    let result = ChildCommand::new("systemctl")
+        .arg("--version")
+        .run_checked()
+        .ok()?;
+    systemd_version(&result.stdout)
 }
 
 /// `systemd 252 (252.38-1~deb12u1)`
@@ -169,11 +175,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_s_own_words_are_read() {
+    fn parses_kernel_and_systemd_output() {
         let memory = memory_total("MemTotal:       16384 kB\nMemFree: 1 kB\n");
         assert_eq!(memory, Some(ByteSize::from_mib(16)));
         assert_eq!(
-            chosen("always [madvise] never\n").as_deref(),
+            bracketed_value("always [madvise] never\n").as_deref(),
             Some("madvise")
         );
         assert_eq!(kernel("6.1.0-28-cloud-amd64\n"), Some((6, 1)));
@@ -184,25 +190,25 @@ mod tests {
         assert_eq!(memory_limit("max\n"), None);
         assert_eq!(memory_limit("9223372036854771712\n"), None);
         assert_eq!(memory_limit("1048576\n"), Some(ByteSize::from_mib(1)));
-        let service = time_service_from("CanNTP=yes\nNTP=no\n").expect("both");
-        assert!(service.is_there && !service.is_on);
-        assert_eq!(time_service_from("Timezone=UTC\n"), None);
+        let service = parse_time_service("CanNTP=yes\nNTP=no\n").expect("both");
+        assert!(service.is_installed && !service.is_enabled);
+        assert_eq!(parse_time_service("Timezone=UTC\n"), None);
         let text = "Filename Type Size\n/dev/zram0 partition 1\n/swapfile file 1\n";
         assert_eq!(swaps(text), ["/swapfile"]);
     }
 
     #[test]
-    fn each_processor_s_governor_is_read_where_there_is_one() {
+    fn governor_is_read_for_each_cpu_that_has_one() {
         let sys = tempfile::tempdir().expect("temporary folder");
-        for (processor, word) in [("cpu0", Some("powersave")), ("cpuidle", None)] {
-            let folder = sys
+        for (cpu, word) in [("cpu0", Some("powersave")), ("cpuidle", None)] {
+            let dir = sys
                 .path()
                 .join("devices/system/cpu")
-                .join(processor)
+                .join(cpu)
                 .join("cpufreq");
-            std::fs::create_dir_all(&folder).expect("folder");
+            std::fs::create_dir_all(&dir).expect("folder");
             if let Some(word) = word {
-                std::fs::write(folder.join("scaling_governor"), format!("{word}\n")).expect("file");
+                std::fs::write(dir.join("scaling_governor"), format!("{word}\n")).expect("file");
             }
         }
         let words: Vec<String> = governors(sys.path()).into_values().collect();
@@ -210,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_kernel_does_not_say_stays_unknown() {
+    fn missing_proc_files_give_unknown_values() {
         let nothing = Path::new("/no/such/folder");
         let machine = machine(nothing, nothing);
         assert_eq!(machine.memory, None);

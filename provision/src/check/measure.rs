@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
-use super::addresses::{Name, host_name, names, own_addresses};
+use super::addresses::{ResolvedName, host_name, own_addresses, resolve_names};
 use super::baseline::{Baseline, baseline};
 use super::certificates::{Certificates, certificates};
 use super::clock_sync::{ClockSync, clock_sync};
 use super::data::{DataState, data_state};
-use super::device::{Place, existing_ancestor, place};
+use super::device::{PathStorage, existing_ancestor, inspect_storage};
 use super::firewall::{Firewall, firewall};
-use super::fsync::{Round, probe, probe_commits};
-use super::load::{Load, load};
+use super::fsync::{FsyncRound, probe, probe_commits};
+use super::load::{MemberLoad, load};
 use super::machine::{Machine, machine};
 use super::peers::{PeerLink, peers};
 use super::ports::{Port, PortUse, ports};
@@ -27,22 +27,22 @@ use crate::spec::{AbsolutePath, ByteSize, HttpUrl, Spec};
 pub(crate) struct Measurements {
     pub(crate) unix_seconds: u64,
     /// The storage of the log, which is synced for every write.
-    pub(crate) place: Result<Place, String>,
+    pub(crate) wal_storage: Result<PathStorage, String>,
     /// The storage of the database, if the log has its own folder.
-    pub(crate) data_place: Option<Result<Place, String>>,
-    pub(crate) rounds: Result<Vec<Round>, String>,
+    pub(crate) data_storage: Option<Result<PathStorage, String>>,
+    pub(crate) fsync_rounds: Result<Vec<FsyncRound>, String>,
     /// Measured in the database's folder.
-    pub(crate) commits: Result<Vec<Round>, String>,
+    pub(crate) commits: Result<Vec<FsyncRound>, String>,
     /// Absent before the first report is stored.
     pub(crate) baseline: Option<Baseline>,
-    pub(crate) space: Result<Space, String>,
+    pub(crate) space: Result<DiskSpace, String>,
     pub(crate) machine: Machine,
     pub(crate) clock: ClockSync,
     pub(crate) ports: Option<Vec<Port>>,
     pub(crate) firewall: Firewall,
     pub(crate) data: DataState,
     pub(crate) peers: Vec<PeerLink>,
-    pub(crate) names: Vec<Name>,
+    pub(crate) names: Vec<ResolvedName>,
     pub(crate) own_addresses: BTreeSet<IpAddr>,
     pub(crate) host_name: Option<String>,
     /// Absent: no DNS discovery.
@@ -50,12 +50,12 @@ pub(crate) struct Measurements {
     /// Absent: TLS is off.
     pub(crate) certificates: Option<Result<Certificates, String>>,
     /// Absent: no member runs here.
-    pub(crate) load: Option<Load>,
+    pub(crate) load: Option<MemberLoad>,
 }
 
 /// The other members of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Others {
+pub(crate) struct OtherMembers {
     /// The other members' peer addresses.
     pub(crate) peers: Vec<HttpUrl>,
     /// The domain whose SRV records list the members.
@@ -64,7 +64,7 @@ pub(crate) struct Others {
 
 /// Space on the file system of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Space {
+pub(crate) struct DiskSpace {
     pub(crate) total: ByteSize,
     /// Available to the service user, plus the size of the existing database.
     pub(crate) available: ByteSize,
@@ -72,32 +72,36 @@ pub(crate) struct Space {
 
 /// Measures this host for `spec`. The disk probes take up to ten seconds and leave no file. `progress` is called before
 /// each slow step.
-pub(crate) fn measure(spec: &Spec, others: &Others, mut tell: impl FnMut(&str)) -> Measurements {
+pub(crate) fn measure(
+    spec: &Spec,
+    others: &OtherMembers,
+    mut progress: impl FnMut(&str),
+) -> Measurements {
     let proc = Path::new("/proc");
     let log = spec.wal_path().as_path();
-    tell("measuring synced writes to the log's disk");
-    let rounds = probe(log).map_err(|error| error.to_string());
-    tell("measuring commits to the database's disk");
+    progress("measuring synced writes to the log's disk");
+    let fsync_rounds = probe(log).map_err(|error| error.to_string());
+    progress("measuring commits to the database's disk");
     let commits = probe_commits(spec.data_dir.as_path()).map_err(|error| error.to_string());
     if !others.peers.is_empty() {
-        tell("measuring the network to the other members");
+        progress("measuring the network to the other members");
     }
     let members = others.peers.iter();
     let members: Vec<_> = members.map(|url| peer_address(spec, url.clone())).collect();
     let peers = peers(&members);
-    tell("checking the remaining settings");
-    let ports = ports(&numbers(spec), proc);
+    progress("checking the remaining settings");
+    let ports = ports(&listen_ports(spec), proc);
     Measurements {
         unix_seconds: clock::unix_seconds(),
-        place: look_at_place(spec.wal_path()),
-        data_place: data_place(spec),
-        rounds,
+        wal_storage: storage_of(spec.wal_path()),
+        data_storage: data_storage(spec),
+        fsync_rounds,
         commits,
         baseline: baseline(&baseline_file()),
         space: space(spec.data_dir.as_path()).map_err(|error| error.to_string()),
         machine: machine(proc, Path::new("/sys")),
         clock: clock_sync(),
-        load: load_of_ours(spec, ports.as_deref(), proc),
+        load: own_server_load(spec, ports.as_deref(), proc),
         ports,
         firewall: firewall(spec),
         data: data_state(
@@ -105,7 +109,7 @@ pub(crate) fn measure(spec: &Spec, others: &Others, mut tell: impl FnMut(&str)) 
             spec.wal_dir.as_ref().map(|dir| dir.as_path()),
         ),
         peers,
-        names: names(spec, &others.peers),
+        names: resolve_names(spec, &others.peers),
         own_addresses: own_addresses(),
         host_name: host_name(),
         certificates: spec.tls.is_on().then(|| certificates(spec)),
@@ -115,53 +119,53 @@ pub(crate) fn measure(spec: &Spec, others: &Others, mut tell: impl FnMut(&str)) 
 
 /// Describes a port of the server that another process uses, if there is one.
 pub(crate) fn taken_port(spec: &Spec) -> Option<String> {
-    let ports = ports(&numbers(spec), Path::new("/proc"))?;
-    ports.into_iter().find_map(|port| match port.use_ {
+    let ports = ports(&listen_ports(spec), Path::new("/proc"))?;
+    ports.into_iter().find_map(|port| match port.usage {
         PortUse::Taken(by) => Some(format!("port {} is taken by {by}", port.number)),
         PortUse::Free | PortUse::Ours => None,
     })
 }
 
 /// The load of our server. Another process that uses its port is not queried.
-fn load_of_ours(spec: &Spec, ports: Option<&[Port]>, proc: &Path) -> Option<Load> {
-    let plain = spec.listen.metrics.iter().map(HttpUrl::dialled_locally);
-    let asked = plain
+fn own_server_load(spec: &Spec, ports: Option<&[Port]>, proc: &Path) -> Option<MemberLoad> {
+    let plain = spec.listen.metrics.iter().map(HttpUrl::for_local_connect);
+    let endpoint = plain
         .chain([spec.local_client()])
         .find(|url| !url.is_https())?;
-    let is_ours = |port: &Port| port.number == asked.port() && port.use_ == PortUse::Ours;
+    let is_ours = |port: &Port| port.number == endpoint.port() && port.usage == PortUse::Ours;
     ports?.iter().any(is_ours).then_some(())?;
-    load(&asked, spec.local_client().port(), proc)
+    load(&endpoint, spec.local_client().port(), proc)
 }
 
 /// Repeats the measurements that `check --fix` can change.
 pub(crate) fn measure_again(spec: &Spec, measured: &mut Measurements) {
-    measured.place = look_at_place(spec.wal_path());
-    measured.data_place = data_place(spec);
+    measured.wal_storage = storage_of(spec.wal_path());
+    measured.data_storage = data_storage(spec);
     measured.machine = machine(Path::new("/proc"), Path::new("/sys"));
     measured.clock = clock_sync();
 }
 
-fn look_at_place(folder: &AbsolutePath) -> Result<Place, String> {
+fn storage_of(dir: &AbsolutePath) -> Result<PathStorage, String> {
     let [proc, sys, dev] = ["/proc", "/sys", "/dev"].map(Path::new);
-    place(folder.as_path(), proc, sys, dev).map_err(|error| error.to_string())
+    inspect_storage(dir.as_path(), proc, sys, dev).map_err(|error| error.to_string())
 }
 
-fn data_place(spec: &Spec) -> Option<Result<Place, String>> {
+fn data_storage(spec: &Spec) -> Option<Result<PathStorage, String>> {
     let has_own_log = spec.wal_dir.is_some();
-    has_own_log.then(|| look_at_place(&spec.data_dir))
+    has_own_log.then(|| storage_of(&spec.data_dir))
 }
 
-fn numbers(spec: &Spec) -> BTreeSet<u16> {
+fn listen_ports(spec: &Spec) -> BTreeSet<u16> {
     let urls = [&spec.listen.client, &spec.listen.peer, &spec.listen.metrics];
     urls.into_iter().flatten().map(HttpUrl::port).collect()
 }
 
 /// Space on the file system of `path`.
-pub(crate) fn space(path: &Path) -> std::io::Result<Space> {
+pub(crate) fn space(path: &Path) -> std::io::Result<DiskSpace> {
     let found = nix::sys::statvfs::statvfs(&existing_ancestor(path))?;
     let unit = found.fragment_size();
     let database = std::fs::metadata(path.join("member/snap/db")).map_or(0, |file| file.len());
-    Ok(Space {
+    Ok(DiskSpace {
         total: ByteSize::from_bytes(found.blocks().saturating_mul(unit)),
         available: ByteSize::from_bytes(found.blocks_available().saturating_mul(unit))
             .plus(ByteSize::from_bytes(database)),

@@ -9,23 +9,23 @@ use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
 use crate::clock;
-use crate::member::{Address, told_date};
+use crate::member::{MemberAddress, reported_date};
 use crate::spec::HttpUrl;
 
 /// Handshakes per member, and the additional ones if one was lost.
 const SAMPLES: u32 = 100;
-const SAMPLES_MORE: u32 = 200;
+const EXTRA_SAMPLES: u32 = 200;
 /// A host that does not respond to this many initial handshakes is unreachable.
-const SILENT_MAX: u32 = 3;
+const UNANSWERED_MAX: u32 = 3;
 /// TCP retransmits after a second; a response to the retransmission would hide a loss.
-const ANSWER_LIMIT: Duration = Duration::from_millis(950);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(950);
 const PAUSE: Duration = Duration::from_millis(10);
 /// Time limit for all handshakes with one member.
 const SAMPLING_LIMIT: Duration = Duration::from_secs(8);
 /// Time limit for an HTTP response of a member.
-const PAGE_LIMIT: Duration = Duration::from_secs(2);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the response to one datagram.
-const DATAGRAM_LIMIT: Duration = Duration::from_millis(400);
+const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(400);
 /// IPv4 and UDP headers.
 const DATAGRAM_HEADERS: usize = 28;
 /// The MTU of the loopback link is larger than a datagram can be.
@@ -50,7 +50,7 @@ pub(crate) struct PeerLink {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Handshakes {
     /// Why none could be sent, or the network's error.
-    pub(crate) trouble: Option<String>,
+    pub(crate) failure: Option<String>,
     /// A process accepts connections.
     pub(crate) is_listening: bool,
     pub(crate) sent: u32,
@@ -60,7 +60,7 @@ pub(crate) struct Handshakes {
 }
 
 impl Handshakes {
-    pub(crate) fn is_reached(&self) -> bool {
+    pub(crate) fn is_reachable(&self) -> bool {
         !self.times.is_empty()
     }
 
@@ -80,62 +80,62 @@ impl Handshakes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PathMtu {
     /// The MTU of our own link.
-    Whole(usize),
+    Full(usize),
     Lower {
         link: usize,
         path: usize,
     },
     /// Small packets get a response, full-sized ones are lost.
-    Swallowed(usize),
+    BlackHole(usize),
     Unknown(String),
 }
 
 /// Bounds on the seconds that a member's clock is ahead of ours.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct ClockBounds {
-    pub(crate) least: f64,
-    pub(crate) most: f64,
+    pub(crate) lower: f64,
+    pub(crate) upper: f64,
 }
 
 impl ClockBounds {
     /// The minimum difference, regardless of which clock is ahead.
-    pub(crate) fn certain(self) -> f64 {
-        self.least.max(-self.most).max(0.0)
+    pub(crate) fn min_offset(self) -> f64 {
+        self.lower.max(-self.upper).max(0.0)
     }
 
-    pub(crate) fn middle(self) -> f64 {
-        f64::midpoint(self.least, self.most)
+    pub(crate) fn midpoint(self) -> f64 {
+        f64::midpoint(self.lower, self.upper)
     }
 
     /// The intersection; `None` if the bounds contradict each other, as when a clock is set meanwhile.
-    fn narrowed(self, other: ClockBounds) -> Option<ClockBounds> {
+    fn intersect(self, other: ClockBounds) -> Option<ClockBounds> {
         let both = ClockBounds {
-            least: self.least.max(other.least),
-            most: self.most.min(other.most),
+            lower: self.lower.max(other.lower),
+            upper: self.upper.min(other.upper),
         };
-        (both.least <= both.most).then_some(both)
+        (both.lower <= both.upper).then_some(both)
     }
 
     fn width(self) -> f64 {
-        self.most - self.least
+        self.upper - self.lower
     }
 }
 
 /// Measures the network to all `members` in parallel.
-pub(crate) fn peers(members: &[Address]) -> Vec<PeerLink> {
+pub(crate) fn peers(members: &[MemberAddress]) -> Vec<PeerLink> {
     std::thread::scope(|scope| {
-        let looking: Vec<_> = members
+        let threads: Vec<_> = members
             .iter()
             .map(|member| scope.spawn(move || peer(member)))
             .collect();
-        let looked = looking.into_iter().map(std::thread::ScopedJoinHandle::join);
-        looked
+        let results = threads.into_iter().map(std::thread::ScopedJoinHandle::join);
+        results
             .map(|link| link.expect("measuring a peer does not panic"))
             .collect()
     })
 }
 
-fn peer(member: &Address) -> PeerLink {
+fn peer(member: &MemberAddress) -> PeerLink {
     let url = &member.url;
     let resolved = url
         .authority()
@@ -143,14 +143,16 @@ fn peer(member: &Address) -> PeerLink {
         .map(|mut found| found.next());
     let address = match resolved {
         Ok(Some(address)) => address,
-        Ok(None) => return unreached(url, "the name has no address".to_owned()),
-        Err(error) => return unreached(url, format!("the name cannot be resolved: {error}")),
+        Ok(None) => return unreachable_link(url, "the name has no address".to_owned()),
+        Err(error) => {
+            return unreachable_link(url, format!("the name cannot be resolved: {error}"));
+        }
     };
     let handshakes = handshakes(address);
-    let (mtu, clock) = if handshakes.is_reached() {
+    let (mtu, clock) = if handshakes.is_reachable() {
         let clock = handshakes
             .is_listening
-            .then(|| clock_bounds(|| date(member)))
+            .then(|| clock_bounds(|| sample_clock(member)))
             .flatten();
         (path_mtu(address), clock)
     } else {
@@ -164,11 +166,11 @@ fn peer(member: &Address) -> PeerLink {
     }
 }
 
-fn unreached(url: &HttpUrl, trouble: String) -> PeerLink {
+fn unreachable_link(url: &HttpUrl, failure: String) -> PeerLink {
     PeerLink {
         url: url.clone(),
         handshakes: Handshakes {
-            trouble: Some(trouble),
+            failure: Some(failure),
             ..Handshakes::default()
         },
         mtu: PathMtu::Unknown("unreachable".to_owned()),
@@ -177,40 +179,40 @@ fn unreached(url: &HttpUrl, trouble: String) -> PeerLink {
 }
 
 fn handshakes(address: SocketAddr) -> Handshakes {
-    let mut found = Handshakes::default();
-    let began = clock::now();
+    let mut stats = Handshakes::default();
+    let start_time = clock::now();
     let mut wanted = SAMPLES;
-    while found.sent < wanted && began.elapsed() < SAMPLING_LIMIT {
-        shake(address, &mut found);
-        let is_silent = found.times.is_empty() && found.sent >= SILENT_MAX;
-        if is_silent || (found.trouble.is_some() && found.times.is_empty()) {
+    while stats.sent < wanted && start_time.elapsed() < SAMPLING_LIMIT {
+        try_handshake(address, &mut stats);
+        let is_silent = stats.times.is_empty() && stats.sent >= UNANSWERED_MAX;
+        if is_silent || (stats.failure.is_some() && stats.times.is_empty()) {
             break;
         }
-        if found.lost > 0 {
-            wanted = SAMPLES + SAMPLES_MORE;
+        if stats.lost > 0 {
+            wanted = SAMPLES + EXTRA_SAMPLES;
         }
         std::thread::sleep(PAUSE);
     }
-    found.times.sort();
-    found
+    stats.times.sort();
+    stats
 }
 
-fn shake(address: SocketAddr, found: &mut Handshakes) {
+fn try_handshake(address: SocketAddr, stats: &mut Handshakes) {
     let before = clock::now();
-    let connected = TcpStream::connect_timeout(&address, ANSWER_LIMIT);
+    let connected = TcpStream::connect_timeout(&address, HANDSHAKE_TIMEOUT);
     let took = before.elapsed();
-    found.sent += 1;
+    stats.sent += 1;
     match connected {
         Ok(_) => {
-            found.is_listening = true;
-            found.times.push(took);
+            stats.is_listening = true;
+            stats.times.push(took);
         }
         // A refused connection still measures a round trip.
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => found.times.push(took),
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => stats.times.push(took),
         Err(error) => {
-            found.lost += 1;
+            stats.lost += 1;
             if !matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) {
-                found.trouble = Some(error.to_string());
+                stats.failure = Some(error.to_string());
             }
         }
     }
@@ -218,44 +220,44 @@ fn shake(address: SocketAddr, found: &mut Handshakes) {
 
 /// The outcome of sending a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Datagram {
+enum DatagramOutcome {
     /// The host responded, possibly with "port unreachable".
     Arrived,
     TooLarge,
-    Silence,
+    NoResponse,
 }
 
 fn path_mtu(address: SocketAddr) -> PathMtu {
     if address.is_ipv6() {
         return PathMtu::Unknown("not measured over IPv6".to_owned());
     }
-    let ask = || -> std::io::Result<PathMtu> {
+    let probe = || -> std::io::Result<PathMtu> {
         let socket = UdpSocket::bind((IpAddr::from([0, 0, 0, 0]), 0))?;
         socket.connect(address)?;
-        socket.set_read_timeout(Some(DATAGRAM_LIMIT))?;
+        socket.set_read_timeout(Some(DATAGRAM_TIMEOUT))?;
         let link = known_mtu(&socket)?;
         let full = link
             .saturating_sub(DATAGRAM_HEADERS)
             .min(DATAGRAM_BYTES_MAX);
         Ok(match send(&socket, full)? {
-            Datagram::Arrived => PathMtu::Whole(link),
-            Datagram::TooLarge => lower(link, known_mtu(&socket)?),
-            Datagram::Silence => {
+            DatagramOutcome::Arrived => PathMtu::Full(link),
+            DatagramOutcome::TooLarge => lower(link, known_mtu(&socket)?),
+            DatagramOutcome::NoResponse => {
                 let now = known_mtu(&socket)?;
                 if now < link {
                     lower(link, now)
-                } else if send(&socket, 32)? != Datagram::Arrived {
+                } else if send(&socket, 32)? != DatagramOutcome::Arrived {
                     PathMtu::Unknown("datagrams are not answered".to_owned())
-                } else if send(&socket, full)? == Datagram::Arrived {
+                } else if send(&socket, full)? == DatagramOutcome::Arrived {
                     // Hosts rate-limit ICMP errors, and the first one was suppressed.
-                    PathMtu::Whole(link)
+                    PathMtu::Full(link)
                 } else {
-                    PathMtu::Swallowed(link)
+                    PathMtu::BlackHole(link)
                 }
             }
         })
     };
-    ask().unwrap_or_else(|error| PathMtu::Unknown(error.to_string()))
+    probe().unwrap_or_else(|error| PathMtu::Unknown(error.to_string()))
 }
 
 fn lower(link: usize, path: usize) -> PathMtu {
@@ -269,38 +271,38 @@ fn known_mtu(socket: &UdpSocket) -> std::io::Result<usize> {
 }
 
 /// Linux sets "don't fragment" on datagrams up to the known path MTU.
-fn send(socket: &UdpSocket, bytes: usize) -> std::io::Result<Datagram> {
+fn send(socket: &UdpSocket, bytes: usize) -> std::io::Result<DatagramOutcome> {
     let too_large =
         |error: &std::io::Error| error.raw_os_error() == Some(nix::errno::Errno::EMSGSIZE as i32);
-    let ended = socket
+    let result = socket
         .send(&vec![0; bytes])
         .and_then(|_| socket.recv(&mut [0; 16]));
-    match ended {
+    match result {
         // Any response means that it arrived.
-        Ok(_) => Ok(Datagram::Arrived),
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(Datagram::Arrived),
-        Err(error) if too_large(&error) => Ok(Datagram::TooLarge),
+        Ok(_) => Ok(DatagramOutcome::Arrived),
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(DatagramOutcome::Arrived),
+        Err(error) if too_large(&error) => Ok(DatagramOutcome::TooLarge),
         Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-            Ok(Datagram::Silence)
+            Ok(DatagramOutcome::NoResponse)
         }
         Err(error) => Err(error),
     }
 }
 
 /// A reading of a member's clock in whole seconds, and of ours before and after.
-struct Told {
+struct ClockSample {
     before: Duration,
     seconds: u64,
     after: Duration,
 }
 
-fn date(peer: &Address) -> Option<Told> {
+fn sample_clock(peer: &MemberAddress) -> Option<ClockSample> {
     let before = clock::unix_time();
-    let date = told_date(peer, PAGE_LIMIT)?;
+    let date = reported_date(peer, HTTP_TIMEOUT)?;
     let after = clock::unix_time();
     let date = httpdate::parse_http_date(&date).ok()?;
     let seconds = date.duration_since(std::time::UNIX_EPOCH).ok()?.as_secs();
-    Some(Told {
+    Some(ClockSample {
         before,
         seconds,
         after,
@@ -308,24 +310,24 @@ fn date(peer: &Address) -> Option<Told> {
 }
 
 /// Repeats the query until the bounds are narrow.
-fn clock_bounds(mut ask: impl FnMut() -> Option<Told>) -> Option<ClockBounds> {
-    let mut known = bounds(&ask()?);
+fn clock_bounds(mut probe: impl FnMut() -> Option<ClockSample>) -> Option<ClockBounds> {
+    let mut known = bounds(&probe()?);
     for _ in 1..CLOCK_SAMPLES_MAX {
         if known.width() <= CLOCK_WIDTH {
             break;
         }
         std::thread::sleep(CLOCK_PAUSE);
-        known = known.narrowed(bounds(&ask()?))?;
+        known = known.intersect(bounds(&probe()?))?;
     }
     Some(known)
 }
 
 /// The member's clock showed `sample.seconds` at some time between our two readings.
-fn bounds(told: &Told) -> ClockBounds {
-    let seconds = told.seconds as f64;
+fn bounds(sample: &ClockSample) -> ClockBounds {
+    let seconds = sample.seconds as f64;
     ClockBounds {
-        least: seconds - told.after.as_secs_f64(),
-        most: seconds + 1.0 - told.before.as_secs_f64(),
+        lower: seconds - sample.after.as_secs_f64(),
+        upper: seconds + 1.0 - sample.before.as_secs_f64(),
     }
 }
 
@@ -336,36 +338,36 @@ mod tests {
 
     use super::*;
 
-    fn address(port: u16) -> Address {
-        Address {
+    fn address(port: u16) -> MemberAddress {
+        MemberAddress {
             url: HttpUrl::on_loopback(port),
             tls: None,
         }
     }
 
     #[test]
-    fn a_host_that_refuses_is_reached_and_its_round_trip_measured() {
+    fn refused_connection_counts_as_reachable() {
         let (_socket, port) = crate::net::refusing_port();
         let link = peers(&[address(port)]).remove(0);
         let handshakes = &link.handshakes;
         assert!(
-            handshakes.is_reached() && !handshakes.is_listening,
+            handshakes.is_reachable() && !handshakes.is_listening,
             "{link:?}"
         );
         assert_eq!((handshakes.sent, handshakes.lost), (SAMPLES, 0));
-        assert!(handshakes.p99() < ANSWER_LIMIT);
+        assert!(handshakes.p99() < HANDSHAKE_TIMEOUT);
         assert!(handshakes.average() <= handshakes.p99());
-        assert!(matches!(link.mtu, PathMtu::Whole(_)), "{link:?}");
+        assert!(matches!(link.mtu, PathMtu::Full(_)), "{link:?}");
         assert_eq!(link.clock, None);
     }
 
     #[test]
-    fn a_name_without_an_address_is_not_reached_and_says_why() {
+    fn unresolvable_name_is_unreachable_with_reason() {
         let url = "http://no-such-host.invalid:2380".parse().expect("address");
-        let link = peer(&Address { url, tls: None });
-        assert!(!link.handshakes.is_reached());
-        let trouble = link.handshakes.trouble.expect("why");
-        assert!(trouble.contains("cannot be resolved"), "{trouble}");
+        let link = peer(&MemberAddress { url, tls: None });
+        assert!(!link.handshakes.is_reachable());
+        let failure = link.handshakes.failure.expect("why");
+        assert!(failure.contains("cannot be resolved"), "{failure}");
     }
 
     /// Starts a fake member that responds with the time of a clock that is `ahead`.
@@ -379,8 +381,8 @@ mod tests {
                 if stream.read(&mut [0; 512]).is_ok_and(|read| read > 0) {
                     let time = std::time::UNIX_EPOCH + clock::unix_time() + ahead;
                     let date = httpdate::fmt_http_date(time);
-                    let answer = format!("HTTP/1.0 200 OK\r\nDate: {date}\r\n\r\n{{}}");
-                    let _ = stream.write_all(answer.as_bytes());
+                    let response = format!("HTTP/1.0 200 OK\r\nDate: {date}\r\n\r\n{{}}");
+                    let _ = stream.write_all(response.as_bytes());
                 }
             }
         });
@@ -388,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_s_date_bounds_the_difference_of_the_clocks() {
+    fn date_header_bounds_the_clock_offset() {
         for ahead in [0_u32, 3] {
             let port = member(Duration::from_secs(u64::from(ahead)));
             let link = peers(&[address(port)]).remove(0);
@@ -396,38 +398,38 @@ mod tests {
             let bounds = link.clock.expect("a date");
             let ahead = f64::from(ahead);
             assert!(
-                bounds.least <= ahead && ahead <= bounds.most && bounds.width() < 1.0,
+                bounds.lower <= ahead && ahead <= bounds.upper && bounds.width() < 1.0,
                 "{bounds:?}"
             );
         }
     }
 
     #[test]
-    fn answers_around_a_second_s_end_narrow_the_bounds() {
-        let told = |before: u64, seconds, after: u64| Told {
+    fn samples_across_a_second_boundary_narrow_the_bounds() {
+        let sample = |before: u64, seconds, after: u64| ClockSample {
             before: Duration::from_millis(before),
             seconds,
             after: Duration::from_millis(after),
         };
         // Ours 10.950, theirs still 10; ours 11.010, theirs 11: at most about 60 ms apart.
-        let mut answers = vec![told(11_000, 11, 11_010), told(10_940, 10, 10_950)];
-        let bounds = clock_bounds(|| answers.pop()).expect("bounds");
+        let mut samples = vec![sample(11_000, 11, 11_010), sample(10_940, 10, 10_950)];
+        let bounds = clock_bounds(|| samples.pop()).expect("bounds");
         assert!(
-            bounds.width() < 0.071 && bounds.certain() == 0.0,
+            bounds.width() < 0.071 && bounds.min_offset() == 0.0,
             "{bounds:?}"
         );
-        assert!(bounds.middle().abs() < 0.05);
+        assert!(bounds.midpoint().abs() < 0.05);
         // Ours 10.5, theirs 12: at least 1.5 ahead.
-        let ahead = super::bounds(&told(10_490, 12, 10_500));
-        assert!((ahead.certain() - 1.5).abs() < 1e-9, "{ahead:?}");
-        let behind = super::bounds(&told(10_500, 8, 10_510));
-        assert!((behind.certain() - 1.5).abs() < 1e-9, "{behind:?}");
+        let ahead = super::bounds(&sample(10_490, 12, 10_500));
+        assert!((ahead.min_offset() - 1.5).abs() < 1e-9, "{ahead:?}");
+        let behind = super::bounds(&sample(10_500, 8, 10_510));
+        assert!((behind.min_offset() - 1.5).abs() < 1e-9, "{behind:?}");
         // A clock that is stepped between two responses.
-        assert_eq!(ahead.narrowed(behind), None);
+        assert_eq!(ahead.intersect(behind), None);
     }
 
     #[test]
-    fn percentiles_come_from_the_answered_ones() {
+    fn percentiles_exclude_lost_handshakes() {
         let handshakes = Handshakes {
             times: (1..=100).map(Duration::from_millis).collect(),
             sent: 101,

@@ -12,7 +12,7 @@ const ESTABLISHED: &str = "01";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Port {
     pub(crate) number: u16,
-    pub(crate) use_: PortUse,
+    pub(crate) usage: PortUse,
 }
 
 /// The user of a port.
@@ -36,13 +36,13 @@ pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
         let holders = listeners.iter().filter(|(port, _)| port == number);
         let holders: Vec<PortUse> = holders.map(|(_, inode)| holder(proc, *inode)).collect();
         // Other processes may listen on the same port of another address.
-        let use_ = match holders.contains(&PortUse::Ours) {
+        let usage = match holders.contains(&PortUse::Ours) {
             true => PortUse::Ours,
             false => holders.into_iter().next().unwrap_or(PortUse::Free),
         };
         Port {
             number: *number,
-            use_,
+            usage,
         }
     };
     Some(numbers.iter().map(port).collect())
@@ -120,11 +120,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_that_this_test_holds_is_taken_by_it() {
+    fn taken_port_names_the_owning_process() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("listen");
         let number = listener.local_addr().expect("address").port();
         let found = ports(&BTreeSet::from([number]), Path::new("/proc")).expect("tables");
-        let PortUse::Taken(by) = &found[0].use_ else {
+        let PortUse::Taken(by) = &found[0].usage else {
             panic!("{found:?}")
         };
         assert!(by.contains(&format!("pid {}", std::process::id())), "{by}");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_to_a_port_is_counted_at_its_listener_s_end() {
+    fn established_counts_server_side_connections() {
         let counted = || {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("listen");
             let address = listener.local_addr().expect("address");

@@ -60,28 +60,28 @@ pub(crate) fn print(findings: &[Finding], profile: Profile, output: &Output) {
 
 /// Which report later ones are compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeepBaseline {
+pub(crate) enum BaselineChoice {
     /// The existing baseline.
-    First,
+    Keep,
     /// This one, from now on.
-    This,
+    Replace,
 }
 
 /// Stores the findings on the host. Beyond [`REPORTS_MAX`] the oldest reports are deleted, except the baseline.
 ///
 /// # Errors
 /// When the file cannot be written.
-pub(crate) fn keep(
+pub(crate) fn save_report(
     findings: &[Finding],
     profile: Profile,
-    keep_baseline: KeepBaseline,
+    baseline_choice: BaselineChoice,
 ) -> Result<PathBuf, HostError> {
-    keep_in(
+    save_report_in(
         Path::new(paths::PREFLIGHT_DIR),
         clock::unix_seconds(),
         findings,
         profile,
-        keep_baseline,
+        baseline_choice,
     )
 }
 
@@ -90,14 +90,14 @@ pub(crate) fn baseline_file() -> PathBuf {
     Path::new(paths::PREFLIGHT_DIR).join(BASELINE)
 }
 
-fn keep_in(
-    folder: &Path,
+fn save_report_in(
+    dir: &Path,
     now: u64,
     findings: &[Finding],
     profile: Profile,
-    keep_baseline: KeepBaseline,
+    baseline_choice: BaselineChoice,
 ) -> Result<PathBuf, HostError> {
-    std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     let report = json!({
         "unix_seconds": now,
         "profile": profile,
@@ -105,7 +105,7 @@ fn keep_in(
     });
     let text = format!("{report:#}\n");
     let write = |name: &str| {
-        let path = folder.join(name);
+        let path = dir.join(name);
         let access = Ownership {
             ids: None,
             mode: 0o640,
@@ -114,20 +114,20 @@ fn keep_in(
     };
     let path = write(&format!("{now:012}.json"))?;
     // A damaged baseline is replaced.
-    let has_baseline = super::baseline::baseline(&folder.join(BASELINE)).is_some();
-    if keep_baseline == KeepBaseline::This || !has_baseline {
+    let has_baseline = super::baseline::baseline(&dir.join(BASELINE)).is_some();
+    if baseline_choice == BaselineChoice::Replace || !has_baseline {
         write(BASELINE)?;
     }
-    for old in reports(folder)?.iter().rev().skip(REPORTS_MAX) {
+    for old in reports(dir)?.iter().rev().skip(REPORTS_MAX) {
         std::fs::remove_file(old).map_err(file_error("remove", old.display()))?;
     }
     Ok(path)
 }
 
 /// Oldest first: names sort by time.
-fn reports(folder: &Path) -> Result<Vec<PathBuf>, HostError> {
-    let mut reports: Vec<PathBuf> = std::fs::read_dir(folder)
-        .map_err(file_error("read", folder.display()))?
+fn reports(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
+    let mut reports: Vec<PathBuf> = std::fs::read_dir(dir)
+        .map_err(file_error("read", dir.display()))?
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(|path| {
             let is_json = path
@@ -142,29 +142,29 @@ fn reports(folder: &Path) -> Result<Vec<PathBuf>, HostError> {
 
 /// The parts of a stored report that other modules use.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct KeptReport {
+pub(crate) struct SavedReport {
     pub(crate) unix_seconds: u64,
-    pub(crate) findings: Vec<KeptFinding>,
+    pub(crate) findings: Vec<SavedFinding>,
 }
 
 /// One check of a stored report.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct KeptFinding {
+pub(crate) struct SavedFinding {
     pub(crate) check: String,
     pub(crate) status: String,
     #[serde(default)]
     pub(crate) numbers: Value,
 }
 
-/// The newest report in `folder`, if there is one.
+/// The newest report in `dir`, if there is one.
 ///
 /// # Errors
 /// When it cannot be read or is damaged.
-pub(crate) fn newest(folder: &Path) -> Result<Option<KeptReport>, HostError> {
-    if !folder.exists() {
+pub(crate) fn newest_report(dir: &Path) -> Result<Option<SavedReport>, HostError> {
+    if !dir.exists() {
         return Ok(None);
     }
-    let Some(path) = reports(folder)?.pop() else {
+    let Some(path) = reports(dir)?.pop() else {
         return Ok(None);
     };
     let read = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
@@ -177,37 +177,37 @@ mod tests {
 
     #[test]
     fn the_newest_reports_are_kept() {
-        let folder = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary folder");
         for now in 0..25 {
-            keep_in(folder.path(), now, &[], Profile::Dev, KeepBaseline::First).expect("kept");
+            save_report_in(dir.path(), now, &[], Profile::Dev, BaselineChoice::Keep).expect("kept");
         }
-        assert_eq!(reports(folder.path()).expect("reports").len(), REPORTS_MAX);
-        assert!(folder.path().join("000000000024.json").exists());
-        assert!(!folder.path().join("000000000004.json").exists());
+        assert_eq!(reports(dir.path()).expect("reports").len(), REPORTS_MAX);
+        assert!(dir.path().join("000000000024.json").exists());
+        assert!(!dir.path().join("000000000004.json").exists());
     }
 
     #[test]
-    fn the_first_report_is_compared_with_until_another_is_chosen_or_it_is_damaged() {
-        use super::super::baseline::{Spread, baseline};
+    fn first_report_is_baseline_until_replaced_or_corrupt() {
+        use super::super::baseline::{Percentiles, baseline};
         use crate::spec::CheckId;
 
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let file = folder.path().join(BASELINE);
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let file = dir.path().join(BASELINE);
         let keep = |now, p50_us: u64, which| {
             let finding = Finding::new(CheckId::DiskFsyncP99, Verdict::Ok, "", "")
                 .numbers(json!({ "p50_us": p50_us, "p99_us": 9 }));
-            keep_in(folder.path(), now, &[finding], Profile::Prod, which).expect("kept");
+            save_report_in(dir.path(), now, &[finding], Profile::Prod, which).expect("kept");
             let kept = baseline(&file).expect("baseline");
             assert_eq!(kept.commit, None);
-            let spread = |p50_us| Some(Spread { p50_us, p99_us: 9 });
+            let spread = |p50_us| Some(Percentiles { p50_us, p99_us: 9 });
             (kept.unix_seconds, kept.sync == spread(p50_us))
         };
         assert_eq!(baseline(&file), None);
-        assert_eq!(keep(1, 100, KeepBaseline::First), (1, true));
-        assert_eq!(keep(2, 200, KeepBaseline::First), (1, false));
-        assert_eq!(keep(3, 300, KeepBaseline::This), (3, true));
+        assert_eq!(keep(1, 100, BaselineChoice::Keep), (1, true));
+        assert_eq!(keep(2, 200, BaselineChoice::Keep), (1, false));
+        assert_eq!(keep(3, 300, BaselineChoice::Replace), (3, true));
         std::fs::write(&file, "{").expect("damage");
         assert_eq!(baseline(&file), None);
-        assert_eq!(keep(4, 400, KeepBaseline::First), (4, true));
+        assert_eq!(keep(4, 400, BaselineChoice::Keep), (4, true));
     }
 }

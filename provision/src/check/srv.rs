@@ -8,7 +8,7 @@ use hickory_resolver::proto::rr::RData;
 /// The services that etcd looks up: members with TLS, and without.
 const SERVICES: [&str; 2] = ["_etcd-server-ssl._tcp", "_etcd-server._tcp"];
 /// Time limit for both lookups.
-const LIMIT: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The target of one record.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +26,7 @@ pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, String> {
         .enable_all()
         .build()
         .map_err(|error| error.to_string())?;
-    let asking = async {
+    let lookup = async {
         let resolver = TokioResolver::builder_tokio()
             .and_then(hickory_resolver::ResolverBuilder::build)
             .map_err(|error| error.to_string())?;
@@ -58,11 +58,11 @@ pub(crate) fn srv_targets(domain: &str) -> Result<Vec<SrvTarget>, String> {
         Ok(targets)
     };
     runtime
-        .block_on(async { tokio::time::timeout(LIMIT, asking).await })
+        .block_on(async { tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await })
         .unwrap_or_else(|_| {
             Err(format!(
                 "no name server responded within {} s",
-                LIMIT.as_secs()
+                LOOKUP_TIMEOUT.as_secs()
             ))
         })
 }

@@ -9,12 +9,12 @@
 //! are down. Setting `cluster.expect` to the number of all members closes this gap, at the price of waiting for all
 //! of them.
 
-use crate::member::{Heard, PeerMember};
+use crate::member::{PeerMember, ProbeResult};
 use crate::spec::ListedMember;
 
 /// The cluster that this host is about to create.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Founding<'a> {
+pub(crate) struct BootstrapSpec<'a> {
     pub(crate) own: &'a ListedMember,
     pub(crate) members: &'a [ListedMember],
     /// Whether the names in the list are real. DNS only provides addresses.
@@ -26,9 +26,9 @@ pub(crate) struct Founding<'a> {
 
 /// The decision.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum BootstrapDecision {
     /// Start: this many hosts are ready, including this one.
-    Found { ready: usize },
+    Create { ready: usize },
     /// This many hosts are ready, including this one; the others with the reason why they are not.
     Wait {
         ready: usize,
@@ -38,39 +38,39 @@ pub(crate) enum Verdict {
 
 /// Why this host must not start.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum BootstrapRefusal {
     #[error(
-        "{name} has served cluster {cluster:x} as member {member:x}, according to {told_by}, but this host does not have its data. An empty member of that name would forget its votes. Put the data back if it exists; otherwise, on this host: provision replace {name}"
+        "{name} has served cluster {cluster:x} as member {member:x}, according to {reported_by}, but this host does not have its data. An empty member of that name would forget its votes. Put the data back if it exists; otherwise, on this host: provision replace {name}"
     )]
     LostData {
         name: String,
         member: u64,
         cluster: u64,
-        told_by: String,
+        reported_by: String,
     },
     #[error(
-        "cluster {cluster:x} at {told_by} already lists {name} as a member, so no new cluster was created. To join as that member, on this host: provision join --peer {told_by}"
+        "cluster {cluster:x} at {reported_by} already lists {name} as a member, so no new cluster was created. To join as that member, on this host: provision join --peer {reported_by}"
     )]
-    AddedBefore {
+    AlreadyAdded {
         name: String,
         cluster: u64,
-        told_by: String,
+        reported_by: String,
     },
     #[error(
-        "{told_by} belongs to cluster {cluster:x}, in which {name} is not a member, so no new cluster was created. To join it, on this host: provision join --peer {told_by}. If it is the wrong cluster, correct cluster.members"
+        "{reported_by} belongs to cluster {cluster:x}, in which {name} is not a member, so no new cluster was created. To join it, on this host: provision join --peer {reported_by}. If it is the wrong cluster, correct cluster.members"
     )]
-    NoMember {
+    NotAMember {
         name: String,
         cluster: u64,
-        told_by: String,
+        reported_by: String,
     },
     #[error(
-        "{told_by} is ready too, but as {told_name}, for cluster {told} instead of {own:x}: cluster.members and cluster.token must be the same on all hosts, and each host must be listed under its own name. Nothing was changed"
+        "{reported_by} is ready too, but as {reported_name}, for cluster {reported_cluster} instead of {own:x}: cluster.members and cluster.token must be the same on all hosts, and each host must be listed under its own name. Nothing was changed"
     )]
-    Disagree {
-        told_by: String,
-        told_name: String,
-        told: String,
+    ConfigMismatch {
+        reported_by: String,
+        reported_name: String,
+        reported_cluster: String,
         own: u64,
     },
     #[error(
@@ -83,113 +83,113 @@ pub(crate) enum Refusal {
         data_dir: String,
     },
     #[error(
-        "the data in {data_dir} belongs to cluster {cluster}, which does not match cluster.members: {strangers} are not in it. To keep this data, set cluster.mode = \"single\" on this host and let the others join it (cluster.mode = \"join\", provision join); otherwise stop holdfast.service, move the data away and run provision bootstrap again"
+        "the data in {data_dir} belongs to cluster {cluster}, which does not match cluster.members: {unknown_members} are not in it. To keep this data, set cluster.mode = \"single\" on this host and let the others join it (cluster.mode = \"join\", provision join); otherwise stop holdfast.service, move the data away and run provision bootstrap again"
     )]
     AnotherCluster {
         cluster: String,
-        strangers: String,
+        unknown_members: String,
         data_dir: String,
     },
 }
 
 /// Listed members that the cluster does not have, neither by name nor by peer URL.
-pub(crate) fn strangers(listed: &[ListedMember], members: &[PeerMember]) -> Vec<String> {
+pub(crate) fn unknown_members(listed: &[ListedMember], members: &[PeerMember]) -> Vec<String> {
     let is_known = |listed: &&ListedMember| {
         members.iter().any(|member| {
             member.name == listed.name.as_str()
                 || member.peer_urls.contains(&listed.peer.to_string())
         })
     };
-    let strangers = listed.iter().filter(|listed| !is_known(listed));
-    strangers.map(|listed| listed.name.to_string()).collect()
+    let unknown = listed.iter().filter(|listed| !is_known(listed));
+    unknown.map(|listed| listed.name.to_string()).collect()
 }
 
 /// Decides from the responses of the other listed members.
 ///
 /// # Errors
 /// When a cluster already exists, or the hosts are configured for different clusters.
-pub(crate) fn judge(
-    founding: &Founding<'_>,
-    heard: &[(&ListedMember, Heard)],
-) -> Result<Verdict, Refusal> {
+pub(crate) fn decide_bootstrap(
+    bootstrap: &BootstrapSpec<'_>,
+    probes: &[(&ListedMember, ProbeResult)],
+) -> Result<BootstrapDecision, BootstrapRefusal> {
     let mut ready = 1;
     let mut missing = Vec::new();
-    for (member, heard) in heard {
-        match heard {
-            Heard::Nothing(why) | Heard::Unclear(why) => {
+    for (member, probe) in probes {
+        match probe {
+            ProbeResult::Unreachable(why) | ProbeResult::Unrecognized(why) => {
                 missing.push((member.name.to_string(), why.clone()));
             }
-            Heard::Ready(said) => {
-                let expected = format!("{:x}", founding.cluster_id);
-                let is_called_so = !founding.names_known || said.name == member.name.as_str();
-                if said.founds != expected || !is_called_so {
-                    return Err(Refusal::Disagree {
-                        told_by: member.peer.to_string(),
-                        told_name: said.name.clone(),
-                        told: said.founds.clone(),
-                        own: founding.cluster_id,
+            ProbeResult::Ready(reported) => {
+                let expected = format!("{:x}", bootstrap.cluster_id);
+                let name_matches = !bootstrap.names_known || reported.name == member.name.as_str();
+                if reported.founds != expected || !name_matches {
+                    return Err(BootstrapRefusal::ConfigMismatch {
+                        reported_by: member.peer.to_string(),
+                        reported_name: reported.name.clone(),
+                        reported_cluster: reported.founds.clone(),
+                        own: bootstrap.cluster_id,
                     });
                 }
                 ready += 1;
             }
-            Heard::Member {
+            ProbeResult::Member {
                 cluster_id,
                 members,
             } => {
-                has_not_begun(founding, member, *cluster_id, members)?;
+                check_never_started(bootstrap, member, *cluster_id, members)?;
                 ready += 1;
             }
         }
     }
-    Ok(match ready >= founding.expect {
-        true => Verdict::Found { ready },
-        false => Verdict::Wait { ready, missing },
+    Ok(match ready >= bootstrap.expect {
+        true => BootstrapDecision::Create { ready },
+        false => BootstrapDecision::Wait { ready, missing },
     })
 }
 
 /// Checks that the cluster of a running server allows this member to start.
-fn has_not_begun(
-    founding: &Founding<'_>,
-    told_by: &ListedMember,
+fn check_never_started(
+    bootstrap: &BootstrapSpec<'_>,
+    reported_by: &ListedMember,
     cluster: u64,
     members: &[PeerMember],
-) -> Result<(), Refusal> {
-    let (own_name, own_peer) = (founding.own.name.as_str(), founding.own.peer.to_string());
-    let told_by = told_by.peer.to_string();
+) -> Result<(), BootstrapRefusal> {
+    let (own_name, own_peer) = (bootstrap.own.name.as_str(), bootstrap.own.peer.to_string());
+    let reported_by = reported_by.peer.to_string();
     let name = own_name.to_owned();
-    let is_founding = cluster == founding.cluster_id;
-    if members.is_empty() && is_founding {
+    let is_same_cluster = cluster == bootstrap.cluster_id;
+    if members.is_empty() && is_same_cluster {
         // That server has just started and has not read its own log yet.
         return Ok(());
     }
-    let at_place = |member: &&PeerMember| member.peer_urls.contains(&own_peer);
+    let has_own_peer_url = |member: &&PeerMember| member.peer_urls.contains(&own_peer);
     let own = members
         .iter()
-        .find(at_place)
+        .find(has_own_peer_url)
         .or_else(|| members.iter().find(|member| member.name == own_name));
     match own {
-        None => Err(Refusal::NoMember {
+        None => Err(BootstrapRefusal::NotAMember {
             name,
             cluster,
-            told_by,
+            reported_by,
         }),
-        Some(own) if !own.client_urls.is_empty() => Err(Refusal::LostData {
+        Some(own) if !own.client_urls.is_empty() => Err(BootstrapRefusal::LostData {
             name,
             member: own.id,
             cluster,
-            told_by,
+            reported_by,
         }),
         Some(own)
-            if is_founding
-                && (own.name == own_name || !founding.names_known)
+            if is_same_cluster
+                && (own.name == own_name || !bootstrap.names_known)
                 && !own.is_learner =>
         {
             Ok(())
         }
-        Some(_) => Err(Refusal::AddedBefore {
+        Some(_) => Err(BootstrapRefusal::AlreadyAdded {
             name,
             cluster,
-            told_by,
+            reported_by,
         }),
     }
 }

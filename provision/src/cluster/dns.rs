@@ -13,7 +13,7 @@ use crate::spec::{AdvertisedUrl, ListedMember, MemberName, Spec};
 /// When no name server responds, or this host is not among them.
 pub(crate) fn listed_by_dns(spec: &Spec, domain: &str) -> Result<Vec<ListedMember>, ClusterError> {
     let targets = srv_targets(domain).map_err(|why| {
-        ClusterError::NotThere(format!("the DNS lookup for {domain} failed: {why}"))
+        ClusterError::Unavailable(format!("the DNS lookup for {domain} failed: {why}"))
     })?;
     let fixed = |url: &AdvertisedUrl| match url {
         AdvertisedUrl::Fixed(url) => Some(url.to_string()),
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_called_by_their_hosts_and_this_one_as_it_calls_itself() {
+    fn member_names_derive_from_srv_hosts_except_own() {
         let target = |host: &str| SrvTarget {
             host: host.to_owned(),
             port: 2380,

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{ClusterError, Refusal};
+use super::{BootstrapRefusal, ClusterError};
 use crate::member::PeerMember;
 use crate::spec::{HttpUrl, quorum};
 use crate::state::{ClusterRecord, Stage};
@@ -13,11 +13,11 @@ use crate::state::{ClusterRecord, Stage};
 /// More than the longest path needs; reaching it means that the steps loop.
 const STEPS_MAX: usize = 20;
 /// The id of a member that is not in the cluster yet.
-const NOT_GIVEN_YET: u64 = u64::MAX;
+const UNASSIGNED_ID: u64 = u64::MAX;
 
 /// Why the host is added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum JoinMode {
     /// As an additional member.
     Join,
     /// In place of the member of its name, which lost its data.
@@ -26,7 +26,7 @@ pub(crate) enum Purpose {
 
 /// The content of the server's data folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Data {
+pub(crate) enum DataDirContent {
     Empty,
     Member,
     /// Not a member's data, or incomplete.
@@ -35,10 +35,10 @@ pub(crate) enum Data {
 
 /// The present state of the host and its cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Situation {
+pub(crate) struct JoinState {
     pub(crate) name: String,
     pub(crate) peer: String,
-    pub(crate) data: Data,
+    pub(crate) data: DataDirContent,
     pub(crate) record: Option<ClusterRecord>,
     /// The server's initial cluster on disk does not match the record yet.
     pub(crate) pending: bool,
@@ -51,17 +51,17 @@ pub(crate) struct Situation {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum JoinStep {
     /// Remove the lost member from the cluster.
     Remove {
         id: u64,
     },
     /// Move the data of the lost member aside.
-    Archive,
+    MoveDataAside,
     /// Add this host to the cluster as a learner.
     Add,
     /// Record the id under which this host was added.
-    Note {
+    RecordJoining {
         id: u64,
     },
     /// Write all files and start the server as this learner; wait until it responds.
@@ -73,32 +73,35 @@ pub(crate) enum Next {
         id: u64,
     },
     /// Record that this host is a member.
-    Remember {
+    RecordMember {
         id: u64,
     },
     Done,
 }
 
 /// The environment in which [`join_cluster`] takes its steps.
-pub(crate) trait Ground {
+pub(crate) trait JoinEnvironment {
     /// The present state.
-    fn look(&mut self) -> Result<Situation, ClusterError>;
+    fn observe(&mut self) -> Result<JoinState, ClusterError>;
     /// Takes one step, completely or in part.
-    fn act(&mut self, next: &Next) -> Result<(), ClusterError>;
+    fn execute(&mut self, step: &JoinStep) -> Result<(), ClusterError>;
 }
 
 /// Takes all steps; returns how many there were.
 ///
 /// # Errors
 /// When a step fails or is not safe. The next run resumes from there.
-pub(crate) fn grow(ground: &mut dyn Ground, purpose: Purpose) -> Result<usize, ClusterError> {
+pub(crate) fn join_cluster(
+    environment: &mut dyn JoinEnvironment,
+    mode: JoinMode,
+) -> Result<usize, ClusterError> {
     for taken in 0..STEPS_MAX {
-        match next(&ground.look()?, purpose)? {
-            Next::Done => return Ok(taken),
-            step => ground.act(&step)?,
+        match next_step(&environment.observe()?, mode)? {
+            JoinStep::Done => return Ok(taken),
+            step => environment.execute(&step)?,
         }
     }
-    Err(ClusterError::NotThere(format!(
+    Err(ClusterError::Unavailable(format!(
         "after {STEPS_MAX} steps this host is still not a member; is another provision command working on the same cluster?"
     )))
 }
@@ -107,14 +110,14 @@ pub(crate) fn grow(ground: &mut dyn Ground, purpose: Purpose) -> Result<usize, C
 ///
 /// # Errors
 /// When one of them is not safe.
-pub(crate) fn steps(situation: &Situation, purpose: Purpose) -> Result<Vec<Next>, ClusterError> {
-    let mut situation = situation.clone();
+pub(crate) fn plan_steps(state: &JoinState, mode: JoinMode) -> Result<Vec<JoinStep>, ClusterError> {
+    let mut state = state.clone();
     let mut steps = Vec::new();
     while steps.len() < STEPS_MAX {
-        match next(&situation, purpose)? {
-            Next::Done => break,
+        match next_step(&state, mode)? {
+            JoinStep::Done => break,
             step => {
-                situation.expect(&step);
+                state.simulate(&step);
                 steps.push(step);
             }
         }
@@ -126,82 +129,83 @@ pub(crate) fn steps(situation: &Situation, purpose: Purpose) -> Result<Vec<Next>
 ///
 /// # Errors
 /// When no step is safe.
-fn next(situation: &Situation, purpose: Purpose) -> Result<Next, ClusterError> {
+fn next_step(state: &JoinState, mode: JoinMode) -> Result<JoinStep, ClusterError> {
     let recorded = |stage| {
-        let record = situation.record.as_ref()?;
+        let record = state.record.as_ref()?;
         let id = u64::from_str_radix(record.member_id.as_deref()?, 16).ok()?;
         (record.stage == stage).then_some(id)
     };
     // 1. It serves: only the promotion is left.
-    if let Some(own) = situation.serving.and_then(|id| situation.member(id)) {
+    if let Some(own) = state.serving.and_then(|id| state.member(id)) {
         let id = own.id;
         return Ok(match own.is_learner {
-            true => Next::Promote { id },
-            false if recorded(Stage::Member) == Some(id) && !situation.pending => Next::Done,
-            false => Next::Remember { id },
+            true => JoinStep::Promote { id },
+            false if recorded(Stage::Member) == Some(id) && !state.pending => JoinStep::Done,
+            false => JoinStep::RecordMember { id },
         });
     }
     // 2. It was added to the cluster and has not served yet.
-    if let Some(own) = recorded(Stage::Joining).and_then(|id| situation.member(id)) {
-        return match &situation.data {
-            Data::Other(what) => Err(in_the_way(what)),
-            Data::Empty | Data::Member => Ok(Next::Start { id: own.id }),
+    if let Some(own) = recorded(Stage::Joining).and_then(|id| state.member(id)) {
+        return match &state.data {
+            DataDirContent::Other(what) => Err(foreign_data_error(what)),
+            DataDirContent::Empty | DataDirContent::Member => Ok(JoinStep::Start { id: own.id }),
         };
     }
-    let at_place = situation.members.iter().filter(|member| {
-        member.name == situation.name || member.peer_urls.contains(&situation.peer)
-    });
-    let (fresh, old): (Vec<_>, Vec<_>) = at_place.partition(|member| is_fresh(member));
-    match (old.first(), purpose) {
-        (Some(old), Purpose::Replace) => {
-            check_removal(situation, old)?;
-            return Ok(Next::Remove { id: old.id });
+    let matching = state
+        .members
+        .iter()
+        .filter(|member| member.name == state.name || member.peer_urls.contains(&state.peer));
+    let (unstarted, old): (Vec<_>, Vec<_>) = matching.partition(|member| is_unstarted(member));
+    match (old.first(), mode) {
+        (Some(old), JoinMode::Replace) => {
+            check_removal(state, old)?;
+            return Ok(JoinStep::Remove { id: old.id });
         }
-        (Some(_), Purpose::Join) if situation.data == Data::Member => {
-            return Err(ClusterError::NotThere(format!(
+        (Some(_), JoinMode::Join) if state.data == DataDirContent::Member => {
+            return Err(ClusterError::Unavailable(format!(
                 "{} is a member of the cluster and its data is on this host, but its server does not respond. Next: provision bootstrap",
-                situation.name
+                state.name
             )));
         }
-        (Some(old), Purpose::Join) => {
-            return Err(ClusterError::Refused(Refusal::LostData {
-                name: situation.name.clone(),
+        (Some(old), JoinMode::Join) => {
+            return Err(ClusterError::Refused(BootstrapRefusal::LostData {
+                name: state.name.clone(),
                 member: old.id,
-                cluster: situation.cluster_id,
-                told_by: "its member list".to_owned(),
+                cluster: state.cluster_id,
+                reported_by: "its member list".to_owned(),
             }));
         }
         (None, _) => {}
     }
     // 3. No old member conflicts any more; check for old data.
-    match (&situation.data, purpose) {
-        (Data::Empty, _) => {}
-        (_, Purpose::Replace) => return Ok(Next::Archive),
-        (Data::Member, Purpose::Join) => {
+    match (&state.data, mode) {
+        (DataDirContent::Empty, _) => {}
+        (_, JoinMode::Replace) => return Ok(JoinStep::MoveDataAside),
+        (DataDirContent::Member, JoinMode::Join) => {
             return Err(ClusterError::Unsafe(format!(
                 "this host has data of a member that is not in cluster {:x}. If the data is not needed: provision replace {}, which moves it aside",
-                situation.cluster_id, situation.name
+                state.cluster_id, state.name
             )));
         }
-        (Data::Other(what), Purpose::Join) => return Err(in_the_way(what)),
+        (DataDirContent::Other(what), JoinMode::Join) => return Err(foreign_data_error(what)),
     }
-    Ok(match fresh.first() {
-        Some(own) => Next::Note { id: own.id },
+    Ok(match unstarted.first() {
+        Some(own) => JoinStep::RecordJoining { id: own.id },
         None => {
-            refuse_unreachable(situation)?;
-            Next::Add
+            refuse_unreachable(state)?;
+            JoinStep::Add
         }
     })
 }
 
 /// A former single-node cluster may advertise a peer URL that only its own host can reach.
-fn refuse_unreachable(situation: &Situation) -> Result<(), ClusterError> {
+fn refuse_unreachable(state: &JoinState) -> Result<(), ClusterError> {
     let is_local = |url: &String| url.parse().is_ok_and(|url: HttpUrl| url.is_loopback());
     let only_local = |member: &&PeerMember| {
         !member.peer_urls.is_empty() && member.peer_urls.iter().all(is_local)
     };
-    match situation.members.iter().find(only_local) {
-        Some(member) if !is_local(&situation.peer) => Err(ClusterError::Unsafe(format!(
+    match state.members.iter().find(only_local) {
+        Some(member) if !is_local(&state.peer) => Err(ClusterError::Unsafe(format!(
             "{} advertises the peer URL {}, which only its own host can reach. On that host, set listen.peer and listen.advertise_peer to an address that this host can reach, and run provision apply; then run this again",
             member.name, member.peer_urls[0]
         ))),
@@ -210,11 +214,11 @@ fn refuse_unreachable(situation: &Situation) -> Result<(), ClusterError> {
 }
 
 /// Whether the member was added to the cluster and never started.
-fn is_fresh(member: &PeerMember) -> bool {
+fn is_unstarted(member: &PeerMember) -> bool {
     member.name.is_empty() && member.client_urls.is_empty()
 }
 
-fn in_the_way(what: &str) -> ClusterError {
+fn foreign_data_error(what: &str) -> ClusterError {
     ClusterError::Unsafe(format!(
         "{what}; if it is not needed, move it away, then run the command again"
     ))
@@ -224,8 +228,8 @@ fn in_the_way(what: &str) -> ClusterError {
 ///
 /// # Errors
 /// When the removal is not safe.
-pub(crate) fn check_removal(situation: &Situation, old: &PeerMember) -> Result<(), ClusterError> {
-    if situation.healthy.contains(&old.id) {
+pub(crate) fn check_removal(state: &JoinState, old: &PeerMember) -> Result<(), ClusterError> {
+    if state.healthy.contains(&old.id) {
         return Err(ClusterError::Unsafe(format!(
             "member {:x} ({}) is healthy, so it is not replaced; stop it first if it must be removed",
             old.id, old.name
@@ -234,14 +238,14 @@ pub(crate) fn check_removal(situation: &Situation, old: &PeerMember) -> Result<(
     if old.is_learner {
         return Ok(());
     }
-    let voters: Vec<&PeerMember> = situation
+    let voters: Vec<&PeerMember> = state
         .members
         .iter()
         .filter(|member| !member.is_learner)
         .collect();
     let healthy = voters
         .iter()
-        .filter(|member| situation.healthy.contains(&member.id))
+        .filter(|member| state.healthy.contains(&member.id))
         .count();
     let left = voters.len() - 1;
     if left == 0 {
@@ -276,17 +280,19 @@ pub(crate) fn check_departure(
     }
     let stays = |member: &&PeerMember| !member.is_learner && member.id != leaving.id;
     let left = members.iter().filter(stays).count();
-    let well = members.iter().filter(stays);
-    let well = well.filter(|member| healthy.contains(&member.id)).count();
+    let healthy_left = members.iter().filter(stays);
+    let healthy_left = healthy_left
+        .filter(|member| healthy.contains(&member.id))
+        .count();
     if left == 0 {
         return Err(ClusterError::Unsafe(format!(
             "{} is the only voting member, so its data is the cluster",
             leaving.name
         )));
     }
-    if well < quorum(left) {
+    if healthy_left < quorum(left) {
         return Err(ClusterError::NoQuorum(format!(
-            "without {}, {well} of {left} voting members would be healthy, but {} are needed; bring other members back first",
+            "without {}, {healthy_left} of {left} voting members would be healthy, but {} are needed; bring other members back first",
             leaving.name,
             quorum(left)
         )));
@@ -294,37 +300,37 @@ pub(crate) fn check_departure(
     Ok(())
 }
 
-impl Situation {
+impl JoinState {
     fn member(&self, id: u64) -> Option<&PeerMember> {
         self.members.iter().find(|member| member.id == id)
     }
 
     /// Updates the state as if `step` had succeeded.
-    fn expect(&mut self, step: &Next) {
+    fn simulate(&mut self, step: &JoinStep) {
         match *step {
-            Next::Remove { id } => self.members.retain(|member| member.id != id),
-            Next::Archive => self.data = Data::Empty,
-            Next::Add => {
+            JoinStep::Remove { id } => self.members.retain(|member| member.id != id),
+            JoinStep::MoveDataAside => self.data = DataDirContent::Empty,
+            JoinStep::Add => {
                 self.members.push(PeerMember {
-                    id: NOT_GIVEN_YET,
+                    id: UNASSIGNED_ID,
                     name: String::new(),
                     peer_urls: vec![self.peer.clone()],
                     client_urls: Vec::new(),
                     is_learner: true,
                 });
-                self.record(Stage::Joining, NOT_GIVEN_YET);
+                self.record(Stage::Joining, UNASSIGNED_ID);
             }
-            Next::Note { id } => self.record(Stage::Joining, id),
-            Next::Start { id } => self.serving = Some(id),
-            Next::Promote { id } => {
+            JoinStep::RecordJoining { id } => self.record(Stage::Joining, id),
+            JoinStep::Start { id } => self.serving = Some(id),
+            JoinStep::Promote { id } => {
                 let own = self.members.iter_mut().find(|member| member.id == id);
                 own.expect("a serving member is listed").is_learner = false;
             }
-            Next::Remember { id } => {
+            JoinStep::RecordMember { id } => {
                 self.record(Stage::Member, id);
                 self.pending = false;
             }
-            Next::Done => {}
+            JoinStep::Done => {}
         }
     }
 
@@ -338,36 +344,38 @@ impl Situation {
     }
 }
 
-impl Next {
+impl JoinStep {
     /// Whether the step adds or removes a member.
-    pub(crate) fn changes_the_list(&self) -> bool {
-        matches!(self, Next::Remove { .. } | Next::Add)
+    pub(crate) fn changes_membership(&self) -> bool {
+        matches!(self, JoinStep::Remove { .. } | JoinStep::Add)
     }
 
     /// The phase of the run, as shown in the output.
     pub(crate) fn phase(&self) -> &'static str {
         match self {
-            Next::Remove { .. } | Next::Add | Next::Promote { .. } => "members",
-            Next::Archive => "data",
-            Next::Note { .. } | Next::Remember { .. } => "record",
-            Next::Start { .. } | Next::Done => "start",
+            JoinStep::Remove { .. } | JoinStep::Add | JoinStep::Promote { .. } => "members",
+            JoinStep::MoveDataAside => "data",
+            JoinStep::RecordJoining { .. } | JoinStep::RecordMember { .. } => "record",
+            JoinStep::Start { .. } | JoinStep::Done => "start",
         }
     }
 }
 
-impl fmt::Display for Next {
+impl fmt::Display for JoinStep {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Next::Remove { id } => write!(formatter, "remove the lost member {id:x}"),
-            Next::Archive => write!(formatter, "stop the server, move the old data aside"),
-            Next::Add => write!(formatter, "add this host as a learner"),
-            Next::Note { .. } => write!(formatter, "record that this host was added"),
-            Next::Start { .. } => write!(formatter, "start the server as a learner"),
-            Next::Promote { .. } => {
+            JoinStep::Remove { id } => write!(formatter, "remove the lost member {id:x}"),
+            JoinStep::MoveDataAside => {
+                write!(formatter, "stop the server, move the old data aside")
+            }
+            JoinStep::Add => write!(formatter, "add this host as a learner"),
+            JoinStep::RecordJoining { .. } => write!(formatter, "record that this host was added"),
+            JoinStep::Start { .. } => write!(formatter, "start the server as a learner"),
+            JoinStep::Promote { .. } => {
                 write!(formatter, "promote it once it has caught up")
             }
-            Next::Remember { .. } => write!(formatter, "record that this host is a member"),
-            Next::Done => write!(formatter, "nothing"),
+            JoinStep::RecordMember { .. } => write!(formatter, "record that this host is a member"),
+            JoinStep::Done => write!(formatter, "nothing"),
         }
     }
 }

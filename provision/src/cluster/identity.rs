@@ -7,13 +7,13 @@ use sha1::{Digest, Sha1};
 use crate::spec::{ClusterToken, ListedMember};
 
 /// The id of the cluster that these members create. Another list or token results in another id.
-pub(crate) fn founded_cluster(members: &[ListedMember], token: &ClusterToken) -> u64 {
+pub(crate) fn initial_cluster_id(members: &[ListedMember], token: &ClusterToken) -> u64 {
     let list: Vec<String> = members.iter().map(ListedMember::to_string).collect();
-    cluster_of(&list.join(","), token.as_str())
+    cluster_id_from_flags(&list.join(","), token.as_str())
 }
 
 /// The same for a list in the form of `--initial-cluster`: `NAME=URL,…`, with the name repeated for each of its URLs.
-pub(crate) fn cluster_of(initial_cluster: &str, token: &str) -> u64 {
+pub(crate) fn cluster_id_from_flags(initial_cluster: &str, token: &str) -> u64 {
     let mut members: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for member in initial_cluster.split(',') {
         let (name, peer) = member.split_once('=').unwrap_or((member, ""));
@@ -21,15 +21,15 @@ pub(crate) fn cluster_of(initial_cluster: &str, token: &str) -> u64 {
     }
     let id = |peers: &BTreeSet<&str>| {
         let parts = peers.iter().chain([&token]).map(|part| part.as_bytes());
-        first_bytes(&parts.collect::<Vec<_>>())
+        sha1_prefix(&parts.collect::<Vec<_>>())
     };
     let mut ids: Vec<u64> = members.values().map(id).collect();
     ids.sort_unstable();
     let bytes: Vec<[u8; 8]> = ids.iter().map(|id| id.to_be_bytes()).collect();
-    first_bytes(&bytes.iter().map(<[u8; 8]>::as_slice).collect::<Vec<_>>())
+    sha1_prefix(&bytes.iter().map(<[u8; 8]>::as_slice).collect::<Vec<_>>())
 }
 
-fn first_bytes(parts: &[&[u8]]) -> u64 {
+fn sha1_prefix(parts: &[&[u8]]) -> u64 {
     let mut hash = Sha1::new();
     for part in parts {
         hash.update(part);
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_id_is_the_one_that_etcd_gives() {
+    fn cluster_id_matches_etcd() {
         let name = |text: &str| text.to_owned().try_into().expect("a name");
         let member = ListedMember {
             name: name("n1"),
@@ -52,6 +52,6 @@ mod tests {
         };
         let token = ClusterToken::try_from("tok1".to_owned()).expect("token");
         // Taken from etcd 3.5.30.
-        assert_eq!(founded_cluster(&[member], &token), 0x2d73_8815_55f9_6ed9);
+        assert_eq!(initial_cluster_id(&[member], &token), 0x2d73_8815_55f9_6ed9);
     }
 }

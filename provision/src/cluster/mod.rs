@@ -9,12 +9,15 @@ mod ready;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use create::{Founding, Refusal, Verdict, judge, strangers};
+pub(crate) use create::{
+    BootstrapDecision, BootstrapRefusal, BootstrapSpec, decide_bootstrap, unknown_members,
+};
 pub(crate) use dns::listed_by_dns;
 pub(crate) use grow::{
-    Data, Ground, Next, Purpose, Situation, check_departure, check_removal, grow, steps,
+    DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_departure, check_removal,
+    join_cluster, plan_steps,
 };
-pub(crate) use identity::{cluster_of, founded_cluster};
+pub(crate) use identity::{cluster_id_from_flags, initial_cluster_id};
 pub(crate) use ready::ReadyListener;
 
 use crate::carry_out::ApplyError;
@@ -28,9 +31,9 @@ use crate::render::RenderError;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] BootstrapRefusal),
     #[error("{0}")]
-    NotThere(String),
+    Unavailable(String),
     #[error("{0}")]
     NoQuorum(String),
     #[error("{0}")]
@@ -44,7 +47,7 @@ pub(crate) enum ClusterError {
     #[error(
         "some files conflict with the configuration, see above; nothing was started. Resolve the conflicts and run the command again: it resumes from here"
     )]
-    InTheWay,
+    Conflicts,
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(transparent)]
@@ -58,23 +61,22 @@ pub(crate) enum ClusterError {
     /// Only in tests: the run was interrupted.
     #[cfg(test)]
     #[error("cut off")]
-    CutOff,
+    Interrupted,
 }
 
 impl ClusterError {
     /// The exit code for this error.
     pub(crate) fn exit(&self) -> Exit {
         match self {
-            ClusterError::Refused(Refusal::Disagree { .. }) | ClusterError::Usage(_) => {
-                Exit::BadConfiguration
-            }
+            ClusterError::Refused(BootstrapRefusal::ConfigMismatch { .. })
+            | ClusterError::Usage(_) => Exit::BadConfiguration,
             ClusterError::Refused(_) | ClusterError::Unsafe(_) => Exit::RefusedForSafety,
-            ClusterError::NotThere(_)
+            ClusterError::Unavailable(_)
             | ClusterError::NoQuorum(_)
             | ClusterError::Member(MemberError::Unreachable { .. })
             | ClusterError::Host(HostError::NotServing(_)) => Exit::Unhealthy,
             ClusterError::Busy(_) => Exit::Deferred,
-            ClusterError::InTheWay => Exit::ChangesPending,
+            ClusterError::Conflicts => Exit::ChangesPending,
             ClusterError::Apply(ApplyError::PartlyDone(_)) => Exit::PartlyDone,
             _ => Exit::Failed,
         }

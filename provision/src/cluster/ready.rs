@@ -11,16 +11,16 @@ use std::time::Duration;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::host::{HostError, file_error};
-use crate::member::{READY_PATH, Ready};
-use crate::net::TimedSocket;
+use crate::member::{BootstrapReady, READY_PATH};
+use crate::net::DeadlineSocket;
 use crate::spec::HttpUrl;
 
 /// How often to check for new connections.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Members send their request at once. Connections are served one at a time.
-const ASKER_PATIENCE: Duration = Duration::from_millis(800);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(800);
 /// A request has one line and a few headers.
-const QUESTION_BYTES_MAX: usize = 4096;
+const REQUEST_BYTES_MAX: usize = 4096;
 
 /// Reports the readiness of this host until it is dropped.
 #[derive(Debug)]
@@ -34,9 +34,9 @@ impl ReadyListener {
     ///
     /// # Errors
     /// When an address is in use.
-    pub(crate) fn on(
+    pub(crate) fn bind(
         addresses: &[HttpUrl],
-        ready: &Ready,
+        ready: &BootstrapReady,
         tls: Option<&Arc<ServerConfig>>,
     ) -> Result<ReadyListener, HostError> {
         let body = serde_json::to_string(ready).expect("two strings always serialize");
@@ -51,8 +51,8 @@ impl ReadyListener {
                 while !stop.load(Ordering::Relaxed) {
                     match listener.accept() {
                         // An error means that the client has disconnected.
-                        Ok((socket, _)) => drop(welcome(socket, tls.as_ref(), &body)),
-                        Err(_) => std::thread::sleep(POLL),
+                        Ok((socket, _)) => drop(serve_connection(socket, tls.as_ref(), &body)),
+                        Err(_) => std::thread::sleep(POLL_INTERVAL),
                     }
                 }
             }));
@@ -71,30 +71,34 @@ impl Drop for ReadyListener {
     }
 }
 
-fn welcome(socket: TcpStream, tls: Option<&Arc<ServerConfig>>, body: &str) -> std::io::Result<()> {
-    let socket = TimedSocket::new(socket, ASKER_PATIENCE)?;
+fn serve_connection(
+    socket: TcpStream,
+    tls: Option<&Arc<ServerConfig>>,
+    body: &str,
+) -> std::io::Result<()> {
+    let socket = DeadlineSocket::new(socket, REQUEST_TIMEOUT)?;
     let Some(config) = tls else {
-        return answer(socket, body);
+        return respond(socket, body);
     };
     let connection = ServerConnection::new(config.clone()).map_err(std::io::Error::other)?;
     let mut stream = StreamOwned::new(connection, socket);
-    answer(&mut stream, body)?;
+    respond(&mut stream, body)?;
     stream.conn.send_close_notify();
     stream.flush()
 }
 
-fn answer(mut stream: impl Read + Write, body: &str) -> std::io::Result<()> {
-    let mut question = Vec::new();
-    let mut piece = [0; 512];
-    while !question.windows(4).any(|end| end == b"\r\n\r\n") {
-        let read = stream.read(&mut piece)?;
-        if read == 0 || question.len() + read > QUESTION_BYTES_MAX {
+fn respond(mut stream: impl Read + Write, body: &str) -> std::io::Result<()> {
+    let mut request = Vec::new();
+    let mut chunk = [0; 512];
+    while !request.windows(4).any(|end| end == b"\r\n\r\n") {
+        let read = stream.read(&mut chunk)?;
+        if read == 0 || request.len() + read > REQUEST_BYTES_MAX {
             return Ok(());
         }
-        question.extend_from_slice(&piece[..read]);
+        request.extend_from_slice(&chunk[..read]);
     }
-    let asked = format!("GET {READY_PATH} ");
-    let (status, body) = match question.starts_with(asked.as_bytes()) {
+    let expected_prefix = format!("GET {READY_PATH} ");
+    let (status, body) = match request.starts_with(expected_prefix.as_bytes()) {
         true => ("200 OK", body),
         false => ("404 Not Found", ""),
     };
@@ -109,37 +113,44 @@ fn answer(mut stream: impl Read + Write, body: &str) -> std::io::Result<()> {
 mod tests {
     use super::*;
     use crate::member::started::path;
-    use crate::member::{Address, Heard, TlsFiles, hear, peer_address};
-    use crate::pki::{Folder, Keeper};
+    use crate::member::{MemberAddress, ProbeResult, TlsFiles, peer_address, probe_peer};
+    use crate::pki::{CertDir, FileOwner};
 
     #[test]
-    fn a_host_that_is_ready_is_heard_until_it_stops_saying_so() {
+    fn ready_listener_responds_until_dropped() {
         let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = free.local_addr().expect("address").port();
         drop(free);
         let url = HttpUrl::on_loopback(port);
-        let address = Address {
+        let address = MemberAddress {
             url: url.clone(),
             tls: None,
         };
-        let ready = Ready {
+        let ready = BootstrapReady {
             name: "n1".to_owned(),
             founds: "2a".to_owned(),
         };
-        let patience = Duration::from_secs(5);
+        let timeout = Duration::from_secs(5);
         let listener =
-            ReadyListener::on(std::slice::from_ref(&url), &ready, None).expect("listens");
-        assert_eq!(hear(&address, patience), Heard::Ready(ready.clone()));
-        let taken = ReadyListener::on(std::slice::from_ref(&url), &ready, None).expect_err("taken");
+            ReadyListener::bind(std::slice::from_ref(&url), &ready, None).expect("listens");
+        assert_eq!(
+            probe_peer(&address, timeout),
+            ProbeResult::Ready(ready.clone())
+        );
+        let taken =
+            ReadyListener::bind(std::slice::from_ref(&url), &ready, None).expect_err("taken");
         assert!(taken.to_string().contains(&url.to_string()), "{taken}");
         drop(listener);
-        assert!(matches!(hear(&address, patience), Heard::Nothing(_)));
-        drop(ReadyListener::on(std::slice::from_ref(&url), &ready, None).expect("free again"));
+        assert!(matches!(
+            probe_peer(&address, timeout),
+            ProbeResult::Unreachable(_)
+        ));
+        drop(ReadyListener::bind(std::slice::from_ref(&url), &ready, None).expect("free again"));
     }
 
     #[test]
-    fn through_tls_only_members_hear_of_it_and_slow_ones_hold_nobody_up() {
-        let folder = tempfile::tempdir().expect("temporary folder");
+    fn tls_listener_requires_cert_and_drops_slow_clients() {
+        let dir = tempfile::tempdir().expect("temporary folder");
         let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = free.local_addr().expect("address").port();
         drop(free);
@@ -147,26 +158,29 @@ mod tests {
             "[node]\nname = \"n1\"\n[listen]\nclient = [\"https://127.0.0.1:1\"]\npeer = [\"https://127.0.0.1:{port}\"]\n[tls]\nmode = \"cluster-ca\"\n"
         );
         let mut spec = crate::spec::parse(&text, None).expect("good");
-        spec.tls.dir = path(folder.path());
-        let pki = Folder::new(folder.path(), Keeper::of_caller());
+        spec.tls.dir = path(dir.path());
+        let pki = CertDir::new(dir.path(), FileOwner::current_user());
         let now = crate::clock::unix_seconds();
-        crate::pki::make_missing(&pki, &spec, "n1", now).expect("certificates");
+        crate::pki::issue_missing(&pki, &spec, "n1", now).expect("certificates");
         let address = peer_address(&spec, spec.listen.peer[0].clone());
         let files = address.tls.clone().expect("TLS is on");
-        let ready = Ready {
+        let ready = BootstrapReady {
             name: "n1".to_owned(),
             founds: "2a".to_owned(),
         };
         let config = files.server_config().expect("good files");
-        let listener = ReadyListener::on(&spec.listen.peer, &ready, Some(&config)).expect("on");
-        let patience = Duration::from_secs(5);
-        assert_eq!(hear(&address, patience), Heard::Ready(ready.clone()));
-        for stranger in [
-            Address {
+        let listener = ReadyListener::bind(&spec.listen.peer, &ready, Some(&config)).expect("on");
+        let timeout = Duration::from_secs(5);
+        assert_eq!(
+            probe_peer(&address, timeout),
+            ProbeResult::Ready(ready.clone())
+        );
+        for unauthenticated in [
+            MemberAddress {
                 url: address.url.clone().with_tls(false),
                 tls: None,
             },
-            Address {
+            MemberAddress {
                 url: address.url.clone(),
                 tls: Some(TlsFiles {
                     pair: None,
@@ -174,18 +188,18 @@ mod tests {
                 }),
             },
         ] {
-            let heard = hear(&stranger, patience);
-            assert!(matches!(heard, Heard::Unclear(_)), "{heard:?}");
+            let result = probe_peer(&unauthenticated, timeout);
+            assert!(matches!(result, ProbeResult::Unrecognized(_)), "{result:?}");
         }
         // This client sends one byte at a time and never completes its request.
         let mut slow = TcpStream::connect(("127.0.0.1", port)).expect("connected");
-        let asking = std::thread::spawn(move || {
+        let slow_client = std::thread::spawn(move || {
             while slow.write_all(b"\x16").is_ok() {
-                std::thread::sleep(POLL);
+                std::thread::sleep(POLL_INTERVAL);
             }
         });
-        assert_eq!(hear(&address, patience), Heard::Ready(ready));
+        assert_eq!(probe_peer(&address, timeout), ProbeResult::Ready(ready));
         drop(listener);
-        asking.join().expect("it was disconnected");
+        slow_client.join().expect("it was disconnected");
     }
 }

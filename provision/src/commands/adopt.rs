@@ -9,33 +9,33 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::confirm::{is_answered_yes, not_in_a_tree, planned};
-use super::kubeadm::{self, Recorded};
-use super::prepare::{Prepared, WhenMissing, configuration, lock_host, prepare};
-use super::way_back::{WayBack, put};
+use super::confirm::{finish_plan_only, prompt_yes_no, reject_root_flag};
+use super::kubeadm::{self, ConfigUpdate};
+use super::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
+use super::way_back::{AdoptionRecord, write_private_file};
 use super::{CommandError, adopt_back, apply, backup, plan, restart, wait_for_members};
-use crate::adopt::{Copied, Settings};
+use crate::adopt::{FileToCopy, Settings};
 use crate::clock;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::host::{
-    ChildError, Host, HostError, Keeper, Manager, Owned, Ownership, RunningEtcd, ServerTool,
-    ToolError, file_error, managers, replace_file,
+    ChildError, ConfigManager, Host, HostError, Ownership, RunningEtcd, SavedOwnership, ServerTool,
+    Supervisor, ToolError, detect_config_managers, file_error, replace_file,
 };
 use crate::maintenance::MaintenanceError;
-use crate::member::{Address, Client, MemberStatus, health};
+use crate::member::{MemberAddress, MemberClient, MemberStatus, health};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::paths::SERVER_UNIT;
 use crate::plan::Goal;
-use crate::rolling::{self, RealFleet, RollingError, Work};
+use crate::rolling::{self, LiveCluster, LocalOperation, RollingError};
 use crate::spec::{self, Spec, TimeSpan};
 
 const PHASE: &str = "adopt";
 /// For a member that an earlier run started.
-const START_LIMIT: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The server reads its flags and a file almost at once.
-const SETTINGS_LIMIT: Duration = Duration::from_secs(30);
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct AdoptArguments {
@@ -60,23 +60,23 @@ pub(crate) struct AdoptArguments {
 }
 
 /// The etcd to take over, and the configuration derived from it.
-struct Found {
+struct DiscoveredEtcd {
     etcd: RunningEtcd,
     version: String,
-    door: Address,
+    endpoint: MemberAddress,
     text: String,
     spec: Spec,
-    certificates: Vec<Copied>,
+    certificates: Vec<FileToCopy>,
     /// Settings that are dropped.
     ignored: Vec<String>,
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &AdoptArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    not_in_a_tree(global, "adopt")?;
+    reject_root_flag(global, "adopt")?;
     if arguments.back {
         let options = adopt_back::Options {
             plan: arguments.plan,
@@ -85,13 +85,13 @@ pub(crate) fn run(
         };
         return adopt_back::run(global, &options, output);
     }
-    if let Some(way_back) = WayBack::unfinished()? {
+    if let Some(rollback) = AdoptionRecord::unfinished()? {
         if arguments.plan {
             let text = "an earlier run was interrupted: complete it if holdfast is healthy, otherwise give the data back to etcd";
             output.log(StepStatus::Pending, PHASE, text, json!({}));
-            return Ok(planned(Exit::ChangesPending, output));
+            return Ok(finish_plan_only(Exit::ChangesPending, output));
         }
-        if let Some(exit) = go_on(global, &way_back, output)? {
+        if let Some(exit) = resume(global, &rollback, output)? {
             return Ok(exit);
         }
     }
@@ -102,63 +102,66 @@ pub(crate) fn run(
         output.line("Nothing changed: no etcd runs on this host, and holdfast is running. Next: provision status");
         return Ok(Exit::Done);
     }
-    let found = find()?;
-    show(&found, output);
+    let discovered = discover()?;
+    show(&discovered, output);
     if arguments.plan {
-        return Ok(planned(Exit::ChangesPending, output));
+        return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
-    refuse_managed(arguments, &found.etcd.keeper)?;
-    let question = format!("This replaces {} with holdfast.", found.etcd.keeper);
-    if !arguments.yes && !is_answered_yes(&question)? {
+    refuse_managed(arguments, &discovered.etcd.supervisor)?;
+    let prompt = format!(
+        "This replaces {} with holdfast.",
+        discovered.etcd.supervisor
+    );
+    if !arguments.yes && !prompt_yes_no(&prompt)? {
         output.line("Nothing was changed.");
         return Ok(Exit::Done);
     }
-    write_configuration(&found)?;
+    write_configuration(&discovered)?;
     let prepared = prepare(global, WhenMissing::Refuse)?;
-    let pending = plan::make(&prepared, Goal::InPlace, arguments.overwrite_drift);
+    let pending = plan::make(&prepared, Goal::Configured, arguments.overwrite_drift);
     if !pending.conflicts.is_empty() {
         return Ok(plan::show(&pending, output, "provision adopt"));
     }
-    let (spec, door) = (&found.spec, &found.door);
-    let lock = restart::turn(spec, door, arguments.wait.as_duration(), PHASE, output)?;
-    backup::first(global, door, paths::SERVER_BINARY.as_ref(), output)?;
+    let (spec, endpoint) = (&discovered.spec, &discovered.endpoint);
+    let lock = restart::wait_for_turn(spec, endpoint, arguments.wait.as_duration(), PHASE, output)?;
+    backup::before_change(global, endpoint, paths::SERVER_BINARY.as_ref(), output)?;
     let _host = lock_host(global)?;
-    let folders = [Some(&spec.data_dir), spec.wal_dir.as_ref()];
-    let folders = folders
+    let dirs = [Some(&spec.data_dir), spec.wal_dir.as_ref()];
+    let dirs = dirs
         .into_iter()
         .flatten()
-        .map(|dir| Owned::look(dir.as_path()));
-    let way_back = WayBack {
-        keeper: found.etcd.keeper.clone(),
-        version: Some(found.version.clone()),
-        folders: folders.collect::<Result<_, _>>()?,
+        .map(|dir| SavedOwnership::capture(dir.as_path()));
+    let rollback = AdoptionRecord {
+        keeper: discovered.etcd.supervisor.clone(),
+        version: Some(discovered.version.clone()),
+        folders: dirs.collect::<Result<_, _>>()?,
     };
     let mut takeover = Takeover {
         global,
-        found: &found,
-        way_back,
+        discovered: &discovered,
+        rollback,
         overwrite_drift: arguments.overwrite_drift,
         output,
     };
-    let mut fleet = RealFleet {
+    let mut fleet = LiveCluster {
         spec,
-        door,
-        new_door: None,
+        endpoint,
+        new_endpoint: None,
         lock: &lock,
         output,
         work: &mut takeover,
     };
-    rolling::on_trial(&mut fleet, spec.defrag.settle.as_duration())?;
+    rolling::restart_or_roll_back(&mut fleet, spec.defrag.settle.as_duration())?;
     finish(global, output)
 }
 
 /// A configuration management tool would chown the data back to etcd's user at its next run, and the member would stop.
-fn refuse_managed(arguments: &AdoptArguments, keeper: &Keeper) -> Result<(), CommandError> {
-    let managers = managers(keeper);
+fn refuse_managed(arguments: &AdoptArguments, keeper: &Supervisor) -> Result<(), CommandError> {
+    let managers = detect_config_managers(keeper);
     if arguments.unmanaged || managers.is_empty() {
         return Ok(());
     }
-    let lines = managers.iter().map(managed);
+    let lines = managers.iter().map(manager_warning);
     Err(MaintenanceError::Refused(format!(
         "{}\nThen run this again with --unmanaged",
         lines.collect::<Vec<_>>().join("\n")
@@ -166,7 +169,7 @@ fn refuse_managed(arguments: &AdoptArguments, keeper: &Keeper) -> Result<(), Com
     .into())
 }
 
-fn managed(manager: &Manager) -> String {
+fn manager_warning(manager: &ConfigManager) -> String {
     format!(
         "{} manages this host, and would take the data back for etcd: first {}",
         manager.name, manager.advice
@@ -174,24 +177,24 @@ fn managed(manager: &Manager) -> String {
 }
 
 /// The status of the holdfast member on this host, if there is one.
-fn own_member(global: &Global) -> Option<MemberStatus> {
+fn own_member(global: &GlobalArguments) -> Option<MemberStatus> {
     let spec = configuration(global, WhenMissing::Refuse).ok()?.spec;
-    let mut client = Client::connect(&Address::local(&spec)).ok()?;
+    let mut client = MemberClient::connect(&MemberAddress::local(&spec)).ok()?;
     client.status().ok()
 }
 
 /// Records that this host's member now runs holdfast.
-fn finish(global: &Global, output: &Output) -> Result<Exit, CommandError> {
+fn finish(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     let mut prepared = prepare(global, WhenMissing::Refuse)?;
     let spec = prepared.configuration.spec.clone();
-    let mut client = Client::connect(&Address::local(&spec))?;
+    let mut client = MemberClient::connect(&MemberAddress::local(&spec))?;
     let status = client.status()?;
-    wait_for_members::remember_member(&mut prepared, &status, output)?;
-    backup::hand_over(&spec)?;
-    if let Some(WayBack {
-        keeper: Keeper::StaticPod,
+    wait_for_members::record_member(&mut prepared, &status, output)?;
+    backup::fix_ownership(&spec)?;
+    if let Some(AdoptionRecord {
+        keeper: Supervisor::StaticPod,
         ..
-    }) = WayBack::unfinished()?
+    }) = AdoptionRecord::unfinished()?
     {
         let members = client.members()?.into_iter();
         let endpoints = members.flat_map(|member| member.client_urls);
@@ -199,9 +202,9 @@ fn finish(global: &Global, output: &Output) -> Result<Exit, CommandError> {
         let endpoints: Vec<String> = endpoints
             .filter(|url| url.starts_with("https://"))
             .collect();
-        tell_kubeadm(&endpoints, output);
+        update_kubeadm(&endpoints, output);
     }
-    WayBack::finished()?;
+    AdoptionRecord::mark_finished()?;
     output.result(json!({ "changed": true, "member_id": format!("{:x}", status.member_id) }));
     output.line(&format!(
         "Member {:x} of cluster {:x} runs holdfast on the data in {}. Keep that folder when you remove etcd's package: purging the package would delete it. Next: provision status",
@@ -211,14 +214,14 @@ fn finish(global: &Global, output: &Output) -> Result<Exit, CommandError> {
 }
 
 /// Records in kubeadm's configuration that etcd is no longer a static pod.
-fn tell_kubeadm(endpoints: &[String], output: &Output) {
-    let (status, text) = match kubeadm::record(endpoints) {
-        Recorded::Changed => (
+fn update_kubeadm(endpoints: &[String], output: &Output) {
+    let (status, text) = match kubeadm::set_external_etcd(endpoints) {
+        ConfigUpdate::Changed => (
             StepStatus::Changed,
             "kubeadm's configuration has an external etcd now, so that kubeadm upgrade and join go on working".to_owned(),
         ),
-        Recorded::Unchanged => return,
-        Recorded::Not(why) => (
+        ConfigUpdate::Unchanged => return,
+        ConfigUpdate::Failed(why) => (
             StepStatus::Warning,
             format!(
                 "kubeadm's configuration could not be changed ({why}). Before the next kubeadm upgrade or join, run kubectl --namespace=kube-system edit configmap kubeadm-config, keep a copy of the section etcd for provision adopt --back, and replace it by:\n{}",
@@ -231,46 +234,46 @@ fn tell_kubeadm(endpoints: &[String], output: &Output) {
 
 /// After an interrupted run: completes it if the member is healthy. Otherwise returns the data to etcd, and the
 /// takeover can start again.
-fn go_on(
-    global: &Global,
-    way_back: &WayBack,
+fn resume(
+    global: &GlobalArguments,
+    rollback: &AdoptionRecord,
     output: &Output,
 ) -> Result<Option<Exit>, CommandError> {
     let _host = lock_host(global)?;
     let prepared = prepare(global, WhenMissing::Refuse)?;
-    let door = Address::local(&prepared.configuration.spec);
+    let endpoint = MemberAddress::local(&prepared.configuration.spec);
     output.progress("An earlier run was interrupted; checking whether holdfast is healthy");
     // The member may still be reading its log, or waiting for other members.
-    let served = clock::wait_for(START_LIMIT, || {
-        let is_well = || health(&door).is_ok_and(|health| health.is_healthy());
+    let served = clock::wait_for(START_TIMEOUT, || {
+        let is_healthy = || health(&endpoint).is_ok_and(|health| health.is_healthy());
         match prepared.host.unit(SERVER_UNIT) {
-            Ok(unit) if unit.active => is_well().then_some(true),
+            Ok(unit) if unit.active => is_healthy().then_some(true),
             _ => Some(false),
         }
     });
     if served == Some(true) {
-        start_the_rest(global, output)?;
+        start_remaining_units(global, output)?;
         return finish(global, output).map(Some);
     }
     output.progress("holdfast is not healthy: etcd gets its data back first");
-    way_back.go(global)?;
+    rollback.roll_back(global)?;
     Ok(None)
 }
 
 /// Starts the timers that the interrupted run did not reach. Leaves edited files to the operator, and a restart to
 /// `provision apply`.
-fn start_the_rest(global: &Global, output: &Output) -> Result<(), CommandError> {
+fn start_remaining_units(global: &GlobalArguments, output: &Output) -> Result<(), CommandError> {
     let mut prepared = prepare(global, WhenMissing::Refuse)?;
     let plan = plan::make(&prepared, Goal::Serving, false);
     if plan.conflicts.is_empty() && !plan.restarts_server() {
-        apply::carry(&mut prepared, &plan, output)?;
+        apply::execute_plan(&mut prepared, &plan, output)?;
     } else {
         output.progress("This host does not fully match its configuration. Next: provision apply");
     }
     Ok(())
 }
 
-fn find() -> Result<Found, CommandError> {
+fn discover() -> Result<DiscoveredEtcd, CommandError> {
     let usage = CommandError::Usage;
     let refused = |why: String| usage(format!("this etcd cannot be taken over: {why}"));
     let mut all = RunningEtcd::all()?;
@@ -279,38 +282,38 @@ fn find() -> Result<Found, CommandError> {
         (None, _) => return Err(usage("no etcd runs on this host; start it first, as its flags and members are read from the running process".to_owned())),
         (Some(_), more) => return Err(usage(format!("{} etcd processes run on this host; stop all but the one to take over", more + 1))),
     };
-    let told = server_tool().settings(&etcd.process, SETTINGS_LIMIT);
-    let told = told.map_err(|error| refused(reason(error)))?;
-    let ignored = told.ignored.clone();
-    let settings = Settings::new(told, &etcd.process.folder);
-    let url = settings.client().map_err(refused)?;
+    let effective = server_tool().settings(&etcd.process, SETTINGS_TIMEOUT);
+    let effective = effective.map_err(|error| refused(tool_message(error)))?;
+    let ignored = effective.ignored.clone();
+    let settings = Settings::new(effective, &etcd.process.folder);
+    let url = settings.first_client_url().map_err(refused)?;
     let url = url.parse().map_err(refused)?;
-    let door = Address {
+    let endpoint = MemberAddress {
         url,
         tls: settings.tls().map_err(refused)?,
     };
-    let mut client = Client::connect(&door)?;
+    let mut client = MemberClient::connect(&endpoint)?;
     let status = client.status()?;
     let text = settings
         .configuration(status.member_id, &client.members()?)
         .map_err(refused)?;
     // The text is generated, so line numbers would mean nothing to the operator.
-    let spec = spec::parse(&text, None).map_err(|faults| {
-        let faults = faults
+    let spec = spec::parse(&text, None).map_err(|errors| {
+        let errors = errors
             .into_iter()
-            .map(|fault| format!("\n  {}", fault.message));
+            .map(|error| format!("\n  {}", error.message));
         refused(format!(
             "holdfast rejects the configuration derived from its settings:{}",
-            faults.collect::<String>()
+            errors.collect::<String>()
         ))
     })?;
-    Ok(Found {
+    Ok(DiscoveredEtcd {
         spec,
         ignored,
-        certificates: settings.copied().map_err(refused)?,
+        certificates: settings.files_to_copy().map_err(refused)?,
         etcd,
         version: status.version,
-        door,
+        endpoint,
         text,
     })
 }
@@ -327,100 +330,112 @@ pub(super) fn server_tool() -> ServerTool {
 }
 
 /// The message of the server's tool, without the command line.
-pub(super) fn reason(error: ToolError) -> String {
+pub(super) fn tool_message(error: ToolError) -> String {
     match error {
         ToolError::Child(ChildError::Failed { message, .. }) => message,
         error => error.to_string(),
     }
 }
 
-fn show(found: &Found, output: &Output) {
-    let Found { etcd, spec, .. } = found;
-    output.line(&found.text);
+fn show(discovered: &DiscoveredEtcd, output: &Output) {
+    let DiscoveredEtcd { etcd, spec, .. } = discovered;
+    output.line(&discovered.text);
     let mut steps = vec![format!("write this to {}", paths::CONFIG_FILE)];
     if let Some(dir) = &spec.tls.kubeadm_dir {
         steps.push(format!(
             "copy its certificates to {}; holdfast-cert-renew.timer renews them and that of the API server in {dir}, because kubeadm no longer will",
             spec.tls.dir
         ));
-    } else if !found.certificates.is_empty() {
+    } else if !discovered.certificates.is_empty() {
         steps.push(format!(
             "copy its certificates to {}; copy them again when they are renewed",
             spec.tls.dir
         ));
     }
-    if !found.ignored.is_empty() {
+    if !discovered.ignored.is_empty() {
         steps.push(format!(
             "drop settings that have no effect in holdfast: {}",
-            found.ignored.join(", ")
+            discovered.ignored.join(", ")
         ));
     }
-    steps.splice(0..0, managers(&etcd.keeper).iter().map(managed));
+    steps.splice(
+        0..0,
+        detect_config_managers(&etcd.supervisor)
+            .iter()
+            .map(manager_warning),
+    );
     steps.extend([
         "wait for this host's turn, and make a backup".to_owned(),
-        format!("stop and disable {}", etcd.keeper),
+        format!("stop and disable {}", etcd.supervisor),
         format!("start holdfast.service on the data in {}", spec.data_dir),
-        match etcd.keeper {
-            Keeper::StaticPod => "record an external etcd in kubeadm's configuration".to_owned(),
-            Keeper::Unit(_) | Keeper::Hand(_) => String::new(),
+        match etcd.supervisor {
+            Supervisor::StaticPod => {
+                "record an external etcd in kubeadm's configuration".to_owned()
+            }
+            Supervisor::Unit(_) | Supervisor::Hand(_) => String::new(),
         },
         format!(
             "give the data back to {} if holdfast does not become healthy",
-            etcd.keeper
+            etcd.supervisor
         ),
     ]);
     for step in steps.iter().filter(|step| !step.is_empty()) {
         output.log(StepStatus::Pending, PHASE, step, json!({}));
     }
-    output.event(json!({ "configuration": found.text }));
+    output.event(json!({ "configuration": discovered.text }));
 }
 
-fn write_configuration(found: &Found) -> Result<(), CommandError> {
+fn write_configuration(discovered: &DiscoveredEtcd) -> Result<(), CommandError> {
     let path = Path::new(paths::CONFIG_FILE);
     match std::fs::read(path) {
-        Ok(there) if there == found.text.as_bytes() => {}
+        Ok(existing) if existing == discovered.text.as_bytes() => {}
         Ok(_) => {
             return Err(CommandError::Usage(format!(
                 "{} already exists; move it away, then run this again",
                 path.display()
             )));
         }
-        Err(_) => put(path, found.text.as_bytes())?,
+        Err(_) => write_private_file(path, discovered.text.as_bytes())?,
     }
-    for Copied { from, name } in &found.certificates {
+    for FileToCopy { from, name } in &discovered.certificates {
         let content = std::fs::read(from).map_err(file_error("read", from.display()))?;
-        put(&found.spec.tls.dir.as_path().join(name), &content)?;
+        write_private_file(&discovered.spec.tls.dir.as_path().join(name), &content)?;
     }
     Ok(())
 }
 
 struct Takeover<'a> {
-    global: &'a Global,
-    found: &'a Found,
-    way_back: WayBack,
+    global: &'a GlobalArguments,
+    discovered: &'a DiscoveredEtcd,
+    rollback: AdoptionRecord,
     overwrite_drift: bool,
     output: &'a Output,
 }
 
 impl Takeover<'_> {
-    fn apply(&self, goal: Goal) -> Result<Prepared, CommandError> {
+    fn apply(&self, goal: Goal) -> Result<PreparedTarget, CommandError> {
         let mut prepared = prepare(self.global, WhenMissing::Refuse)?;
         let plan = plan::make(&prepared, goal, self.overwrite_drift);
-        apply::carry(&mut prepared, &plan, self.output)?;
+        apply::execute_plan(&mut prepared, &plan, self.output)?;
         Ok(prepared)
     }
 
-    fn take(&self) -> Result<(), CommandError> {
-        self.way_back.write()?;
-        self.found.etcd.retire()?;
-        let prepared = self.apply(Goal::InPlace)?;
+    fn take_over(&self) -> Result<(), CommandError> {
+        self.rollback.write()?;
+        self.discovered.etcd.stop_and_disable()?;
+        let prepared = self.apply(Goal::Configured)?;
         let ids = prepared.host.service_ids()?;
         let ids = ids.ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?;
-        for folder in &self.way_back.folders {
-            folder.give((ids.user, ids.group))?;
+        for dir in &self.rollback.folders {
+            dir.chown((ids.user, ids.group))?;
         }
-        let dir = self.found.spec.tls.dir.as_path();
-        for path in self.found.certificates.iter().map(|it| dir.join(&it.name)) {
+        let dir = self.discovered.spec.tls.dir.as_path();
+        for path in self
+            .discovered
+            .certificates
+            .iter()
+            .map(|it| dir.join(&it.name))
+        {
             let content = std::fs::read(&path).map_err(file_error("read", path.display()))?;
             let ownership = Ownership {
                 ids: Some((0, ids.group)),
@@ -434,18 +449,18 @@ impl Takeover<'_> {
 }
 
 /// Converts the error for the rolling operation.
-pub(super) fn failed(error: &CommandError) -> RollingError {
+pub(super) fn to_rolling_error(error: &CommandError) -> RollingError {
     HostError::NotServing(error.to_string()).into()
 }
 
-impl Work for Takeover<'_> {
-    fn carry(&mut self) -> Result<(), RollingError> {
-        self.take().map_err(|error| failed(&error))
+impl LocalOperation for Takeover<'_> {
+    fn execute(&mut self) -> Result<(), RollingError> {
+        self.take_over().map_err(|error| to_rolling_error(&error))
     }
 
-    fn take_back(&mut self) -> Result<(), RollingError> {
-        self.way_back
-            .go(self.global)
-            .map_err(|error| failed(&error))
+    fn roll_back(&mut self) -> Result<(), RollingError> {
+        self.rollback
+            .roll_back(self.global)
+            .map_err(|error| to_rolling_error(&error))
     }
 }

@@ -2,22 +2,22 @@
 
 use serde_json::json;
 
-use super::prepare::{Prepared, WhenMissing, configuration, prepare};
-use super::rolling_apply::{self, Ready, When};
+use super::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
+use super::rolling_apply::{self, ReadyPlan, RestartPolicy};
 use super::{CommandError, bootstrap, metrics, plan, wait_for_members};
-use crate::carry_out::{ApplyError, Carried, carry_out};
+use crate::carry_out::{ApplyError, ExecutedStep, execute};
 use crate::check;
-use crate::commands::arguments::{ApplyArguments, Global};
+use crate::commands::arguments::{ApplyArguments, GlobalArguments};
 use crate::exit_code::Exit;
 use crate::host::attach_data_disk;
-use crate::member::{Address, Client, MemberStatus, peer_address};
+use crate::member::{MemberAddress, MemberClient, MemberStatus, peer_address};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::plan::{Goal, Plan};
 use crate::spec::CheckId;
 use crate::state::Stage;
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &ApplyArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -29,7 +29,7 @@ pub(crate) fn run(
     };
     if arguments.plan {
         let prepared = prepare(global, when_missing)?;
-        let plan = plan::make(&prepared, Goal::InPlace, arguments.overwrite_drift);
+        let plan = plan::make(&prepared, Goal::Configured, arguments.overwrite_drift);
         return Ok(plan::show(&plan, output, "provision apply"));
     }
     if global.root.is_none() {
@@ -37,23 +37,23 @@ pub(crate) fn run(
     }
     let make = || {
         let prepared = prepare(global, when_missing)?;
-        let plan = plan::make(&prepared, Goal::InPlace, arguments.overwrite_drift);
+        let plan = plan::make(&prepared, Goal::Configured, arguments.overwrite_drift);
         Ok((prepared, plan))
     };
     let when = match arguments.now {
-        true => When::Now,
-        false => When::InTurn(arguments.wait.as_duration()),
+        true => RestartPolicy::Now,
+        false => RestartPolicy::InTurn(arguments.wait.as_duration()),
     };
-    let mut ready = rolling_apply::ready(global, when, &make, output)?;
+    let mut ready = rolling_apply::prepare_plan(global, when, &make, output)?;
     if !ready.plan.conflicts.is_empty() {
         return Ok(plan::show(&ready.plan, output, "provision apply"));
     }
     refuse_taken_port(&ready)?;
-    ready.carry(output)?;
-    note_founded(&mut ready.prepared, output)?;
+    ready.execute(output)?;
+    record_bootstrapped_member(&mut ready.prepared, output)?;
     let plan = &ready.plan;
     output.result(json!({ "changed": plan.steps.len(), "in_sync": true }));
-    if plan.is_idle() {
+    if plan.is_empty() {
         output.line("In sync: nothing changed.");
     } else {
         let next = match &global.root {
@@ -64,15 +64,15 @@ pub(crate) fn run(
     }
     if global.root.is_none() {
         let spec = &ready.prepared.configuration.spec;
-        if !plan::serves(&ready.prepared) {
+        if !plan::is_server_running_if_enabled(&ready.prepared) {
             output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
         } else if plan.restarts_server() {
-            output.line(&bootstrap::for_clients(&Address::local(spec)));
+            output.line(&bootstrap::client_usage_hint(&MemberAddress::local(spec)));
         }
-        if let Some(status) = led(&Address::local(spec)) {
-            wait_for_members::tell_addresses(spec, &status, output);
+        if let Some(status) = status_with_leader(&MemberAddress::local(spec)) {
+            wait_for_members::update_peer_urls(spec, &status, output);
         }
-        if let Some(missing) = metrics::missing_folder(spec) {
+        if let Some(missing) = metrics::missing_dir(spec) {
             output.progress(&missing);
         }
     }
@@ -80,10 +80,10 @@ pub(crate) fn run(
 }
 
 /// Do not stop a running server if the new one could not listen.
-fn refuse_taken_port(ready: &Ready) -> Result<(), CommandError> {
+fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
     let spec = &ready.prepared.configuration.spec;
-    let mut answered = spec.skipped_checks.iter().map(|skipped| skipped.id);
-    let matters = ready.plan.restarts_server() && !answered.any(|id| id == CheckId::NetPorts);
+    let mut skipped_ids = spec.skipped_checks.iter().map(|skipped| skipped.id);
+    let matters = ready.plan.restarts_server() && !skipped_ids.any(|id| id == CheckId::NetPorts);
     match check::taken_port(spec).filter(|_| matters) {
         Some(taken) => Err(CommandError::Usage(format!(
             "{taken}, so the server could not start again; nothing was changed. Choose another port in [listen], or stop the process that uses this one"
@@ -94,27 +94,30 @@ fn refuse_taken_port(ready: &Ready) -> Result<(), CommandError> {
 
 /// An interrupted bootstrap may have left a running member without recording it. If that member lost its data, it
 /// would start again as an empty member.
-fn note_founded(prepared: &mut Prepared, output: &Output) -> Result<(), CommandError> {
+fn record_bootstrapped_member(
+    prepared: &mut PreparedTarget,
+    output: &Output,
+) -> Result<(), CommandError> {
     let record = prepared.facts.state.cluster.as_ref();
     if record.is_none_or(|record| record.stage != Stage::Founding) {
         return Ok(());
     }
-    let door = Address::local(&prepared.configuration.spec);
-    if let Some(status) = led(&door) {
-        wait_for_members::remember_member(prepared, &status, output)?;
+    let endpoint = MemberAddress::local(&prepared.configuration.spec);
+    if let Some(status) = status_with_leader(&endpoint) {
+        wait_for_members::record_member(prepared, &status, output)?;
     }
     Ok(())
 }
 
 /// The member's status, if it has a leader.
-fn led(door: &Address) -> Option<MemberStatus> {
-    let status = Client::connect(door).and_then(|mut client| client.status());
+fn status_with_leader(endpoint: &MemberAddress) -> Option<MemberStatus> {
+    let status = MemberClient::connect(endpoint).and_then(|mut client| client.status());
     status.ok().filter(|status| status.leader_id.is_some())
 }
 
 /// Executes a plan that has no conflicts, and prints each step.
-pub(super) fn carry(
-    prepared: &mut Prepared,
+pub(super) fn execute_plan(
+    prepared: &mut PreparedTarget,
     plan: &Plan,
     output: &Output,
 ) -> Result<(), ApplyError> {
@@ -129,19 +132,19 @@ pub(super) fn carry(
         .filter(|member| Some(member.name.as_str()) != spec.fixed_name())
         .map(|member| peer_address(spec, member.peer.clone()));
     let others = others.collect();
-    prepared.host.tell(output, others);
-    let mut report = |carried: &Carried<'_>| {
+    prepared.host.enable_progress(output, others);
+    let mut report = |executed: &ExecutedStep<'_>| {
         output.step(&StepLine {
-            status: if carried.failed {
+            status: if executed.failed {
                 StepStatus::Failed
             } else {
                 StepStatus::Changed
             },
-            phase: carried.step.phase().name(),
-            detail: &carried.step.to_string(),
-            elapsed: Some(carried.elapsed),
-            facts: carried.step.facts(),
+            phase: executed.step.phase().name(),
+            detail: &executed.step.to_string(),
+            elapsed: Some(executed.elapsed),
+            facts: executed.step.to_json(),
         });
     };
-    carry_out(&mut prepared.host, &prepared.desired, plan, &mut report)
+    execute(&mut prepared.host, &prepared.desired, plan, &mut report)
 }

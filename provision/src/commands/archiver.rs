@@ -13,24 +13,24 @@ use clap::Args;
 use serde_json::json;
 
 use super::CommandError;
-use super::backup::{Means, Place};
+use super::backup::{BackupDirArguments, TestPaths};
 use super::prepare::{Configuration, WhenMissing, configuration};
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
-use crate::maintenance::archive::{self, Chain, Segment};
+use crate::maintenance::archive::{self, Segment, SegmentChain};
 use crate::maintenance::{self, ArchiveState, MaintenanceError, catalog};
-use crate::member::{Address, Client, LogPosition};
+use crate::member::{LogPosition, MemberAddress, MemberClient};
 use crate::output::{Output, StepStatus};
 use crate::{clock, host, paths};
 
 /// The name of the log lines in the journal.
 const PHASE: &str = "archive";
 /// How often an idle host checks whether its member is the leader; also the initial retry delay.
-const POLL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often to reread the configuration, check the progress of other hosts, and record the state.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum backoff after a storage error.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Another host takes over when the archive is this much more than `interval` behind.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(120);
 /// After failing for this long, the process exits: only a restart of its unit loads new credentials.
@@ -44,13 +44,13 @@ pub(crate) struct ArchiveArguments {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
 }
 
 struct Archiver<'a> {
-    global: &'a Global,
+    global: &'a GlobalArguments,
     configuration: &'a Configuration,
     arguments: &'a ArchiveArguments,
     output: &'a Output,
@@ -66,21 +66,21 @@ struct Archiver<'a> {
 
 /// Why a host archives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Role {
+enum ArchiverRole {
     /// There is no bucket: the host has its own archive.
     Alone,
     Leader,
     /// The leader's host has fallen behind.
-    Substitute,
+    Fallback,
 }
 
 pub(super) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     configuration: &Configuration,
     arguments: &ArchiveArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let recorded = maintenance::archive_state(&arguments.means.remembered(paths::ARCHIVE_STATE));
+    let recorded = maintenance::archive_state(&arguments.means.state_file(paths::ARCHIVE_STATE));
     let mut archiver = Archiver {
         global,
         configuration,
@@ -93,24 +93,24 @@ pub(super) fn run(
         backup_failed: None,
         has_reported_pruning: false,
     };
-    let mut pause = POLL;
+    let mut backoff = POLL_INTERVAL;
     loop {
         let is_last = archiver.is_last_run();
-        let error = match archiver.work() {
+        let error = match archiver.run_session() {
             Ok(()) if is_last || archiver.must_exit() => return Ok(Exit::Done),
             Ok(()) => continue,
             Err(error) => error,
         };
         // A restarting member is back quickly, so do not back off.
-        let is_of_member = matches!(
+        let is_member_error = matches!(
             error,
             CommandError::Maintenance(MaintenanceError::Member(_))
         );
         let is_first = archiver.failing.is_none();
-        pause = if is_first || is_of_member {
-            POLL
+        backoff = if is_first || is_member_error {
+            POLL_INTERVAL
         } else {
-            (pause * 2).min(PAUSE_MAX)
+            (backoff * 2).min(BACKOFF_MAX)
         };
         archiver.record(0, Some(error.to_string()));
         if arguments.once
@@ -120,7 +120,7 @@ pub(super) fn run(
         {
             return Err(error);
         }
-        clock::wait_for(pause, || archiver.is_last_run().then_some(()));
+        clock::wait_for(backoff, || archiver.is_last_run().then_some(()));
         if is_last || archiver.has_new_configuration() {
             return Ok(Exit::Done);
         }
@@ -144,8 +144,8 @@ impl Archiver<'_> {
     }
 
     /// Waits until this host should archive, and archives for as long as it should.
-    fn work(&mut self) -> Result<(), CommandError> {
-        let address = Address::local(&self.configuration.spec);
+    fn run_session(&mut self) -> Result<(), CommandError> {
+        let address = MemberAddress::local(&self.configuration.spec);
         let mut member = maintenance::connect(&address).map_err(MaintenanceError::from)?;
         match self.await_turn(&mut member)? {
             Some((role, position)) => session::run(self, member, role, &position),
@@ -155,15 +155,15 @@ impl Archiver<'_> {
 
     fn await_turn(
         &mut self,
-        member: &mut Client,
-    ) -> Result<Option<(Role, LogPosition)>, MaintenanceError> {
+        member: &mut MemberClient,
+    ) -> Result<Option<(ArchiverRole, LogPosition)>, MaintenanceError> {
         let spec = &self.configuration.spec;
         let mut head: Option<(String, Segment)> = None;
         let mut checked: Option<Instant> = None;
-        let began = clock::now();
+        let start_time = clock::now();
         loop {
             let (status, position) = (member.status()?, member.position()?);
-            let id = position.filed_under();
+            let id = position.storage_key();
             let is_due = checked.is_none_or(|checked| checked.elapsed() >= CHECK_INTERVAL);
             if is_due {
                 self.record_incarnation(&position);
@@ -174,43 +174,45 @@ impl Archiver<'_> {
                 ));
             }
             if spec.backup.remote.is_none() {
-                return Ok(Some((Role::Alone, position)));
+                return Ok(Some((ArchiverRole::Alone, position)));
             }
             if status.leader_id == Some(status.member_id) || self.is_last_run() {
-                return Ok(Some((Role::Leader, position)));
+                return Ok(Some((ArchiverRole::Leader, position)));
             }
             if is_due {
                 checked = Some(clock::now());
-                let storage = archive::open(&spec.backup, self.arguments.place.folder(spec), &id)?;
+                let storage = archive::open(&spec.backup, self.arguments.place.dir(spec), &id)?;
                 let newest = match head.take().filter(|(of, _)| *of == id) {
                     Some((_, head)) => {
                         let later = storage.list_after(head)?.into_iter().chain([head]);
                         later.max_by_key(|segment| (segment.end(), segment.last))
                     }
-                    None => Chain::all(&storage.list()?).last().map(Chain::head),
+                    None => SegmentChain::all(&storage.list()?)
+                        .last()
+                        .map(SegmentChain::head),
                 };
                 head = newest.map(|newest| (id, newest));
-                let age = newest.map_or(began.elapsed().as_secs(), |it| {
+                let age = newest.map_or(start_time.elapsed().as_secs(), |it| {
                     position.now.saturating_sub(it.end())
                 });
                 let is_complete = newest.is_some_and(|it| it.last >= position.applied_index);
                 let limit = TAKEOVER_AFTER + spec.backup.archive.interval.as_duration();
                 if age > limit.as_secs() && status.leader_id.is_some() && !status.is_learner {
-                    return Ok(Some((Role::Substitute, position)));
+                    return Ok(Some((ArchiverRole::Fallback, position)));
                 }
                 self.record(if is_complete { 0 } else { age }, None);
                 if self.has_new_configuration() {
                     return Ok(None);
                 }
             }
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// After data loss, this record distinguishes this host's backups from those of other clusters.
     fn record_incarnation(&self, position: &LogPosition) {
         let state = &self.arguments.means.state_dir;
-        if let Err(error) = catalog::record_incarnation(state, &position.filed_under()) {
+        if let Err(error) = catalog::record_incarnation(state, &position.storage_key()) {
             self.warn(&error.to_string());
         }
     }
@@ -234,8 +236,8 @@ impl Archiver<'_> {
             failing_since,
             problem,
         };
-        let path = self.arguments.means.remembered(paths::ARCHIVE_STATE);
-        if let Err(error) = maintenance::remember_archive(&path, &self.state) {
+        let path = self.arguments.means.state_file(paths::ARCHIVE_STATE);
+        if let Err(error) = maintenance::record_archive_state(&path, &self.state) {
             // The alert fires when the state is old.
             self.warn(&error.to_string());
         }

@@ -9,7 +9,7 @@ use crate::spec::{HttpUrl, Profile, TimeSpan};
 
 /// Arguments that every command takes.
 #[derive(Debug, Args)]
-pub(crate) struct Global {
+pub(crate) struct GlobalArguments {
     /// Print JSON for machines, one object per line
     #[arg(long, global = true)]
     pub(crate) json: bool,

@@ -7,21 +7,23 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::backup_list::counted;
-use super::defrag::remember;
-use super::maintenance_lock::{ANOTHER_RUNS, Held, await_maintenance, hold_maintenance};
+use super::backup_list::pluralize;
+use super::defrag::record_run;
+use super::maintenance_lock::{
+    LockAttempt, MAINTENANCE_BUSY, try_lock_maintenance, wait_for_maintenance_lock,
+};
 use super::prepare::{Configuration, WhenMissing, configuration};
 use super::{CommandError, archiver, backup_list, backup_undo, drill, history};
 use crate::clock::{self, Deadline};
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
-use crate::host::{ServerTool, file_error, give_to_owner_of};
-use crate::maintenance::catalog::{self, Repository};
+use crate::host::{ServerTool, chown_like, file_error};
+use crate::maintenance::catalog::{self, BackupRepository};
 use crate::maintenance::{
-    self, BackupInfo, Created, MaintenanceError, Making, Meta, RemoteBackups, RemoteInfo, Scratch,
-    Source,
+    self, BackupInfo, BackupMeta, BackupOptions, CreatedBackup, MaintenanceError, RemoteBackupInfo,
+    RemoteBackups, ScratchDir, SnapshotSource,
 };
-use crate::member::Address;
+use crate::member::MemberAddress;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::spec::{ByteSize, HttpUrl, Remote, Spec};
@@ -57,7 +59,7 @@ pub(crate) enum BackupCommand {
 #[derive(Debug, Args)]
 pub(crate) struct CreateArguments {
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     /// The client URL of the member to save; defaults to the first one in the configuration, or to a follower if that
     /// member is the leader
     #[arg(long, value_name = "URL")]
@@ -66,7 +68,7 @@ pub(crate) struct CreateArguments {
     #[arg(long)]
     local: bool,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
 }
 
 #[derive(Debug, Args)]
@@ -81,15 +83,15 @@ pub(crate) struct VerifyArguments {
     #[arg(long)]
     remote: bool,
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PruneArguments {
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     /// Print what would be removed, and remove nothing
     #[arg(long, visible_alias = "dry-run")]
     plan: bool,
@@ -97,11 +99,11 @@ pub(crate) struct PruneArguments {
     #[arg(long)]
     local: bool,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Place {
+pub(super) struct BackupDirArguments {
     /// The backup directory; defaults to backup.dir
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -109,7 +111,7 @@ pub(super) struct Place {
 
 /// Paths that tests replace.
 #[derive(Debug, Args)]
-pub(super) struct Means {
+pub(super) struct TestPaths {
     /// Directory of the lock and of the recorded state
     #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]
     pub(super) state_dir: PathBuf,
@@ -118,26 +120,26 @@ pub(super) struct Means {
     pub(super) server: PathBuf,
 }
 
-impl Place {
-    pub(super) fn folder<'a>(&'a self, spec: &'a Spec) -> &'a Path {
+impl BackupDirArguments {
+    pub(super) fn dir<'a>(&'a self, spec: &'a Spec) -> &'a Path {
         self.dir.as_deref().unwrap_or(spec.backup.dir.as_path())
     }
 }
 
-impl Means {
+impl TestPaths {
     pub(super) fn tool(&self) -> ServerTool {
         ServerTool::new(&self.server)
     }
 
     /// The file in the state folder that corresponds to `path` on a host.
-    pub(super) fn remembered(&self, path: &str) -> PathBuf {
+    pub(super) fn state_file(&self, path: &str) -> PathBuf {
         self.state_dir
             .join(Path::new(path).file_name().unwrap_or_default())
     }
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     command: &BackupCommand,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -145,10 +147,10 @@ pub(crate) fn run(
     let spec = &configuration.spec;
     match command {
         BackupCommand::Create(arguments) => {
-            let ended = create(&configuration, arguments, output);
+            let result = create(&configuration, arguments, output);
             let state = &arguments.means.state_dir;
-            remember(state, paths::BACKUP_RUNS, &ended, output);
-            ended
+            record_run(state, paths::BACKUP_RUNS, &result, output);
+            result
         }
         BackupCommand::List(arguments) => backup_list::run(spec, arguments, output),
         BackupCommand::Undo(arguments) => backup_undo::run(spec, arguments, output),
@@ -164,74 +166,79 @@ pub(crate) fn run(
 
 /// Makes a local backup through the member at `endpoint`, before a command changes the cluster. `server` is the binary
 /// that verifies it.
-pub(super) fn first(
-    global: &Global,
-    door: &Address,
+pub(super) fn before_change(
+    global: &GlobalArguments,
+    endpoint: &MemberAddress,
     server: &Path,
     output: &Output,
 ) -> Result<(), CommandError> {
     let configuration = configuration(global, WhenMissing::Refuse)?;
     // A host that is not a member yet has neither folder.
-    let folders = [
+    let dirs = [
         configuration.spec.backup.dir.as_path(),
         Path::new(paths::MAINTENANCE_DIR),
     ];
-    for folder in folders {
-        std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+    for dir in dirs {
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     }
     let arguments = CreateArguments {
-        place: Place { dir: None },
+        place: BackupDirArguments { dir: None },
         endpoint: None,
         local: true,
-        means: Means {
+        means: TestPaths {
             state_dir: paths::MAINTENANCE_DIR.into(),
             server: server.to_owned(),
         },
     };
-    let limit = configuration.spec.backup.timeout.as_duration();
-    let _lock = await_maintenance(&arguments.means.state_dir, limit, output)?;
-    save(&configuration, &arguments, door, output)?;
+    let timeout = configuration.spec.backup.timeout.as_duration();
+    let _lock = wait_for_maintenance_lock(&arguments.means.state_dir, timeout, output)?;
+    save(&configuration, &arguments, endpoint, output)?;
     Ok(())
 }
 
 /// Makes the base backup of a log archive.
 pub(super) fn base_for_archive(
     configuration: &Configuration,
-    place: &Place,
-    means: &Means,
+    place: &BackupDirArguments,
+    means: &TestPaths,
     output: &Output,
 ) -> Result<(), CommandError> {
     let arguments = CreateArguments {
-        place: Place {
+        place: BackupDirArguments {
             dir: place.dir.clone(),
         },
         // A follower may not have the entry after which the archive begins.
         endpoint: Some(configuration.spec.local_client()),
         local: false,
-        means: Means {
+        means: TestPaths {
             state_dir: means.state_dir.clone(),
             server: means.server.clone(),
         },
     };
     let spec = &configuration.spec;
-    let limit = spec.backup.timeout.as_duration();
-    let _lock = await_maintenance(&means.state_dir, limit, output)?;
-    save(configuration, &arguments, &Address::local(spec), output)?;
+    let timeout = spec.backup.timeout.as_duration();
+    let _lock = wait_for_maintenance_lock(&means.state_dir, timeout, output)?;
+    save(
+        configuration,
+        &arguments,
+        &MemberAddress::local(spec),
+        output,
+    )?;
     Ok(())
 }
 
 /// Changes the owner of files that [`before_change`] made before the service account existed to the owner of their
 /// directory, so that the timers can use them.
-pub(super) fn hand_over(spec: &Spec) -> Result<(), MaintenanceError> {
+pub(super) fn fix_ownership(spec: &Spec) -> Result<(), MaintenanceError> {
     // The directory may also contain unrelated files.
-    let folder = spec.backup.dir.as_path();
-    for backup in maintenance::list(folder)? {
-        give_to_owner_of(&folder.join(backup.name), folder)?;
+    let dir = spec.backup.dir.as_path();
+    for backup in maintenance::list(dir)? {
+        chown_like(&dir.join(backup.name), dir)?;
     }
-    let folder = Path::new(paths::MAINTENANCE_DIR);
-    let entries = std::fs::read_dir(folder).map_err(file_error("read", folder.display()))?;
+    let dir = Path::new(paths::MAINTENANCE_DIR);
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
     for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
-        give_to_owner_of(&path, folder)?;
+        chown_like(&path, dir)?;
     }
     Ok(())
 }
@@ -241,11 +248,12 @@ fn create(
     arguments: &CreateArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let Held::Yes(_lock) = hold_maintenance(&arguments.means.state_dir, true)? else {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.means.state_dir, true)?
+    else {
         return Ok(deferred(PHASE, output));
     };
-    let door = Address::local(&configuration.spec);
-    let result = save(configuration, arguments, &door, output)?;
+    let endpoint = MemberAddress::local(&configuration.spec);
+    let result = save(configuration, arguments, &endpoint, output)?;
     output.result(result);
     Ok(Exit::Done)
 }
@@ -255,50 +263,54 @@ fn create(
 fn save(
     configuration: &Configuration,
     arguments: &CreateArguments,
-    door: &Address,
+    endpoint: &MemberAddress,
     output: &Output,
 ) -> Result<serde_json::Value, CommandError> {
     let spec = &configuration.spec;
-    let Source {
+    let SnapshotSource {
         mut client,
         address,
         why,
     } = match &arguments.endpoint {
         Some(url) => {
-            let address = Address::of(spec, url.clone());
-            Source {
+            let address = MemberAddress::new(spec, url.clone());
+            SnapshotSource {
                 client: maintenance::connect(&address)?,
                 address,
                 why: "as requested",
             }
         }
-        None => maintenance::choose(spec, door)?,
+        None => maintenance::choose_source(spec, endpoint)?,
     };
     let bar = output.bar(PHASE);
-    let making = Making {
-        folder: arguments.place.folder(spec),
+    let backup_job = BackupOptions {
+        dir: arguments.place.dir(spec),
         tool: &arguments.means.tool(),
         config: &configuration.text,
         incarnations: &catalog::recorded_incarnations(&arguments.means.state_dir),
         deadline: Deadline::within(spec.backup.timeout.as_duration()),
         bar: &bar,
     };
-    if let Err(error) = Scratch::clear(&making.folder.join(SCRATCH)) {
+    if let Err(error) = ScratchDir::clear(&backup_job.dir.join(SCRATCH)) {
         output.progress(&format!(
             "Files of an earlier test could not be removed: {error}"
         ));
     }
-    let created = match maintenance::create(&mut client, &making) {
+    let created = match maintenance::create(&mut client, &backup_job) {
         // The previous run may have stopped after its backup, before it removed older ones.
-        Err(error @ MaintenanceError::NoRoom { .. }) => {
-            match remove_old(making.folder, spec, output)? {
+        Err(error @ MaintenanceError::InsufficientSpace { .. }) => {
+            match remove_old(backup_job.dir, spec, output)? {
                 0 => return Err(error.into()),
-                _ => maintenance::create(&mut client, &making)?,
+                _ => maintenance::create(&mut client, &backup_job)?,
             }
         }
         created => created?,
     };
-    let Created { path, meta, took } = created;
+    let CreatedBackup {
+        path,
+        meta,
+        elapsed: took,
+    } = created;
     bar.clear();
     let text = format!(
         "saved {} from {address}: {why} ({}, revision {}, verified, took {:.3} s)",
@@ -314,20 +326,20 @@ fn save(
         json!({ "path": path, "size": meta.size, "from": address.to_string() }),
     );
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
-    let sent = remote.map(|remote| send(remote, &path, &meta, making.deadline, output));
-    if let Some(Err(_)) = &sent {
+    let uploaded = remote.map(|remote| upload(remote, &path, &meta, backup_job.deadline, output));
+    if let Some(Err(_)) = &uploaded {
         // The local backup counts anyway. Prune, so that local backups do not fill the disk while the remote is
         // unavailable.
-        remove_old(making.folder, spec, output)?;
+        remove_old(backup_job.dir, spec, output)?;
     }
-    let sent = sent.transpose()?;
-    Ok(json!({ "path": path, "backup": meta, "remote": sent }))
+    let uploaded = uploaded.transpose()?;
+    Ok(json!({ "path": path, "backup": meta, "remote": uploaded }))
 }
 
 /// Removes the backups that the retention does not keep, and returns their number.
-fn remove_old(folder: &Path, spec: &Spec, output: &Output) -> Result<usize, MaintenanceError> {
-    let needed = needed_by_archive(spec, folder, None, output)?;
-    let removed = maintenance::prune(folder, spec.backup.retention, &needed, false)?;
+fn remove_old(dir: &Path, spec: &Spec, output: &Output) -> Result<usize, MaintenanceError> {
+    let needed = needed_by_archive(spec, dir, None, output)?;
+    let removed = maintenance::prune(dir, spec.backup.retention, &needed, false)?;
     for name in &removed {
         let text = format!("removed {name}");
         output.log(StepStatus::Changed, PHASE, &text, json!({ "name": name }));
@@ -339,7 +351,7 @@ fn remove_old(folder: &Path, spec: &Spec, output: &Output) -> Result<usize, Main
 /// local ones.
 fn needed_by_archive(
     spec: &Spec,
-    folder: &Path,
+    dir: &Path,
     in_remote: Option<&str>,
     output: &Output,
 ) -> Result<BTreeSet<String>, MaintenanceError> {
@@ -348,7 +360,7 @@ fn needed_by_archive(
         return Ok(needed);
     }
     let keep = spec.backup.archive.keep.as_duration().as_secs();
-    let repository = Repository::open(&spec.backup, folder, output.bar(PHASE))?;
+    let repository = BackupRepository::open(&spec.backup, dir, output.bar(PHASE))?;
     let ids = match in_remote {
         Some(id) => BTreeSet::from([id.to_owned()]),
         None => repository.ids()?,
@@ -363,22 +375,27 @@ fn needed_by_archive(
     Ok(needed)
 }
 
-fn send(
+fn upload(
     remote: &Remote,
     path: &Path,
-    meta: &Meta,
+    meta: &BackupMeta,
     deadline: Deadline,
     output: &Output,
 ) -> Result<String, CommandError> {
-    let began = clock::now();
+    let start_time = clock::now();
     let backups = RemoteBackups::open(remote, output.bar(PHASE))?;
-    let stored = backups.send(path, meta, deadline)?;
-    let place = format!("{}{}/{}", backups.shown(), meta.filed_under(), meta.name);
+    let stored = backups.upload(path, meta, deadline)?;
+    let location = format!(
+        "{}{}/{}",
+        backups.display_url(),
+        meta.storage_key(),
+        meta.name
+    );
     let text = format!(
-        "sent to {place} ({}{}, read back and compared, took {:.3} s)",
+        "sent to {location} ({}{}, read back and compared, took {:.3} s)",
         ByteSize::from_bytes(stored.size).rounded(),
         if stored.encrypted { ", encrypted" } else { "" },
-        began.elapsed().as_secs_f64()
+        start_time.elapsed().as_secs_f64()
     );
     output.log(
         StepStatus::Changed,
@@ -386,7 +403,7 @@ fn send(
         &text,
         json!({ "stored": stored }),
     );
-    Ok(place)
+    Ok(location)
 }
 
 pub(super) fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
@@ -396,74 +413,85 @@ pub(super) fn remote_of(spec: &Spec) -> Result<&Remote, CommandError> {
 }
 
 fn verify(spec: &Spec, arguments: &VerifyArguments, output: &Output) -> Result<Exit, CommandError> {
-    let Held::Yes(_lock) = hold_maintenance(&arguments.means.state_dir, true)? else {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.means.state_dir, true)?
+    else {
         return Ok(deferred(PHASE, output));
     };
-    let folder = arguments.place.folder(spec);
+    let dir = arguments.place.dir(spec);
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
     let tool = arguments.means.tool();
-    let looked = if arguments.remote {
+    let results = if arguments.remote {
         let remote = RemoteBackups::open(remote_of(spec)?, output.bar(PHASE))?;
-        let there = remote.list(None)?;
-        let chosen = choose(arguments, &there, |backup| &backup.name, &remote.shown())?;
-        let look = |backup: &RemoteInfo| {
+        let available = remote.list(None)?;
+        let chosen = select_backups(
+            arguments,
+            &available,
+            |backup| &backup.name,
+            &remote.display_url(),
+        )?;
+        let verify_one = |backup: &RemoteBackupInfo| {
             // The encrypted and the decrypted copy exist at the same time.
-            let room = ByteSize::from_bytes(backup.size.saturating_mul(2));
-            let scratch = Scratch::make(folder.join(SCRATCH), room)?;
+            let space_needed = ByteSize::from_bytes(backup.size.saturating_mul(2));
+            let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed)?;
             remote.verify(backup, &scratch.path().join("snapshot.db"), &tool, deadline)
         };
-        let looked = chosen.into_iter().map(|one| (one.name.clone(), look(one)));
-        looked.collect::<Vec<_>>()
+        let results = chosen
+            .into_iter()
+            .map(|one| (one.name.clone(), verify_one(one)));
+        results.collect::<Vec<_>>()
     } else {
-        let there = maintenance::list(folder)?;
-        let shown = folder.display().to_string();
-        let chosen = choose(
+        let available = maintenance::list(dir)?;
+        let shown = dir.display().to_string();
+        let chosen = select_backups(
             arguments,
-            &there,
+            &available,
             |backup: &BackupInfo| &backup.name,
             &shown,
         )?;
-        let look = |name: &str| maintenance::verify(folder, name, &tool, deadline);
-        let looked = chosen
+        let verify_one = |name: &str| maintenance::verify(dir, name, &tool, deadline);
+        let results = chosen
             .into_iter()
-            .map(|one| (one.name.clone(), look(&one.name)));
-        looked.collect()
+            .map(|one| (one.name.clone(), verify_one(&one.name)));
+        results.collect()
     };
-    tell_verdicts(looked, output)
+    report_verification(results, output)
 }
 
 /// The named backups; otherwise all, or the newest.
-fn choose<'a, B>(
+fn select_backups<'a, B>(
     arguments: &VerifyArguments,
-    there: &'a [B],
+    available: &'a [B],
     name: impl Fn(&B) -> &String,
-    place: &str,
+    location: &str,
 ) -> Result<Vec<&'a B>, CommandError> {
     if arguments.all {
-        return Ok(there.iter().collect());
+        return Ok(available.iter().collect());
     }
     if arguments.names.is_empty() {
-        return Ok(there.last().into_iter().collect());
+        return Ok(available.last().into_iter().collect());
     }
     let find = |wanted: &String| {
-        there.iter().find(|one| name(one) == wanted).ok_or_else(|| {
-            CommandError::Usage(format!(
-                "there is no backup {wanted:?} in {place}; see: provision backup list"
-            ))
-        })
+        available
+            .iter()
+            .find(|one| name(one) == wanted)
+            .ok_or_else(|| {
+                CommandError::Usage(format!(
+                    "there is no backup {wanted:?} in {location}; see: provision backup list"
+                ))
+            })
     };
     arguments.names.iter().map(find).collect()
 }
 
-fn tell_verdicts(
-    looked: Vec<(String, Result<Meta, MaintenanceError>)>,
+fn report_verification(
+    results: Vec<(String, Result<BackupMeta, MaintenanceError>)>,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let (mut sound, mut damaged) = (0, Vec::new());
-    for (name, verdict) in looked {
+    let (mut intact, mut damaged) = (0, Vec::new());
+    for (name, verdict) in results {
         let (status, text) = match verdict {
             Ok(meta) => {
-                sound += 1;
+                intact += 1;
                 let text = format!("{name} is intact, revision {}", meta.revision);
                 (StepStatus::Ok, text)
             }
@@ -475,7 +503,7 @@ fn tell_verdicts(
         };
         output.log(status, PHASE, &text, json!({ "name": name }));
     }
-    output.result(json!({ "verified": sound, "damaged": damaged }));
+    output.result(json!({ "verified": intact, "damaged": damaged }));
     Ok(if damaged.is_empty() {
         Exit::Done
     } else {
@@ -484,20 +512,20 @@ fn tell_verdicts(
 }
 
 fn prune(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exit, CommandError> {
-    let held = hold_maintenance(&arguments.means.state_dir, !arguments.plan)?;
-    if matches!(held, Held::ByAnother) {
+    let held = try_lock_maintenance(&arguments.means.state_dir, !arguments.plan)?;
+    if matches!(held, LockAttempt::Busy) {
         return Ok(deferred(PHASE, output));
     }
-    refuse_after_a_failure(&arguments.means)?;
-    let folder = arguments.place.folder(spec);
-    let needed = needed_by_archive(spec, folder, None, output)?;
-    let removed = maintenance::prune(folder, spec.backup.retention, &needed, arguments.plan)?;
+    refuse_if_last_backup_failed(&arguments.means)?;
+    let dir = arguments.place.dir(spec);
+    let needed = needed_by_archive(spec, dir, None, output)?;
+    let removed = maintenance::prune(dir, spec.backup.retention, &needed, arguments.plan)?;
     // Only the folder of this host's own cluster is pruned in the remote.
-    let cluster = maintenance::cluster_of_newest(folder)?;
-    let removed_there = match (&spec.backup.remote, cluster) {
+    let cluster = maintenance::cluster_of_newest(dir)?;
+    let removed_remotely = match (&spec.backup.remote, cluster) {
         (Some(remote), Some(cluster)) if !arguments.local => {
             let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
-            let needed = needed_by_archive(spec, folder, Some(&cluster), output)?;
+            let needed = needed_by_archive(spec, dir, Some(&cluster), output)?;
             // The listing shows that the credentials work.
             remote.list(Some(&cluster))?;
             match remote.prune(&cluster, spec.backup.retention, &needed, arguments.plan) {
@@ -520,29 +548,32 @@ fn prune(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exi
         true => (StepStatus::Pending, "would remove"),
         false => (StepStatus::Changed, "removed"),
     };
-    let here = removed.iter().map(|name| (name, ""));
-    let there = removed_there.iter().map(|name| (name, " from the remote"));
-    for (name, place) in here.chain(there) {
-        let text = format!("{word} {name}{place}");
+    let local_names = removed.iter().map(|name| (name, ""));
+    let remote_names = removed_remotely
+        .iter()
+        .map(|name| (name, " from the remote"));
+    for (name, location) in local_names.chain(remote_names) {
+        let text = format!("{word} {name}{location}");
         output.log(status, PHASE, &text, json!({ "name": name }));
     }
-    let kept = maintenance::list(folder)?.len();
+    let kept = maintenance::list(dir)?.len();
     let kept = if arguments.plan {
         kept - removed.len()
     } else {
         kept
     };
-    let text = format!("{word} {}, {kept} kept", counted(removed.len(), "backup"));
+    let text = format!("{word} {}, {kept} kept", pluralize(removed.len(), "backup"));
     let facts = json!({ "removed": removed.len(), "kept": kept });
     output.log(StepStatus::Ok, PHASE, &text, facts);
-    output
-        .result(json!({ "removed": removed, "removed_from_remote": removed_there, "kept": kept }));
+    output.result(
+        json!({ "removed": removed, "removed_from_remote": removed_remotely, "kept": kept }),
+    );
     Ok(Exit::Done)
 }
 
 /// Refuses to prune while backups are failing: no new ones would replace the old.
-fn refuse_after_a_failure(means: &Means) -> Result<(), CommandError> {
-    let runs = maintenance::last_runs(&means.remembered(paths::BACKUP_RUNS))?;
+fn refuse_if_last_backup_failed(means: &TestPaths) -> Result<(), CommandError> {
+    let runs = maintenance::last_runs(&means.state_file(paths::BACKUP_RUNS))?;
     match runs.and_then(|runs| runs.result) {
         Some(code) if code != Exit::Done.code() => {
             Err(MaintenanceError::Refused(format!(
@@ -555,7 +586,7 @@ fn refuse_after_a_failure(means: &Means) -> Result<(), CommandError> {
 }
 
 pub(super) fn deferred(phase: &str, output: &Output) -> Exit {
-    output.log(StepStatus::Skipped, phase, ANOTHER_RUNS, json!({}));
-    output.result(json!({ "deferred": ANOTHER_RUNS }));
+    output.log(StepStatus::Skipped, phase, MAINTENANCE_BUSY, json!({}));
+    output.result(json!({ "deferred": MAINTENANCE_BUSY }));
     Exit::Deferred
 }

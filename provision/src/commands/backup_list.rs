@@ -4,8 +4,8 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::CommandError;
-use super::backup::{Means, Place, remote_of};
-use super::point_in_time::{Choice, Recovery};
+use super::backup::{BackupDirArguments, TestPaths, remote_of};
+use super::point_in_time::{BackupSelection, Recovery};
 use crate::exit_code::Exit;
 use crate::maintenance::catalog::{Incarnation, Lineage};
 use crate::maintenance::{self, RemoteBackups};
@@ -18,9 +18,9 @@ pub(crate) struct ListArguments {
     #[arg(long)]
     remote: bool,
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
 }
 
 pub(super) fn run(
@@ -28,7 +28,7 @@ pub(super) fn run(
     arguments: &ListArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let directory = arguments.place.folder(spec);
+    let directory = arguments.place.dir(spec);
     let row = |time: &str, size: u64, rest: String, is_verified: bool| {
         let size = ByteSize::from_bytes(size).rounded();
         let note = if is_verified { "" } else { "  NOT VERIFIED" };
@@ -42,7 +42,7 @@ pub(super) fn run(
             let rest = format!("cluster {} {}", backup.directory, backup.name);
             row(&backup.time, backup.size, rest, backup.verified);
         }
-        (backups.len(), "remote", remote.shown())
+        (backups.len(), "remote", remote.display_url())
     } else {
         let backups = maintenance::list(directory)?;
         for backup in &backups {
@@ -52,7 +52,7 @@ pub(super) fn run(
         }
         (backups.len(), "folder", directory.display().to_string())
     };
-    output.line(&format!("{} in {location}", counted(count, "backup")));
+    output.line(&format!("{} in {location}", pluralize(count, "backup")));
 
     let mut spans = Vec::new();
     if spec.backup.archive.enabled || arguments.remote {
@@ -75,7 +75,7 @@ pub(super) fn run(
 }
 
 /// `1 backup`, `2 backups`.
-pub(super) fn counted(count: usize, noun: &str) -> String {
+pub(super) fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -85,7 +85,7 @@ fn incarnations(
     is_remote: bool,
 ) -> Result<Vec<Incarnation>, CommandError> {
     if !is_remote {
-        return match recovery.lineage(Choice::default(), |own| !own.spans().is_empty()) {
+        return match recovery.lineage(BackupSelection::default(), |own| !own.spans().is_empty()) {
             Err(CommandError::Usage(_)) => Ok(Vec::new()),
             lineage => Ok(lineage?.incarnations),
         };
@@ -102,7 +102,10 @@ fn incarnations(
 fn show_spans(incarnation: &Incarnation, output: &Output) -> Vec<Value> {
     let id = &incarnation.id;
     let show = |span: std::ops::RangeInclusive<u64>| {
-        let (from, until) = (moment::shown(*span.start()), moment::shown(*span.end()));
+        let (from, until) = (
+            moment::format_utc(*span.start()),
+            moment::format_utc(*span.end()),
+        );
         output.line(&format!(
             "with the log archive, any second from {from} to {until} can be restored (cluster {id})"
         ));

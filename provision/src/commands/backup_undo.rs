@@ -3,13 +3,13 @@
 use clap::Args;
 
 use super::CommandError;
-use super::backup::{Means, Place};
-use super::maintenance_lock::demand_maintenance;
-use super::point_in_time::{Choice, Recovery, Target, parse_time};
+use super::backup::{BackupDirArguments, TestPaths};
+use super::maintenance_lock::lock_maintenance_or_fail;
+use super::point_in_time::{BackupSelection, Recovery, RestoreTarget, parse_time};
 use crate::clock::Deadline;
 use crate::exit_code::Exit;
 use crate::maintenance::MaintenanceError;
-use crate::member::Address;
+use crate::member::MemberAddress;
 use crate::output::Output;
 use crate::spec::Spec;
 
@@ -40,9 +40,9 @@ pub(crate) struct UndoArguments {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
 }
 
 pub(super) fn run(
@@ -52,21 +52,21 @@ pub(super) fn run(
 ) -> Result<Exit, CommandError> {
     let second = parse_time("--to", &arguments.to)?;
     // The drill uses the same scratch directory.
-    let _lock = demand_maintenance(&arguments.means.state_dir)?;
-    let directories = (arguments.place.folder(spec), spec.data_dir.as_path());
+    let _lock = lock_maintenance_or_fail(&arguments.means.state_dir)?;
+    let directories = (arguments.place.dir(spec), spec.data_dir.as_path());
     let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
     // Unlike a restore, this never falls back to another cluster.
     let own = recovery.host.running.as_deref().ok_or_else(|| {
         MaintenanceError::Refused(format!("no member responds at {}", spec.local_client()))
     })?;
     let lineage = recovery.repository.lineage(&recovery.host)?;
-    let choice = Choice {
+    let choice = BackupSelection {
         cluster: (arguments.cluster.as_deref())
-            .or(Some(own).filter(|_| lineage.route(second).is_none())),
-        ..Choice::default()
+            .or(Some(own).filter(|_| lineage.restore_plan(second).is_none())),
+        ..BackupSelection::default()
     };
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
-    let restored = recovery.restore(Target::Second(second), choice, deadline)?;
+    let restored = recovery.restore(RestoreTarget::Second(second), choice, deadline)?;
 
     let mut flags = vec![
         format!("--snapshot-time={second}"),
@@ -85,7 +85,7 @@ pub(super) fn run(
             .plan_revision
             .map(|it| format!("--plan-revision={it}")),
     );
-    let (tool, member) = (arguments.means.tool(), Address::local(spec));
+    let (tool, member) = (arguments.means.tool(), MemberAddress::local(spec));
     let code = tool.undo(&member, &restored.snapshot, &flags, &arguments.key);
     Ok(match code.map_err(MaintenanceError::Tool)? {
         Some(0) => Exit::Done,
@@ -112,5 +112,5 @@ fn repeat_command(second: u64) -> String {
             _ => words.push(format!("'{}'", word.replace('\'', r"'\''"))),
         }
     }
-    format!("{} --to {}", words.join(" "), moment::shown(second))
+    format!("{} --to {}", words.join(" "), moment::format_utc(second))
 }

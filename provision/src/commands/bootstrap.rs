@@ -2,23 +2,23 @@
 
 use serde_json::json;
 
-use super::prepare::{Prepared, WhenMissing, configuration, prepare};
-use super::rolling_apply::{self, When};
+use super::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
+use super::rolling_apply::{self, RestartPolicy};
 use super::{CommandError, apply, check, plan, token, wait_for_members};
 use crate::clock;
-use crate::commands::arguments::{BootstrapArguments, Global};
+use crate::commands::arguments::{BootstrapArguments, GlobalArguments};
 use crate::exit_code::Exit;
 use crate::host::{Host, HostError, UnitAction, attach_data_disk};
-use crate::member::{self, Address, Client};
+use crate::member::{self, MemberAddress, MemberClient};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::SERVER_UNIT;
-use crate::pki::{self, Folder};
+use crate::pki::{self, CertDir};
 use crate::plan::{Goal, Plan};
 use crate::spec::TlsMode;
 use crate::{paths, spec};
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &BootstrapArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -41,19 +41,19 @@ pub(crate) fn run(
         let plan = plan::make(&prepared, Goal::Serving, arguments.overwrite_drift);
         Ok((prepared, plan))
     };
-    let mut ready = rolling_apply::ready(
+    let mut ready = rolling_apply::prepare_plan(
         global,
-        When::InTurn(arguments.wait.as_duration()),
+        RestartPolicy::InTurn(arguments.wait.as_duration()),
         &make,
         output,
     )?;
     require_binary(&ready.prepared)?;
     show_notes(&ready.prepared, output);
-    let founds = wait_for_members::must_found(&ready.prepared)?;
+    let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
     if !ready.plan.conflicts.is_empty() {
         return Ok(plan::show(&ready.plan, output, "provision bootstrap"));
     }
-    if !ready.plan.is_idle() {
+    if !ready.plan.is_empty() {
         output.progress("Checking this host (the disk probe takes up to ten seconds)");
         if check::has_failed(&check::findings(
             &ready.prepared.configuration.spec,
@@ -65,22 +65,22 @@ pub(crate) fn run(
             output.result(json!({ "failed": "check" }));
             return Ok(Exit::CheckFailed);
         }
-        if founds {
+        if must_bootstrap {
             let prepared = &mut ready.prepared;
-            wait_for_members::look_members_up(prepared)?;
-            see_to_certificates(prepared, arguments.overwrite_drift, output)?;
+            wait_for_members::resolve_srv_members(prepared)?;
+            ensure_certificates(prepared, arguments.overwrite_drift, output)?;
             wait_for_members::wait_for_others(prepared, arguments.wait.as_duration(), output)?;
             ready.plan = plan::make(prepared, Goal::Serving, arguments.overwrite_drift);
         }
-        ready.carry(output)?;
+        ready.execute(output)?;
     }
-    prove(&mut ready.prepared, &ready.plan, output)
+    verify_serving(&mut ready.prepared, &ready.plan, output)
 }
 
 /// Hosts authenticate each other by certificate when they report that they are ready. The others may get theirs from
 /// this host, so everything but the server is installed before waiting for them.
-fn see_to_certificates(
-    prepared: &mut Prepared,
+fn ensure_certificates(
+    prepared: &mut PreparedTarget,
     overwrite_drift: bool,
     output: &Output,
 ) -> Result<(), CommandError> {
@@ -88,24 +88,24 @@ fn see_to_certificates(
     if spec.tls.mode != TlsMode::ClusterCa {
         return Ok(());
     }
-    let folder = Folder::of_host(&spec.tls);
-    if !folder.has_authority() {
+    let dir = CertDir::for_host(&spec.tls);
+    if !dir.has_authority() {
         let (host, now) = (pki::host_name(), clock::unix_seconds());
-        if pki::wanted(spec, &folder, &host, now).is_some() {
-            pki::make_missing(&folder, spec, &host, now)?;
+        if pki::missing_certificates(spec, &dir, &host, now).is_some() {
+            pki::issue_missing(&dir, spec, &host, now)?;
         }
         return Ok(());
     }
-    wait_for_members::refuse_known(spec)?;
-    let plan = plan::make(prepared, Goal::InPlace, overwrite_drift);
-    apply::carry(prepared, &plan, output)?;
+    wait_for_members::refuse_existing_cluster(spec)?;
+    let plan = plan::make(prepared, Goal::Configured, overwrite_drift);
+    apply::execute_plan(prepared, &plan, output)?;
     token::start_signing(&prepared.configuration.spec, output);
-    Ok(prepared.look_again()?)
+    Ok(prepared.refresh()?)
 }
 
 /// The check runs first and is part of the plan; a host in sync is not checked.
-fn show_check(prepared: &Prepared, plan: &Plan, output: &Output) {
-    if plan.is_idle() {
+fn show_check(prepared: &PreparedTarget, plan: &Plan, output: &Output) {
+    if plan.is_empty() {
         return;
     }
     output.step(&StepLine {
@@ -122,7 +122,7 @@ fn show_check(prepared: &Prepared, plan: &Plan, output: &Output) {
 }
 
 /// Shows the warnings about the configuration.
-fn show_notes(prepared: &Prepared, output: &Output) {
+fn show_notes(prepared: &PreparedTarget, output: &Output) {
     for note in &prepared.configuration.spec.notes {
         output.step(&StepLine {
             status: StepStatus::Warning,
@@ -134,7 +134,7 @@ fn show_notes(prepared: &Prepared, output: &Output) {
     }
 }
 
-fn require_binary(prepared: &Prepared) -> Result<(), CommandError> {
+fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
     use crate::host::Entry;
     match prepared.host.entry(paths::SERVER_BINARY)? {
         Entry::Missing => Err(CommandError::Usage(format!(
@@ -146,7 +146,7 @@ fn require_binary(prepared: &Prepared) -> Result<(), CommandError> {
 }
 
 /// An example of how clients connect to the member.
-pub(super) fn for_clients(url: &Address) -> String {
+pub(super) fn client_usage_hint(url: &MemberAddress) -> String {
     format!(
         "Clients connect like this: etcdctl {} put hello world",
         url.etcdctl_flags()
@@ -154,18 +154,22 @@ pub(super) fn for_clients(url: &Address) -> String {
 }
 
 /// Verifies that the server is healthy, even if nothing was changed.
-fn prove(prepared: &mut Prepared, plan: &Plan, output: &Output) -> Result<Exit, CommandError> {
-    let url = Address::local(&prepared.configuration.spec);
+fn verify_serving(
+    prepared: &mut PreparedTarget,
+    plan: &Plan,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let url = MemberAddress::local(&prepared.configuration.spec);
     let health = member::health(&url).map_err(|error| {
         HostError::NotServing(format!(
             "everything is installed, but {error}; see: systemctl status {SERVER_UNIT}, journalctl -u {SERVER_UNIT}"
         ))
     })?;
     if !health.is_healthy() {
-        let text = format!("{url} answers, {}", health.trouble());
+        let text = format!("{url} answers, {}", health.problem());
         return Err(HostError::NotServing(text).into());
     }
-    let mut client = Client::connect(&url)?;
+    let mut client = MemberClient::connect(&url)?;
     let status = client.status()?;
     if let Err(refusal) = wait_for_members::require_own_cluster(prepared, &mut client, &status) {
         if plan.starts_server() {
@@ -179,8 +183,8 @@ fn prove(prepared: &mut Prepared, plan: &Plan, output: &Output) -> Result<Exit, 
         }
         return Err(refusal.into());
     }
-    wait_for_members::remember_member(prepared, &status, output)?;
-    wait_for_members::tell_addresses(&prepared.configuration.spec, &status, output);
+    wait_for_members::record_member(prepared, &status, output)?;
+    wait_for_members::update_peer_urls(&prepared.configuration.spec, &status, output);
     let spec = &prepared.configuration.spec;
     output.result(json!({
         "changed": plan.steps.len(),
@@ -190,7 +194,7 @@ fn prove(prepared: &mut Prepared, plan: &Plan, output: &Output) -> Result<Exit, 
         "cluster_id": format!("{:x}", status.cluster_id),
         "revision": status.revision,
     }));
-    if plan.is_idle() {
+    if plan.is_empty() {
         output.line(
             "Nothing changed: the host matches the configuration, and the server is healthy.",
         );
@@ -210,6 +214,6 @@ fn prove(prepared: &mut Prepared, plan: &Plan, output: &Output) -> Result<Exit, 
         paths::CONFIG_FILE
     ));
     output.line("Next: provision status");
-    output.line(&for_clients(&url));
+    output.line(&client_usage_hint(&url));
     Ok(Exit::Done)
 }

@@ -7,9 +7,9 @@ use serde_json::json;
 
 use super::CommandError;
 use super::prepare::{WhenMissing, configuration, lock_host};
-use crate::check::{self, Finding, Fix, KeepBaseline, Others, Verdict};
+use crate::check::{self, BaselineChoice, Finding, Fix, OtherMembers, Verdict};
 use crate::cluster::listed_by_dns;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::host::HostError;
 use crate::output::{Output, StepLine, StepStatus};
@@ -25,7 +25,7 @@ pub(crate) struct CheckArguments {
         require_equals = true,
         default_missing_value = "safe"
     )]
-    fix: Option<FixWhat>,
+    fix: Option<FixAction>,
     /// With --fix: print the fixes and change nothing
     #[arg(long, visible_alias = "dry-run", requires = "fix")]
     plan: bool,
@@ -45,7 +45,7 @@ pub(crate) struct CheckArguments {
 
 /// What `--fix` does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum FixWhat {
+enum FixAction {
     /// Fix what can be undone
     Safe,
     /// Undo earlier fixes
@@ -54,22 +54,22 @@ enum FixWhat {
 
 /// Options for a run of the checks.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Run {
-    pub(super) others: Others,
+pub(super) struct CheckOptions {
+    pub(super) others: OtherMembers,
     pub(super) new_baseline: bool,
-    fix: Fixing,
+    fix: FixMode,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Fixing {
+enum FixMode {
     #[default]
     No,
     Plan,
-    Mend,
+    Apply,
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &CheckArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -77,7 +77,7 @@ pub(crate) fn run(
         let message = "check works on this host only and does not accept --root".to_owned();
         return Err(CommandError::Usage(message));
     }
-    if arguments.fix == Some(FixWhat::Undo) {
+    if arguments.fix == Some(FixAction::Undo) {
         return undo(global, arguments.plan, output);
     }
     let configuration = configuration(global, WhenMissing::Defaults)?;
@@ -87,24 +87,24 @@ pub(crate) fn run(
         "Checking this host for {} (the disk probes take up to ten seconds)",
         configuration.source
     ));
-    let mut others = others(&spec);
+    let mut others = other_members(&spec);
     others.peers.extend(arguments.peers.iter().cloned());
     others.srv_domain = arguments.discovery_srv.clone().or(others.srv_domain);
     let fix = match (arguments.fix, arguments.plan) {
-        (None, _) => Fixing::No,
-        (Some(_), true) => Fixing::Plan,
-        (Some(_), false) => Fixing::Mend,
+        (None, _) => FixMode::No,
+        (Some(_), true) => FixMode::Plan,
+        (Some(_), false) => FixMode::Apply,
     };
     let _lock = match fix {
-        Fixing::Mend => Some(lock_host(global)?),
-        Fixing::No | Fixing::Plan => None,
+        FixMode::Apply => Some(lock_host(global)?),
+        FixMode::No | FixMode::Plan => None,
     };
-    let run = Run {
+    let options = CheckOptions {
         others,
         new_baseline: arguments.new_baseline,
         fix,
     };
-    let (findings, fixes) = findings_and_fixes(&spec, &run, output)?;
+    let (findings, fixes) = findings_and_fixes(&spec, &options, output)?;
     let failed = has_failed(&findings);
     output.result(json!({
         "profile": spec.profile,
@@ -114,13 +114,13 @@ pub(crate) fn run(
     }));
     Ok(match (failed, fix) {
         (true, _) => Exit::CheckFailed,
-        (false, Fixing::Plan) if !fixes.is_empty() => Exit::ChangesPending,
+        (false, FixMode::Plan) if !fixes.is_empty() => Exit::ChangesPending,
         (false, _) => Exit::Done,
     })
 }
 
 /// The other members, from the configuration or from DNS.
-pub(super) fn others(spec: &Spec) -> Others {
+pub(super) fn other_members(spec: &Spec) -> OtherMembers {
     let srv_domain = match &spec.cluster {
         Cluster::Srv { domain, .. } => Some(domain.as_str().to_owned()),
         _ => None,
@@ -130,7 +130,7 @@ pub(super) fn others(spec: &Spec) -> Others {
         .as_deref()
         .map(|domain| listed_by_dns(spec, domain));
     let by_dns = by_dns.and_then(Result::ok).unwrap_or_default();
-    Others {
+    OtherMembers {
         peers: spec
             .cluster
             .listed()
@@ -145,43 +145,43 @@ pub(super) fn others(spec: &Spec) -> Others {
 
 /// Runs the checks, prints the findings, and saves the report if run as root.
 pub(super) fn findings(spec: &Spec, output: &Output) -> Result<Vec<Finding>, CommandError> {
-    let run = Run {
-        others: others(spec),
-        ..Run::default()
+    let options = CheckOptions {
+        others: other_members(spec),
+        ..CheckOptions::default()
     };
-    Ok(findings_and_fixes(spec, &run, output)?.0)
+    Ok(findings_and_fixes(spec, &options, output)?.0)
 }
 
 fn findings_and_fixes(
     spec: &Spec,
-    run: &Run,
+    options: &CheckOptions,
     output: &Output,
 ) -> Result<(Vec<Finding>, Vec<Fix>), CommandError> {
     let bar = output.bar("check");
-    let mut measured = check::measure(spec, &run.others, |what| bar.say(what));
+    let mut measured = check::measure(spec, &options.others, |what| bar.message(what));
     bar.clear();
-    let mut findings = check::judge(spec, &measured);
+    let mut findings = check::evaluate(spec, &measured);
     let fixes = check::fixes(spec, &measured, &findings);
-    if run.fix != Fixing::No {
-        mend(&fixes, run.fix, output)?;
+    if options.fix != FixMode::No {
+        run_fixes(&fixes, options.fix, output)?;
     }
-    if run.fix == Fixing::Mend && !fixes.is_empty() {
+    if options.fix == FixMode::Apply && !fixes.is_empty() {
         check::measure_again(spec, &mut measured);
-        findings = check::judge(spec, &measured);
+        findings = check::evaluate(spec, &measured);
     }
     check::print(&findings, spec.profile, output);
-    if run.fix == Fixing::No && !fixes.is_empty() {
+    if options.fix == FixMode::No && !fixes.is_empty() {
         output.line(&format!(
             "{} of these can be fixed automatically, and undone. Next: provision check --fix --plan",
             fixes.len()
         ));
     }
     if nix::unistd::geteuid().is_root() {
-        let keep_baseline = match run.new_baseline {
-            true => KeepBaseline::This,
-            false => KeepBaseline::First,
+        let keep_baseline = match options.new_baseline {
+            true => BaselineChoice::Replace,
+            false => BaselineChoice::Keep,
         };
-        match check::keep(&findings, spec.profile, keep_baseline) {
+        match check::save_report(&findings, spec.profile, keep_baseline) {
             Ok(path) => output.line(&format!("Report saved as {}", path.display())),
             // The findings are on the screen, including a full or read-only disk.
             Err(error) => output.progress(&format!("The report could not be saved: {error}")),
@@ -191,55 +191,55 @@ fn findings_and_fixes(
 }
 
 /// Prints the fixes, and applies them unless only the plan is wanted.
-fn mend(fixes: &[Fix], fixing: Fixing, output: &Output) -> Result<(), HostError> {
-    let status = match fixing {
-        Fixing::Mend => StepStatus::Changed,
-        Fixing::No | Fixing::Plan => StepStatus::Pending,
+fn run_fixes(fixes: &[Fix], mode: FixMode, output: &Output) -> Result<(), HostError> {
+    let status = match mode {
+        FixMode::Apply => StepStatus::Changed,
+        FixMode::No | FixMode::Plan => StepStatus::Pending,
     };
     if fixes.is_empty() {
         output.line("There is nothing that --fix can fix.");
         return Ok(());
     }
-    if fixing == Fixing::Mend {
-        check::mend(Path::new("/"), fixes)?;
+    if mode == FixMode::Apply {
+        check::apply_fixes(Path::new("/"), fixes)?;
     }
     for fix in fixes {
         show(output, status, &fix.to_string(), fix);
     }
-    if fixing == Fixing::Mend {
+    if mode == FixMode::Apply {
         output.line("The previous values are recorded; provision check --fix=undo restores them.");
     }
     Ok(())
 }
 
-fn undo(global: &Global, is_plan: bool, output: &Output) -> Result<Exit, CommandError> {
+fn undo(global: &GlobalArguments, is_plan: bool, output: &Output) -> Result<Exit, CommandError> {
     let root = Path::new("/");
     if is_plan {
-        let remembered = check::remembered(root)?;
-        for fix in &remembered {
+        let recorded = check::recorded_fixes(root)?;
+        for fix in &recorded {
             show(output, StepStatus::Pending, &format!("undo: {fix}"), fix);
         }
-        output.result(json!({ "pending": remembered.len() }));
-        return Ok(match remembered.is_empty() {
+        output.result(json!({ "pending": recorded.len() }));
+        return Ok(match recorded.is_empty() {
             true => Exit::Done,
             false => Exit::ChangesPending,
         });
     }
     let _lock = lock_host(global)?;
-    let remembered = check::remembered(root)?;
-    let left_alone = check::take_back(root)?;
-    for fix in &remembered {
+    let recorded = check::recorded_fixes(root)?;
+    let left_alone = check::undo_fixes(root)?;
+    for fix in &recorded {
         let (status, word) = match left_alone.contains(fix) {
             true => (StepStatus::Skipped, "changed since then, left as it is"),
             false => (StepStatus::Changed, "undone"),
         };
         show(output, status, &format!("{word}: {fix}"), fix);
     }
-    if remembered.is_empty() {
+    if recorded.is_empty() {
         output.line("Nothing was fixed on this host.");
     }
     output.result(json!({
-        "taken_back": remembered.len() - left_alone.len(),
+        "taken_back": recorded.len() - left_alone.len(),
         "left_alone": left_alone.len(),
     }));
     Ok(Exit::Done)

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use serde_json::Value;
 
 /// First line of user data in this format.
-const MARK: &str = "#cloud-config";
+const HEADER: &str = "#cloud-config";
 
 /// The supported fields of cloud-init user data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,23 +27,26 @@ impl UserData {
         if text
             .lines()
             .next()
-            .is_none_or(|line| line.trim_end() != MARK)
+            .is_none_or(|line| line.trim_end() != HEADER)
         {
             return Ok(None);
         }
-        let said = yaml(text)?;
+        let document = yaml(text)?;
         let name = ["hostname", "fqdn"]
             .iter()
-            .find_map(|key| said[key].as_str());
+            .find_map(|key| document[key].as_str());
         let host = name.and_then(|name| name.split('.').next());
-        let users = [Some(&said)]
+        let users = [Some(&document)]
             .into_iter()
-            .chain(said["users"].as_array().into_iter().flatten().map(Some));
+            .chain(document["users"].as_array().into_iter().flatten().map(Some));
         let names = ["ssh_authorized_keys", "ssh-authorized-keys"];
         let keys = users
             .flatten()
             .flat_map(|user| names.map(|name| &user[name]));
-        let mut ssh_keys: Vec<String> = keys.flat_map(texts).filter(|key| is_line(key)).collect();
+        let mut ssh_keys: Vec<String> = keys
+            .flat_map(strings)
+            .filter(|key| is_single_line(key))
+            .collect();
         ssh_keys.dedup();
         Ok(Some(UserData {
             host_name: host.filter(|host| !host.is_empty()).map(str::to_owned),
@@ -59,7 +62,7 @@ struct Interface {
     dhcp: bool,
     addresses: Vec<String>,
     gateways: Vec<String>,
-    servers: Vec<String>,
+    dns_servers: Vec<String>,
     domains: Vec<String>,
 }
 
@@ -68,32 +71,32 @@ struct Interface {
 /// # Errors
 /// When it is not YAML, or has another version.
 pub(super) fn networks(text: &str) -> Result<Vec<String>, String> {
-    let said = yaml(text)?;
-    let said = match &said["network"] {
-        Value::Null => &said,
+    let document = yaml(text)?;
+    let document = match &document["network"] {
+        Value::Null => &document,
         inner => inner,
     };
-    let interfaces = match said["version"].as_u64() {
-        Some(1) => version_1(said),
-        Some(2) => version_2(said),
+    let interfaces = match document["version"].as_u64() {
+        Some(1) => parse_v1(document),
+        Some(2) => parse_v2(document),
         _ => return Err("network-config has neither version 1 nor 2".to_owned()),
     };
     Ok(interfaces.iter().map(Interface::render).collect())
 }
 
-fn version_1(said: &Value) -> Vec<Interface> {
-    let parts = || said["config"].as_array().into_iter().flatten();
+fn parse_v1(document: &Value) -> Vec<Interface> {
+    let parts = || document["config"].as_array().into_iter().flatten();
     let is = |part: &&Value, kind: &str| part["type"] == kind;
     let common = |key: &str| {
         let servers = parts().filter(|part| is(part, "nameserver"));
         servers
-            .flat_map(|part| texts(&part[key]))
+            .flat_map(|part| strings(&part[key]))
             .collect::<Vec<_>>()
     };
     let interface = |part: &Value| {
         let mut interface = Interface {
-            matches: matched(&part["mac_address"], &part["name"]),
-            servers: common("address"),
+            matches: match_line(&part["mac_address"], &part["name"]),
+            dns_servers: common("address"),
             domains: common("search"),
             ..Interface::default()
         };
@@ -104,9 +107,11 @@ fn version_1(said: &Value) -> Vec<Interface> {
                 let address = with_prefix(address, subnet["netmask"].as_str());
                 interface.addresses.push(address);
             }
-            interface.gateways.extend(texts(&subnet["gateway"]));
-            interface.servers.extend(texts(&subnet["dns_nameservers"]));
-            interface.domains.extend(texts(&subnet["dns_search"]));
+            interface.gateways.extend(strings(&subnet["gateway"]));
+            interface
+                .dns_servers
+                .extend(strings(&subnet["dns_nameservers"]));
+            interface.domains.extend(strings(&subnet["dns_search"]));
         }
         interface
     };
@@ -116,7 +121,7 @@ fn version_1(said: &Value) -> Vec<Interface> {
         .collect()
 }
 
-fn version_2(said: &Value) -> Vec<Interface> {
+fn parse_v2(document: &Value) -> Vec<Interface> {
     let interface = |(id, part): (&String, &Value)| {
         let name = match &part["match"]["name"] {
             Value::Null => Value::from(id.as_str()),
@@ -129,21 +134,21 @@ fn version_2(said: &Value) -> Vec<Interface> {
         };
         let gateways = routes
             .filter(is_default)
-            .flat_map(|route| texts(&route["via"]));
+            .flat_map(|route| strings(&route["via"]));
         Interface {
-            matches: matched(&part["match"]["macaddress"], &name),
+            matches: match_line(&part["match"]["macaddress"], &name),
             dhcp: part["dhcp4"] == true || part["dhcp6"] == true,
-            addresses: texts(&part["addresses"]),
-            gateways: texts(&part["gateway4"])
+            addresses: strings(&part["addresses"]),
+            gateways: strings(&part["gateway4"])
                 .into_iter()
-                .chain(texts(&part["gateway6"]))
+                .chain(strings(&part["gateway6"]))
                 .chain(gateways)
                 .collect(),
-            servers: texts(&part["nameservers"]["addresses"]),
-            domains: texts(&part["nameservers"]["search"]),
+            dns_servers: strings(&part["nameservers"]["addresses"]),
+            domains: strings(&part["nameservers"]["search"]),
         }
     };
-    let interfaces = said["ethernets"].as_object().into_iter().flatten();
+    let interfaces = document["ethernets"].as_object().into_iter().flatten();
     interfaces.map(interface).collect()
 }
 
@@ -157,10 +162,10 @@ impl Interface {
         for (key, values) in [
             ("Address", &self.addresses),
             ("Gateway", &self.gateways),
-            ("DNS", &self.servers),
+            ("DNS", &self.dns_servers),
             ("Domains", &self.domains),
         ] {
-            for value in values.iter().filter(|value| is_word(value)) {
+            for value in values.iter().filter(|value| is_safe_value(value)) {
                 // Writing to a String cannot fail.
                 let _ = writeln!(text, "{key}={value}");
             }
@@ -170,11 +175,11 @@ impl Interface {
 }
 
 /// The `[Match]` line. Prefers the MAC address, because the interface name may change with the kernel.
-fn matched(address: &Value, name: &Value) -> String {
+fn match_line(address: &Value, name: &Value) -> String {
     let word = |value: &Value| {
         value
             .as_str()
-            .filter(|text| is_word(text))
+            .filter(|text| is_safe_value(text))
             .map(str::to_owned)
     };
     match (word(address), word(name)) {
@@ -201,7 +206,7 @@ fn yaml(text: &str) -> Result<Value, String> {
 }
 
 /// A string, or those of a list.
-fn texts(value: &Value) -> Vec<String> {
+fn strings(value: &Value) -> Vec<String> {
     let one = value.as_str().map(str::to_owned).into_iter();
     let many = value.as_array().into_iter().flatten();
     let many = many.filter_map(|text| text.as_str().map(str::to_owned));
@@ -209,12 +214,12 @@ fn texts(value: &Value) -> Vec<String> {
 }
 
 /// Whether the text is safe to write unquoted into a systemd unit file.
-fn is_word(text: &str) -> bool {
+fn is_safe_value(text: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || ".:/-_*".contains(c);
     !text.is_empty() && text.chars().all(fits)
 }
 
-fn is_line(text: &str) -> bool {
+fn is_single_line(text: &str) -> bool {
     !text.trim().is_empty() && !text.chars().any(char::is_control)
 }
 
@@ -223,13 +228,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_keys_are_read_as_proxmox_and_virt_install_write_them() {
+    fn parses_proxmox_and_virt_install_user_data() {
         let proxmox = "#cloud-config\nhostname: db-1\nmanage_etc_hosts: true\nfqdn: db-1.example.net\nuser: admin\nssh_authorized_keys:\n  - ssh-ed25519 AAAA a@b\nchpasswd:\n  expire: False\nusers:\n  - default\npackage_upgrade: true\n";
         let virt_install = "#cloud-config\nusers:\n  - default\n  - name: root\n    ssh-authorized-keys:\n      - ssh-ed25519 AAAA a@b\nfqdn: db-1.example.net\n";
         for text in [proxmox, virt_install] {
-            let said = UserData::parse(text).expect("YAML").expect("the format");
-            assert_eq!(said.host_name.as_deref(), Some("db-1"), "{text}");
-            assert_eq!(said.ssh_keys, ["ssh-ed25519 AAAA a@b"], "{text}");
+            let document = UserData::parse(text).expect("YAML").expect("the format");
+            assert_eq!(document.host_name.as_deref(), Some("db-1"), "{text}");
+            assert_eq!(document.ssh_keys, ["ssh-ed25519 AAAA a@b"], "{text}");
         }
         assert_eq!(UserData::parse("#provision\n[node]\n"), Ok(None));
         assert_eq!(UserData::parse(""), Ok(None));
@@ -239,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_taken_over_from_both_versions() {
+    fn network_config_v1_and_v2_convert_to_networkd() {
         let first = "version: 1\nconfig:\n  - type: physical\n    name: eth0\n    mac_address: 'bc:24:11:00:00:01'\n    subnets:\n    - type: static\n      address: '10.0.0.5'\n      netmask: '255.255.255.0'\n      gateway: '10.0.0.1'\n  - type: nameserver\n    address:\n    - '10.0.0.1'\n    search:\n    - 'example.net'\n";
         let second = "network:\n  version: 2\n  ethernets:\n    id0:\n      match: {macaddress: 'bc:24:11:00:00:01'}\n      addresses: [10.0.0.5/24]\n      routes: [{to: default, via: 10.0.0.1}]\n      nameservers: {addresses: [10.0.0.1], search: [example.net]}\n";
         let expected = "# From the seed disk's network-config.\n[Match]\nMACAddress=bc:24:11:00:00:01\n\n[Network]\nDHCP=no\nAddress=10.0.0.5/24\nGateway=10.0.0.1\nDNS=10.0.0.1\nDomains=example.net\n";

@@ -1,16 +1,16 @@
 //! The cluster's lock, for work that must also be possible in a cluster that is out of space.
 
 use super::CommandError;
-use crate::member::Address;
-use crate::rolling::{self, Lock, RollingError, Taken};
+use crate::member::MemberAddress;
+use crate::rolling::{self, AcquireResult, ClusterLock, RollingError};
 use crate::spec::Spec;
 
 /// Checks that the lock is still held.
 ///
 /// # Errors
 /// When it was lost.
-pub(super) fn require(lock: Option<&Lock>) -> Result<(), RollingError> {
-    lock.map_or(Ok(()), Lock::still_held)
+pub(super) fn ensure_held(lock: Option<&ClusterLock>) -> Result<(), RollingError> {
+    lock.map_or(Ok(()), ClusterLock::still_held)
         .map_err(RollingError::LockLost)
 }
 
@@ -19,15 +19,17 @@ pub(super) fn require(lock: Option<&Lock>) -> Result<(), RollingError> {
 ///
 /// # Errors
 /// When another host holds it, or the cluster does not respond.
-pub(super) fn hold(
+pub(super) fn acquire(
     spec: &Spec,
-    door: &Address,
+    endpoint: &MemberAddress,
     operation: &str,
-) -> Result<Option<Lock>, CommandError> {
-    let view = rolling::look(spec, door)?;
-    match rolling::take(&view, door, operation)? {
-        Taken::Acquired(lock) => Ok(Some(lock)),
-        Taken::NotLeading => Ok(None),
-        Taken::HeldBy(holder) => Err(RollingError::NotNow(vec![holder.to_string()]).into()),
+) -> Result<Option<ClusterLock>, CommandError> {
+    let view = rolling::inspect_cluster(spec, endpoint)?;
+    match rolling::acquire_lock(&view, endpoint, operation)? {
+        AcquireResult::Acquired(lock) => Ok(Some(lock)),
+        AcquireResult::NotLeader => Ok(None),
+        AcquireResult::HeldBy(holder) => {
+            Err(RollingError::Deferred(vec![holder.to_string()]).into())
+        }
     }
 }

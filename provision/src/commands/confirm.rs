@@ -6,7 +6,7 @@ use std::io::{BufRead, IsTerminal, Write};
 use serde_json::json;
 
 use super::CommandError;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::output::{Output, StepStatus};
 
@@ -20,7 +20,10 @@ pub(super) fn show_steps(steps: &[PlannedStep], output: &Output) {
     }
 }
 
-pub(super) fn not_in_a_tree(global: &Global, command: &str) -> Result<(), CommandError> {
+pub(super) fn reject_root_flag(
+    global: &GlobalArguments,
+    command: &str,
+) -> Result<(), CommandError> {
     match global.root {
         None => Ok(()),
         Some(_) => Err(CommandError::Usage(format!(
@@ -30,13 +33,13 @@ pub(super) fn not_in_a_tree(global: &Global, command: &str) -> Result<(), Comman
 }
 
 /// Ends a command that only printed its steps.
-pub(super) fn planned(exit: Exit, output: &Output) -> Exit {
+pub(super) fn finish_plan_only(exit: Exit, output: &Output) -> Exit {
     output.result(json!({ "in_sync": exit == Exit::Done }));
     exit
 }
 
 /// Asks a yes-or-no question on the terminal.
-pub(super) fn is_answered_yes(question: &str) -> Result<bool, CommandError> {
+pub(super) fn prompt_yes_no(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
         return Err(CommandError::Usage(format!(
             "{question} There is no terminal to confirm this; add --yes"
@@ -58,7 +61,7 @@ pub(super) fn confirm(
 ) -> Result<(), CommandError> {
     let answer = match given {
         Some(given) => given.to_owned(),
-        None if std::io::stdin().is_terminal() && !output.is_json() => ask(name, what),
+        None if std::io::stdin().is_terminal() && !output.is_json() => prompt_for_name(name, what),
         None => {
             return Err(CommandError::Usage(format!(
                 "{what} needs a confirmation, and there is no terminal to ask on; add --confirm {name}"
@@ -73,7 +76,7 @@ pub(super) fn confirm(
     )))
 }
 
-fn ask(name: &str, what: &str) -> String {
+fn prompt_for_name(name: &str, what: &str) -> String {
     let mut stderr = std::io::stderr();
     // If the prompt cannot be printed, there will be no answer either.
     let _ = write!(

@@ -7,16 +7,16 @@ use serde_json::{Value, json};
 
 use super::CommandError;
 use super::defrag_members;
-use super::maintenance_lock::{ANOTHER_RUNS, Held, hold_maintenance};
+use super::maintenance_lock::{LockAttempt, MAINTENANCE_BUSY, try_lock_maintenance};
 use super::prepare::{WhenMissing, configuration};
 use crate::check;
 use crate::clock;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::maintenance::{
-    self, Circumstances, Decision, LastDefrag, MaintenanceError, decide, fragmentation,
+    self, DefragDecision, DefragInputs, LastDefrag, MaintenanceError, decide_defrag, fragmentation,
 };
-use crate::member::{self, Address, Alarm, Client, MemberError, MemberStatus};
+use crate::member::{self, Alarm, MemberAddress, MemberClient, MemberError, MemberStatus};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::rolling;
@@ -45,100 +45,102 @@ pub(crate) struct DefragArguments {
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &DefragArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let ended = look_and_work(global, arguments, output);
+    let result = decide_and_run(global, arguments, output);
     if !arguments.plan {
-        remember(&arguments.state_dir, paths::DEFRAG_RUNS, &ended, output);
+        record_run(&arguments.state_dir, paths::DEFRAG_RUNS, &result, output);
     }
-    ended
+    result
 }
 
 /// Records how a maintenance command ended. A failure here does not change the command's result.
-pub(super) fn remember(
-    folder: &Path,
+pub(super) fn record_run(
+    dir: &Path,
     runs: &str,
-    ended: &Result<Exit, CommandError>,
+    result: &Result<Exit, CommandError>,
     output: &Output,
 ) {
-    let exit = ended.as_ref().map_or_else(CommandError::exit, |exit| *exit);
-    if let Err(CommandError::NotSetUp(_)) = ended {
+    let exit = result
+        .as_ref()
+        .map_or_else(CommandError::exit, |exit| *exit);
+    if let Err(CommandError::NotSetUp(_)) = result {
         return;
     }
-    let path = folder.join(Path::new(runs).file_name().unwrap_or_default());
-    if let Err(error) = maintenance::remember_run(&path, exit, clock::unix_seconds()) {
+    let path = dir.join(Path::new(runs).file_name().unwrap_or_default());
+    if let Err(error) = maintenance::record_run(&path, exit, clock::unix_seconds()) {
         output.progress(&format!(
             "The result of this run could not be recorded: {error}"
         ));
     }
 }
 
-fn look_and_work(
-    global: &Global,
+fn decide_and_run(
+    global: &GlobalArguments,
     arguments: &DefragArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Defaults)?.spec;
-    let url = arguments
-        .endpoint
-        .clone()
-        .map_or_else(|| Address::local(&spec), |url| Address::of(&spec, url));
-    let _lock = match hold_maintenance(&arguments.state_dir, !arguments.plan)? {
-        Held::Yes(lock) => Some(lock),
-        Held::NotNeeded => None,
-        Held::ByAnother => {
+    let url = arguments.endpoint.clone().map_or_else(
+        || MemberAddress::local(&spec),
+        |url| MemberAddress::new(&spec, url),
+    );
+    let _lock = match try_lock_maintenance(&arguments.state_dir, !arguments.plan)? {
+        LockAttempt::Acquired(lock) => Some(lock),
+        LockAttempt::NotNeeded => None,
+        LockAttempt::Busy => {
             output.log(
                 StepStatus::Skipped,
                 PHASE,
-                ANOTHER_RUNS,
+                MAINTENANCE_BUSY,
                 json!({ "decision": "defer" }),
             );
-            output.result(json!({ "decision": "defer", "why": ANOTHER_RUNS }));
+            output.result(json!({ "decision": "defer", "why": MAINTENANCE_BUSY }));
             return Ok(Exit::Deferred);
         }
     };
-    let view = rolling::look(&spec, &url)?;
+    let view = rolling::inspect_cluster(&spec, &url)?;
     if view.members.len() > 1 || arguments.recover_space {
         return defrag_members::run(&spec, &url, &view, arguments, output);
     }
-    let mut client = Client::connect(&url)?;
+    let mut client = MemberClient::connect(&url)?;
     let status = client.status()?;
     let alarms = alarms(&mut client)?;
     let history = history_path(&arguments.state_dir);
-    let circumstances = Circumstances {
+    let inputs = DefragInputs {
         settings: &spec.defrag,
         status: &status,
         alarms: &alarms,
         quota: status.quota.unwrap_or(spec.quota),
         in_place: member::is_holdfast(&url),
-        room: room(&spec, arguments),
+        free_space: free_disk_space(&spec, arguments),
         last: maintenance::last_defrag(&history)?,
         unix_seconds: clock::unix_seconds(),
         disabled: Path::new(paths::DEFRAG_DISABLED).exists(),
-        asked_for: arguments.now,
+        forced: arguments.now,
     };
-    log_before(&url, &circumstances, output);
-    let decision = decide(&circumstances);
+    log_before(&url, &inputs, output);
+    let decision = decide_defrag(&inputs);
     match decision {
-        Decision::Skip { why } => Ok(end(output, "skip", &why, Exit::Done)),
-        Decision::Defer { why } => Ok(end(output, "defer", &why, Exit::Deferred)),
-        Decision::Unfit { why } => {
+        DefragDecision::Skip { why } => Ok(report_decision(output, "skip", &why, Exit::Done)),
+        DefragDecision::Defer { why } => Ok(report_decision(output, "defer", &why, Exit::Deferred)),
+        DefragDecision::Unhealthy { why } => {
             output.result(json!({ "decision": "refuse", "why": why }));
-            Err(MaintenanceError::Unfit {
+            Err(MaintenanceError::Unhealthy {
                 url: url.to_string(),
                 why,
             }
             .into())
         }
-        Decision::Run { why, forecast } => {
+        DefragDecision::Run { why, forecast } => {
             let text = format!(
                 "{why}; a pause of about {:.1} s is expected",
                 forecast.as_secs_f64()
             );
             if arguments.plan {
-                return Ok(end(output, "run", &text, Exit::Done));
+                return Ok(report_decision(output, "run", &text, Exit::Done));
             }
             let facts = json!({ "decision": "run", "forecast_s": forecast.as_secs_f64() });
             output.log(StepStatus::Ok, PHASE, &text, facts);
@@ -147,8 +149,8 @@ fn look_and_work(
     }
 }
 
-pub(super) fn history_path(folder: &Path) -> PathBuf {
-    folder.join(
+pub(super) fn history_path(dir: &Path) -> PathBuf {
+    dir.join(
         Path::new(paths::DEFRAG_HISTORY)
             .file_name()
             .unwrap_or_default(),
@@ -156,7 +158,7 @@ pub(super) fn history_path(folder: &Path) -> PathBuf {
 }
 
 /// A server that does not implement alarms has none.
-fn alarms(client: &mut Client) -> Result<Vec<Alarm>, MemberError> {
+fn alarms(client: &mut MemberClient) -> Result<Vec<Alarm>, MemberError> {
     match client.alarms() {
         Err(MemberError::Refused {
             code: tonic::Code::Unimplemented,
@@ -167,7 +169,10 @@ fn alarms(client: &mut Client) -> Result<Vec<Alarm>, MemberError> {
 }
 
 /// The free space on the disk, known only for this host's own member.
-pub(super) fn room(spec: &Spec, arguments: &DefragArguments) -> Option<crate::spec::ByteSize> {
+pub(super) fn free_disk_space(
+    spec: &Spec,
+    arguments: &DefragArguments,
+) -> Option<crate::spec::ByteSize> {
     if arguments.endpoint.is_some() {
         return None;
     }
@@ -180,15 +185,15 @@ pub(super) fn room(spec: &Spec, arguments: &DefragArguments) -> Option<crate::sp
     })
 }
 
-fn log_before(url: &Address, circumstances: &Circumstances<'_>, output: &Output) {
-    let status = circumstances.status;
+fn log_before(url: &MemberAddress, inputs: &DefragInputs<'_>, output: &Output) {
+    let status = inputs.status;
     let text = format!(
         "before: {url} member {:x}, size {}, in use {}, {:.0} % free, quota {}",
         status.member_id,
         status.size.rounded(),
         status.in_use.rounded(),
         fragmentation(status) * 100.0,
-        circumstances.quota.rounded()
+        inputs.quota.rounded()
     );
     output.log(StepStatus::Ok, PHASE, &text, sizes(status));
 }
@@ -198,7 +203,7 @@ fn sizes(status: &MemberStatus) -> Value {
 }
 
 fn defragment(
-    client: &mut Client,
+    client: &mut MemberClient,
     spec: &Spec,
     before: &MemberStatus,
     history: &Path,
@@ -225,7 +230,7 @@ fn defragment(
         in_use: after.in_use.bytes(),
         took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
     };
-    maintenance::remember_defrag(history, defrag)?;
+    maintenance::record_defrag(history, defrag)?;
     output.result(json!({
         "decision": "run",
         "size_before": defrag.size_before,
@@ -235,7 +240,7 @@ fn defragment(
     Ok(Exit::Done)
 }
 
-pub(super) fn end(output: &Output, decision: &str, why: &str, exit: Exit) -> Exit {
+pub(super) fn report_decision(output: &Output, decision: &str, why: &str, exit: Exit) -> Exit {
     let status = if decision == "run" {
         StepStatus::Pending
     } else {

@@ -4,15 +4,15 @@ use clap::Args;
 use serde_json::json;
 
 use super::CommandError;
-use super::backup::{Means, Place, SCRATCH, deferred};
-use super::maintenance_lock::{Held, hold_maintenance};
-use super::point_in_time::{Recovery, Target};
+use super::backup::{BackupDirArguments, SCRATCH, TestPaths, deferred};
+use super::maintenance_lock::{LockAttempt, try_lock_maintenance};
+use super::point_in_time::{Recovery, RestoreTarget};
 use crate::clock::{self, Deadline};
 use crate::exit_code::Exit;
 use crate::maintenance::{
-    self, LastDrill, MaintenanceError, Meta, RemoteBackups, RemoteInfo, Scratch,
+    self, BackupMeta, LastDrill, MaintenanceError, RemoteBackupInfo, RemoteBackups, ScratchDir,
 };
-use crate::member::Address;
+use crate::member::MemberAddress;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::spec::{ByteSize, Remote, Spec};
@@ -20,7 +20,7 @@ use crate::spec::{ByteSize, Remote, Spec};
 /// The name of the log lines in the journal.
 const PHASE: &str = "drill";
 /// For the test member's log, including its preallocated part.
-const SPARE_ROOM: ByteSize = ByteSize::from_mib(256);
+const SPARE_SPACE: ByteSize = ByteSize::from_mib(256);
 /// The log archive must cover a backup within this many seconds, plus its interval.
 const ARCHIVE_DELAY_MAX: u64 = 300;
 
@@ -30,9 +30,9 @@ pub(crate) struct DrillArguments {
     #[arg(long)]
     local: bool,
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
 }
 
 pub(super) fn run(
@@ -40,10 +40,11 @@ pub(super) fn run(
     arguments: &DrillArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let Held::Yes(_lock) = hold_maintenance(&arguments.means.state_dir, true)? else {
+    let LockAttempt::Acquired(_lock) = try_lock_maintenance(&arguments.means.state_dir, true)?
+    else {
         return Ok(deferred(PHASE, output));
     };
-    let began = clock::now();
+    let start_time = clock::now();
     let mut drill = LastDrill {
         unix_seconds: clock::unix_seconds(),
         backup: String::new(),
@@ -56,14 +57,14 @@ pub(super) fn run(
         took_ms: 0,
         second: None,
     };
-    let ended = try_newest(spec, arguments, &mut drill, output);
-    drill.took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    if let Err(error) = &ended {
+    let result = test_newest_backup(spec, arguments, &mut drill, output);
+    drill.took_ms = u64::try_from(start_time.elapsed().as_millis()).unwrap_or(u64::MAX);
+    if let Err(error) = &result {
         drill.why = error.to_string();
     }
-    let verdict = arguments.means.remembered(paths::DRILL_VERDICT);
-    maintenance::remember_drill(&verdict, &drill)?;
-    ended?;
+    let verdict = arguments.means.state_file(paths::DRILL_VERDICT);
+    maintenance::record_drill(&verdict, &drill)?;
+    result?;
     output.result(json!({ "drill": drill }));
     let LastDrill {
         backup,
@@ -77,13 +78,13 @@ pub(super) fn run(
             drill.keys,
             drill.revision,
             drill.hash,
-            began.elapsed().as_secs_f64()
+            start_time.elapsed().as_secs_f64()
         );
         output.log(StepStatus::Ok, PHASE, &text, json!({}));
         if let Some(second) = drill.second {
             let text = format!(
                 "with the log archive, it was also brought to {}",
-                moment::shown(second)
+                moment::format_utc(second)
             );
             output.log(StepStatus::Ok, PHASE, &text, json!({ "second": second }));
         }
@@ -97,40 +98,43 @@ pub(super) fn run(
 }
 
 /// Fills in the result. An error counts as a failed test: a backup that cannot be tested cannot be relied on.
-fn try_newest(
+fn test_newest_backup(
     spec: &Spec,
     arguments: &DrillArguments,
     drill: &mut LastDrill,
     output: &Output,
 ) -> Result<(), MaintenanceError> {
-    let folder = arguments.place.folder(spec);
-    let here = maintenance::list(folder)?;
-    let newest = here.iter().rev().find_map(|backup| backup.verified_meta());
+    let dir = arguments.place.dir(spec);
+    let local_backups = maintenance::list(dir)?;
+    let newest = local_backups
+        .iter()
+        .rev()
+        .find_map(|backup| backup.verified_meta());
     let remote = spec.backup.remote.as_ref().filter(|_| !arguments.local);
-    let readable = remote.filter(|remote| may_read(remote, output));
+    let readable = remote.filter(|remote| can_decrypt_backups(remote, output));
     let deadline = Deadline::within(spec.drill.timeout.as_duration());
     let (scratch, snapshot, meta) = match readable {
         Some(remote) => {
             let remote = RemoteBackups::open(remote, output.bar(PHASE))?;
-            drill.origin = remote.shown();
+            drill.origin = remote.display_url();
             // If this host's cluster is known, never use another cluster's backup.
-            let member = maintenance::connect(&Address::local(spec));
+            let member = maintenance::connect(&MemberAddress::local(spec));
             let running = member.and_then(|mut member| member.position()).ok();
-            let running = running.map(|it| it.filed_under());
+            let running = running.map(|it| it.storage_key());
             let mut there = remote.list(
                 running
                     .as_deref()
-                    .or(newest.map(Meta::filed_under).as_deref()),
+                    .or(newest.map(BackupMeta::storage_key).as_deref()),
             )?;
             // Just after a restore, the present incarnation has no backup yet.
             if let Some(newest) = newest.filter(|_| !there.iter().any(|backup| backup.verified)) {
-                there = remote.list(Some(&newest.filed_under()))?;
+                there = remote.list(Some(&newest.storage_key()))?;
             }
             let Some(backup) = there.iter().rev().find(|backup| backup.verified) else {
-                return Err(MaintenanceError::NoBackup(remote.shown()));
+                return Err(MaintenanceError::NoBackup(remote.display_url()));
             };
             drill.backup.clone_from(&backup.name);
-            let scratch = Scratch::make(folder.join(SCRATCH), room_for(backup))?;
+            let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed_for(backup))?;
             let snapshot = scratch.path().join("snapshot.db");
             let meta = remote.fetch(backup, &snapshot, deadline)?;
             (scratch, snapshot, meta)
@@ -138,30 +142,30 @@ fn try_newest(
         None => {
             "this host".clone_into(&mut drill.origin);
             let Some(meta) = newest else {
-                return Err(MaintenanceError::NoBackup(folder.display().to_string()));
+                return Err(MaintenanceError::NoBackup(dir.display().to_string()));
             };
             drill.backup.clone_from(&meta.name);
-            let room = ByteSize::from_bytes(meta.size).plus(SPARE_ROOM);
-            let scratch = Scratch::make(folder.join(SCRATCH), room)?;
-            let snapshot = folder.join(&meta.name).join("snapshot.db");
+            let space_needed = ByteSize::from_bytes(meta.size).plus(SPARE_SPACE);
+            let scratch = ScratchDir::create(dir.join(SCRATCH), space_needed)?;
+            let snapshot = dir.join(&meta.name).join("snapshot.db");
             (scratch, snapshot, meta.clone())
         }
     };
     let tool = arguments.means.tool();
     let bar = output.bar(PHASE);
-    bar.say(&format!(
+    bar.message(&format!(
         "restoring and starting {} in a test member",
         meta.name
     ));
     match maintenance::drill(&scratch, &snapshot, &meta, &tool, deadline)? {
-        Ok(held) => {
+        Ok(contents) => {
             drill.passed = true;
-            drill.revision = held.revision;
-            drill.keys = held.keys;
-            drill.hash = held.key_hash.hash;
-            if spec.backup.archive.enabled && may_read_archive(spec) {
+            drill.revision = contents.revision;
+            drill.keys = contents.keys;
+            drill.hash = contents.key_hash.hash;
+            if spec.backup.archive.enabled && can_decrypt_archive(spec) {
                 drop(scratch);
-                match try_a_second(spec, arguments, &meta, deadline, output)? {
+                match test_point_in_time_restore(spec, arguments, &meta, deadline, output)? {
                     Ok(second) => drill.second = second,
                     Err(why) => {
                         drill.passed = false;
@@ -178,16 +182,16 @@ fn try_newest(
 /// Restores a random restorable second of the backup's cluster, and compares the result with the running member's
 /// history, unless that is compacted. The inner result is the verdict: the second, or `None` if the archive has only
 /// just started.
-fn try_a_second(
+fn test_point_in_time_restore(
     spec: &Spec,
     arguments: &DrillArguments,
-    meta: &Meta,
+    meta: &BackupMeta,
     deadline: Deadline,
     output: &Output,
 ) -> Result<Result<Option<u64>, String>, MaintenanceError> {
-    let directories = (arguments.place.folder(spec), spec.data_dir.as_path());
+    let directories = (arguments.place.dir(spec), spec.data_dir.as_path());
     let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
-    let id = meta.filed_under();
+    let id = meta.storage_key();
     let incarnation = recovery.repository.incarnation(&id)?;
     let spans = incarnation.spans();
     let is_overdue = clock::unix_seconds()
@@ -204,10 +208,11 @@ fn try_a_second(
     let count: u64 = spans.iter().map(|span| span.end() - span.start() + 1).sum();
     let random = getrandom::u64().unwrap_or_default() % count.max(1);
     let second = spans.into_iter().flatten().nth(random as usize);
-    let Some((second, route)) = second.and_then(|it| Some((it, incarnation.route(it)?))) else {
+    let Some((second, route)) = second.and_then(|it| Some((it, incarnation.restore_plan(it)?)))
+    else {
         return Ok(Ok(None));
     };
-    let restored = match recovery.replay(&route, Target::Second(second), deadline) {
+    let restored = match recovery.replay(&route, RestoreTarget::Second(second), deadline) {
         Err(error @ (MaintenanceError::Tool(_) | MaintenanceError::Refused(_))) => {
             return Ok(Err(error.to_string()));
         }
@@ -221,7 +226,7 @@ fn try_a_second(
         .tool()
         .key_hash(&restored.snapshot, None, deadline.remaining())?;
     let revision = i64::try_from(restored.replayed.revision).unwrap_or(i64::MAX);
-    let mut client = maintenance::connect(&Address::local(spec))?;
+    let mut client = maintenance::connect(&MemberAddress::local(spec))?;
     Ok(match client.hash_kv(revision, deadline.remaining()) {
         Ok((hash, compacted)) if compacted == found.compact_revision && hash != found.hash => {
             Err(format!(
@@ -235,22 +240,22 @@ fn try_a_second(
 }
 
 /// Without the private key, this host cannot read what it has encrypted.
-fn may_read_archive(spec: &Spec) -> bool {
+fn can_decrypt_archive(spec: &Spec) -> bool {
     let remote = spec.backup.remote.as_ref();
     remote.is_none_or(|remote| remote.encrypt_to.is_empty() || remote.identity.is_some())
 }
 
 /// Without the private key, this host cannot test encrypted backups.
-fn may_read(remote: &Remote, output: &Output) -> bool {
-    let may = remote.encrypt_to.is_empty() || remote.identity.is_some();
-    if !may {
+fn can_decrypt_backups(remote: &Remote, output: &Output) -> bool {
+    let can_decrypt = remote.encrypt_to.is_empty() || remote.identity.is_some();
+    if !can_decrypt {
         let text = "backups in the remote are encrypted, and this host has no backup.remote.identity: testing the local copy instead";
         output.log(StepStatus::Skipped, PHASE, text, json!({}));
     }
-    may
+    can_decrypt
 }
 
 /// Space for the download, the decrypted snapshot, and the restored data.
-fn room_for(backup: &RemoteInfo) -> ByteSize {
-    ByteSize::from_bytes(backup.size.saturating_mul(3)).plus(SPARE_ROOM)
+fn space_needed_for(backup: &RemoteBackupInfo) -> ByteSize {
+    ByteSize::from_bytes(backup.size.saturating_mul(3)).plus(SPARE_SPACE)
 }

@@ -18,7 +18,7 @@ pub(crate) enum CommandError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error("cannot read the configuration {path}: {source}{hint}")]
-    ConfigNotRead {
+    ConfigUnreadable {
         path: String,
         source: std::io::Error,
         hint: &'static str,
@@ -59,7 +59,7 @@ impl CommandError {
     pub(crate) fn exit(&self) -> Exit {
         match self {
             CommandError::Config(_)
-            | CommandError::ConfigNotRead { .. }
+            | CommandError::ConfigUnreadable { .. }
             | CommandError::Render(_)
             | CommandError::Usage(_) => Exit::BadConfiguration,
             CommandError::Host(HostError::NotServing(_)) => Exit::Unhealthy,
@@ -68,8 +68,8 @@ impl CommandError {
             CommandError::Locked(_) => Exit::Deferred,
             CommandError::Member(MemberError::Unreachable { .. }) => Exit::Unhealthy,
             CommandError::Cluster(error) => error.exit(),
-            CommandError::Maintenance(error) => error.exit(),
-            CommandError::Rolling(error) => error.exit(),
+            CommandError::Maintenance(error) => error.exit_code(),
+            CommandError::Rolling(error) => error.exit_code(),
             CommandError::NotSetUp(_)
             | CommandError::Host(_)
             | CommandError::Facts(_)

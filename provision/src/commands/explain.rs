@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::CommandError;
 use crate::exit_code::Exit;
 use crate::explain::{self, ExplainError};
-use crate::output::{Output, wrapped};
+use crate::output::{Output, wrap_text};
 
 /// Line width of an explanation.
 const WIDTH: usize = 88;
@@ -21,7 +21,7 @@ pub(crate) fn run(arguments: &ExplainArguments, output: &Output) -> Result<Exit,
     let Some(name) = &arguments.name else {
         for (name, words) in explain::names()? {
             output.event(json!({ "name": name, "about": words }));
-            let mut words = wrapped(&words, WIDTH - 30).into_iter();
+            let mut words = wrap_text(&words, WIDTH - 30).into_iter();
             let first = words.next().unwrap_or_default();
             let more = if words.next().is_some() { " …" } else { "" };
             output.line(&format!("{name:<28}  {first}{more}"));
@@ -39,7 +39,7 @@ pub(crate) fn run(arguments: &ExplainArguments, output: &Output) -> Result<Exit,
     output.line(&format!("{title} ({})", explanation.kind));
     for (heading, text) in &explanation.parts {
         output.line(&format!("\n{}:", output.paint("1", heading)));
-        for line in wrapped(text, WIDTH - 2) {
+        for line in wrap_text(text, WIDTH - 2) {
             output.line(&format!("  {line}"));
         }
     }

@@ -25,33 +25,35 @@ use super::cloud_config::{self, UserData};
 use super::prepare::{WhenMissing, configuration, lock_host};
 use super::{CommandError, bootstrap, join};
 use crate::clock;
-use crate::commands::arguments::{BootstrapArguments, Global, JoinArguments, MembershipArguments};
+use crate::commands::arguments::{
+    BootstrapArguments, GlobalArguments, JoinArguments, MembershipArguments,
+};
 use crate::exit_code::Exit;
 use crate::host::{
-    Child, Host, HostError, Ownership, RealHost, UnitAction, file_error, name_host,
-    read_google_seed, read_seed, replace_file,
+    ChildCommand, Host, HostError, Ownership, RealHost, UnitAction, file_error, read_google_seed,
+    read_seed, replace_file, set_host_name,
 };
-use crate::output::{Output, harmless};
+use crate::output::{Output, sanitize};
 use crate::paths;
 use crate::paths::SERVER_UNIT;
-use crate::pki::{self, Folder, Invitation, PkiError};
+use crate::pki::{self, CertDir, JoinTarget, PkiError};
 use crate::spec::{Cluster, MemberName, Spec, TimeSpan, TlsMode};
 
 /// How long the initial members of a cluster wait for each other: hosts may be created one after the other.
-const WAIT: TimeSpan = TimeSpan::from_secs(24 * 3600);
+const BOOTSTRAP_TIMEOUT: TimeSpan = TimeSpan::from_secs(24 * 3600);
 /// Credentials are short.
 const CREDENTIAL_BYTES_MAX: u64 = 256 << 10;
 const COMMAND_LINE: &str = "/proc/cmdline";
 /// First line of user data for provision; that for cloud-init starts with `#cloud-config`.
-const USER_DATA_MARK: &str = "#provision";
+const USER_DATA_HEADER: &str = "#provision";
 /// Pause between two attempts to reach the host that signs certificates.
-const SIGNER_PAUSE: Duration = Duration::from_secs(3);
+const SIGNER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// How often to check whether certificates were installed.
 const CERTIFICATES_POLL: Duration = Duration::from_secs(1);
 
 /// The identity inputs that the boot environment provides.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Said {
+struct BootInputs {
     credential_config: Option<String>,
     credential_name: Option<String>,
     has_user_data: bool,
@@ -77,17 +79,19 @@ struct Identity {
     layers: Vec<(&'static str, String)>,
 }
 
-pub(crate) fn run(global: &Global, output: &Output) -> Result<Exit, CommandError> {
-    let said = listen()?;
-    take_over(&said.seed, output)?;
-    let identity = identify(&said).map_err(CommandError::Usage)?;
+pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
+    let inputs = read_boot_inputs()?;
+    apply_seed(&inputs.seed, output)?;
+    let identity = identify(&inputs).map_err(CommandError::Usage)?;
     for (name, text) in &identity.layers {
         write(&format!("{}/{name}", paths::CONFIG_LAYERS), text, 0o640)?;
     }
-    let (spec, is_image_s) = match configuration(global, WhenMissing::Refuse) {
-        Ok(configuration) => (configuration.spec, configuration.pieces.is_empty()),
+    let (spec, is_baked_config) = match configuration(global, WhenMissing::Refuse) {
+        Ok(configuration) => (configuration.spec, configuration.drop_ins.is_empty()),
         // No source provided anything, so the configuration can only be missing.
-        Err(error) if identity.source == NOBODY => return unconfigured(&error.to_string(), output),
+        Err(error) if identity.source == LOCAL_FILES => {
+            return unconfigured(&error.to_string(), output);
+        }
         Err(error) => {
             announce_failure(&identity, &error)?;
             return Err(error);
@@ -99,12 +103,15 @@ pub(crate) fn run(global: &Global, output: &Output) -> Result<Exit, CommandError
     output.progress(&format!("This host is configured by {}", identity.source));
     // This image contains the complete configuration of one host. Everything is installed; it only remains to start the
     // server.
-    let ended = match identity.source == NOBODY && is_image_s && spec.cluster == Cluster::Single {
+    let result = match identity.source == LOCAL_FILES
+        && is_baked_config
+        && spec.cluster == Cluster::Single
+    {
         true => start_as_baked(),
-        false => begin(global, &said, &spec, output),
+        false => become_member(global, &inputs, &spec, output),
     };
-    match &ended {
-        Ok(Exit::Done) => end(identity.source)?,
+    match &result {
+        Ok(Exit::Done) => mark_done(identity.source)?,
         // The command itself has reported what failed.
         Ok(_) => announce(
             "This host is not a member yet. The reason: journalctl -u provision-first-boot\n\
@@ -112,13 +119,13 @@ pub(crate) fn run(global: &Global, output: &Output) -> Result<Exit, CommandError
         )?,
         Err(error) => announce_failure(&identity, error)?,
     }
-    ended
+    result
 }
 
 /// Applies the SSH keys and network configuration of a cloud-init seed disk. Parse errors are reported but not fatal.
-fn take_over(seed: &Seed, output: &Output) -> Result<(), HostError> {
+fn apply_seed(seed: &Seed, output: &Output) -> Result<(), HostError> {
     match seed.user_data.as_deref().map(UserData::parse) {
-        Some(Ok(Some(said))) => let_in(&said.ssh_keys)?,
+        Some(Ok(Some(user_data))) => authorize_root_keys(&user_data.ssh_keys)?,
         Some(Err(why)) => output.progress(&format!("The seed's user-data is not YAML: {why}")),
         Some(Ok(None)) | None => {}
     }
@@ -139,13 +146,15 @@ fn take_over(seed: &Seed, output: &Output) -> Result<(), HostError> {
         }
     }
     if has_changed {
-        Child::new("networkctl").arg("reload").succeed()?;
+        ChildCommand::new("networkctl")
+            .arg("reload")
+            .run_checked()?;
     }
     Ok(())
 }
 
 /// Adds keys to root's `authorized_keys`.
-fn let_in(keys: &[String]) -> Result<(), HostError> {
+fn authorize_root_keys(keys: &[String]) -> Result<(), HostError> {
     let path = Path::new(paths::ROOT_KEYS);
     let mut text = std::fs::read_to_string(path).unwrap_or_default();
     let is_new = |key: &&String| !text.lines().any(|line| line == **key);
@@ -160,16 +169,16 @@ fn let_in(keys: &[String]) -> Result<(), HostError> {
         text.push_str(key);
         text.push('\n');
     }
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    if !folder.exists() {
-        let made = DirBuilder::new().mode(0o700).create(folder);
-        made.map_err(file_error("create", folder.display()))?;
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    if !dir.exists() {
+        let made = DirBuilder::new().mode(0o700).create(dir);
+        made.map_err(file_error("create", dir.display()))?;
     }
     write(paths::ROOT_KEYS, &text, 0o600)
 }
 
 /// Marks the first boot as done, however the host became a member. Does nothing on hosts that are not from an image.
-pub(super) fn end(source: &str) -> Result<(), HostError> {
+pub(super) fn mark_done(source: &str) -> Result<(), HostError> {
     if !Path::new(paths::FIRST_BOOT_UNIT).exists() || Path::new(paths::FIRST_BOOT_DONE).exists() {
         return Ok(());
     }
@@ -191,11 +200,16 @@ fn start_as_baked() -> Result<Exit, CommandError> {
 }
 
 /// Makes the host a member.
-fn begin(global: &Global, said: &Said, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
+fn become_member(
+    global: &GlobalArguments,
+    inputs: &BootInputs,
+    spec: &Spec,
+    output: &Output,
+) -> Result<Exit, CommandError> {
     if let Some(name) = spec.fixed_name() {
-        name_host(name)?;
+        set_host_name(name)?;
     }
-    get_certificates(global, said.token.as_deref(), spec, output)?;
+    get_certificates(global, inputs.token.as_deref(), spec, output)?;
     match &spec.cluster {
         Cluster::Join { .. } => {
             // The backup would be saved on this host, whose disk the image may have sized too small for it.
@@ -212,7 +226,7 @@ fn begin(global: &Global, said: &Said, spec: &Spec, output: &Output) -> Result<E
             let arguments = BootstrapArguments {
                 plan: false,
                 overwrite_drift: false,
-                wait: WAIT,
+                wait: BOOTSTRAP_TIMEOUT,
             };
             bootstrap::run(global, &arguments, output)
         }
@@ -222,7 +236,7 @@ fn begin(global: &Global, said: &Said, spec: &Spec, output: &Output) -> Result<E
 /// Gets the certificates of a host in a cluster with its own CA: with its token, or else waits until an operator has
 /// installed them.
 fn get_certificates(
-    global: &Global,
+    global: &GlobalArguments,
     token: Option<&str>,
     spec: &Spec,
     output: &Output,
@@ -231,38 +245,38 @@ fn get_certificates(
     if spec.tls.mode != TlsMode::ClusterCa || is_alone {
         return Ok(());
     }
-    let folder = Folder::of_host(&spec.tls);
+    let dir = CertDir::for_host(&spec.tls);
     let host = pki::host_name();
-    let lacks = || {
-        pki::wanted(spec, &folder, &host, clock::unix_seconds())
+    let is_missing_certificates = || {
+        pki::missing_certificates(spec, &dir, &host, clock::unix_seconds())
             .is_some_and(|wanted| !wanted.roles.is_empty())
     };
-    if !lacks() {
+    if !is_missing_certificates() {
         return Ok(());
     }
     if let Some(token) = token {
-        let invitation: Invitation = token
+        let invitation: JoinTarget = token
             .trim()
             .parse()
             .map_err(|error| CommandError::Usage(format!("provision.token: {error}")))?;
-        let mut told = String::new();
+        let mut last_error = String::new();
         loop {
             // Locked only for the attempt, so that an operator can install certificates in between.
             let joined = {
                 let _lock = lock_host(global)?;
-                if !lacks() {
+                if !is_missing_certificates() {
                     return Ok(());
                 }
-                pki::join(&folder, spec, &host, &invitation, clock::unix_seconds())
+                pki::join(&dir, spec, &host, &invitation, clock::unix_seconds())
             };
             match joined {
                 // The signing host may start later than this one.
-                Err(error @ PkiError::Unreached { .. }) => {
-                    if error.to_string() != told {
-                        told = error.to_string();
-                        output.progress(&told);
+                Err(error @ PkiError::SignerUnreachable { .. }) => {
+                    if error.to_string() != last_error {
+                        last_error = error.to_string();
+                        output.progress(&last_error);
                     }
-                    std::thread::sleep(SIGNER_PAUSE);
+                    std::thread::sleep(SIGNER_RETRY_INTERVAL);
                 }
                 // The token has expired or is for other hosts. Retrying would not help.
                 Err(PkiError::Refused(why)) => {
@@ -284,7 +298,7 @@ fn get_certificates(
                 On the other hosts: provision pki join TOKEN@HOST:2382, or the credential provision.token";
     announce(text)?;
     output.progress(text);
-    while lacks() {
+    while is_missing_certificates() {
         std::thread::sleep(CERTIFICATES_POLL);
     }
     Ok(())
@@ -306,21 +320,21 @@ fn announce_failure(identity: &Identity, error: &CommandError) -> Result<(), Hos
 }
 
 /// The source label when the identity comes only from files that the host already has.
-const NOBODY: &str = "its own files";
+const LOCAL_FILES: &str = "its own files";
 
 /// Derives the configuration files from what the environment provides.
 ///
 /// # Errors
 /// When a name is invalid.
-fn identify(said: &Said) -> Result<Identity, String> {
+fn identify(inputs: &BootInputs) -> Result<Identity, String> {
     let mut layers = Vec::new();
-    let mut source = NOBODY;
+    let mut source = LOCAL_FILES;
     let name_layer = |name: &str, from: &str| {
         let name = MemberName::try_from(name.trim().to_owned())
             .map_err(|error| format!("{from}: {error}"))?;
         Ok::<_, String>(format!("[node]\nname = \"{name}\"\n"))
     };
-    let on_command_line = said
+    let on_command_line = inputs
         .command_line
         .split_whitespace()
         .find_map(|word| word.strip_prefix("provision.name="));
@@ -330,7 +344,7 @@ fn identify(said: &Said) -> Result<Identity, String> {
         layers.push(("40-command-line.toml", text));
         source = "the kernel's command line";
     }
-    if let Some(name) = said.seed.meta_data.as_deref().and_then(local_host_name) {
+    if let Some(name) = inputs.seed.meta_data.as_deref().and_then(local_host_name) {
         layers.push((
             "45-meta-data.toml",
             name_layer(name, "local-hostname of the seed's meta-data")?,
@@ -338,7 +352,7 @@ fn identify(said: &Said) -> Result<Identity, String> {
         source = "the seed's meta-data";
     }
     // A broken file was reported before.
-    let user_data = said.seed.user_data.as_deref().map(UserData::parse);
+    let user_data = inputs.seed.user_data.as_deref().map(UserData::parse);
     if let Some(Ok(Some(UserData {
         host_name: Some(name),
         ..
@@ -351,23 +365,28 @@ fn identify(said: &Said) -> Result<Identity, String> {
         ));
         source = "the seed's user-data";
     }
-    if let Some(text) = said.seed.user_data.as_deref().and_then(for_provision) {
+    if let Some(text) = inputs
+        .seed
+        .user_data
+        .as_deref()
+        .and_then(provision_user_data)
+    {
         layers.push(("50-user-data.toml", text.to_owned()));
         source = "the seed's user-data";
     }
-    if said.has_user_data {
+    if inputs.has_user_data {
         source = "user data";
     }
-    if let Some(config) = &said.credential_config {
+    if let Some(config) = &inputs.credential_config {
         layers.push(("60-credential.toml", config.clone()));
         source = "the credential provision.config";
     }
-    if let Some(name) = &said.credential_name {
+    if let Some(name) = &inputs.credential_name {
         layers.push((
             "61-credential-name.toml",
             name_layer(name, "the credential provision.name")?,
         ));
-        if said.credential_config.is_none() {
+        if inputs.credential_config.is_none() {
             source = "the credential provision.name";
         }
     }
@@ -382,17 +401,17 @@ fn local_host_name(meta_data: &str) -> Option<&str> {
     Some(name.trim().trim_matches(['"', '\''])).filter(|name| !name.is_empty())
 }
 
-fn for_provision(user_data: &str) -> Option<&str> {
-    let is_ours = user_data.lines().next()?.trim_end() == USER_DATA_MARK;
+fn provision_user_data(user_data: &str) -> Option<&str> {
+    let is_ours = user_data.lines().next()?.trim_end() == USER_DATA_HEADER;
     is_ours.then_some(user_data)
 }
 
-fn listen() -> Result<Said, HostError> {
+fn read_boot_inputs() -> Result<BootInputs, HostError> {
     let credential = |name: &str| -> Result<Option<String>, HostError> {
-        let Some(folder) = std::env::var_os("CREDENTIALS_DIRECTORY") else {
+        let Some(dir) = std::env::var_os("CREDENTIALS_DIRECTORY") else {
             return Ok(None);
         };
-        let path = Path::new(&folder).join(name);
+        let path = Path::new(&dir).join(name);
         match std::fs::metadata(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Ok(metadata) if metadata.len() > CREDENTIAL_BYTES_MAX => {
@@ -414,14 +433,16 @@ fn listen() -> Result<Said, HostError> {
     let [user_data, meta_data, seed_token, network] = match seed {
         Some(files) => files,
         None => match read_google_seed()? {
-            Some(told) => {
-                let meta_data = told.name.map(|name| format!("local-hostname: {name}\n"));
-                [told.user_data, meta_data, told.token, None]
+            Some(metadata) => {
+                let meta_data = metadata
+                    .name
+                    .map(|name| format!("local-hostname: {name}\n"));
+                [metadata.user_data, meta_data, metadata.token, None]
             }
             None => Default::default(),
         },
     };
-    Ok(Said {
+    Ok(BootInputs {
         credential_config: credential("provision.config")?,
         credential_name: credential("provision.name")?,
         has_user_data: Path::new(paths::USER_DATA_LAYER).exists(),
@@ -458,7 +479,7 @@ fn unconfigured(why: &str, output: &Output) -> Result<Exit, CommandError> {
 
 /// Shows `text` on the console above the login prompt, and after login.
 fn announce(text: &str) -> Result<(), HostError> {
-    let text = harmless(text);
+    let text = sanitize(text);
     // agetty interprets backslashes.
     let issue = text.replace('\\', "/");
     write(paths::ISSUE_FILE, &format!("{issue}\n\n"), 0o644)?;
@@ -467,26 +488,26 @@ fn announce(text: &str) -> Result<(), HostError> {
 
 fn write(path: &str, text: &str, mode: u32) -> Result<(), HostError> {
     let path = Path::new(path);
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     replace_file(path, text.as_bytes(), Ownership { ids: None, mode })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spec::{Layer, layered};
+    use crate::spec::{Layer, parse_layers};
 
-    fn said() -> Said {
-        Said {
+    fn kernel_inputs() -> BootInputs {
+        BootInputs {
             command_line: "root=/dev/vda1 quiet provision.name=from-kernel".to_owned(),
-            ..Said::default()
+            ..BootInputs::default()
         }
     }
 
     /// The resulting name of a host, and its source.
-    fn name_of(said: &Said, user_data: Option<&str>) -> (Option<String>, &'static str) {
-        let identity = identify(said).expect("good");
+    fn name_of(inputs: &BootInputs, user_data: Option<&str>) -> (Option<String>, &'static str) {
+        let identity = identify(inputs).expect("good");
         let mut layers: Vec<Layer> = identity
             .layers
             .iter()
@@ -500,42 +521,48 @@ mod tests {
             text: text.to_owned(),
         }));
         layers.sort_by(|left, right| left.name.cmp(&right.name));
-        let (spec, _) = layered(&layers, None).expect("good");
+        let (spec, _) = parse_layers(&layers, None).expect("good");
         (spec.fixed_name().map(str::to_owned), identity.source)
     }
 
     #[test]
-    fn the_more_trusted_word_wins() {
-        let mut said = said();
+    fn more_trusted_source_sets_the_name() {
+        let mut inputs = kernel_inputs();
         let named = |name: &str, source| (Some(name.to_owned()), source);
         assert_eq!(
-            name_of(&said, None),
+            name_of(&inputs, None),
             named("from-kernel", "the kernel's command line")
         );
-        said.has_user_data = true;
+        inputs.has_user_data = true;
         let user_data = Some("[node]\nname = \"from-user-data\"\n");
         assert_eq!(
-            name_of(&said, user_data),
+            name_of(&inputs, user_data),
             named("from-user-data", "user data")
         );
-        said.credential_config = Some("[node]\nname = \"from-config\"\n".to_owned());
+        inputs.credential_config = Some("[node]\nname = \"from-config\"\n".to_owned());
         let source = "the credential provision.config";
-        assert_eq!(name_of(&said, user_data), named("from-config", source));
-        said.credential_name = Some("from-credential\n".to_owned());
-        assert_eq!(name_of(&said, user_data), named("from-credential", source));
-        assert_eq!(name_of(&Said::default(), None), (None, NOBODY));
+        assert_eq!(name_of(&inputs, user_data), named("from-config", source));
+        inputs.credential_name = Some("from-credential\n".to_owned());
+        assert_eq!(
+            name_of(&inputs, user_data),
+            named("from-credential", source)
+        );
+        assert_eq!(name_of(&BootInputs::default(), None), (None, LOCAL_FILES));
     }
 
     #[test]
-    fn a_seed_is_heard_unless_it_is_for_others() {
+    fn seed_disk_name_sources_apply_in_order() {
         let seeded = |user_data: &str, meta_data: &str| {
             let seed = Seed {
                 user_data: Some(user_data.to_owned()),
                 meta_data: Some(meta_data.to_owned()),
                 network: None,
             };
-            let said = Said { seed, ..said() };
-            name_of(&said, None)
+            let inputs = BootInputs {
+                seed,
+                ..kernel_inputs()
+            };
+            name_of(&inputs, None)
         };
         let meta_data = "instance-id: i-1\nlocal-hostname: \"from-meta\"\n";
         let named = |name: &str, source| (Some(name.to_owned()), source);
@@ -561,13 +588,13 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_none_is_refused_with_its_source() {
+    fn invalid_name_error_names_its_source() {
         for bad in ["a b", "", "a\"\n[x]", "ü"] {
-            let said = Said {
+            let inputs = BootInputs {
                 credential_name: Some(bad.to_owned()),
-                ..Said::default()
+                ..BootInputs::default()
             };
-            let error = identify(&said).expect_err(bad);
+            let error = identify(&inputs).expect_err(bad);
             assert!(
                 error.starts_with("the credential provision.name"),
                 "{error}"

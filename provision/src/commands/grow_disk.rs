@@ -4,12 +4,12 @@ use serde_json::json;
 
 use super::CommandError;
 use super::prepare::{WhenMissing, configuration};
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::host::grow_data_disk;
 use crate::output::{Output, StepStatus};
 
-pub(crate) fn run(global: &Global, output: &Output) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let done = match &spec.data_disk {
         None => "node.data_disk is not set".to_owned(),

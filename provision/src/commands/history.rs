@@ -3,14 +3,14 @@
 use clap::Args;
 
 use super::CommandError;
-use super::backup::{Means, Place};
-use super::maintenance_lock::demand_maintenance;
-use super::point_in_time::{Choice, Recovery, parse_time};
+use super::backup::{BackupDirArguments, TestPaths};
+use super::maintenance_lock::lock_maintenance_or_fail;
+use super::point_in_time::{BackupSelection, Recovery, parse_time};
 use crate::clock::Deadline;
 use crate::exit_code::Exit;
-use crate::host::ChangesOf;
+use crate::host::HistoryQuery;
 use crate::maintenance::MaintenanceError;
-use crate::maintenance::catalog::{Lineage, Route};
+use crate::maintenance::catalog::{Lineage, RestorePlan};
 use crate::output::Output;
 use crate::spec::Spec;
 
@@ -29,9 +29,9 @@ pub(crate) struct HistoryArguments {
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
 }
 
 pub(super) fn run(
@@ -46,11 +46,13 @@ pub(super) fn run(
         .map(|time| parse_time("--until", time));
     let until = until.transpose()?;
     // The drill uses the same scratch directory.
-    let _lock = demand_maintenance(&arguments.means.state_dir)?;
-    let directories = (arguments.place.folder(spec), spec.data_dir.as_path());
+    let _lock = lock_maintenance_or_fail(&arguments.means.state_dir)?;
+    let directories = (arguments.place.dir(spec), spec.data_dir.as_path());
     let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
     let times = (since, until.unwrap_or(u64::MAX));
-    let lineage = recovery.lineage(Choice::default(), |own| route(own, times).is_some())?;
+    let lineage = recovery.lineage(BackupSelection::default(), |own| {
+        route(own, times).is_some()
+    })?;
     let Some(route) = route(&lineage, times) else {
         let text = "the log archive has nothing from that time; see: provision backup list";
         return Err(MaintenanceError::Refused(text.to_owned()).into());
@@ -60,29 +62,29 @@ pub(super) fn run(
         output.progress(&format!(
             "This part of the archive, of cluster {}, begins at {}; --until shows an earlier part, if there is one",
             route.id,
-            moment::shown(first)
+            moment::format_utc(first)
         ));
     }
     let deadline = Deadline::within(spec.backup.timeout.as_duration());
-    let material = recovery.fetch(&route, deadline)?;
+    let fetched = recovery.fetch(&route, deadline)?;
     let tool = arguments.means.tool();
-    let wanted = ChangesOf {
+    let query = HistoryQuery {
         key: &arguments.key,
         is_prefix: arguments.prefix,
         since,
         until,
         in_json: output.is_json(),
     };
-    let told = tool.history(&material.sources, &wanted, deadline.remaining());
-    let told = told.map_err(MaintenanceError::Tool)?;
-    match serde_json::from_str(&told) {
-        Ok(told) if output.is_json() => output.result(told),
-        _ => output.raw(&told),
+    let history = tool.history(&fetched.sources, &query, deadline.remaining());
+    let history = history.map_err(MaintenanceError::Tool)?;
+    match serde_json::from_str(&history) {
+        Ok(history) if output.is_json() => output.result(history),
+        _ => output.raw(&history),
     }
     Ok(Exit::Done)
 }
 
-fn route(lineage: &Lineage, (since, until): (u64, u64)) -> Option<Route<'_>> {
+fn route(lineage: &Lineage, (since, until): (u64, u64)) -> Option<RestorePlan<'_>> {
     let mut newest_first = lineage.incarnations.iter().rev();
-    newest_first.find_map(|it| it.route_between(since, until.min(it.replaced_at.unwrap_or(until))))
+    newest_first.find_map(|it| it.plan_between(since, until.min(it.replaced_at.unwrap_or(until))))
 }

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use ground::builder::BuilderCommand;
-use ground::checks::{Checks, Verdict};
+use ground::checks::{CheckResult, Checks};
 use serde_json::{Value, json};
 
 use super::CommandError;
 use crate::exit_code::Exit;
-use crate::host::{become_builder, empty_baked_guest, file_error, image_verdict};
+use crate::host::{exec_builder, file_error, generalize_guest, image_verdict};
 use crate::output::{Output, StepLine, StepStatus};
 
 #[derive(Debug, Subcommand)]
@@ -38,14 +38,14 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<Exit, CommandError> {
     match command {
-        ImageCommand::Builder(_) => match become_builder(&arguments[1..])? {},
+        ImageCommand::Builder(_) => match exec_builder(&arguments[1..])? {},
         ImageCommand::Check(arguments) => check(&arguments.checks, output),
         ImageCommand::Sysprep => {
-            empty_baked_guest()?;
+            generalize_guest()?;
             output.step(&StepLine {
                 status: StepStatus::Changed,
                 phase: "sysprep",
-                detail: "took out what belongs to this guest alone",
+                detail: "removed this guest's machine-specific state",
                 elapsed: None,
                 facts: Value::Null,
             });
@@ -66,7 +66,7 @@ fn check(path: &Path, output: &Output) -> Result<Exit, CommandError> {
     let text = text.map_err(file_error("read", path.display()))?;
     let checks = Checks::parse(&text)
         .map_err(|message| CommandError::Usage(format!("{}: {message}", path.display())))?;
-    let verdicts: Vec<Verdict> = checks.booted.iter().map(image_verdict).collect();
+    let verdicts: Vec<CheckResult> = checks.booted.iter().map(image_verdict).collect();
     for verdict in &verdicts {
         let word = if verdict.passed { "ok" } else { "FAIL" };
         output.line(&format!(

@@ -1,13 +1,13 @@
 //! `provision init-config`: a commented configuration to start from.
 
 use super::CommandError;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::output::Output;
 use crate::render;
 use crate::spec::Profile;
 
-pub(crate) fn run(global: &Global, output: &Output) -> Result<Exit, CommandError> {
+pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, CommandError> {
     let text = render::init_config(global.profile.unwrap_or(Profile::Prod))?;
     if output.is_json() {
         output.result(serde_json::json!({ "configuration": text }));

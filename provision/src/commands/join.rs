@@ -5,119 +5,127 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::confirm::{PlannedStep, is_answered_yes, not_in_a_tree, planned, show_steps};
-use super::contact::{Contact, contact, contact_any, own_peer};
-use super::prepare::{Prepared, WhenMissing, configuration, lock_host, prepare};
+use super::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, reject_root_flag, show_steps};
+use super::contact::{ClusterContact, contact, contact_any, own_peer};
+use super::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use super::wait_for_members::has_data;
 use super::{CommandError, apply, backup, check, cluster_lock, first_boot, plan};
-use crate::carry_out::remember_cluster;
+use crate::carry_out::record_cluster;
 use crate::check::{DataState, data_state};
 use crate::clock;
 use crate::cluster::{
-    ClusterError, Data, Ground, Next, Purpose, Situation, check_removal, grow, steps,
+    ClusterError, DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_removal,
+    join_cluster, plan_steps,
 };
-use crate::commands::arguments::{Global, JoinArguments, MembershipArguments, ReplaceArguments};
+use crate::commands::arguments::{
+    GlobalArguments, JoinArguments, MembershipArguments, ReplaceArguments,
+};
 use crate::exit_code::Exit;
 use crate::host::{Host, UnitAction, attach_data_disk, set_aside};
-use crate::member::{Address, Client, MemberError, Membership, health};
+use crate::member::{MemberAddress, MemberClient, MemberError, MembershipClient, health};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths;
 use crate::paths::SERVER_UNIT;
 use crate::plan::Goal;
-use crate::rolling::Lock;
-use crate::spec::{HttpUrl, MemberName, size_note};
+use crate::rolling::ClusterLock;
+use crate::spec::{HttpUrl, MemberName, size_warning};
 use crate::state::{ClusterRecord, RecordedMember, Stage};
 
 /// How long a learner may take to catch up: a large database on a slow network needs minutes.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(1800);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Pause between two attempts to promote a learner.
-const PROMOTE_PAUSE: Duration = Duration::from_millis(500);
+const PROMOTE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn run_join(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &JoinArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    not_in_a_tree(global, "join")?;
+    reject_root_flag(global, "join")?;
     let _lock = lock_host(global)?;
     if !arguments.membership.plan {
         attach_data_disk(&configuration(global, WhenMissing::Refuse)?.spec)?;
     }
     let prepared = prepare(global, WhenMissing::Refuse)?;
-    let mut ground = RealGround::new(global, prepared, &arguments.membership, output)?;
+    let mut environment =
+        HostJoinEnvironment::new(global, prepared, &arguments.membership, output)?;
     if arguments.undo {
-        return ground.undo();
+        return environment.undo();
     }
-    let pending = ground.show_plan(Purpose::Join)?;
+    let pending = environment.show_plan(JoinMode::Join)?;
     if arguments.membership.plan {
-        return Ok(planned(pending, output));
+        return Ok(finish_plan_only(pending, output));
     }
-    go(&mut ground, Purpose::Join)
+    run_steps(&mut environment, JoinMode::Join)
 }
 
 pub(crate) fn run_replace(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &ReplaceArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    not_in_a_tree(global, "replace")?;
+    reject_root_flag(global, "replace")?;
     let _lock = lock_host(global)?;
     let prepared = prepare(global, WhenMissing::Refuse)?;
     if prepared.configuration.spec.fixed_name() != Some(&arguments.name) {
         return remove_other(global, &prepared, arguments, output);
     }
-    let mut ground = RealGround::new(global, prepared, &arguments.membership, output)?;
-    let pending = ground.show_plan(Purpose::Replace)?;
+    let mut environment =
+        HostJoinEnvironment::new(global, prepared, &arguments.membership, output)?;
+    let pending = environment.show_plan(JoinMode::Replace)?;
     if arguments.membership.plan {
-        return Ok(planned(pending, output));
+        return Ok(finish_plan_only(pending, output));
     }
-    let question = format!(
+    let prompt = format!(
         "This host replaces member {}; its old data on this host is moved aside.",
         arguments.name
     );
-    if pending != Exit::Done && !arguments.yes && !is_answered_yes(&question)? {
+    if pending != Exit::Done && !arguments.yes && !prompt_yes_no(&prompt)? {
         output.line("Nothing was changed.");
         return Ok(Exit::Done);
     }
     // The disk for the data may be blank, and is formatted here.
-    attach_data_disk(&ground.prepared.configuration.spec)?;
-    ground.prepared.look_again()?;
-    go(&mut ground, Purpose::Replace)
+    attach_data_disk(&environment.prepared.configuration.spec)?;
+    environment.prepared.refresh()?;
+    run_steps(&mut environment, JoinMode::Replace)
 }
 
-fn go(ground: &mut RealGround<'_>, purpose: Purpose) -> Result<Exit, CommandError> {
-    let taken = grow(ground, purpose)?;
-    let situation = ground.look()?;
-    first_boot::end("an operator")?;
-    backup::hand_over(&ground.prepared.configuration.spec)?;
-    let output = ground.output;
-    let id = situation.serving.unwrap_or_default();
+fn run_steps(
+    environment: &mut HostJoinEnvironment<'_>,
+    mode: JoinMode,
+) -> Result<Exit, CommandError> {
+    let taken = join_cluster(environment, mode)?;
+    let state = environment.observe()?;
+    first_boot::mark_done("an operator")?;
+    backup::fix_ownership(&environment.prepared.configuration.spec)?;
+    let output = environment.output;
+    let id = state.serving.unwrap_or_default();
     output.result(json!({
         "changed": taken,
-        "cluster_id": format!("{:x}", situation.cluster_id),
+        "cluster_id": format!("{:x}", state.cluster_id),
         "member_id": format!("{id:x}"),
-        "members": situation.members.len(),
+        "members": state.members.len(),
     }));
-    let told = match taken {
+    let summary = match taken {
         0 => "Nothing changed: this host is a voting member",
         _ => "This host is a voting member",
     };
-    let voters = situation.members.iter().filter(|member| !member.is_learner);
-    if let Some(note) = size_note(voters.count()) {
+    let voters = state.members.iter().filter(|member| !member.is_learner);
+    if let Some(note) = size_warning(voters.count()) {
         output.progress(&note);
     }
     output.line(&format!(
-        "{told}: {id:x} of cluster {:x}, with {} members. Next: provision members",
-        situation.cluster_id,
-        situation.members.len()
+        "{summary}: {id:x} of cluster {:x}, with {} members. Next: provision members",
+        state.cluster_id,
+        state.members.len()
     ));
     Ok(Exit::Done)
 }
 
 /// `provision replace` on another host than the lost one: only removes the member.
 fn remove_other(
-    global: &Global,
-    prepared: &Prepared,
+    global: &GlobalArguments,
+    prepared: &PreparedTarget,
     arguments: &ReplaceArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -127,8 +135,8 @@ fn remove_other(
         yes,
     } = arguments;
     let spec = &prepared.configuration.spec;
-    let look = || contact_any(spec, prepared.record(), membership.peer.as_ref());
-    let contact = look()?;
+    let refresh = || contact_any(spec, prepared.record(), membership.peer.as_ref());
+    let contact = refresh()?;
     let next = format!("On the rebuilt host: provision replace {name}");
     let Some(old) = contact
         .list
@@ -140,11 +148,11 @@ fn remove_other(
         output.line(&format!("There is no member {name}. {next}"));
         return Ok(Exit::Done);
     };
-    let check = |contact: &Contact| {
-        let situation = Situation {
+    let check = |contact: &ClusterContact| {
+        let state = JoinState {
             name: name.clone(),
             peer: String::new(),
-            data: Data::Empty,
+            data: DataDirContent::Empty,
             record: None,
             pending: false,
             serving: None,
@@ -152,30 +160,30 @@ fn remove_other(
             members: contact.list.members.clone(),
             healthy: contact.serving(),
         };
-        check_removal(&situation, old)
+        check_removal(&state, old)
     };
     check(&contact)?;
-    let remove = Next::Remove { id: old.id };
+    let remove = JoinStep::Remove { id: old.id };
     let mut steps = preparations(membership);
     steps.push((remove.phase(), remove.to_string()));
     show_steps(&steps, output);
     if membership.plan {
-        return Ok(planned(Exit::ChangesPending, output));
+        return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
-    let question = format!("This removes member {name} from its cluster.");
-    if !yes && !is_answered_yes(&question)? {
+    let prompt = format!("This removes member {name} from its cluster.");
+    if !yes && !prompt_yes_no(&prompt)? {
         output.line("Nothing was changed.");
         return Ok(Exit::Done);
     }
-    let lock = cluster_lock::hold(&prepared.configuration.spec, &contact.via, "replace")?;
+    let lock = cluster_lock::acquire(&prepared.configuration.spec, &contact.via, "replace")?;
     if !membership.no_backup {
-        backup::first(global, &contact.via, paths::SERVER_BINARY.as_ref(), output)?;
+        backup::before_change(global, &contact.via, paths::SERVER_BINARY.as_ref(), output)?;
         // The member may have come back meanwhile.
-        check(&look()?)?;
-        cluster_lock::require(lock.as_ref())?;
+        check(&refresh()?)?;
+        cluster_lock::ensure_held(lock.as_ref())?;
     }
-    Membership::connect(&contact.via)?.remove(old.id)?;
-    told(output, &remove, None);
+    MembershipClient::connect(&contact.via)?.remove(old.id)?;
+    report_step(output, &remove, None);
     output.result(json!({ "changed": 1, "removed": format!("{:x}", old.id) }));
     output.line(&next);
     Ok(Exit::Done)
@@ -194,7 +202,7 @@ pub(super) fn preparations(membership: &MembershipArguments) -> Vec<PlannedStep>
     steps
 }
 
-fn told(output: &Output, next: &Next, elapsed: Option<Duration>) {
+fn report_step(output: &Output, next: &JoinStep, elapsed: Option<Duration>) {
     output.step(&StepLine {
         status: StepStatus::Changed,
         phase: next.phase(),
@@ -204,30 +212,30 @@ fn told(output: &Output, next: &Next, elapsed: Option<Duration>) {
     });
 }
 
-struct RealGround<'a> {
-    global: &'a Global,
-    prepared: Prepared,
+struct HostJoinEnvironment<'a> {
+    global: &'a GlobalArguments,
+    prepared: PreparedTarget,
     name: String,
     peer: String,
     membership: &'a MembershipArguments,
     /// The member that the last `observe` used.
-    via: Option<Address>,
+    via: Option<MemberAddress>,
     /// The cluster that the first `observe` found.
     cluster_id: Option<u64>,
     checked: bool,
     has_backup: bool,
     /// Taken before the first step. `Some(None)`: the cluster is out of space and cannot grant it.
-    lock: Option<Option<Lock>>,
+    lock: Option<Option<ClusterLock>>,
     output: &'a Output,
 }
 
-impl<'a> RealGround<'a> {
+impl<'a> HostJoinEnvironment<'a> {
     fn new(
-        global: &'a Global,
-        prepared: Prepared,
+        global: &'a GlobalArguments,
+        prepared: PreparedTarget,
         membership: &'a MembershipArguments,
         output: &'a Output,
-    ) -> Result<RealGround<'a>, ClusterError> {
+    ) -> Result<HostJoinEnvironment<'a>, ClusterError> {
         let spec = &prepared.configuration.spec;
         let needs = |key: &str| {
             ClusterError::Usage(format!(
@@ -237,7 +245,7 @@ impl<'a> RealGround<'a> {
         let name = spec.fixed_name().ok_or_else(|| needs("node.name"))?;
         let name = name.to_owned();
         let peer = own_peer(spec).ok_or_else(|| needs("listen.advertise_peer"))?;
-        Ok(RealGround {
+        Ok(HostJoinEnvironment {
             global,
             prepared,
             name,
@@ -253,13 +261,13 @@ impl<'a> RealGround<'a> {
     }
 
     /// Shows the remaining steps, if any.
-    fn show_plan(&mut self, purpose: Purpose) -> Result<Exit, ClusterError> {
-        let left = steps(&self.look()?, purpose)?;
+    fn show_plan(&mut self, mode: JoinMode) -> Result<Exit, ClusterError> {
+        let left = plan_steps(&self.observe()?, mode)?;
         if left.is_empty() {
             return Ok(Exit::Done);
         }
         let mut planned = vec![("check", "check this host".to_owned())];
-        match left.iter().any(Next::changes_the_list) {
+        match left.iter().any(JoinStep::changes_membership) {
             true => planned.extend(preparations(self.membership)),
             false => planned.push(lock_step()),
         }
@@ -268,16 +276,16 @@ impl<'a> RealGround<'a> {
         Ok(Exit::ChangesPending)
     }
 
-    fn cluster(&self) -> Result<Membership, MemberError> {
+    fn cluster(&self) -> Result<MembershipClient, MemberError> {
         let via = self
             .via
             .as_ref()
             .expect("the state is known before each step");
-        Membership::connect(via)
+        MembershipClient::connect(via)
     }
 
     /// Two hosts that join or replace members at the same time could cost the quorum.
-    fn hold_cluster(&mut self) -> Result<(), ClusterError> {
+    fn hold_cluster_lock(&mut self) -> Result<(), ClusterError> {
         let via = self
             .via
             .as_ref()
@@ -286,7 +294,7 @@ impl<'a> RealGround<'a> {
         let held = match &self.lock {
             Some(Some(lock)) => lock.still_held(),
             Some(None) => Ok(()),
-            None => cluster_lock::hold(spec, via, "a new member")
+            None => cluster_lock::acquire(spec, via, "a new member")
                 .map(|lock| self.lock = Some(lock))
                 .map_err(|error| error.to_string()),
         };
@@ -299,7 +307,7 @@ impl<'a> RealGround<'a> {
             .as_ref()
             .expect("the state is known before each step");
         let server = paths::SERVER_BINARY.as_ref();
-        backup::first(self.global, via, server, self.output).map_err(|error| {
+        backup::before_change(self.global, via, server, self.output).map_err(|error| {
             ClusterError::Unsafe(format!(
                 "the backup before the change failed: {error}. To continue without a backup: --no-backup"
             ))
@@ -308,7 +316,7 @@ impl<'a> RealGround<'a> {
         Ok(())
     }
 
-    fn remember(&mut self, stage: Stage, id: u64) -> Result<(), ClusterError> {
+    fn record_membership(&mut self, stage: Stage, id: u64) -> Result<(), ClusterError> {
         let list = self.cluster()?.list()?;
         let mut members = Vec::new();
         for member in &list.members {
@@ -338,31 +346,31 @@ impl<'a> RealGround<'a> {
             member_id: Some(format!("{id:x}")),
             members,
         };
-        remember_cluster(&mut self.prepared.host, Some(record))?;
-        self.prepared.look_again()
+        record_cluster(&mut self.prepared.host, Some(record))?;
+        self.prepared.refresh()
     }
 
     fn start(&mut self) -> Result<(), ClusterError> {
         let plan = plan::make(&self.prepared, Goal::Serving, false);
         if !plan.conflicts.is_empty() {
             plan::show_conflicts(&plan, self.output);
-            return Err(ClusterError::InTheWay);
+            return Err(ClusterError::Conflicts);
         }
-        apply::carry(&mut self.prepared, &plan, self.output)?;
-        self.prepared.look_again()
+        apply::execute_plan(&mut self.prepared, &plan, self.output)?;
+        self.prepared.refresh()
     }
 
-    fn archive(&mut self) -> Result<(), ClusterError> {
+    fn move_data_aside(&mut self) -> Result<(), ClusterError> {
         let prepared = &mut self.prepared;
         if prepared.host.unit(SERVER_UNIT)?.active {
             prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
         }
         let spec = &prepared.configuration.spec;
         let seconds = clock::unix_seconds();
-        let mut folders: Vec<(&Path, &str)> = vec![(spec.data_dir.as_path(), "member")];
-        folders.extend(spec.wal_dir.as_ref().map(|dir| (dir.as_path(), "wal")));
-        for (folder, inner) in folders {
-            if let Some(to) = set_aside(folder, inner, seconds)? {
+        let mut dirs: Vec<(&Path, &str)> = vec![(spec.data_dir.as_path(), "member")];
+        dirs.extend(spec.wal_dir.as_ref().map(|dir| (dir.as_path(), "wal")));
+        for (dir, inner) in dirs {
+            if let Some(to) = set_aside(dir, inner, seconds)? {
                 self.output
                     .progress(&format!("The old data is in {}", to.display()));
             }
@@ -373,12 +381,12 @@ impl<'a> RealGround<'a> {
                 spec.data_dir
             )));
         }
-        prepared.look_again()
+        prepared.refresh()
     }
 
     fn promote(&mut self, id: u64) -> Result<(), ClusterError> {
-        let deadline = clock::now() + CATCH_UP_LIMIT;
-        let mut said = String::new();
+        let deadline = clock::now() + CATCH_UP_TIMEOUT;
+        let mut last_error = String::new();
         let bar = self.output.bar("catch up");
         loop {
             // Only the leader knows whether the learner has caught up.
@@ -389,39 +397,47 @@ impl<'a> RealGround<'a> {
             if clock::now() >= deadline {
                 return Err(error.into());
             }
-            if error.to_string() != said {
-                said = error.to_string();
+            if error.to_string() != last_error {
+                last_error = error.to_string();
                 bar.clear();
-                self.output.progress(&format!("Not yet: {said}"));
+                self.output.progress(&format!("Not yet: {last_error}"));
             }
             if bar.is_shown()
                 && let Some((own, whole)) = self.applied()
             {
                 bar.count("reading the cluster's log", own, whole);
             }
-            std::thread::sleep(PROMOTE_PAUSE);
+            std::thread::sleep(PROMOTE_RETRY_INTERVAL);
         }
     }
 
     /// The applied indexes of this member and of the contacted one.
     fn applied(&self) -> Option<(u64, u64)> {
-        let own = Address::local(&self.prepared.configuration.spec);
-        let applied =
-            |address: &Address| Some(Client::connect(address).ok()?.status().ok()?.applied_index);
+        let own = MemberAddress::local(&self.prepared.configuration.spec);
+        let applied = |address: &MemberAddress| {
+            Some(
+                MemberClient::connect(address)
+                    .ok()?
+                    .status()
+                    .ok()?
+                    .applied_index,
+            )
+        };
         Some((applied(&own)?, applied(self.via.as_ref()?)?))
     }
 
     /// Cancels the addition of a member that never started.
     fn undo(&mut self) -> Result<Exit, CommandError> {
-        let situation = self.look()?;
-        let own = situation.members.iter().find(|member| {
-            member.peer_urls.contains(&situation.peer) && member.client_urls.is_empty()
-        });
-        let is_joining = situation
+        let state = self.observe()?;
+        let own = state
+            .members
+            .iter()
+            .find(|member| member.peer_urls.contains(&state.peer) && member.client_urls.is_empty());
+        let is_joining = state
             .record
             .as_ref()
             .is_some_and(|record| record.stage == Stage::Joining);
-        if situation.data != Data::Empty || situation.serving.is_some() {
+        if state.data != DataDirContent::Empty || state.serving.is_some() {
             return Err(ClusterError::Unsafe(
                 "this host has already started as a member, so its addition cannot be cancelled; to remove it, run on another host: provision replace NAME".to_owned(),
             )
@@ -431,8 +447,8 @@ impl<'a> RealGround<'a> {
             self.cluster()?.remove(own.id)?;
         }
         if is_joining {
-            remember_cluster(&mut self.prepared.host, None)?;
-            self.prepared.look_again()?;
+            record_cluster(&mut self.prepared.host, None)?;
+            self.prepared.refresh()?;
         }
         self.output.result(json!({ "removed": own.is_some() }));
         self.output.line(match own {
@@ -443,27 +459,33 @@ impl<'a> RealGround<'a> {
     }
 }
 
-impl Ground for RealGround<'_> {
-    fn look(&mut self) -> Result<Situation, ClusterError> {
+impl JoinEnvironment for HostJoinEnvironment<'_> {
+    fn observe(&mut self) -> Result<JoinState, ClusterError> {
         let spec = &self.prepared.configuration.spec;
         let record = self.prepared.record();
         let contact = contact(spec, record, self.membership.peer.as_ref())?;
         let wal = spec.wal_dir.as_ref().map(|dir| dir.as_path());
         let data = match data_state(spec.data_dir.as_path(), wal) {
-            DataState::Empty => Data::Empty,
-            DataState::Member => Data::Member,
+            DataState::Empty => DataDirContent::Empty,
+            DataState::Member => DataDirContent::Member,
             DataState::Incomplete(what) => {
-                Data::Other(format!("{} has a member without {what}", spec.data_dir))
+                DataDirContent::Other(format!("{} has a member without {what}", spec.data_dir))
             }
-            DataState::NotADatabase => Data::Other(format!(
+            DataState::NotADatabase => DataDirContent::Other(format!(
                 "{} has another file in place of the database",
                 spec.data_dir
             )),
-            DataState::Foreign(name) => Data::Other(format!("{} has {name}", spec.data_dir)),
-            DataState::Unreadable => Data::Other(format!("{} cannot be read", spec.data_dir)),
+            DataState::Foreign(name) => {
+                DataDirContent::Other(format!("{} has {name}", spec.data_dir))
+            }
+            DataState::Unreadable => {
+                DataDirContent::Other(format!("{} cannot be read", spec.data_dir))
+            }
         };
-        let url = Address::local(spec);
-        let own = Client::connect(&url).and_then(|mut own| own.status()).ok();
+        let url = MemberAddress::local(spec);
+        let own = MemberClient::connect(&url)
+            .and_then(|mut own| own.status())
+            .ok();
         let cluster_id = contact.list.cluster_id;
         if let Some(own) = own.as_ref().filter(|own| own.cluster_id != cluster_id)
             && own.leader_id.is_some()
@@ -485,7 +507,7 @@ impl Ground for RealGround<'_> {
             .filter(|own| own.is_learner || health(&url).is_ok_and(|health| health.is_serving()));
         let healthy = contact.serving();
         self.via = Some(contact.via);
-        Ok(Situation {
+        Ok(JoinState {
             name: self.name.clone(),
             peer: self.peer.clone(),
             data,
@@ -501,7 +523,7 @@ impl Ground for RealGround<'_> {
         })
     }
 
-    fn act(&mut self, next: &Next) -> Result<(), ClusterError> {
+    fn execute(&mut self, next: &JoinStep) -> Result<(), ClusterError> {
         if !self.checked {
             let output = self.output;
             output.progress("Checking this host (the disk probe takes up to ten seconds)");
@@ -514,33 +536,33 @@ impl Ground for RealGround<'_> {
             }
             self.checked = true;
         }
-        self.hold_cluster()?;
-        if next.changes_the_list() && !self.has_backup {
+        self.hold_cluster_lock()?;
+        if next.changes_membership() && !self.has_backup {
             // The backup may take long, so observe the state again before the next step.
             return self.back_up();
         }
-        let began = clock::now();
+        let start_time = clock::now();
         match next {
-            Next::Remove { id } => self.cluster()?.remove(*id)?,
-            Next::Archive => self.archive()?,
-            Next::Add => {
+            JoinStep::Remove { id } => self.cluster()?.remove(*id)?,
+            JoinStep::MoveDataAside => self.move_data_aside()?,
+            JoinStep::Add => {
                 let id = self.cluster()?.add_learner(&self.peer)?;
-                self.remember(Stage::Joining, id)?;
+                self.record_membership(Stage::Joining, id)?;
             }
-            Next::Note { id } => self.remember(Stage::Joining, *id)?,
-            Next::Start { id } => {
+            JoinStep::RecordJoining { id } => self.record_membership(Stage::Joining, *id)?,
+            JoinStep::Start { id } => {
                 // The list of members must be current.
-                self.remember(Stage::Joining, *id)?;
+                self.record_membership(Stage::Joining, *id)?;
                 self.start()?;
             }
-            Next::Promote { id } => self.promote(*id)?,
-            Next::Remember { id } => {
-                self.remember(Stage::Member, *id)?;
+            JoinStep::Promote { id } => self.promote(*id)?,
+            JoinStep::RecordMember { id } => {
+                self.record_membership(Stage::Member, *id)?;
                 self.start()?;
             }
-            Next::Done => {}
+            JoinStep::Done => {}
         }
-        told(self.output, next, Some(began.elapsed()));
+        report_step(self.output, next, Some(start_time.elapsed()));
         Ok(())
     }
 }

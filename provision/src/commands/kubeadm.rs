@@ -6,68 +6,78 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::clock;
-use crate::host::{Child, ChildError};
+use crate::host::{ChildCommand, ChildError};
 
-const ADMIN: &str = "/etc/kubernetes/admin.conf";
-const LIMIT: Duration = Duration::from_secs(60);
+const ADMIN_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
+const KUBECTL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The API server needs some seconds to reconnect after its member has restarted.
-const RECONNECT_LIMIT: Duration = Duration::from_secs(30);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The `ConfigMap` with the `ClusterConfiguration`.
-const RECORD: &str = "kubeadm-config";
+const CONFIG_MAP: &str = "kubeadm-config";
 /// The `ConfigMap` with the configuration from before the adoption. It is stored in the cluster, because any host may
 /// be the last to return to etcd.
-pub(super) const SAVED: &str = "kubeadm-config-before-holdfast";
+pub(super) const SAVED_CONFIG_MAP: &str = "kubeadm-config-before-holdfast";
 
 /// The outcome of updating kubeadm's configuration.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Recorded {
+pub(super) enum ConfigUpdate {
     Changed,
     /// It already had that kind of etcd.
     Unchanged,
     /// The update failed for this reason; an operator must make it.
-    Not(String),
+    Failed(String),
 }
 
 /// Records the members with these client URLs as an external etcd, and saves the old configuration.
-pub(super) fn record(endpoints: &[String]) -> Recorded {
+pub(super) fn set_external_etcd(endpoints: &[String]) -> ConfigUpdate {
     let change = || {
-        let current = get(RECORD)?;
+        let current = get(CONFIG_MAP)?;
         let Some(changed) = with_external(&current, endpoints) else {
-            return Ok(Recorded::Unchanged);
+            return Ok(ConfigUpdate::Unchanged);
         };
-        kubectl(&["delete", "configmap", SAVED, "--ignore-not-found"])?;
+        kubectl(&[
+            "delete",
+            "configmap",
+            SAVED_CONFIG_MAP,
+            "--ignore-not-found",
+        ])?;
         let content = format!("--from-literal=ClusterConfiguration={current}");
-        kubectl(&["create", "configmap", SAVED, &content])?;
+        kubectl(&["create", "configmap", SAVED_CONFIG_MAP, &content])?;
         patch(&changed)?;
-        Ok(Recorded::Changed)
+        Ok(ConfigUpdate::Changed)
     };
-    change().unwrap_or_else(Recorded::Not)
+    change().unwrap_or_else(ConfigUpdate::Failed)
 }
 
 /// Restores the saved `etcd` section. The rest of the configuration stays, as upgrades may have changed it.
-pub(super) fn restore() -> Recorded {
+pub(super) fn restore() -> ConfigUpdate {
     let change = || {
-        let current = get(RECORD)?;
+        let current = get(CONFIG_MAP)?;
         let (rest, section) = split(&current);
         if !is_external(&section) {
-            return Ok(Recorded::Unchanged);
+            return Ok(ConfigUpdate::Unchanged);
         }
-        let saved = get(SAVED)?;
+        let saved = get(SAVED_CONFIG_MAP)?;
         if saved.is_empty() {
             return Err("it has an external etcd, and no earlier section was saved".to_owned());
         }
         patch(&(rest + &saved_section(&saved, &current)?))?;
         // A leftover is harmless: the next adoption replaces it.
-        let _ = kubectl(&["delete", "configmap", SAVED, "--ignore-not-found"]);
-        Ok(Recorded::Changed)
+        let _ = kubectl(&[
+            "delete",
+            "configmap",
+            SAVED_CONFIG_MAP,
+            "--ignore-not-found",
+        ]);
+        Ok(ConfigUpdate::Changed)
     };
-    change().unwrap_or_else(Recorded::Not)
+    change().unwrap_or_else(ConfigUpdate::Failed)
 }
 
 fn run(arguments: &[&str]) -> Result<String, ChildError> {
-    let child = Child::new("kubectl").limit(LIMIT);
-    let child = child.args(["--kubeconfig", ADMIN, "--namespace=kube-system"]);
-    Ok(child.args(arguments).succeed()?.output)
+    let child = ChildCommand::new("kubectl").limit(KUBECTL_TIMEOUT);
+    let child = child.args(["--kubeconfig", ADMIN_KUBECONFIG, "--namespace=kube-system"]);
+    Ok(child.args(arguments).run_checked()?.stdout)
 }
 
 fn kubectl(arguments: &[&str]) -> Result<String, String> {
@@ -78,14 +88,14 @@ fn kubectl(arguments: &[&str]) -> Result<String, String> {
 fn get(name: &str) -> Result<String, String> {
     let path = "jsonpath={.data.ClusterConfiguration}";
     let arguments = ["get", "configmap", name, "--ignore-not-found", "-o", path];
-    let found = clock::wait_for(RECONNECT_LIMIT, || match run(&arguments) {
-        Err(ChildError::Failed { .. }) if std::path::Path::new(ADMIN).exists() => None,
+    let found = clock::wait_for(RECONNECT_TIMEOUT, || match run(&arguments) {
+        Err(ChildError::Failed { .. }) if std::path::Path::new(ADMIN_KUBECONFIG).exists() => None,
         result => Some(result.map_err(|error| error.to_string())),
     });
     let found = found.unwrap_or_else(|| kubectl(&arguments))?;
-    if found.is_empty() && name == RECORD {
+    if found.is_empty() && name == CONFIG_MAP {
         return Err(format!(
-            "the ConfigMap {RECORD} has no ClusterConfiguration"
+            "the ConfigMap {CONFIG_MAP} has no ClusterConfiguration"
         ));
     }
     Ok(found)
@@ -96,7 +106,7 @@ fn patch(configuration: &str) -> Result<(), String> {
     kubectl(&[
         "patch",
         "configmap",
-        RECORD,
+        CONFIG_MAP,
         "--type=merge",
         "--patch",
         &patch,
@@ -172,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_section_about_etcd_is_replaced() {
+    fn only_the_etcd_section_is_replaced() {
         let before = "apiVersion: kubeadm.k8s.io/v1beta4\ndns: {}\netcd:\n  local:\n    dataDir: /var/lib/etcd\n    extraArgs:\n    - name: quota-backend-bytes\n      value: \"8589934592\"\nkind: ClusterConfiguration\nkubernetesVersion: v1.37.3\n";
         let endpoints = ["https://10.0.0.1:2379".to_owned()];
         let after = with_external(before, &endpoints).expect("it was local");

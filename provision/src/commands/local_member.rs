@@ -7,18 +7,18 @@ use clap::Args;
 
 use super::CommandError;
 use super::prepare::lock_host;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::facts::recorded_state;
 use crate::host::{self, Host, RealHost, ServerTool, UnitAction};
 use crate::maintenance::{self, MaintenanceError};
-use crate::member::{Address, Client, MemberStatus};
+use crate::member::{MemberAddress, MemberClient, MemberStatus};
 use crate::paths::SERVER_UNIT;
 use crate::spec::{AdvertisedUrl, NodeName, Spec};
 
 /// How long the server may take to read its new data.
-const SERVE_LIMIT: Duration = Duration::from_secs(600);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Only a few pages are read.
-const INSPECT_LIMIT: Duration = Duration::from_secs(60);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Below the data folder.
 const DATABASE: &str = "member/snap/db";
 
@@ -35,18 +35,18 @@ pub(super) struct ServiceArguments {
     wal_dir: Option<PathBuf>,
 }
 
-pub(super) struct MemberHere<'a> {
+pub(super) struct LocalMember<'a> {
     spec: &'a Spec,
     arguments: &'a ServiceArguments,
     host: Option<RealHost>,
     active: bool,
 }
 
-impl<'a> MemberHere<'a> {
-    pub(super) fn of(
+impl<'a> LocalMember<'a> {
+    pub(super) fn new(
         spec: &'a Spec,
         arguments: &'a ServiceArguments,
-    ) -> Result<MemberHere<'a>, CommandError> {
+    ) -> Result<LocalMember<'a>, CommandError> {
         let host = match arguments.no_service {
             true => None,
             false => Some(RealHost::open(None)?),
@@ -55,7 +55,7 @@ impl<'a> MemberHere<'a> {
             Some(host) => host.unit(SERVER_UNIT)?.active,
             None => false,
         };
-        Ok(MemberHere {
+        Ok(LocalMember {
             spec,
             arguments,
             host,
@@ -68,11 +68,14 @@ impl<'a> MemberHere<'a> {
     ///
     /// # Errors
     /// When another command is changing the host.
-    pub(super) fn lock(&self, global: &Global) -> Result<Option<host::lock::Lock>, CommandError> {
+    pub(super) fn lock(
+        &self,
+        global: &GlobalArguments,
+    ) -> Result<Option<host::lock::FileLock>, CommandError> {
         if self.has_service() {
             return lock_host(global).map(Some);
         }
-        host::outlive_terminal().map_err(host::file_error("handle", "signals"))?;
+        host::ignore_hangup().map_err(host::file_error("handle", "signals"))?;
         Ok(None)
     }
 
@@ -114,12 +117,13 @@ impl<'a> MemberHere<'a> {
                     .map(|it| it.peer),
             );
         }
-        let asked = Client::connect(&Address::local(self.spec)).and_then(|mut own| own.members());
-        match asked {
+        let listed_members = MemberClient::connect(&MemberAddress::local(self.spec))
+            .and_then(|mut own| own.members());
+        match listed_members {
             Ok(members) => peers.extend(members.into_iter().flat_map(|member| member.peer_urls)),
             Err(_) if !self.data_dir().join(DATABASE).exists() => {}
             Err(_) => {
-                let known = tool.peers(self.data_dir(), INSPECT_LIMIT);
+                let known = tool.peers(self.data_dir(), INSPECT_TIMEOUT);
                 peers.extend(known.map_err(MaintenanceError::Tool)?);
             }
         }
@@ -127,12 +131,12 @@ impl<'a> MemberHere<'a> {
     }
 
     pub(super) fn status(&self) -> Option<MemberStatus> {
-        let mut client = maintenance::connect(&Address::local(self.spec)).ok()?;
+        let mut client = maintenance::connect(&MemberAddress::local(self.spec)).ok()?;
         client.status().ok()
     }
 
     /// A description of the member's status, if it responds and has a leader.
-    pub(super) fn answers(&self) -> Option<String> {
+    pub(super) fn describe_if_has_leader(&self) -> Option<String> {
         let status = self.status()?;
         let leader = status.leader_id?;
         Some(format!(
@@ -171,7 +175,7 @@ impl<'a> MemberHere<'a> {
         }
         host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
         if alone {
-            host.wait_until_serving(&Address::local(self.spec), SERVE_LIMIT)?;
+            host.wait_until_serving(&MemberAddress::local(self.spec), SERVE_TIMEOUT)?;
         }
         Ok(())
     }
@@ -186,7 +190,7 @@ pub(super) struct OwnUrls {
 }
 
 impl OwnUrls {
-    pub(super) fn of(spec: &Spec) -> Result<OwnUrls, CommandError> {
+    pub(super) fn from_spec(spec: &Spec) -> Result<OwnUrls, CommandError> {
         let host_name = || {
             let name = nix::unistd::gethostname().ok()?;
             name.into_string().ok()

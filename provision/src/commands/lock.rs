@@ -5,9 +5,9 @@ use serde_json::json;
 
 use super::CommandError;
 use super::prepare::{WhenMissing, configuration};
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
-use crate::member::{Address, Client};
+use crate::member::{MemberAddress, MemberClient};
 use crate::output::Output;
 use crate::rolling;
 use crate::spec::HttpUrl;
@@ -15,13 +15,13 @@ use crate::spec::HttpUrl;
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockCommand {
     /// Show the holder; exit code 5 if there is one
-    Show(Door),
+    Show(EndpointArguments),
     /// Break the lock; its holder then stops before the next member
     Break(BreakArguments),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Door {
+pub(crate) struct EndpointArguments {
     /// A member's client URL; defaults to the first one in the configuration
     #[arg(long, value_name = "URL")]
     endpoint: Option<HttpUrl>,
@@ -30,27 +30,27 @@ pub(crate) struct Door {
 #[derive(Debug, Args)]
 pub(crate) struct BreakArguments {
     #[command(flatten)]
-    door: Door,
+    door: EndpointArguments,
     /// Confirm; the lock of a dead holder expires automatically within a minute
     #[arg(long)]
     yes: bool,
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     command: &LockCommand,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Defaults)?.spec;
-    let door = match command {
-        LockCommand::Show(door) => door,
+    let target = match command {
+        LockCommand::Show(target) => target,
         LockCommand::Break(arguments) => &arguments.door,
     };
-    let address = match &door.endpoint {
-        Some(url) => Address::of(&spec, url.clone()),
-        None => Address::local(&spec),
+    let address = match &target.endpoint {
+        Some(url) => MemberAddress::new(&spec, url.clone()),
+        None => MemberAddress::local(&spec),
     };
-    let mut client = Client::connect(&address)?;
+    let mut client = MemberClient::connect(&address)?;
     let Some(holder) = rolling::holder(&mut client)? else {
         output.line("The cluster's lock is free.");
         output.result(json!({ "holder": null }));

@@ -41,24 +41,24 @@ pub(crate) fn man(
     let pages = pages(program);
     match &arguments.out {
         None => output.raw(&pages[0].1),
-        Some(folder) => {
-            write_pages(folder, &pages)?;
+        Some(dir) => {
+            write_pages(dir, &pages)?;
             output.result(json!({ "pages": pages.len() }));
             output.line(&format!(
                 "{} pages in {}. Next: man -l {}",
                 pages.len(),
-                folder.display(),
-                folder.join(&pages[0].0).display()
+                dir.display(),
+                dir.join(&pages[0].0).display()
             ));
         }
     }
     Ok(Exit::Done)
 }
 
-fn write_pages(folder: &Path, pages: &[(String, String)]) -> Result<(), HostError> {
-    std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+fn write_pages(dir: &Path, pages: &[(String, String)]) -> Result<(), HostError> {
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     for (name, text) in pages {
-        let path = folder.join(name);
+        let path = dir.join(name);
         std::fs::write(&path, text).map_err(file_error("write", path.display()))?;
     }
     Ok(())

@@ -3,32 +3,39 @@
 use serde_json::json;
 
 use super::CommandError;
-use super::contact::{Answer, Contact, contact_any};
-use super::prepare::known;
-use crate::commands::arguments::{Global, MembersArguments};
+use super::contact::{ClusterContact, MemberHealth, contact_any};
+use super::prepare::spec_and_record;
+use crate::commands::arguments::{GlobalArguments, MembersArguments};
 use crate::exit_code::Exit;
-use crate::member::{Address, Alarm, PeerMember};
+use crate::member::{Alarm, MemberAddress, PeerMember};
 use crate::output::{Output, StepLine, StepStatus};
-use crate::rolling::{self, way_out_of_no_space};
+use crate::rolling::{self, no_space_advice};
 use crate::spec::{Spec, quorum};
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &MembersArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let (spec, record) = known(global)?;
+    let (spec, record) = spec_and_record(global)?;
     let contact = contact_any(&spec, record.as_ref(), arguments.peer.as_ref())?;
-    let Contact { via, list, answers } = contact;
+    let ClusterContact {
+        via,
+        list,
+        health: answers,
+    } = contact;
     for member in &list.members {
         show(member, &answers[&member.id], output);
     }
     let voters = list.members.iter().filter(|member| !member.is_learner);
-    let voters: Vec<&Answer> = voters.map(|member| &answers[&member.id]).collect();
-    let healthy = voters.iter().filter(|it| ***it == Answer::Healthy).count();
+    let voters: Vec<&MemberHealth> = voters.map(|member| &answers[&member.id]).collect();
+    let healthy = voters
+        .iter()
+        .filter(|it| ***it == MemberHealth::Healthy)
+        .count();
     let serving = voters.iter().filter(|it| it.is_serving()).count();
     let needed = quorum(voters.len());
-    let is_out_of_space = voters.contains(&&Answer::OutOfSpace);
+    let is_out_of_space = voters.contains(&&MemberHealth::OutOfSpace);
     output.result(json!({
         "cluster_id": format!("{:x}", list.cluster_id),
         "voters": voters.len(),
@@ -58,19 +65,19 @@ pub(crate) fn run(
 }
 
 /// Names the members that are out of space, and how to recover.
-fn out_of_space(spec: &Spec, via: &Address) -> String {
-    match rolling::look(spec, via) {
+fn out_of_space(spec: &Spec, via: &MemberAddress) -> String {
+    match rolling::inspect_cluster(spec, via) {
         Ok(view) => format!(
             "The NOSPACE alarm is raised for {}: the cluster rejects writes. To recover, {}",
             view.raised_for(Alarm::NoSpace).join(" and "),
-            way_out_of_no_space(&view)
+            no_space_advice(&view)
         ),
         Err(error) => format!("The NOSPACE alarm is raised, and the leader is unknown: {error}"),
     }
 }
 
-fn show(member: &PeerMember, answer: &Answer, output: &Output) {
-    let is_healthy = *answer == Answer::Healthy;
+fn show(member: &PeerMember, health: &MemberHealth, output: &Output) {
+    let is_healthy = *health == MemberHealth::Healthy;
     let role = match (member.is_learner, member.client_urls.is_empty()) {
         (_, true) => "never started",
         (true, false) => "learner",
@@ -80,11 +87,11 @@ fn show(member: &PeerMember, answer: &Answer, output: &Output) {
         "" => "(no name yet)",
         name => name,
     };
-    let (word, why) = match answer {
-        Answer::Healthy => ("healthy", None),
-        Answer::OutOfSpace => ("NOSPACE", None),
-        Answer::Unhealthy(why) => ("not healthy", Some(why)),
-        Answer::Silent(why) => ("does not answer", Some(why)),
+    let (word, why) = match health {
+        MemberHealth::Healthy => ("healthy", None),
+        MemberHealth::OutOfSpace => ("NOSPACE", None),
+        MemberHealth::Unhealthy(why) => ("not healthy", Some(why)),
+        MemberHealth::Unreachable(why) => ("does not answer", Some(why)),
     };
     let reason = why.map(|why| format!("  ({why})")).unwrap_or_default();
     output.step(&StepLine {

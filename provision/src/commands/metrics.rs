@@ -9,11 +9,11 @@ use super::prepare::{WhenMissing, configuration, prepare};
 use super::{CommandError, plan};
 use crate::check;
 use crate::clock;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::host::{Ownership, replace_file};
-use crate::member::{Address, Alarm, Client, MemberError};
-use crate::monitoring::{Collected, Drift, Observed, Sources, collect};
+use crate::member::{Alarm, MemberAddress, MemberClient, MemberError};
+use crate::monitoring::{CollectedMetrics, Drift, MetricSources, ObservedState, collect};
 use crate::output::Output;
 use crate::paths;
 use crate::plan::Goal;
@@ -27,7 +27,7 @@ pub(crate) struct MetricsArguments {
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &MetricsArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -36,22 +36,22 @@ pub(crate) fn run(
         return Err(CommandError::Usage(message));
     }
     let spec = configuration(global, WhenMissing::Defaults)?.spec;
-    let sources = Sources {
+    let sources = MetricSources {
         spec: &spec,
         maintenance: Path::new(paths::MAINTENANCE_DIR),
         preflight: Path::new(paths::PREFLIGHT_DIR),
         now: clock::unix_seconds(),
     };
     let collected = collect(&sources, &observe(global, &spec));
-    for trouble in &collected.troubles {
-        output.progress(&format!("{} unknown: {}", trouble.part, trouble.why));
+    for problem in &collected.errors {
+        output.progress(&format!("{} unknown: {}", problem.part, problem.why));
     }
     match &spec.alerts.textfile_dir {
-        Some(folder) if !arguments.stdout => {
-            if let Some(missing) = missing_folder(&spec) {
+        Some(dir) if !arguments.stdout => {
+            if let Some(missing) = missing_dir(&spec) {
                 return Err(CommandError::Usage(missing));
             }
-            write(folder, &collected, output)?;
+            write(dir, &collected, output)?;
         }
         _ if output.is_json() => output.result(json!({ "metrics": collected.text })),
         _ => output.raw(&collected.text),
@@ -60,8 +60,8 @@ pub(crate) fn run(
 }
 
 /// Queries the host, the member and the time service.
-fn observe(global: &Global, spec: &Spec) -> Observed {
-    Observed {
+fn observe(global: &GlobalArguments, spec: &Spec) -> ObservedState {
+    ObservedState {
         drift: drift(global).map_err(|error| error.to_string()),
         alarms: alarms(spec).map_err(|error| error.to_string()),
         clock: check::clock_sync(),
@@ -69,9 +69,9 @@ fn observe(global: &Global, spec: &Spec) -> Observed {
     }
 }
 
-fn drift(global: &Global) -> Result<Drift, CommandError> {
+fn drift(global: &GlobalArguments) -> Result<Drift, CommandError> {
     let prepared = prepare(global, WhenMissing::Refuse)?;
-    let plan = plan::make(&prepared, Goal::InPlace, false);
+    let plan = plan::make(&prepared, Goal::Configured, false);
     Ok(Drift {
         files: plan.conflicts.len(),
         pending: plan.steps.len(),
@@ -79,26 +79,26 @@ fn drift(global: &Global) -> Result<Drift, CommandError> {
 }
 
 fn alarms(spec: &Spec) -> Result<Vec<Alarm>, MemberError> {
-    Client::connect(&Address::local(spec))?.alarms()
+    MemberClient::connect(&MemberAddress::local(spec))?.alarms()
 }
 
 /// Why the metrics cannot be exported, if the folder is missing.
-pub(super) fn missing_folder(spec: &Spec) -> Option<String> {
-    let folder = spec.alerts.textfile_dir.as_ref()?;
-    (!folder.as_path().is_dir()).then(|| {
+pub(super) fn missing_dir(spec: &Spec) -> Option<String> {
+    let dir = spec.alerts.textfile_dir.as_ref()?;
+    (!dir.as_path().is_dir()).then(|| {
         format!(
-            "alerts.textfile_dir = \"{folder}\" does not exist; install Debian's prometheus-node-exporter, or create the folder that your node exporter reads"
+            "alerts.textfile_dir = \"{dir}\" does not exist; install Debian's prometheus-node-exporter, or create the folder that your node exporter reads"
         )
     })
 }
 
 /// Atomically replaces node exporter's file, readable by all users.
 fn write(
-    folder: &AbsolutePath,
-    collected: &Collected,
+    dir: &AbsolutePath,
+    collected: &CollectedMetrics,
     output: &Output,
 ) -> Result<(), CommandError> {
-    let path = folder.as_path().join(paths::TEXTFILE_NAME);
+    let path = dir.as_path().join(paths::TEXTFILE_NAME);
     let ownership = Ownership {
         ids: None,
         mode: 0o644,
@@ -107,7 +107,7 @@ fn write(
     output.result(json!({
         "path": path,
         "samples": collected.samples,
-        "unknown": collected.troubles.iter().map(|trouble| trouble.part).collect::<Vec<_>>(),
+        "unknown": collected.errors.iter().map(|problem| problem.part).collect::<Vec<_>>(),
     }));
     output.line(&format!(
         "{} metrics in {}",

@@ -10,7 +10,7 @@ use super::CommandError;
 use crate::exit_code::Exit;
 use crate::host::{HostError, file_error};
 use crate::output::Output;
-use crate::package::{self, PackageError, Packages, Sources};
+use crate::package::{self, PackageError, PackageInputs, Packages};
 
 #[derive(Debug, Args)]
 pub(crate) struct PackageArguments {
@@ -44,9 +44,9 @@ pub(crate) fn run(
     std::fs::create_dir_all(&arguments.out)
         .map_err(file_error("create", arguments.out.display()))?;
     let bar = output.bar("package");
-    bar.say("dpkg-deb compresses the programs");
+    bar.message("dpkg-deb compresses the programs");
     let Packages { hosts, builder } = package::build(
-        &Sources {
+        &PackageInputs {
             holdfast: arguments.holdfast.clone(),
             provision,
             builder,
@@ -75,7 +75,7 @@ impl From<PackageError> for CommandError {
             PackageError::Host(error) => CommandError::Host(error),
             PackageError::Render(error) => CommandError::Render(error),
             PackageError::Child(error) => CommandError::Host(HostError::Child(error)),
-            error @ (PackageError::NotAProgram(_) | PackageError::TwoArchitectures { .. }) => {
+            error @ (PackageError::NotAProgram(_) | PackageError::ArchitectureMismatch { .. }) => {
                 CommandError::Usage(error.to_string())
             }
         }

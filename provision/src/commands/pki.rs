@@ -10,14 +10,15 @@ use serde_json::json;
 use super::prepare::{WhenMissing, configuration, lock_host};
 use super::{CommandError, cluster_lock};
 use crate::clock;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::host::file_error;
-use crate::member::{Address, Client};
+use crate::member::{MemberAddress, MemberClient};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths;
 use crate::pki::{
-    self, Door, Folder, Invitation, Keeper, Keys, Made, PkiError, Progress, Request, Row, Visit,
+    self, Admission, CertDir, CertificateSpec, CertificateStatus, ConnectionOutcome, FileOwner,
+    IssuedCertificate, JoinTarget, KeyPolicy, PkiError, RotationProgress,
 };
 use crate::spec::{LeafRole, Spec, TimeSpan, TlsMode, is_certificate_name};
 
@@ -97,7 +98,7 @@ pub(crate) struct RotateArguments {
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     command: &PkiCommand,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -141,9 +142,9 @@ fn require_tls(spec: &Spec, command: &PkiCommand) -> Result<(), CommandError> {
 
 /// The server does not start with a certificate and a key of different renewals.
 fn finish_renewal(spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
-    let folder = Folder::of_host(&spec.tls);
+    let cert_dir = CertDir::for_host(&spec.tls);
     for role in spec.tls.roles() {
-        if folder.finish_pair(*role)? {
+        if cert_dir.recover_pair(*role)? {
             let text = format!("the interrupted renewal of {role}.crt is complete now");
             output.log(
                 StepStatus::Changed,
@@ -156,30 +157,30 @@ fn finish_renewal(spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     Ok(Exit::Done)
 }
 
-fn init(global: &Global, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
+fn init(global: &GlobalArguments, spec: &Spec, output: &Output) -> Result<Exit, CommandError> {
     let _lock = lock_host(global)?;
-    let folder = Folder::of_host(&spec.tls);
-    let founded = !folder.has_authority();
+    let cert_dir = CertDir::for_host(&spec.tls);
+    let is_new_ca = !cert_dir.has_authority();
     let now = clock::unix_seconds();
-    pki::found(&folder, spec, now)?;
-    let made = pki::make_missing(&folder, spec, &pki::host_name(), now)?;
-    let authority = folder.authority()?;
-    show_made(&made, output);
+    pki::ensure_ca(&cert_dir, spec, now)?;
+    let made = pki::issue_missing(&cert_dir, spec, &pki::host_name(), now)?;
+    let authority = cert_dir.authority()?;
+    show_issued(&made, output);
     output.result(json!({
-        "founded": founded,
+        "founded": is_new_ca,
         "made": made.len(),
         "fingerprint": authority.fingerprint(),
-        "dir": folder.path(),
+        "dir": cert_dir.path(),
     }));
-    let key = folder.authority_path("ca.key");
-    output.line(&match founded {
+    let key = cert_dir.authority_path("ca.key");
+    output.line(&match is_new_ca {
         true => format!(
             "The CA key is {}; anyone who can read it can join the cluster. Keep an encrypted copy with the backups.",
             key.display()
         ),
         false => format!("The CA already exists: {}", key.display()),
     });
-    output.line(match goes_on_by_itself() {
+    output.line(match is_first_boot_pending() {
         true => "This host continues by itself. For other hosts: provision token create",
         false => "Next: provision bootstrap, and for other hosts: provision token create",
     });
@@ -187,7 +188,7 @@ fn init(global: &Global, spec: &Spec, output: &Output) -> Result<Exit, CommandEr
 }
 
 /// Whether this host runs the first boot of an image, which retries until the host is a member.
-fn goes_on_by_itself() -> bool {
+fn is_first_boot_pending() -> bool {
     Path::new(paths::FIRST_BOOT_UNIT).exists() && !Path::new(paths::FIRST_BOOT_DONE).exists()
 }
 
@@ -197,34 +198,34 @@ fn issue(spec: &Spec, arguments: &IssueArguments, output: &Output) -> Result<Exi
         roles => roles.to_vec(),
     };
     let requests = requests(spec, arguments, &roles)?;
-    let own = Folder::of_host(&spec.tls);
+    let own = CertDir::for_host(&spec.tls);
     let authority = own.authority()?;
     let trust = own
         .trust()?
         .ok_or_else(|| PkiError::NoAuthority(own.bundle_path()))?;
     let bundle = std::fs::read_to_string(own.bundle_path())
         .map_err(crate::host::file_error("read", own.bundle_path().display()))?;
-    let out = Folder::new(&arguments.out, Keeper::of_caller());
+    let out = CertDir::new(&arguments.out, FileOwner::current_user());
     refuse_existing(&out, &roles)?;
-    out.make(false)?;
+    out.create(false)?;
     out.write_bundle(&bundle)?;
     let now = clock::unix_seconds();
     let mut made = Vec::new();
     for request in &requests {
         let (certificate, key) = authority.issue(request, now)?;
-        made.push(pki::put(
+        made.push(pki::install_certificate(
             &out,
             request,
-            pki::Why::Asked,
+            pki::RenewalReason::Requested,
             &certificate,
             &key,
             &trust,
             now,
         )?);
     }
-    show_made(&made, output);
+    show_issued(&made, output);
     output.result(json!({ "made": made.len(), "dir": arguments.out }));
-    let place = match roles == [LeafRole::Client] {
+    let destination = match roles == [LeafRole::Client] {
         true => "to where the client reads it".to_owned(),
         false => format!(
             "to the other host's {} (root:holdfast, keys 0640)",
@@ -232,7 +233,7 @@ fn issue(spec: &Spec, arguments: &IssueArguments, output: &Output) -> Result<Exi
         ),
     };
     output.line(&format!(
-        "Next: copy {} {place} over a secure channel, and remove it here",
+        "Next: copy {} {destination} over a secure channel, and remove it here",
         arguments.out.display()
     ));
     Ok(Exit::Done)
@@ -242,7 +243,7 @@ fn requests(
     spec: &Spec,
     arguments: &IssueArguments,
     roles: &[LeafRole],
-) -> Result<Vec<Request>, CommandError> {
+) -> Result<Vec<CertificateSpec>, CommandError> {
     let usage = |message: String| Err(CommandError::Usage(message));
     if let Some(bad) = arguments
         .names
@@ -275,7 +276,7 @@ fn requests(
                     .filter(|name| !arguments.names.contains(name)),
             );
         }
-        Request {
+        CertificateSpec {
             role: *role,
             common_name: arguments
                 .common_name
@@ -289,9 +290,9 @@ fn requests(
 }
 
 /// Existing certificates may be in use.
-fn refuse_existing(folder: &Folder, roles: &[LeafRole]) -> Result<(), CommandError> {
+fn refuse_existing(cert_dir: &CertDir, roles: &[LeafRole]) -> Result<(), CommandError> {
     let existing = |path: &PathBuf| path.exists();
-    let mut paths = roles.iter().map(|role| folder.certificate_path(*role));
+    let mut paths = roles.iter().map(|role| cert_dir.certificate_path(*role));
     match paths.find(existing) {
         None => Ok(()),
         Some(path) => Err(CommandError::Usage(format!(
@@ -302,23 +303,23 @@ fn refuse_existing(folder: &Folder, roles: &[LeafRole]) -> Result<(), CommandErr
 }
 
 fn renew(
-    global: &Global,
+    global: &GlobalArguments,
     spec: &Spec,
     arguments: &RenewArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let _lock = lock_host(global)?;
-    let folder = Folder::of_host(&spec.tls);
+    let cert_dir = CertDir::for_host(&spec.tls);
     if let Some(dir) = &spec.tls.kubeadm_dir {
-        return renew_kubeadm(dir.as_path(), &folder, spec, arguments, output);
+        return renew_kubeadm(dir.as_path(), &cert_dir, spec, arguments, output);
     }
     let (host, now) = (pki::host_name(), clock::unix_seconds());
     let made = match (arguments.new_keys, arguments.all) {
-        (true, _) => pki::renew_all(&folder, spec, &host, now, Keys::Change)?,
-        (false, true) => pki::renew_all(&folder, spec, &host, now, Keys::Stay)?,
-        (false, false) => pki::renew(&folder, spec, &host, now)?,
+        (true, _) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Regenerate)?,
+        (false, true) => pki::renew_all(&cert_dir, spec, &host, now, KeyPolicy::Reuse)?,
+        (false, false) => pki::renew(&cert_dir, spec, &host, now)?,
     };
-    show_made(&made, output);
+    show_issued(&made, output);
     output.result(json!({ "made": made.len() }));
     if made.is_empty() {
         output.line("No certificate is due.");
@@ -330,7 +331,7 @@ fn renew(
 
 fn renew_kubeadm(
     dir: &Path,
-    folder: &Folder,
+    cert_dir: &CertDir,
     spec: &Spec,
     arguments: &RenewArguments,
     output: &Output,
@@ -342,7 +343,7 @@ fn renew_kubeadm(
         )));
     }
     let now = clock::unix_seconds();
-    let renewal = pki::kubeadm::renew(dir, folder, &spec.tls, arguments.all, now);
+    let renewal = pki::kubeadm::renew(dir, cert_dir, &spec.tls, arguments.all, now);
     for (path, change) in &renewal.changed {
         let text = format!("{} {change}", path.display());
         output.log(StepStatus::Changed, PHASE, &text, json!({ "file": path }));
@@ -363,9 +364,9 @@ fn renew_kubeadm(
 }
 
 fn serve(spec: &Spec, arguments: &ServeArguments, output: &Output) -> Result<Exit, CommandError> {
-    let folder = Folder::of_host(&spec.tls);
+    let cert_dir = CertDir::for_host(&spec.tls);
     let listen = arguments.listen;
-    if pki::door(&folder, clock::unix_seconds())? == Door::Closed {
+    if pki::admission(&cert_dir, clock::unix_seconds())? == Admission::Closed {
         output.line(
             "No token is valid and no host has joined, so there is nothing to serve. Next: provision token create",
         );
@@ -374,7 +375,10 @@ fn serve(spec: &Spec, arguments: &ServeArguments, output: &Output) -> Result<Exi
     }
     let listener = TcpListener::bind(listen).map_err(file_error("listen on", listen))?;
     output.progress(&format!("Signing certificates for other hosts on {listen}"));
-    let tell = |Visit { from, ended }: &Visit| {
+    let report = |ConnectionOutcome {
+                      from,
+                      result: ended,
+                  }: &ConnectionOutcome| {
         let facts = json!({ "from": from });
         match ended {
             Ok(what) => output.log(
@@ -386,26 +390,26 @@ fn serve(spec: &Spec, arguments: &ServeArguments, output: &Output) -> Result<Exi
             Err(why) => output.log(StepStatus::Warning, PHASE, &format!("{from}: {why}"), facts),
         }
     };
-    pki::serve(&folder, spec, &listener, || false, tell)?;
+    pki::serve(&cert_dir, spec, &listener, || false, report)?;
     output.line("No token is valid any more.");
     output.result(json!({ "served": true }));
     Ok(Exit::Done)
 }
 
 fn join(
-    global: &Global,
+    global: &GlobalArguments,
     spec: &Spec,
     arguments: &JoinArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let invitation: Invitation = arguments.invitation.parse().map_err(CommandError::Usage)?;
+    let invitation: JoinTarget = arguments.invitation.parse().map_err(CommandError::Usage)?;
     let _lock = lock_host(global)?;
-    let folder = Folder::of_host(&spec.tls);
+    let cert_dir = CertDir::for_host(&spec.tls);
     let now = clock::unix_seconds();
-    let made = pki::join(&folder, spec, &pki::host_name(), &invitation, now)?;
-    show_made(&made, output);
-    output.result(json!({ "made": made.len(), "dir": folder.path() }));
-    output.line(match goes_on_by_itself() {
+    let made = pki::join(&cert_dir, spec, &pki::host_name(), &invitation, now)?;
+    show_issued(&made, output);
+    output.result(json!({ "made": made.len(), "dir": cert_dir.path() }));
+    output.line(match is_first_boot_pending() {
         true => "This host has its certificates and continues by itself.",
         false => "This host has its certificates. Next: provision bootstrap",
     });
@@ -413,38 +417,41 @@ fn join(
 }
 
 fn rotate(
-    global: &Global,
+    global: &GlobalArguments,
     spec: &Spec,
     arguments: &RotateArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let _lock = lock_host(global)?;
     // Before the cluster exists, no lock is needed.
-    let door = Address::local(spec);
-    let _cluster = match Client::connect(&door) {
-        Ok(_) => cluster_lock::hold(spec, &door, "rotate-ca")?,
+    let endpoint = MemberAddress::local(spec);
+    let _cluster = match MemberClient::connect(&endpoint) {
+        Ok(_) => cluster_lock::acquire(spec, &endpoint, "rotate-ca")?,
         Err(_) => None,
     };
-    let folder = Folder::of_host(&spec.tls);
+    let cert_dir = CertDir::for_host(&spec.tls);
     let host = pki::host_name();
     let mut deadline = clock::now() + arguments.wait.as_duration();
     let bar = output.bar(PHASE);
     loop {
-        match pki::advance(&folder, spec, &host, clock::unix_seconds())? {
-            Progress::Reached(phase) => {
+        match pki::advance_rotation(&cert_dir, spec, &host, clock::unix_seconds())? {
+            RotationProgress::Reached(phase) => {
                 bar.clear();
                 let facts = json!({ "reached": phase });
                 output.log(StepStatus::Changed, PHASE, &phase.to_string(), facts);
                 deadline = clock::now() + arguments.wait.as_duration();
             }
-            Progress::Done => {
+            RotationProgress::Done => {
                 bar.clear();
                 output.result(json!({ "rotated": true }));
                 output.line("The members now trust only the new CA.");
                 output.line("Clients that have a copy of ca.crt need the new one from this host.");
                 return Ok(Exit::Done);
             }
-            Progress::Waiting { phase, who } if clock::now() >= deadline => {
+            RotationProgress::Waiting {
+                phase,
+                pending: who,
+            } if clock::now() >= deadline => {
                 bar.clear();
                 for one in &who {
                     let facts = json!({ "waiting_for": one });
@@ -459,17 +466,17 @@ fn rotate(
                 output.line("They take this step at their next renewal. Next: provision pki renew on each of them (or wait for the timers), then here again: provision pki rotate-ca");
                 return Ok(Exit::PartlyDone);
             }
-            Progress::Waiting { who, .. } => {
-                bar.say(&format!("waiting for {}", who.join(", ")));
+            RotationProgress::Waiting { pending: who, .. } => {
+                bar.message(&format!("waiting for {}", who.join(", ")));
                 std::thread::sleep(ROTATION_POLL);
             }
         }
     }
 }
 
-fn show_made(made: &[Made], output: &Output) {
+fn show_issued(made: &[IssuedCertificate], output: &Output) {
     for made in made {
-        let until = moment::shown(u64::try_from(made.not_after).unwrap_or(0));
+        let until = moment::format_utc(u64::try_from(made.not_after).unwrap_or(0));
         let text = format!("{} is valid until {until} ({})", made.role, made.why);
         let facts = json!({ "role": made.role.name(), "not_after": made.not_after });
         output.log(StepStatus::Changed, PHASE, &text, facts);
@@ -477,8 +484,8 @@ fn show_made(made: &[Made], output: &Output) {
 }
 
 fn status(spec: &Spec, output: &Output) -> Exit {
-    let folder = Folder::of_host(&spec.tls);
-    let rows = pki::rows(&folder, spec, &pki::host_name(), clock::unix_seconds());
+    let cert_dir = CertDir::for_host(&spec.tls);
+    let rows = pki::certificate_statuses(&cert_dir, spec, &pki::host_name(), clock::unix_seconds());
     for row in &rows {
         show_row(row, output);
     }
@@ -488,7 +495,7 @@ fn status(spec: &Spec, output: &Output) -> Exit {
         0 => Exit::Done,
         _ => {
             let next = match spec.tls.mode {
-                TlsMode::ClusterCa if pki::can_renew(&folder) => "provision pki renew",
+                TlsMode::ClusterCa if pki::can_renew(&cert_dir) => "provision pki renew",
                 TlsMode::ClusterCa => {
                     "provision pki init; or if another host signs: provision pki join TOKEN@HOST:2382, with the token that provision token create printed there"
                 }
@@ -504,7 +511,7 @@ fn status(spec: &Spec, output: &Output) -> Exit {
     }
 }
 
-fn show_row(row: &Row, output: &Output) {
+fn show_row(row: &CertificateStatus, output: &Output) {
     let (common_name, names) = match &row.leaf {
         Some(leaf) => (leaf.common_name.as_str(), leaf.names.join(" ")),
         None => ("-", String::new()),
@@ -514,16 +521,16 @@ fn show_row(row: &Row, output: &Output) {
         .map_or("-".to_owned(), |days| format!("{days} days left"));
     let mut detail = format!(
         "{:<28} {common_name:<16} {left:<15} renewed by {}",
-        shortened(&row.path),
+        file_name(&row.path),
         row.renewal
     );
     if !names.is_empty() {
         detail.push_str(&format!("; for {names}"));
     }
-    if let Some(trouble) = row.trouble() {
-        detail = format!("{}: {trouble}", row.path.display());
+    if let Some(problem) = row.problem() {
+        detail = format!("{}: {problem}", row.path.display());
     }
-    let status = match (row.trouble().is_some(), row.is_urgent()) {
+    let status = match (row.problem().is_some(), row.is_urgent()) {
         (true, _) => StepStatus::Failed,
         (false, true) => StepStatus::Warning,
         (false, false) => StepStatus::Ok,
@@ -540,12 +547,12 @@ fn show_row(row: &Row, output: &Output) {
             "not_after": row.leaf.as_ref().map(|leaf| leaf.not_after),
             "days_left": row.days_left,
             "renewed_by": row.renewal,
-            "trouble": row.trouble(),
+            "trouble": row.problem(),
         }),
     });
 }
 
-fn shortened(path: &Path) -> String {
+fn file_name(path: &Path) -> String {
     path.file_name()
         .unwrap_or_default()
         .to_string_lossy()

@@ -3,36 +3,36 @@
 use serde_json::json;
 
 use super::CommandError;
-use super::prepare::{Prepared, WhenMissing, prepare};
+use super::prepare::{PreparedTarget, WhenMissing, prepare};
 use crate::clock;
-use crate::commands::arguments::{Global, PlanArguments};
+use crate::commands::arguments::{GlobalArguments, PlanArguments};
 use crate::exit_code::Exit;
 use crate::host::Host;
-use crate::member::Address;
+use crate::member::MemberAddress;
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths::SERVER_UNIT;
-use crate::pki::{self, Folder, Wanted};
-use crate::plan::{Changes, Conflict, Goal, Options, Plan, Step, plan};
+use crate::pki::{self, CertDir, MissingCertificates};
+use crate::plan::{Conflict, FileDiff, Goal, Plan, PlanOptions, Step, plan};
 
 /// Lines to show per file; an upgrade may rewrite a whole file of rules.
 const CHANGED_LINES_MAX: usize = 40;
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &PlanArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let prepared = prepare(global, WhenMissing::Refuse)?;
-    let plan = make(&prepared, Goal::InPlace, arguments.overwrite_drift);
+    let plan = make(&prepared, Goal::Configured, arguments.overwrite_drift);
     let exit = show(&plan, output, "provision apply");
-    if plan.conflicts.is_empty() && !serves(&prepared) {
+    if plan.conflicts.is_empty() && !is_server_running_if_enabled(&prepared) {
         output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
     }
     Ok(exit)
 }
 
 /// Whether the server of this host runs, or is not meant to.
-pub(super) fn serves(prepared: &Prepared) -> bool {
+pub(super) fn is_server_running_if_enabled(prepared: &PreparedTarget) -> bool {
     let wanted = prepared.desired.units.iter();
     let mut wanted = wanted.filter(|unit| unit.name == SERVER_UNIT && unit.enabled);
     !prepared.facts.is_live()
@@ -44,12 +44,12 @@ pub(super) fn serves(prepared: &Prepared) -> bool {
 }
 
 /// The plan for a prepared target.
-pub(super) fn make(prepared: &Prepared, goal: Goal, overwrite_drift: bool) -> Plan {
-    let client = Address::local(&prepared.configuration.spec);
+pub(super) fn make(prepared: &PreparedTarget, goal: Goal, overwrite_drift: bool) -> Plan {
+    let client = MemberAddress::local(&prepared.configuration.spec);
     plan(
         &prepared.desired,
         &prepared.facts,
-        &Options {
+        &PlanOptions {
             goal,
             overwrite_drift,
             client,
@@ -59,13 +59,13 @@ pub(super) fn make(prepared: &Prepared, goal: Goal, overwrite_drift: bool) -> Pl
 }
 
 /// Only for this host itself: a directory tree has no certificates.
-fn certificates(prepared: &Prepared) -> Option<Wanted> {
+fn certificates(prepared: &PreparedTarget) -> Option<MissingCertificates> {
     if !prepared.facts.is_live() {
         return None;
     }
     let spec = &prepared.configuration.spec;
-    let folder = Folder::of_host(&spec.tls);
-    pki::wanted(spec, &folder, &pki::host_name(), clock::unix_seconds())
+    let dir = CertDir::for_host(&spec.tls);
+    pki::missing_certificates(spec, &dir, &pki::host_name(), clock::unix_seconds())
 }
 
 /// Prints a plan; `next` is the command that executes it.
@@ -75,9 +75,9 @@ pub(super) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
             Step::WriteFile { file, .. } => plan.changes.get(&file.path),
             _ => None,
         };
-        let mut facts = step.facts();
+        let mut facts = step.to_json();
         if let Some(changes) = changes {
-            facts["changes"] = changes.facts();
+            facts["changes"] = changes.to_json();
         }
         output.step(&StepLine {
             status: StepStatus::Pending,
@@ -90,12 +90,12 @@ pub(super) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
     }
     show_conflicts(plan, output);
     output.result(json!({
-        "in_sync": plan.is_idle(),
+        "in_sync": plan.is_empty(),
         "steps": plan.steps.len(),
         "conflicts": plan.conflicts.len(),
         "resumes": plan.resumes,
     }));
-    if plan.is_idle() {
+    if plan.is_empty() {
         output.line("In sync: nothing to do.");
         return Exit::Done;
     }
@@ -117,7 +117,7 @@ pub(super) fn show(plan: &Plan, output: &Output, next: &str) -> Exit {
 }
 
 /// Prints the lines of a file that would change.
-fn show_changes(changes: Option<&Changes>, output: &Output) {
+fn show_changes(changes: Option<&FileDiff>, output: &Output) {
     let Some(changes) = changes else {
         return;
     };
@@ -144,7 +144,7 @@ pub(super) fn show_conflicts(plan: &Plan, output: &Output) {
             detail: &conflict.to_string(),
             elapsed: None,
             facts: match changes {
-                Some(changes) => json!({ "path": conflict.path, "changes": changes.facts() }),
+                Some(changes) => json!({ "path": conflict.path, "changes": changes.to_json() }),
                 None => json!({ "path": conflict.path }),
             },
         });

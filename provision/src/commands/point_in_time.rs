@@ -7,12 +7,14 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::CommandError;
-use super::backup::{Means, SCRATCH};
+use super::backup::{SCRATCH, TestPaths};
 use crate::clock::{self, Deadline};
-use crate::host::{LogSources, Replayed, ServerTool, file_error};
-use crate::maintenance::catalog::{Base, HostIdentity, Incarnation, Lineage, Repository, Route};
-use crate::maintenance::{self, MaintenanceError, Meta, Scratch};
-use crate::member::{Address, Client};
+use crate::host::{LogSources, ReplaySummary, ServerTool, file_error};
+use crate::maintenance::catalog::{
+    BackupRepository, BaseBackup, HostIdentity, Incarnation, Lineage, RestorePlan,
+};
+use crate::maintenance::{self, BackupMeta, MaintenanceError, ScratchDir};
+use crate::member::{MemberAddress, MemberClient};
 use crate::output::{Output, StepStatus};
 use crate::spec::{ByteSize, Spec};
 
@@ -25,18 +27,18 @@ const DATABASE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The point in time to restore.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Target {
+pub(super) enum RestoreTarget {
     /// The state at the start of this second.
     Second(u64),
     /// Everything that is archived.
     Latest,
 }
 
-impl Target {
-    pub(super) fn parse(flag: &str, text: &str) -> Result<Target, CommandError> {
+impl RestoreTarget {
+    pub(super) fn parse(flag: &str, text: &str) -> Result<RestoreTarget, CommandError> {
         match text {
-            "latest" => Ok(Target::Latest),
-            _ => Ok(Target::Second(parse_time(flag, text)?)),
+            "latest" => Ok(RestoreTarget::Latest),
+            _ => Ok(RestoreTarget::Second(parse_time(flag, text)?)),
         }
     }
 }
@@ -48,7 +50,7 @@ pub(super) fn parse_time(flag: &str, text: &str) -> Result<u64, CommandError> {
 
 /// The operator's selection of backup and cluster.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Choice<'a> {
+pub(super) struct BackupSelection<'a> {
     /// The name of the base backup.
     pub(super) backup: Option<&'a str>,
     /// The cluster, as `backup list --remote` prints it.
@@ -58,7 +60,7 @@ pub(super) struct Choice<'a> {
 
 /// The backups and the log that this host can reach.
 pub(super) struct Recovery<'a> {
-    pub(super) repository: Repository<'a>,
+    pub(super) repository: BackupRepository<'a>,
     pub(super) host: HostIdentity,
     data: &'a Path,
     tool: ServerTool,
@@ -66,20 +68,20 @@ pub(super) struct Recovery<'a> {
 }
 
 /// A verified backup and the log after it.
-pub(super) struct Material {
+pub(super) struct FetchedBackup {
     /// Holds the files.
-    pub(super) scratch: Scratch,
+    pub(super) scratch: ScratchDir,
     pub(super) sources: LogSources,
 }
 
 /// A snapshot of a past time.
-pub(super) struct Restored {
+pub(super) struct RestoredSnapshot {
     /// Holds the snapshot.
-    pub(super) scratch: Scratch,
+    pub(super) scratch: ScratchDir,
     pub(super) snapshot: PathBuf,
     /// The backup that it was made from.
-    pub(super) base: Meta,
-    pub(super) replayed: Replayed,
+    pub(super) base: BackupMeta,
+    pub(super) replayed: ReplaySummary,
 }
 
 impl<'a> Recovery<'a> {
@@ -87,16 +89,16 @@ impl<'a> Recovery<'a> {
     pub(super) fn open(
         spec: &'a Spec,
         (directory, data): (&'a Path, &'a Path),
-        means: &Means,
+        test_paths: &TestPaths,
         output: &'a Output,
     ) -> Result<Recovery<'a>, MaintenanceError> {
-        let member = Client::looking(&Address::local(spec), MEMBER_TIMEOUT);
+        let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), MEMBER_TIMEOUT);
         let position = member.and_then(|mut member| member.position()).ok();
         Ok(Recovery {
-            repository: Repository::open(&spec.backup, directory, output.bar(PHASE))?,
-            host: HostIdentity::of(position.as_ref(), data, &means.state_dir),
+            repository: BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?,
+            host: HostIdentity::new(position.as_ref(), data, &test_paths.state_dir),
             data,
-            tool: means.tool(),
+            tool: test_paths.tool(),
             output,
         })
     }
@@ -115,15 +117,15 @@ impl<'a> Recovery<'a> {
     /// unless its own `suffices`.
     pub(super) fn lineage(
         &self,
-        choice: Choice<'_>,
+        selection: BackupSelection<'_>,
         suffices: impl Fn(&Lineage) -> bool,
     ) -> Result<Lineage, CommandError> {
         let repository = &self.repository;
-        let mut lineage = match (choice.cluster, choice.backup) {
+        let mut lineage = match (selection.cluster, selection.backup) {
             (None, None) => repository.lineage(&self.host)?,
-            _ => self.named(choice)?,
+            _ => self.named_lineage(selection)?,
         };
-        let is_named = choice.cluster.or(choice.backup).is_some();
+        let is_named = selection.cluster.or(selection.backup).is_some();
         if !is_named && !suffices(&lineage) && !self.has_data(&lineage) {
             match &repository.others(&lineage)?[..] {
                 [] => {}
@@ -137,18 +139,18 @@ impl<'a> Recovery<'a> {
             }
         }
         lineage.retain_bases(|base| {
-            choice.backup.is_none_or(|name| base.meta.name == name)
-                && (base.remote.is_some() || !choice.is_remote_only)
+            selection.backup.is_none_or(|name| base.meta.name == name)
+                && (base.remote.is_some() || !selection.is_remote_only)
         });
         Ok(lineage)
     }
 
-    fn named(&self, choice: Choice<'_>) -> Result<Lineage, CommandError> {
+    fn named_lineage(&self, selection: BackupSelection<'_>) -> Result<Lineage, CommandError> {
         let mut ids = Vec::from_iter(self.repository.ids()?);
-        if let Some(cluster) = choice.cluster {
+        if let Some(cluster) = selection.cluster {
             ids.retain(|id| id == cluster);
         }
-        if let Some(name) = choice.backup {
+        if let Some(name) = selection.backup {
             let mut with_backup = Vec::new();
             for id in ids {
                 let bases = self.repository.incarnation(&id)?.bases;
@@ -163,7 +165,7 @@ impl<'a> Recovery<'a> {
                 return Ok(self.repository.lineage_of(only)?);
             }
         }
-        let wanted = choice.backup.or(choice.cluster).unwrap_or_default();
+        let wanted = selection.backup.or(selection.cluster).unwrap_or_default();
         match &ids[..] {
             [only] => Ok(self.repository.lineage_of(only)?),
             [] => Err(CommandError::Usage(format!(
@@ -177,7 +179,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// The error for a lineage without a suitable backup. It lists the other clusters that have backups.
-    pub(super) fn refusal(&self, mut text: String, lineage: &Lineage) -> CommandError {
+    pub(super) fn no_backup_error(&self, mut text: String, lineage: &Lineage) -> CommandError {
         let others = self.repository.others(lineage).unwrap_or_default();
         if !others.is_empty() {
             text.push_str(
@@ -191,24 +193,24 @@ impl<'a> Recovery<'a> {
     /// Makes a snapshot of a past time.
     pub(super) fn restore(
         &self,
-        target: Target,
-        choice: Choice<'_>,
+        target: RestoreTarget,
+        selection: BackupSelection<'_>,
         deadline: Deadline,
-    ) -> Result<Restored, CommandError> {
-        let lineage = self.lineage(choice, |own| match target {
-            Target::Second(second) => own.route(second).is_some(),
-            Target::Latest => false,
+    ) -> Result<RestoredSnapshot, CommandError> {
+        let lineage = self.lineage(selection, |own| match target {
+            RestoreTarget::Second(second) => own.restore_plan(second).is_some(),
+            RestoreTarget::Latest => false,
         })?;
         let route = match target {
-            Target::Second(second) => lineage
-                .route(second)
-                .ok_or_else(|| outside(&lineage, second)),
-            Target::Latest => lineage.route_to_end().map_err(|why| {
-                let nearest = moment::timeline::nearest(&lineage.spans(), u64::MAX);
+            RestoreTarget::Second(second) => lineage
+                .restore_plan(second)
+                .ok_or_else(|| unrestorable_reason(&lineage, second)),
+            RestoreTarget::Latest => lineage.plan_to_end().map_err(|why| {
+                let nearest = moment::timeline::describe_nearest(&lineage.spans(), u64::MAX);
                 format!("the newest data cannot be restored: {why}; {nearest}")
             }),
         };
-        let route = route.map_err(|why| self.refusal(why, &lineage))?;
+        let route = route.map_err(|why| self.no_backup_error(why, &lineage))?;
         if route.segments.iter().any(|it| it.legacy_term.is_some()) {
             let text = "an earlier release wrote this part of the archive: its times are those at which one member applied the changes, which is too late if that member was down";
             self.output.log(StepStatus::Warning, PHASE, text, json!({}));
@@ -218,23 +220,23 @@ impl<'a> Recovery<'a> {
 
     pub(super) fn replay(
         &self,
-        route: &Route<'_>,
-        target: Target,
+        route: &RestorePlan<'_>,
+        target: RestoreTarget,
         deadline: Deadline,
-    ) -> Result<Restored, MaintenanceError> {
-        let Material { scratch, sources } = self.fetch(route, deadline)?;
+    ) -> Result<RestoredSnapshot, MaintenanceError> {
+        let FetchedBackup { scratch, sources } = self.fetch(route, deadline)?;
         let bar = self.output.bar(PHASE);
-        bar.say("applying the log");
+        bar.message("applying the log");
         let snapshot = scratch.path().join("snapshot.db");
         let until = match target {
-            Target::Second(second) => Some(second),
-            Target::Latest => None,
+            RestoreTarget::Second(second) => Some(second),
+            RestoreTarget::Latest => None,
         };
         let replayed = self
             .tool
             .replay(&sources, until, &snapshot, deadline.remaining())?;
         bar.clear();
-        Ok(Restored {
+        Ok(RestoredSnapshot {
             scratch,
             snapshot,
             base: route.base.meta.clone(),
@@ -245,16 +247,16 @@ impl<'a> Recovery<'a> {
     /// Verifies a backup, after downloading it if necessary. The scratch directory has space for `copies` more.
     pub(super) fn fetch_backup(
         &self,
-        base: &Base,
+        base: &BaseBackup,
         copies: u64,
         deadline: Deadline,
-    ) -> Result<(Scratch, PathBuf), MaintenanceError> {
-        let Repository {
+    ) -> Result<(ScratchDir, PathBuf), MaintenanceError> {
+        let BackupRepository {
             directory, remote, ..
         } = &self.repository;
         let copies = copies + 2 * u64::from(base.remote.is_some());
         let space = ByteSize::from_bytes(base.meta.size.saturating_mul(copies));
-        let scratch = Scratch::make(directory.join(SCRATCH), space)?;
+        let scratch = ScratchDir::create(directory.join(SCRATCH), space)?;
         let path = if let Some((remote, backup)) = remote.as_ref().zip(base.remote.as_ref()) {
             let path = scratch.path().join("base.db");
             remote.verify(backup, &path, &self.tool, deadline)?;
@@ -268,9 +270,9 @@ impl<'a> Recovery<'a> {
 
     pub(super) fn fetch(
         &self,
-        route: &Route<'_>,
+        route: &RestorePlan<'_>,
         deadline: Deadline,
-    ) -> Result<Material, MaintenanceError> {
+    ) -> Result<FetchedBackup, MaintenanceError> {
         let (scratch, backup) = self.fetch_backup(route.base, 2, deadline)?;
         let log = scratch.path().join("log");
         std::fs::create_dir(&log).map_err(file_error("create", log.display()))?;
@@ -282,7 +284,7 @@ impl<'a> Recovery<'a> {
         segments.extend(&route.duplicates);
         segments.sort_by_key(|it| (it.first, it.last));
         for (number, segment) in segments.iter().enumerate() {
-            bar.say(&format!(
+            bar.message(&format!(
                 "reading the log archive: {number} of {}",
                 segments.len()
             ));
@@ -296,12 +298,12 @@ impl<'a> Recovery<'a> {
             backup_time: route.base.meta.usable_from() - 1,
             log,
         };
-        Ok(Material { scratch, sources })
+        Ok(FetchedBackup { scratch, sources })
     }
 }
 
 /// Why a second cannot be restored.
-fn outside(lineage: &Lineage, second: u64) -> String {
+fn unrestorable_reason(lineage: &Lineage, second: u64) -> String {
     let spans = lineage.spans();
     let mut bases = lineage.incarnations.iter().flat_map(|it| &it.bases);
     let has_later_log = lineage
@@ -325,8 +327,8 @@ fn outside(lineage: &Lineage, second: u64) -> String {
         ),
         (None, _) => ("no log archive continues a backup; see backup.archive", ""),
     };
-    let nearest = moment::timeline::nearest(&spans, second);
-    let time = moment::shown(second);
+    let nearest = moment::timeline::describe_nearest(&spans, second);
+    let time = moment::format_utc(second);
     format!("{time} cannot be restored: {cause}; {nearest}; see: provision backup list{advice}")
 }
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::CommandError;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::facts::{Facts, recorded_state};
 use crate::host::{self, RealHost};
 use crate::paths;
-use crate::render::{self, Desired, RenderError};
-use crate::spec::{self, ConfigSource, Layer, Origin, Spec, Start};
+use crate::render::{self, DesiredState, RenderError};
+use crate::spec::{self, ConfigSource, Layer, Origin, Spec, StartMode};
 use crate::state::ClusterRecord;
 
 /// A configuration and its text.
@@ -20,13 +20,13 @@ pub(super) struct Configuration {
     /// The file that sets each value.
     pub(super) origins: BTreeMap<String, Origin>,
     /// Paths on the target of the files in `provision.d` that override it.
-    pub(super) pieces: Vec<String>,
+    pub(super) drop_ins: Vec<String>,
 }
 
 impl Configuration {
     /// The desired state of the target.
-    pub(super) fn desired(&self) -> Result<Desired, RenderError> {
-        Ok(render::desired(&self.spec, &self.text)?.with_pieces(&self.pieces))
+    pub(super) fn desired(&self) -> Result<DesiredState, RenderError> {
+        Ok(render::desired(&self.spec, &self.text)?.with_drop_ins(&self.drop_ins))
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) enum WhenMissing {
 
 /// Reads the configuration that `global` names.
 pub(super) fn configuration(
-    global: &Global,
+    global: &GlobalArguments,
     when_missing: WhenMissing,
 ) -> Result<Configuration, CommandError> {
     let path = config_path(global);
@@ -53,9 +53,9 @@ pub(super) fn configuration(
                 && is_default(global)
                 && (when_missing == WhenMissing::Defaults
                     // The files in this host's `provision.d` are a configuration on their own.
-                    || !pieces(global, paths::CONFIG_LAYERS)?.is_empty()) =>
+                    || !read_drop_ins(global, paths::CONFIG_LAYERS)?.is_empty()) =>
         {
-            let text = render::outlined_config(global.profile)?;
+            let text = render::commented_out_config(global.profile)?;
             return layered(global, ConfigSource::Defaults.to_string(), text);
         }
         Err(source) => {
@@ -63,7 +63,7 @@ pub(super) fn configuration(
                 std::io::ErrorKind::NotFound => "; write one with: provision init-config",
                 _ => "",
             };
-            return Err(CommandError::ConfigNotRead {
+            return Err(CommandError::ConfigUnreadable {
                 path: name,
                 source,
                 hint,
@@ -75,7 +75,11 @@ pub(super) fn configuration(
 }
 
 /// Merges the files of `provision.d` into the configuration, if it is the target's own.
-fn layered(global: &Global, name: String, text: String) -> Result<Configuration, CommandError> {
+fn layered(
+    global: &GlobalArguments,
+    name: String,
+    text: String,
+) -> Result<Configuration, CommandError> {
     let base = Layer {
         name: name.clone(),
         text: text.clone(),
@@ -83,9 +87,9 @@ fn layered(global: &Global, name: String, text: String) -> Result<Configuration,
     let mut layers = vec![base];
     let mut names = Vec::new();
     if is_default(global) {
-        let below = pieces(global, paths::IMAGE_LAYERS)?;
+        let below = read_drop_ins(global, paths::IMAGE_LAYERS)?;
         layers.splice(0..0, below);
-        let above = pieces(global, paths::CONFIG_LAYERS)?;
+        let above = read_drop_ins(global, paths::CONFIG_LAYERS)?;
         let file_name = |layer: &Layer| Some(Path::new(&layer.name).file_name()?.to_owned());
         names.extend(above.iter().filter_map(file_name));
         layers.extend(above);
@@ -99,21 +103,21 @@ fn layered(global: &Global, name: String, text: String) -> Result<Configuration,
         // A single file is checked on its own, so that every error has its line.
         spec::load(&source, text.as_bytes(), global.profile)?;
     }
-    let (spec, origins) = spec::layered(&layers, global.profile)?;
+    let (spec, origins) = spec::parse_layers(&layers, global.profile)?;
     Ok(Configuration {
         spec,
         text,
         source,
         origins,
-        pieces: names.into_iter().map(path).collect(),
+        drop_ins: names.into_iter().map(path).collect(),
     })
 }
 
 /// The `*.toml` files in a folder of the target, ordered by name.
-fn pieces(global: &Global, folder: &str) -> Result<Vec<Layer>, CommandError> {
+fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, CommandError> {
     let root = global.root.as_deref().unwrap_or(Path::new("/"));
-    let folder = root.join(folder.trim_start_matches('/'));
-    let Ok(entries) = std::fs::read_dir(&folder) else {
+    let dir = root.join(dir.trim_start_matches('/'));
+    let Ok(entries) = std::fs::read_dir(&dir) else {
         return Ok(Vec::new());
     };
     let mut files: Vec<PathBuf> = entries
@@ -125,7 +129,7 @@ fn pieces(global: &Global, folder: &str) -> Result<Vec<Layer>, CommandError> {
         .into_iter()
         .map(|path| {
             let name = path.display().to_string();
-            let not_read = |source| CommandError::ConfigNotRead {
+            let not_read = |source| CommandError::ConfigUnreadable {
                 path: name.clone(),
                 source,
                 hint: "",
@@ -138,26 +142,26 @@ fn pieces(global: &Global, folder: &str) -> Result<Vec<Layer>, CommandError> {
 }
 
 /// The default path is inside the target; a path given with `--config` is on this machine.
-fn config_path(global: &Global) -> PathBuf {
+fn config_path(global: &GlobalArguments) -> PathBuf {
     match &global.root {
         Some(root) if is_default(global) => root.join(paths::CONFIG_FILE.trim_start_matches('/')),
         _ => global.config.clone(),
     }
 }
 
-fn is_default(global: &Global) -> bool {
+fn is_default(global: &GlobalArguments) -> bool {
     global.config == Path::new(paths::CONFIG_FILE)
 }
 
 /// A target, the state it should have, and the state it has.
-pub(super) struct Prepared {
+pub(super) struct PreparedTarget {
     pub(super) host: RealHost,
-    pub(super) desired: Desired,
+    pub(super) desired: DesiredState,
     pub(super) facts: Facts,
     pub(super) configuration: Configuration,
 }
 
-impl Prepared {
+impl PreparedTarget {
     /// The recorded cluster membership.
     pub(super) fn record(&self) -> Option<&ClusterRecord> {
         self.facts.state.cluster.as_ref()
@@ -165,7 +169,9 @@ impl Prepared {
 }
 
 /// The configuration and the recorded cluster membership, whether or not systemd runs here.
-pub(super) fn known(global: &Global) -> Result<(Spec, Option<ClusterRecord>), CommandError> {
+pub(super) fn spec_and_record(
+    global: &GlobalArguments,
+) -> Result<(Spec, Option<ClusterRecord>), CommandError> {
     let configuration = configuration(global, WhenMissing::Refuse)?;
     let root = global.root.as_deref().unwrap_or(Path::new("/"));
     let record = recorded_state(&RealHost::open(Some(root))?)?.cluster;
@@ -174,16 +180,16 @@ pub(super) fn known(global: &Global) -> Result<(Spec, Option<ClusterRecord>), Co
 
 /// Gathers everything that a plan needs.
 pub(super) fn prepare(
-    global: &Global,
+    global: &GlobalArguments,
     when_missing: WhenMissing,
-) -> Result<Prepared, CommandError> {
+) -> Result<PreparedTarget, CommandError> {
     let mut configuration = configuration(global, when_missing)?;
     let host = RealHost::open(global.root.as_deref())?;
     let record = recorded_state(&host)?.cluster;
-    configuration.spec.start = Start::after(record.as_ref(), &configuration.spec);
+    configuration.spec.start = StartMode::from_record(record.as_ref(), &configuration.spec);
     let desired = configuration.desired()?;
     let facts = Facts::gather(&host, &desired)?;
-    Ok(Prepared {
+    Ok(PreparedTarget {
         host,
         desired,
         facts,
@@ -193,19 +199,15 @@ pub(super) fn prepare(
 
 /// Locks the target against other commands that change it. From here on this command also survives the loss of its
 /// terminal, because it must restart the services that it stops.
-pub(super) fn lock_host(global: &Global) -> Result<host::lock::Lock, CommandError> {
-    host::outlive_terminal().map_err(host::file_error("handle", "signals"))?;
+pub(super) fn lock_host(global: &GlobalArguments) -> Result<host::lock::FileLock, CommandError> {
+    host::ignore_hangup().map_err(host::file_error("handle", "signals"))?;
     let (lock, name) = match &global.root {
         // Locks the tree's own folder, to leave no file in it.
-        Some(root) => (
-            host::lock::try_lock_folder(root)?,
-            root.display().to_string(),
-        ),
+        Some(root) => (host::lock::try_lock_dir(root)?, root.display().to_string()),
         None => {
             let path = Path::new(paths::HOST_LOCK);
-            let folder = path.parent().unwrap_or(Path::new("/"));
-            std::fs::create_dir_all(folder)
-                .map_err(host::file_error("create", folder.display()))?;
+            let dir = path.parent().unwrap_or(Path::new("/"));
+            std::fs::create_dir_all(dir).map_err(host::file_error("create", dir.display()))?;
             (host::lock::try_lock(path)?, paths::HOST_LOCK.to_owned())
         }
     };
@@ -216,8 +218,8 @@ pub(super) fn lock_host(global: &Global) -> Result<host::lock::Lock, CommandErro
 mod tests {
     use super::*;
 
-    fn global(root: &Path) -> Global {
-        Global {
+    fn global(root: &Path) -> GlobalArguments {
+        GlobalArguments {
             json: false,
             config: paths::CONFIG_FILE.into(),
             profile: None,
@@ -232,13 +234,13 @@ mod tests {
     }
 
     #[test]
-    fn what_an_image_brings_holds_after_the_first_run_too() {
+    fn image_drop_ins_still_apply_after_first_run() {
         let root = tempfile::tempdir().expect("temporary folder");
         let (root, global) = (root.path(), global(root.path()));
-        let piece = format!("{}/50-image.toml", paths::IMAGE_LAYERS);
+        let drop_in = format!("{}/50-image.toml", paths::IMAGE_LAYERS);
         put(
             root,
-            &piece,
+            &drop_in,
             "profile = \"dev\"\n[storage]\nquota = \"3GiB\"\n",
         );
         let first = configuration(&global, WhenMissing::Defaults).expect("good");
@@ -251,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_s_own_pieces_are_a_configuration_and_an_image_s_alone_are_none() {
+    fn host_drop_ins_suffice_but_image_drop_ins_do_not() {
         let root = tempfile::tempdir().expect("temporary folder");
         let (root, global) = (root.path(), global(root.path()));
         let text = "[node]\nname = \"n7\"\n";

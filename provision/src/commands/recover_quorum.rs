@@ -8,24 +8,24 @@ use clap::Args;
 use serde_json::json;
 
 use super::CommandError;
-use super::backup::{Means, Place};
-use super::confirm::{confirm, planned};
-use super::local_member::{MemberHere, OwnUrls, ServiceArguments};
-use super::maintenance_lock::demand_maintenance;
+use super::backup::{BackupDirArguments, TestPaths};
+use super::confirm::{confirm, finish_plan_only};
+use super::local_member::{LocalMember, OwnUrls, ServiceArguments};
+use super::maintenance_lock::lock_maintenance_or_fail;
 use super::prepare::{WhenMissing, configuration};
 use super::split_check;
 use crate::clock::Deadline;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
 use crate::maintenance::catalog::{HostIdentity, record_incarnation};
-use crate::maintenance::{self, Folders, MaintenanceError};
+use crate::maintenance::{self, MaintenanceError, MemberDirs};
 use crate::output::{Output, StepStatus};
 use crate::spec::Spec;
 
 /// The name of the log lines in the journal.
 const PHASE: &str = "recover";
 /// Enough to copy and check data of the largest recommended size on a slow disk.
-const LIMIT: Duration = Duration::from_secs(2 * 3600);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArguments {
@@ -39,42 +39,42 @@ pub(crate) struct RecoverArguments {
     #[arg(long, value_name = "NAME")]
     confirm: Option<String>,
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
     #[command(flatten)]
     service: ServiceArguments,
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &RecoverArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
-    let here = MemberHere::of(&spec, &arguments.service)?;
+    let member = LocalMember::new(&spec, &arguments.service)?;
     let _host = match arguments.look {
         true => None,
-        false => here.lock(global)?,
+        false => member.lock(global)?,
     };
-    if let Some(says) = here.answers() {
+    if let Some(description) = member.describe_if_has_leader() {
         return Err(MaintenanceError::Refused(format!(
-            "the cluster has a leader ({says}), so a majority of its members is running; replace the lost members instead"
+            "the cluster has a leader ({description}), so a majority of its members is running; replace the lost members instead"
         ))
         .into());
     }
-    let deadline = Deadline::within(LIMIT);
+    let deadline = Deadline::within(RECOVERY_TIMEOUT);
     if arguments.look {
-        return look(&here, arguments, deadline, output);
+        return inspect(&member, arguments, deadline, output);
     }
-    let peers = here.known_peers(&arguments.means.tool())?;
-    split_check::refuse_beside(&spec, peers, None, output)?;
-    let copies = arguments.place.folder(&spec);
-    show_plan(&spec, &here, &copies.display().to_string(), output);
+    let peers = member.known_peers(&arguments.means.tool())?;
+    split_check::refuse_if_cluster_is_running(&spec, peers, None, output)?;
+    let copies = arguments.place.dir(&spec);
+    show_plan(&spec, &member, &copies.display().to_string(), output);
     if arguments.plan {
-        return Ok(planned(Exit::ChangesPending, output));
+        return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
-    let _lock = demand_maintenance(&arguments.means.state_dir)?;
+    let _lock = lock_maintenance_or_fail(&arguments.means.state_dir)?;
     let given = arguments.confirm.as_deref();
     confirm(
         spec.token.as_str(),
@@ -83,15 +83,15 @@ pub(crate) fn run(
         output,
     )?;
 
-    here.stop()?;
-    let folders = Folders {
-        data: here.data_dir(),
-        wal: here.wal_dir(),
+    member.stop()?;
+    let dirs = MemberDirs {
+        data: member.data_dir(),
+        wal: member.wal_dir(),
     };
     let tool = arguments.means.tool();
     let bar = output.bar(PHASE);
-    bar.say("copying the member's data, and checking the copy");
-    let (copy, before) = maintenance::copy_aside(folders, copies, &tool, deadline)?;
+    bar.message("copying the member's data, and checking the copy");
+    let (copy, before) = maintenance::copy_aside(dirs, copies, &tool, deadline)?;
     bar.clear();
     let text = format!(
         "the member's previous data is in {} ({} keys, revision {} in its database)",
@@ -100,12 +100,12 @@ pub(crate) fn run(
         before.revision
     );
     output.log(StepStatus::Changed, PHASE, &text, json!({ "copy": copy }));
-    let name = OwnUrls::of(&spec)?.name;
+    let name = OwnUrls::from_spec(&spec)?.name;
     let log = copy.join("log");
-    bar.say("removing the other members from the member's data");
+    bar.message("removing the other members from the member's data");
     let state = &arguments.means.state_dir;
-    let ended = HostIdentity::of(None, here.data_dir(), state).incarnation;
-    let status = maintenance::force_alone(folders, &name, before, &log, &tool, deadline)?;
+    let ended = HostIdentity::new(None, member.data_dir(), state).incarnation;
+    let status = maintenance::force_new_cluster(dirs, &name, before, &log, &tool, deadline)?;
     // Its archive may have writes that this member has missed.
     if let Some(ended) = ended
         && let Err(error) =
@@ -124,7 +124,7 @@ pub(crate) fn run(
         &text,
         json!({ "revision": status.revision }),
     );
-    here.start(true)?;
+    member.start(true)?;
     let next = "Make a backup (provision backup create). On each other host, move the old data away before anything is started there, and let the host join as a new member; an old member that starts again would disturb this one.";
     output.progress(next);
     output.result(json!({
@@ -137,13 +137,13 @@ pub(crate) fn run(
 }
 
 /// Prints the values that the operator compares between the remaining hosts.
-fn look(
-    here: &MemberHere<'_>,
+fn inspect(
+    member: &LocalMember<'_>,
     arguments: &RecoverArguments,
     deadline: Deadline,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    let (text, facts) = match here.status() {
+    let (text, facts) = match member.status() {
         Some(status) => (
             format!(
                 "running without a leader: term {}, applied {}, revision {}",
@@ -154,7 +154,7 @@ fn look(
         None => {
             let tool = arguments.means.tool();
             let checked = tool
-                .check(here.data_dir(), here.wal_dir(), deadline.remaining())
+                .check(member.data_dir(), member.wal_dir(), deadline.remaining())
                 .map_err(MaintenanceError::Tool)?;
             (
                 format!(
@@ -173,20 +173,20 @@ fn look(
     Ok(Exit::Done)
 }
 
-fn show_plan(spec: &Spec, here: &MemberHere<'_>, copies: &str, output: &Output) {
+fn show_plan(spec: &Spec, member: &LocalMember<'_>, copies: &str, output: &Output) {
     let mut steps = Vec::new();
-    if here.is_active() {
+    if member.is_active() {
         steps.push("stop holdfast.service".to_owned());
     }
     steps.push(format!(
         "copy everything in {} to {copies}, and check the copy",
-        here.data_dir().display()
+        member.data_dir().display()
     ));
     steps.push(
         "start the server once on loopback with --force-new-cluster: it removes all other members and continues with its own data, which may be less than the others had"
             .to_owned(),
     );
-    if here.has_service() {
+    if member.has_service() {
         steps.push(format!(
             "start holdfast.service, serving {}",
             spec.local_client()

@@ -3,19 +3,19 @@
 use clap::Args;
 use serde_json::json;
 
-use super::confirm::{is_answered_yes, not_in_a_tree, planned, show_steps};
+use super::confirm::{finish_plan_only, prompt_yes_no, reject_root_flag, show_steps};
 use super::contact::contact_any;
 use super::join::preparations;
 use super::prepare::{WhenMissing, prepare};
 use super::{CommandError, backup, cluster_lock};
 use crate::cluster::{ClusterError, check_departure};
-use crate::commands::arguments::{Global, MembershipArguments};
+use crate::commands::arguments::{GlobalArguments, MembershipArguments};
 use crate::exit_code::Exit;
-use crate::member::{Address, Client, Membership, PeerMember};
+use crate::member::{MemberAddress, MemberClient, MembershipClient, PeerMember};
 use crate::output::{Output, StepStatus};
 use crate::paths;
-use crate::rolling::{self, View};
-use crate::spec::{Spec, size_note};
+use crate::rolling::{self, ClusterView};
+use crate::spec::{Spec, size_warning};
 
 const PHASE: &str = "remove";
 
@@ -31,11 +31,11 @@ pub(crate) struct RemoveArguments {
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &RemoveArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
-    not_in_a_tree(global, "remove")?;
+    reject_root_flag(global, "remove")?;
     let prepared = prepare(global, WhenMissing::Refuse)?;
     let spec = &prepared.configuration.spec;
     let peer = arguments.membership.peer.as_ref();
@@ -52,36 +52,36 @@ pub(crate) fn run(
     check_departure(members, &serving, leaving)?;
     // The leaving member may exit before it has responded.
     let stays = |member: &&PeerMember| member.id != leaving.id && serving.contains(&member.id);
-    let door = members
+    let endpoint = members
         .iter()
         .filter(stays)
         .find_map(|member| address(spec, member));
-    let door =
-        door.ok_or_else(|| ClusterError::NoQuorum("no other member serves clients".to_owned()))?;
+    let endpoint = endpoint
+        .ok_or_else(|| ClusterError::NoQuorum("no other member serves clients".to_owned()))?;
     let mut steps = preparations(&arguments.membership);
-    if leader(&rolling::look(spec, &door)?, leaving.id).is_some() {
+    if leader(&rolling::inspect_cluster(spec, &endpoint)?, leaving.id).is_some() {
         steps.push((PHASE, format!("hand leadership over from {name}")));
     }
     steps.push((PHASE, format!("remove {name}; its server then exits")));
     show_steps(&steps, output);
     if arguments.membership.plan {
-        return Ok(planned(Exit::ChangesPending, output));
+        return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
-    let question = format!("This removes member {name} from its cluster for good.");
-    if !arguments.yes && !is_answered_yes(&question)? {
+    let prompt = format!("This removes member {name} from its cluster for good.");
+    if !arguments.yes && !prompt_yes_no(&prompt)? {
         output.line("Nothing was changed.");
         return Ok(Exit::Done);
     }
-    let lock = cluster_lock::hold(spec, &door, PHASE)?;
+    let lock = cluster_lock::acquire(spec, &endpoint, PHASE)?;
     if !arguments.membership.no_backup {
-        backup::first(global, &door, paths::SERVER_BINARY.as_ref(), output)?;
+        backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output)?;
         // Another member may have been lost meanwhile.
         let now = contact_any(spec, prepared.record(), peer)?;
         check_departure(&now.list.members, &now.serving(), leaving)?;
-        cluster_lock::require(lock.as_ref())?;
+        cluster_lock::ensure_held(lock.as_ref())?;
     }
-    hand_over(spec, &door, leaving.id, output)?;
-    Membership::connect(&door)?.remove(leaving.id)?;
+    transfer_leadership(spec, &endpoint, leaving.id, output)?;
+    MembershipClient::connect(&endpoint)?.remove(leaving.id)?;
     let text = format!("{name} was removed from the cluster; its server will exit");
     output.log(
         StepStatus::Changed,
@@ -93,7 +93,7 @@ pub(crate) fn run(
     let voters = members
         .iter()
         .filter(|member| !member.is_learner && member.id != leaving.id);
-    if let Some(note) = size_note(voters.count()) {
+    if let Some(note) = size_warning(voters.count()) {
         output.progress(&note);
     }
     output.line(&format!(
@@ -102,30 +102,30 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-fn address(spec: &Spec, member: &PeerMember) -> Option<Address> {
+fn address(spec: &Spec, member: &PeerMember) -> Option<MemberAddress> {
     let mut urls = member.client_urls.iter();
     urls.find_map(|url| url.parse().ok())
-        .map(|url| Address::of(spec, url))
+        .map(|url| MemberAddress::new(spec, url))
 }
 
 /// The address of member `id`, if it is the leader.
-fn leader(view: &View, id: u64) -> Option<&Address> {
+fn leader(view: &ClusterView, id: u64) -> Option<&MemberAddress> {
     let leader = view.leader().filter(|leader| leader.listed.id == id)?;
     leader.address.as_ref()
 }
 
 /// Without this, the other members would be without a leader until their election timeout.
-fn hand_over(
+fn transfer_leadership(
     spec: &Spec,
-    door: &Address,
+    endpoint: &MemberAddress,
     leaving: u64,
     output: &Output,
 ) -> Result<(), CommandError> {
-    let view = rolling::look(spec, door)?;
+    let view = rolling::inspect_cluster(spec, endpoint)?;
     let Some(address) = leader(&view, leaving) else {
         return Ok(());
     };
-    Client::connect(address)?.move_leader(view.asked)?;
+    MemberClient::connect(address)?.move_leader(view.local_id)?;
     output.log(
         StepStatus::Changed,
         PHASE,

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::CommandError;
 use super::prepare::{WhenMissing, configuration};
-use crate::commands::arguments::{Global, RenderArguments};
+use crate::commands::arguments::{GlobalArguments, RenderArguments};
 use crate::exit_code::Exit;
 use crate::host::{self, file_error};
 use crate::output::{Output, StepLine, StepStatus};
@@ -14,7 +14,7 @@ use crate::render;
 use crate::spec::Origin;
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &RenderArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -37,8 +37,8 @@ pub(crate) fn run(
     let desired = render::desired(&configuration.spec, &configuration.text)?;
     for file in &desired.files {
         let path = out.join(file.path.trim_start_matches('/'));
-        let folder = path.parent().unwrap_or(Path::new("."));
-        std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+        let dir = path.parent().unwrap_or(Path::new("."));
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
         // Readable by all users: the tree is for inspection, not a target.
         let ownership = host::Ownership {
             ids: None,

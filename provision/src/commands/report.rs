@@ -12,14 +12,14 @@ use serde_json::json;
 
 use super::CommandError;
 use crate::clock;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
-use crate::host::{Child, file_error};
-use crate::output::{Output, harmless};
+use crate::host::{ChildCommand, file_error};
+use crate::output::{Output, sanitize};
 use crate::paths;
 
 /// Timeout for collecting each section.
-const PART_LIMIT: Duration = Duration::from_secs(60);
+const SECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(crate) struct ReportArguments {
@@ -34,20 +34,20 @@ pub(crate) struct ReportArguments {
     lines: u32,
 }
 
-struct Part {
+struct ReportSection {
     title: &'static str,
-    source: Source,
+    source: SectionSource,
 }
 
-enum Source {
+enum SectionSource {
     /// A subcommand of `provision`.
-    Own(&'static [&'static str]),
+    Subcommand(&'static [&'static str]),
     Program(&'static str, Vec<String>),
     File(&'static str),
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &ReportArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -58,7 +58,7 @@ pub(crate) fn run(
     let host = nix::unistd::gethostname()
         .map(|name| name.to_string_lossy().into_owned())
         .map_err(|error| file_error("read", "the host name")(error.into()))?;
-    let time = moment::shown(clock::unix_seconds());
+    let time = moment::format_utc(clock::unix_seconds());
     let out = match &arguments.out {
         Some(out) => out.clone(),
         None => format!("holdfast-report-{host}-{}.txt", time.replace(':', "")).into(),
@@ -75,16 +75,21 @@ pub(crate) fn run(
         }
     };
 
-    let this = std::env::current_exe().map_err(file_error("find", "this program"))?;
+    let own_binary = std::env::current_exe().map_err(file_error("find", "this program"))?;
     let mut contents = String::new();
     let mut body = String::new();
-    for part in parts(arguments) {
-        output.progress(&format!("Report: {}", part.title));
-        let (text, trouble) = part.source.ask(&this, global);
-        let trouble = trouble.map(|trouble| format!(": {trouble}"));
+    for section in sections(arguments) {
+        output.progress(&format!("Report: {}", section.title));
+        let (text, failure) = section.source.collect(&own_binary, global);
+        let failure = failure.map(|failure| format!(": {failure}"));
         // Writing to a String cannot fail.
-        let _ = writeln!(contents, "  {}{}", part.title, trouble.unwrap_or_default());
-        let _ = writeln!(body, "\n=== {}\n{}", part.title, text.trim_end());
+        let _ = writeln!(
+            contents,
+            "  {}{}",
+            section.title,
+            failure.unwrap_or_default()
+        );
+        let _ = writeln!(body, "\n=== {}\n{}", section.title, text.trim_end());
     }
     let text = format!(
         "Holdfast on {host}, {time}, provision {}\n\
@@ -94,7 +99,7 @@ pub(crate) fn run(
     );
     let lines = text
         .lines()
-        .map(|line| without_secrets(&harmless(line)) + "\n");
+        .map(|line| redact_secrets(&sanitize(line)) + "\n");
     let text: String = lines.collect();
     if let Some(mut file) = file {
         let written = file
@@ -112,25 +117,28 @@ pub(crate) fn run(
 }
 
 /// The sections of the report, most informative first.
-fn parts(arguments: &ReportArguments) -> Vec<Part> {
-    let own = |title, command| Part {
+fn sections(arguments: &ReportArguments) -> Vec<ReportSection> {
+    let own = |title, command| ReportSection {
         title,
-        source: Source::Own(command),
+        source: SectionSource::Subcommand(command),
     };
-    let program = |title, program, arguments: &[&str]| Part {
+    let program = |title, program, arguments: &[&str]| ReportSection {
         title,
-        source: Source::Program(program, arguments.iter().map(ToString::to_string).collect()),
+        source: SectionSource::Program(
+            program,
+            arguments.iter().map(ToString::to_string).collect(),
+        ),
     };
-    let file = |title, path| Part {
+    let file = |title, path| ReportSection {
         title,
-        source: Source::File(path),
+        source: SectionSource::File(path),
     };
     let lines = arguments.lines.to_string();
     let journal = ["--no-pager", "--output=short-iso", "--lines"];
     let log = |title, lines: &str, of: &[&str]| {
         program(title, "journalctl", &[&journal[..], &[lines], of].concat())
     };
-    let mut parts = vec![
+    let mut sections = vec![
         own("status", &["status"]),
         own("members", &["members"]),
         own("checks of this host", &["check"]),
@@ -189,26 +197,28 @@ fn parts(arguments: &ReportArguments) -> Vec<Part> {
         file("kernel", "/proc/version"),
     ];
     if arguments.no_checks {
-        parts.retain(|part| !matches!(part.source, Source::Own(["check"])));
+        sections.retain(|section| !matches!(section.source, SectionSource::Subcommand(["check"])));
     }
-    parts
+    sections
 }
 
-impl Source {
+impl SectionSource {
     /// Returns the output, and a short description of any failure. A failing source does not abort the report, which is
     /// needed most when things fail.
-    fn ask(self, this: &Path, global: &Global) -> (String, Option<String>) {
+    fn collect(self, own_binary: &Path, global: &GlobalArguments) -> (String, Option<String>) {
         let child = match self {
-            Source::File(path) => {
+            SectionSource::File(path) => {
                 return match std::fs::read_to_string(path) {
                     Ok(text) => (text, None),
                     Err(error) => (format!("{path}: {error}"), Some("not readable".to_owned())),
                 };
             }
-            Source::Program(program, arguments) => Child::new(program).args(arguments),
-            Source::Own(command) => {
+            SectionSource::Program(program, arguments) => {
+                ChildCommand::new(program).args(arguments)
+            }
+            SectionSource::Subcommand(command) => {
                 let profile = global.profile.map(|profile| format!("--profile={profile}"));
-                Child::new(this.to_string_lossy().into_owned())
+                ChildCommand::new(own_binary.to_string_lossy().into_owned())
                     .without_variables("JOURNAL_STREAM")
                     .args(command)
                     .arg("--config")
@@ -216,16 +226,16 @@ impl Source {
                     .args(profile)
             }
         };
-        match child.limit(PART_LIMIT).end() {
-            Ok(ended) => {
-                let trouble = match ended.code {
+        match child.limit(SECTION_TIMEOUT).run() {
+            Ok(result) => {
+                let failure = match result.code {
                     Some(0) => None,
                     Some(code) => Some(format!("exit code {code}")),
                     None => Some("ended by a signal".to_owned()),
                 };
-                let said = [ended.output.trim_end(), ended.errors.trim_end()];
-                let said = said.into_iter().filter(|text| !text.is_empty());
-                (said.collect::<Vec<_>>().join("\n"), trouble)
+                let streams = [result.stdout.trim_end(), result.stderr.trim_end()];
+                let streams = streams.into_iter().filter(|text| !text.is_empty());
+                (streams.collect::<Vec<_>>().join("\n"), failure)
             }
             Err(error) => (error.to_string(), Some("not available".to_owned())),
         }
@@ -233,13 +243,13 @@ impl Source {
 }
 
 /// Redacts anything that looks like a password: we write none, but operators may add them to units and URLs.
-fn without_secrets(line: &str) -> String {
+fn redact_secrets(line: &str) -> String {
     const HIDDEN: &str = "[hidden]";
     // ASCII lowercasing preserves byte offsets.
-    let small = line.to_ascii_lowercase();
+    let lowercase = line.to_ascii_lowercase();
     let name = ["password", "passwd", "secret", "private key"]
         .into_iter()
-        .filter_map(|word| small.find(word).map(|at| at + word.len()));
+        .filter_map(|word| lowercase.find(word).map(|at| at + word.len()));
     for end in name {
         let rest = line[end..].find(|c: char| !c.is_alphanumeric() && !"_-\"'".contains(c));
         if let Some(sign) = rest.map(|rest| end + rest)
@@ -268,10 +278,10 @@ fn without_secrets(line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::without_secrets;
+    use super::redact_secrets;
 
     #[test]
-    fn passwords_are_hidden_wherever_people_write_them() {
+    fn passwords_are_redacted_in_settings_and_urls() {
         let cases = [
             (
                 "Environment=STORE_SECRET_KEY=abc",
@@ -292,7 +302,7 @@ mod tests {
             ),
         ];
         for (line, expected) in cases {
-            assert_eq!(without_secrets(line), expected);
+            assert_eq!(redact_secrets(line), expected);
         }
     }
 }

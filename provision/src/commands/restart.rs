@@ -9,25 +9,26 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::maintenance_lock::await_maintenance;
+use super::maintenance_lock::wait_for_maintenance_lock;
 use super::prepare::{WhenMissing, configuration, lock_host};
 use super::{CommandError, backup};
 use crate::clock;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
-use crate::member::Address;
+use crate::member::MemberAddress;
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::rolling::{
-    self, Lock, RealFleet, RollingError, Step, Taken, View, gate, way_out_of_no_space,
+    self, AcquireResult, ClusterLock, ClusterView, GateStep, LiveCluster, RollingError,
+    find_blockers, no_space_advice,
 };
 use crate::spec::{Spec, TimeSpan};
 
 const PHASE: &str = "restart";
 /// How often to check again while waiting for the turn.
-const TURN_LOOK_EVERY: Duration = Duration::from_secs(2);
+const TURN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A member with a large log needs minutes to start.
-const SERVE_LIMIT: Duration = Duration::from_secs(600);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestartArguments {
@@ -49,7 +50,7 @@ pub(crate) struct RestartArguments {
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &RestartArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -58,9 +59,9 @@ pub(crate) fn run(
         return Err(CommandError::Usage(message));
     }
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
-    let door = Address::local(&spec);
+    let endpoint = MemberAddress::local(&spec);
     if arguments.plan {
-        let view = rolling::look(&spec, &door)?;
+        let view = rolling::inspect_cluster(&spec, &endpoint)?;
         let steps = ["restart holdfast.service"];
         return Ok(show_plan(&view, PHASE, arguments.no_backup, &steps, output));
     }
@@ -68,102 +69,104 @@ pub(crate) fn run(
         true => arguments.wait.as_duration(),
         false => Duration::ZERO,
     };
-    let lock = turn(&spec, &door, limit, PHASE, output)?;
+    let lock = wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
     if !arguments.no_backup {
-        backup::first(global, &door, paths::SERVER_BINARY.as_ref(), output)?;
+        backup::before_change(global, &endpoint, paths::SERVER_BINARY.as_ref(), output)?;
     }
     // Not earlier: waiting for the turn may take an hour, and must not block other commands on this host.
     let _host = lock_host(global)?;
-    let patience = spec.backup.timeout.as_duration();
-    let _maintenance = await_maintenance(&arguments.state_dir, patience, output)?;
-    let mut fleet = RealFleet {
+    let timeout = spec.backup.timeout.as_duration();
+    let _maintenance = wait_for_maintenance_lock(&arguments.state_dir, timeout, output)?;
+    let mut fleet = LiveCluster {
         spec: &spec,
-        door: &door,
-        new_door: None,
+        endpoint: &endpoint,
+        new_endpoint: None,
         lock: &lock,
         output,
-        work: &mut rolling::Restart {
-            door: &door,
-            limit: SERVE_LIMIT,
+        work: &mut rolling::ServiceRestart {
+            endpoint: &endpoint,
+            timeout: SERVE_TIMEOUT,
         },
     };
     let restarted = rolling::restart(&mut fleet, spec.defrag.settle.as_duration())?;
-    let text = match &restarted.leadership_to {
+    let text = match &restarted.new_leader {
         Some(name) => format!("leadership moved to {name}; restarted, and all members are healthy"),
         None => "restarted, and all members are healthy".to_owned(),
     };
     output.log(StepStatus::Changed, PHASE, &text, json!({}));
-    output.result(json!({ "restarted": true, "leadership_to": restarted.leadership_to }));
+    output.result(json!({ "restarted": true, "leadership_to": restarted.new_leader }));
     Ok(Exit::Done)
 }
 
 /// Waits for the cluster's lock until this host's member can be stopped for `operation`.
-pub(super) fn turn(
+pub(super) fn wait_for_turn(
     spec: &Spec,
-    door: &Address,
+    endpoint: &MemberAddress,
     limit: Duration,
     operation: &str,
     output: &Output,
-) -> Result<Lock, CommandError> {
+) -> Result<ClusterLock, CommandError> {
     let deadline = clock::now() + limit;
-    let mut told = String::new();
+    let mut last_reported = String::new();
     loop {
-        let against = match attempt(spec, door, operation) {
+        let blockers = match try_take_turn(spec, endpoint, operation) {
             Ok(Ok(lock)) => return Ok(lock),
-            Ok(Err(against)) if clock::now() >= deadline => {
-                return Err(RollingError::NotNow(against).into());
+            Ok(Err(blockers)) if clock::now() >= deadline => {
+                return Err(RollingError::Deferred(blockers).into());
             }
-            Ok(Err(against)) => against.join("; "),
+            Ok(Err(blockers)) => blockers.join("; "),
             Err(error) if clock::now() >= deadline => return Err(error.into()),
             // An election, or this member's own restart: try again.
             Err(error) => error.to_string(),
         };
-        if against != told {
-            output.progress(&format!("Waiting for this host's turn: {against}"));
-            told = against;
+        if blockers != last_reported {
+            output.progress(&format!("Waiting for this host's turn: {blockers}"));
+            last_reported = blockers;
         }
-        std::thread::sleep(TURN_LOOK_EVERY);
+        std::thread::sleep(TURN_POLL_INTERVAL);
     }
 }
 
 /// Takes the lock, or returns the reasons why this host's member cannot be stopped now.
-fn attempt(
+fn try_take_turn(
     spec: &Spec,
-    door: &Address,
+    endpoint: &MemberAddress,
     operation: &str,
-) -> Result<Result<Lock, Vec<String>>, RollingError> {
-    let view = rolling::look(spec, door)?;
-    let member = view.asked;
-    let against = gate(&view, Step::TakeAway { member });
-    if !against.is_empty() {
-        return Ok(Err(against));
+) -> Result<Result<ClusterLock, Vec<String>>, RollingError> {
+    let view = rolling::inspect_cluster(spec, endpoint)?;
+    let member = view.local_id;
+    let blockers = find_blockers(&view, GateStep::TakeOffline { member });
+    if !blockers.is_empty() {
+        return Ok(Err(blockers));
     }
-    Ok(match rolling::take(&view, door, operation)? {
+    Ok(match rolling::acquire_lock(&view, endpoint, operation)? {
         // Out of space, the leader counts as the lock's holder, so leadership must not move.
-        Taken::Acquired(Lock::Leader) | Taken::NotLeading => Err(vec![without_space(&view)]),
-        Taken::Acquired(lock) => Ok(lock),
-        Taken::HeldBy(holder) => Err(vec![holder.to_string()]),
+        AcquireResult::Acquired(ClusterLock::Leader) | AcquireResult::NotLeader => {
+            Err(vec![no_space_message(&view)])
+        }
+        AcquireResult::Acquired(lock) => Ok(lock),
+        AcquireResult::HeldBy(holder) => Err(vec![holder.to_string()]),
     })
 }
 
 /// Explains that in a cluster that is out of space only the leader's host may work, and only to reclaim space.
-pub(super) fn without_space(view: &View) -> String {
+pub(super) fn no_space_message(view: &ClusterView) -> String {
     format!(
         "the cluster is out of space (NOSPACE) and cannot grant a lock, so space must be reclaimed first; {}",
-        way_out_of_no_space(view)
+        no_space_advice(view)
     )
 }
 
 /// Shows the steps of a turn, including `work`, and what prevents them now.
 pub(super) fn show_plan(
-    view: &View,
+    view: &ClusterView,
     phase: &str,
     no_backup: bool,
     work: &[&str],
     output: &Output,
 ) -> Exit {
-    let member = view.asked;
-    let against = gate(view, Step::TakeAway { member });
+    let member = view.local_id;
+    let blockers = find_blockers(view, GateStep::TakeOffline { member });
     let leads = view.leader().is_some_and(|it| it.listed.id == member);
     let mut steps = vec!["take the cluster's lock"];
     if !no_backup {
@@ -177,7 +180,7 @@ pub(super) fn show_plan(
     for step in &steps {
         output.log(StepStatus::Pending, phase, step, json!({}));
     }
-    for why in &against {
+    for why in &blockers {
         output.log(
             StepStatus::Warning,
             phase,
@@ -185,8 +188,8 @@ pub(super) fn show_plan(
             json!({}),
         );
     }
-    output.result(json!({ "steps": steps, "against": against }));
-    match against.is_empty() {
+    output.result(json!({ "steps": steps, "against": blockers }));
+    match blockers.is_empty() {
         true => Exit::Done,
         false => Exit::Deferred,
     }

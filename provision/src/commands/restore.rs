@@ -7,18 +7,18 @@ use clap::Args;
 use serde_json::json;
 
 use super::CommandError;
-use super::backup::{Means, Place, remote_of};
+use super::backup::{BackupDirArguments, TestPaths, remote_of};
 use super::confirm::confirm;
-use super::local_member::{MemberHere, OwnUrls, ServiceArguments};
-use super::maintenance_lock::demand_maintenance;
-use super::point_in_time::{Choice, Recovery, Target};
+use super::local_member::{LocalMember, OwnUrls, ServiceArguments};
+use super::maintenance_lock::lock_maintenance_or_fail;
+use super::point_in_time::{BackupSelection, Recovery, RestoreTarget};
 use super::prepare::{WhenMissing, configuration};
 use super::split_check;
 use crate::clock::Deadline;
-use crate::cluster::cluster_of;
-use crate::commands::arguments::Global;
+use crate::cluster::cluster_id_from_flags;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
-use crate::maintenance::{self, Folders, MaintenanceError, NewMember, Scratch, catalog};
+use crate::maintenance::{self, MaintenanceError, MemberDirs, NewMember, ScratchDir, catalog};
 use crate::output::{Output, StepStatus};
 use crate::spec::{ByteSize, Spec};
 
@@ -27,7 +27,7 @@ const PHASE: &str = "restore";
 /// A week at 1,500 writes a second: more than any client can have seen since the backup.
 const BUMP_DEFAULT: u64 = 1_000_000_000;
 /// Enough to restore and check a database of the largest recommended size on a slow disk.
-const LIMIT: Duration = Duration::from_secs(2 * 3600);
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArguments {
@@ -61,28 +61,28 @@ pub(crate) struct RestoreArguments {
     #[arg(long, value_name = "NAME")]
     confirm: Option<String>,
     #[command(flatten)]
-    place: Place,
+    place: BackupDirArguments,
     #[command(flatten)]
-    means: Means,
+    means: TestPaths,
     #[command(flatten)]
     service: ServiceArguments,
 }
 
 /// A verified snapshot.
-struct Chosen {
+struct SelectedSnapshot {
     snapshot: PathBuf,
-    shown: String,
+    description: String,
     /// Part of the new cluster's token: the same on all hosts that restore the same backup.
-    mark: String,
+    token_suffix: String,
     revision: u64,
     /// The incarnation that the backup belongs to; `None` for `--file`.
     origin: Option<String>,
     /// Holds the snapshot if it was fetched.
-    _scratch: Option<Scratch>,
+    _scratch: Option<ScratchDir>,
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &RestoreArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -94,15 +94,15 @@ pub(crate) fn run(
     {
         refuse_relative(at)?;
     }
-    let here = MemberHere::of(&spec, &arguments.service)?;
+    let local_member = LocalMember::new(&spec, &arguments.service)?;
     let _host = if arguments.plan {
         None
     } else {
-        here.lock(global)?
+        local_member.lock(global)?
     };
-    let running = here.answers().map(|says| {
+    let running = local_member.describe_if_has_leader().map(|description| {
         MaintenanceError::Refused(format!(
-            "the server answers at {} ({says}), and a restore would replace its data. To restore anyway, first run on all hosts of the cluster: systemctl disable --now holdfast.service",
+            "the server answers at {} ({description}), and a restore would replace its data. To restore anyway, first run on all hosts of the cluster: systemctl disable --now holdfast.service",
             spec.local_client()
         ))
     });
@@ -110,21 +110,21 @@ pub(crate) fn run(
         Some(refusal) if !arguments.plan => return Err(refusal.into()),
         running => running,
     };
-    let _lock = demand_maintenance(&arguments.means.state_dir)?;
-    let deadline = Deadline::within(LIMIT);
-    let chosen = choose(&spec, arguments, &here, deadline, output)?;
-    let own = OwnUrls::of(&spec)?;
+    let _lock = lock_maintenance_or_fail(&arguments.means.state_dir)?;
+    let deadline = Deadline::within(RESTORE_TIMEOUT);
+    let selected = select_snapshot(&spec, arguments, &local_member, deadline, output)?;
+    let own = OwnUrls::from_spec(&spec)?;
     let initial_cluster = arguments
         .initial_cluster
         .clone()
         .unwrap_or_else(|| own.initial_cluster());
-    let token = format!("{}-{}", spec.token.as_str(), chosen.mark);
+    let token = format!("{}-{}", spec.token.as_str(), selected.token_suffix);
     let alone = initial_cluster.split(',').all(|member| {
         member
             .split_once('=')
             .is_some_and(|(name, _)| name == own.name)
     });
-    let mut peers = here
+    let mut peers = local_member
         .known_peers(&arguments.means.tool())
         // Unreadable data may be the reason for the restore.
         .unwrap_or_else(|_| {
@@ -141,35 +141,49 @@ pub(crate) fn run(
     let is_other = |peer: &String| !own.advertised.split(',').any(|own| own == peer);
     let had_others = peers.iter().any(is_other);
     let new = split_check::NewCluster {
-        id: cluster_of(&initial_cluster, &token),
+        id: cluster_id_from_flags(&initial_cluster, &token),
         own: &own.advertised,
     };
     let allowed = match running {
         Some(refusal) => Err(refusal.into()),
-        None => split_check::refuse_beside(&spec, peers, Some(&new), output),
+        None => split_check::refuse_if_cluster_is_running(&spec, peers, Some(&new), output),
     };
     if arguments.plan {
-        show_plan(&spec, arguments, &here, &chosen, &initial_cluster, output);
+        show_plan(
+            &spec,
+            arguments,
+            &local_member,
+            &selected,
+            &initial_cluster,
+            output,
+        );
         let obstacle = allowed.err().map(|refusal| refusal.to_string());
         if let Some(obstacle) = &obstacle {
             let text = format!("this would be refused now: {obstacle}");
             output.log(StepStatus::Warning, PHASE, &text, json!({}));
         }
         output.result(
-            json!({ "backup": chosen.shown, "revision": chosen.revision, "obstacle": obstacle }),
+            json!({ "backup": selected.description, "revision": selected.revision, "obstacle": obstacle }),
         );
         return Ok(Exit::ChangesPending);
     }
     allowed?;
-    show_plan(&spec, arguments, &here, &chosen, &initial_cluster, output);
+    show_plan(
+        &spec,
+        arguments,
+        &local_member,
+        &selected,
+        &initial_cluster,
+        output,
+    );
     let given = arguments.confirm.as_deref();
     confirm(spec.token.as_str(), given, "the restore", output)?;
 
-    here.stop()?;
-    record_lineage(&spec, arguments, &here, &chosen, output);
-    let folders = Folders {
-        data: here.data_dir(),
-        wal: here.wal_dir(),
+    local_member.stop()?;
+    record_lineage(&spec, arguments, &local_member, &selected, output);
+    let dirs = MemberDirs {
+        data: local_member.data_dir(),
+        wal: local_member.wal_dir(),
     };
     let new = NewMember {
         name: &own.name,
@@ -180,13 +194,13 @@ pub(crate) fn run(
     };
     let tool = arguments.means.tool();
     let bar = output.bar(PHASE);
-    bar.say("restoring the backup");
+    bar.message("restoring the backup");
     let replaced =
-        maintenance::replace_by_backup(folders, &chosen.snapshot, &new, &tool, deadline)?;
+        maintenance::restore_from_backup(dirs, &selected.snapshot, &new, &tool, deadline)?;
     bar.clear();
     let text = format!(
         "{} is restored: {} keys, revision {}",
-        chosen.shown, replaced.keys, replaced.revision
+        selected.description, replaced.keys, replaced.revision
     );
     output.log(
         StepStatus::Changed,
@@ -198,8 +212,8 @@ pub(crate) fn run(
         let text = format!("the previous data is kept in {}", kept.display());
         output.log(StepStatus::Ok, PHASE, &text, json!({ "kept": kept }));
     }
-    here.start(alone)?;
-    let next = match (alone, here.has_service()) {
+    local_member.start(alone)?;
+    let next = match (alone, local_member.has_service()) {
         (true, true) => {
             "The member is running. Restart the clients that watch; then: provision backup create"
         }
@@ -215,7 +229,7 @@ pub(crate) fn run(
         output.progress("Do not start any other member with its old data: they would form a second cluster. On each of the other hosts, first: systemctl disable --now holdfast.service, then provision replace NAME");
     }
     output.result(json!({
-        "backup": chosen.shown,
+        "backup": selected.description,
         "revision": replaced.revision,
         "keys": replaced.keys,
         "kept": replaced.kept,
@@ -230,7 +244,7 @@ fn refuse_relative(at: &str) -> Result<(), CommandError> {
     match (moment::parse(at, now), moment::parse(at, now + 1)) {
         (Ok(second), Ok(later)) if second != later => Err(CommandError::Usage(format!(
             "--at {at} is another second on each host; with --initial-cluster, use on all of them: --at {}",
-            moment::shown(second)
+            moment::format_utc(second)
         ))),
         _ => Ok(()),
     }
@@ -239,17 +253,17 @@ fn refuse_relative(at: &str) -> Result<(), CommandError> {
 fn show_plan(
     spec: &Spec,
     arguments: &RestoreArguments,
-    here: &MemberHere<'_>,
-    chosen: &Chosen,
+    local_member: &LocalMember<'_>,
+    selected: &SelectedSnapshot,
     initial_cluster: &str,
     output: &Output,
 ) {
-    let data = here.data_dir().display();
+    let data = local_member.data_dir().display();
     let mut steps = vec![format!(
         "restore {} (revision {}, opened and hashed)",
-        chosen.shown, chosen.revision
+        selected.description, selected.revision
     )];
-    if here.is_active() {
+    if local_member.is_active() {
         steps.push("stop holdfast.service".to_owned());
     }
     steps.push(format!(
@@ -264,7 +278,7 @@ fn show_plan(
     steps.push(format!(
         "switch to the new data in one step; the present content of {data} is kept there under another name"
     ));
-    if here.has_service() {
+    if local_member.has_service() {
         steps.push(format!(
             "start holdfast.service, serving {}",
             spec.local_client()
@@ -275,46 +289,54 @@ fn show_plan(
     }
 }
 
-fn choose(
+fn select_snapshot(
     spec: &Spec,
     arguments: &RestoreArguments,
-    here: &MemberHere<'_>,
+    local_member: &LocalMember<'_>,
     deadline: Deadline,
     output: &Output,
-) -> Result<Chosen, CommandError> {
+) -> Result<SelectedSnapshot, CommandError> {
     let tool = arguments.means.tool();
     if let Some(file) = &arguments.file {
         let meta = tool.snapshot_status(file, deadline.remaining());
         let status = meta.map_err(MaintenanceError::Tool)?;
-        return Ok(Chosen {
+        return Ok(SelectedSnapshot {
             snapshot: file.clone(),
-            shown: file.display().to_string(),
-            mark: format!("{:08x}", status.hash),
+            description: file.display().to_string(),
+            token_suffix: format!("{:08x}", status.hash),
             revision: status.revision,
             origin: None,
             _scratch: None,
         });
     }
-    let folder = arguments.place.folder(spec);
+    let dir = arguments.place.dir(spec);
     if arguments.remote {
         remote_of(spec)?;
     }
     if arguments.remote || arguments.at.is_some() || arguments.cluster.is_some() {
-        let target = arguments.at.as_ref().map(|at| Target::parse("--at", at));
+        let target = arguments
+            .at
+            .as_ref()
+            .map(|at| RestoreTarget::parse("--at", at));
         let target = target.transpose()?;
-        let recovery = Recovery::open(spec, (folder, here.data_dir()), &arguments.means, output)?;
-        let choice = Choice {
+        let recovery = Recovery::open(
+            spec,
+            (dir, local_member.data_dir()),
+            &arguments.means,
+            output,
+        )?;
+        let selection = BackupSelection {
             backup: arguments.name.as_deref(),
             cluster: arguments.cluster.as_deref(),
             is_remote_only: arguments.remote,
         };
         return match target {
-            Some(target) => at_time(&recovery, target, choice, deadline),
-            None => newest(&recovery, choice, deadline),
+            Some(target) => at_time(&recovery, target, selection, deadline),
+            None => newest(&recovery, selection, deadline),
         };
     }
-    let there = maintenance::list(folder)?;
-    let found = there.iter().rev().find(|backup| match &arguments.name {
+    let backups = maintenance::list(dir)?;
+    let found = backups.iter().rev().find(|backup| match &arguments.name {
         Some(name) => backup.name == *name,
         None => backup.verified,
     });
@@ -322,23 +344,24 @@ fn choose(
         return Err(match &arguments.name {
             Some(name) => CommandError::Usage(format!(
                 "there is no backup {name:?} in {}; see: provision backup list",
-                folder.display()
+                dir.display()
             )),
             None if spec.backup.remote.is_some() => {
-                let location = format!("{} (--remote restores from the bucket)", folder.display());
+                let location = format!("{} (--remote restores from the bucket)", dir.display());
                 MaintenanceError::NoBackup(location).into()
             }
-            None => MaintenanceError::NoBackup(folder.display().to_string()).into(),
+            None => MaintenanceError::NoBackup(dir.display().to_string()).into(),
         });
     };
     let bar = output.bar(PHASE);
-    bar.say(&format!(
+    bar.message(&format!(
         "verifying {} ({})",
         backup.name,
         ByteSize::from_bytes(backup.size).rounded()
     ));
-    let meta = maintenance::verify(folder, &backup.name, &tool, deadline)?;
-    let host = catalog::HostIdentity::of(None, here.data_dir(), &arguments.means.state_dir);
+    let meta = maintenance::verify(dir, &backup.name, &tool, deadline)?;
+    let host =
+        catalog::HostIdentity::new(None, local_member.data_dir(), &arguments.means.state_dir);
     if host
         .incarnation
         .is_some_and(|own| meta.incarnation != Some(format!("{own:016x}")))
@@ -346,16 +369,16 @@ fn choose(
         let text = format!(
             "{} is of cluster {}, not of the member's present incarnation; see: provision backup list, also with --remote",
             backup.name,
-            meta.filed_under()
+            meta.storage_key()
         );
         output.log(StepStatus::Warning, PHASE, &text, json!({}));
     }
-    Ok(Chosen {
-        snapshot: folder.join(&backup.name).join("snapshot.db"),
-        shown: backup.name.clone(),
-        mark: format!("{:08x}", meta.content_hash),
+    Ok(SelectedSnapshot {
+        snapshot: dir.join(&backup.name).join("snapshot.db"),
+        description: backup.name.clone(),
+        token_suffix: format!("{:08x}", meta.content_hash),
         revision: meta.revision,
-        origin: Some(meta.filed_under()),
+        origin: Some(meta.storage_key()),
         _scratch: None,
     })
 }
@@ -363,20 +386,22 @@ fn choose(
 /// Replays the log archive onto the last backup before the target time.
 fn at_time(
     recovery: &Recovery<'_>,
-    target: Target,
-    choice: Choice<'_>,
+    target: RestoreTarget,
+    selection: BackupSelection<'_>,
     deadline: Deadline,
-) -> Result<Chosen, CommandError> {
-    let restored = recovery.restore(target, choice, deadline)?;
-    let (origin, replayed) = (restored.base.filed_under(), restored.replayed);
+) -> Result<SelectedSnapshot, CommandError> {
+    let restored = recovery.restore(target, selection, deadline)?;
+    let (origin, replayed) = (restored.base.storage_key(), restored.replayed);
     let end = match (target, replayed.last) {
-        (Target::Second(second), _) => format!("up to {}", moment::shown(second)),
-        (Target::Latest, Some(last)) => format!("the last from {}", moment::shown(last)),
-        (Target::Latest, None) => "which has no more".to_owned(),
+        (RestoreTarget::Second(second), _) => format!("up to {}", moment::format_utc(second)),
+        (RestoreTarget::Latest, Some(last)) => {
+            format!("the last from {}", moment::format_utc(last))
+        }
+        (RestoreTarget::Latest, None) => "which has no more".to_owned(),
     };
-    Ok(Chosen {
+    Ok(SelectedSnapshot {
         snapshot: restored.snapshot,
-        shown: format!(
+        description: format!(
             "{} of cluster {origin} and {} of the log, {end}",
             restored.base.name,
             if replayed.entries == 1 {
@@ -386,7 +411,7 @@ fn at_time(
             },
         ),
         // The same on all hosts, whichever base backups they use.
-        mark: format!("{:x}", replayed.index),
+        token_suffix: format!("{:x}", replayed.index),
         revision: replayed.revision,
         origin: Some(origin),
         _scratch: Some(restored.scratch),
@@ -396,15 +421,15 @@ fn at_time(
 /// The newest backup of the chosen cluster.
 fn newest(
     recovery: &Recovery<'_>,
-    choice: Choice<'_>,
+    selection: BackupSelection<'_>,
     deadline: Deadline,
-) -> Result<Chosen, CommandError> {
-    let lineage = recovery.lineage(choice, |_| false)?;
+) -> Result<SelectedSnapshot, CommandError> {
+    let lineage = recovery.lineage(selection, |_| false)?;
     let repository = &recovery.repository;
     let remote = repository
         .remote
         .as_ref()
-        .map(maintenance::RemoteBackups::shown);
+        .map(maintenance::RemoteBackups::display_url);
     let local = repository.directory.display().to_string();
     let Some(base) = lineage.newest_backup() else {
         let location = remote.unwrap_or(local);
@@ -412,15 +437,15 @@ fn newest(
             return Err(MaintenanceError::NoBackup(location).into());
         }
         let text = format!("{location} has no verified backup of this host's cluster");
-        return Err(recovery.refusal(text, &lineage));
+        return Err(recovery.no_backup_error(text, &lineage));
     };
     let (scratch, snapshot) = recovery.fetch_backup(base, 0, deadline)?;
-    let (meta, origin) = (&base.meta, base.meta.filed_under());
+    let (meta, origin) = (&base.meta, base.meta.storage_key());
     let location = remote.filter(|_| base.remote.is_some()).unwrap_or(local);
-    Ok(Chosen {
+    Ok(SelectedSnapshot {
         snapshot,
-        shown: format!("{} of cluster {origin} from {location}", meta.name),
-        mark: format!("{:08x}", meta.content_hash),
+        description: format!("{} of cluster {origin} from {location}", meta.name),
+        token_suffix: format!("{:08x}", meta.content_hash),
         revision: meta.revision,
         origin: Some(origin),
         _scratch: Some(scratch),
@@ -432,8 +457,8 @@ fn newest(
 fn record_lineage(
     spec: &Spec,
     arguments: &RestoreArguments,
-    here: &MemberHere<'_>,
-    chosen: &Chosen,
+    local_member: &LocalMember<'_>,
+    selected: &SelectedSnapshot,
     output: &Output,
 ) {
     // A local backup needs no such record, and the bucket may be down.
@@ -441,17 +466,17 @@ fn record_lineage(
         return;
     }
     let record = || {
-        let directories = (arguments.place.folder(spec), here.data_dir());
+        let directories = (arguments.place.dir(spec), local_member.data_dir());
         let recovery = Recovery::open(spec, directories, &arguments.means, output)?;
         let own = recovery.repository.lineage(&recovery.host)?;
         let ids = if own.has_data()
             || own
-                .get(chosen.origin.as_deref().unwrap_or_default())
+                .get(selected.origin.as_deref().unwrap_or_default())
                 .is_some()
         {
             own.incarnations.into_iter().map(|it| it.id).collect()
         } else {
-            Vec::from_iter(chosen.origin.clone())
+            Vec::from_iter(selected.origin.clone())
         };
         ids.iter()
             .try_for_each(|id| catalog::record_incarnation(&arguments.means.state_dir, id))

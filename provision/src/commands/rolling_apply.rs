@@ -4,35 +4,35 @@
 use std::time::Duration;
 
 use super::apply;
-use super::maintenance_lock::demand_maintenance;
-use super::prepare::{Prepared, lock_host};
+use super::maintenance_lock::lock_maintenance_or_fail;
+use super::prepare::{PreparedTarget, lock_host};
 use super::{CommandError, restart};
 use crate::carry_out::ApplyError;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::host::{Entry, lock};
-use crate::member::{Address, Client};
+use crate::member::{MemberAddress, MemberClient};
 use crate::output::Output;
 use crate::paths;
 use crate::paths::SERVER_UNIT;
 use crate::plan::Plan;
-use crate::rolling::{self, Lock, RealFleet, RollingError, Work};
+use crate::rolling::{self, ClusterLock, LiveCluster, LocalOperation, RollingError};
 use crate::spec::{Cluster, HttpUrl};
 
 /// The operation that the cluster's lock names.
 const OPERATION: &str = "apply";
 
 /// A plan that may be applied now.
-pub(super) struct Ready {
-    pub(super) prepared: Prepared,
+pub(super) struct ReadyPlan {
+    pub(super) prepared: PreparedTarget,
     pub(super) plan: Plan,
     /// Held while the member is restarted.
-    turn: Option<(Address, Lock)>,
-    _host: lock::Lock,
+    turn: Option<(MemberAddress, ClusterLock)>,
+    _host: lock::FileLock,
 }
 
 /// When the member may be restarted.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum When {
+pub(super) enum RestartPolicy {
     /// At once, regardless of the other members.
     Now,
     /// When it is this host's turn, which must come within this time.
@@ -43,22 +43,24 @@ pub(super) enum When {
 ///
 /// # Errors
 /// When the plan cannot be made, or the turn does not come.
-pub(super) fn ready(
-    global: &Global,
-    when: When,
-    make: &dyn Fn() -> Result<(Prepared, Plan), CommandError>,
+pub(super) fn prepare_plan(
+    global: &GlobalArguments,
+    policy: RestartPolicy,
+    make: &dyn Fn() -> Result<(PreparedTarget, Plan), CommandError>,
     output: &Output,
-) -> Result<Ready, CommandError> {
+) -> Result<ReadyPlan, CommandError> {
     let mut turn = None;
     loop {
         let host = lock_host(global)?;
         let (prepared, plan) = make()?;
-        let door = match when {
-            When::InTurn(limit) if turn.is_none() => away(&prepared, &plan).map(|it| (it, limit)),
+        let endpoint = match policy {
+            RestartPolicy::InTurn(limit) if turn.is_none() => {
+                member_to_restart(&prepared, &plan).map(|it| (it, limit))
+            }
             _ => None,
         };
-        let Some((door, limit)) = door else {
-            return Ok(Ready {
+        let Some((endpoint, limit)) = endpoint else {
+            return Ok(ReadyPlan {
                 prepared,
                 plan,
                 turn,
@@ -68,13 +70,14 @@ pub(super) fn ready(
         // Waiting must not block other commands on this host; the plan is made again afterwards.
         drop(host);
         let spec = &prepared.configuration.spec;
-        let taken = restart::turn(spec, &door, limit, OPERATION, output).map_err(but_now)?;
-        turn = Some((door, taken));
+        let taken = restart::wait_for_turn(spec, &endpoint, limit, OPERATION, output)
+            .map_err(suggest_now_flag)?;
+        turn = Some((endpoint, taken));
     }
 }
 
 /// The address of the member that the plan would restart, if other members depend on it.
-fn away(prepared: &Prepared, plan: &Plan) -> Option<Address> {
+fn member_to_restart(prepared: &PreparedTarget, plan: &Plan) -> Option<MemberAddress> {
     // A member that never served, or fails to start, is down already.
     if !plan.conflicts.is_empty()
         || !plan.restarts_server()
@@ -84,14 +87,14 @@ fn away(prepared: &Prepared, plan: &Plan) -> Option<Address> {
     }
     let spec = &prepared.configuration.spec;
     let alone = spec.cluster == Cluster::Single && prepared.facts.state.cluster.is_none();
-    let door = running_door(prepared);
-    let members = Client::connect(&door).and_then(|mut own| own.members());
+    let endpoint = running_endpoint(prepared);
+    let members = MemberClient::connect(&endpoint).and_then(|mut own| own.members());
     let others = members.map_or(!alone, |members| members.len() > 1);
-    others.then_some(door)
+    others.then_some(endpoint)
 }
 
 /// The client address of the running server; the new configuration may have another one.
-fn running_door(prepared: &Prepared) -> Address {
+fn running_endpoint(prepared: &PreparedTarget) -> MemberAddress {
     let spec = &prepared.configuration.spec;
     let listens = |content: &[u8]| {
         let text = String::from_utf8_lossy(content);
@@ -103,71 +106,73 @@ fn running_door(prepared: &Prepared) -> Address {
     };
     match prepared.facts.entries.get(paths::ENVIRONMENT_FILE) {
         Some(Entry::File { content, .. }) => match listens(content) {
-            Some(url) if url != spec.listen.client[0] => Address::of(spec, url.dialled_locally()),
-            _ => Address::local(spec),
+            Some(url) if url != spec.listen.client[0] => {
+                MemberAddress::new(spec, url.for_local_connect())
+            }
+            _ => MemberAddress::local(spec),
         },
-        _ => Address::local(spec),
+        _ => MemberAddress::local(spec),
     }
 }
 
-fn but_now(error: CommandError) -> CommandError {
+fn suggest_now_flag(error: CommandError) -> CommandError {
     match error {
-        CommandError::Rolling(RollingError::NotNow(mut against)) => {
-            against.push("nothing was changed. To restart this member without waiting for the others: provision apply --now".to_owned());
-            RollingError::NotNow(against).into()
+        CommandError::Rolling(RollingError::Deferred(mut blockers)) => {
+            blockers.push("nothing was changed. To restart this member without waiting for the others: provision apply --now".to_owned());
+            RollingError::Deferred(blockers).into()
         }
         other => other,
     }
 }
 
 /// Applies the plan while the other members continue without this one.
-struct Carrying<'a> {
-    prepared: &'a mut Prepared,
+struct ApplyWork<'a> {
+    prepared: &'a mut PreparedTarget,
     plan: &'a Plan,
     output: &'a Output,
     failed: Option<ApplyError>,
 }
 
-impl Work for Carrying<'_> {
-    fn carry(&mut self) -> Result<(), RollingError> {
-        apply::carry(self.prepared, self.plan, self.output).map_err(|error| {
+impl LocalOperation for ApplyWork<'_> {
+    fn execute(&mut self) -> Result<(), RollingError> {
+        apply::execute_plan(self.prepared, self.plan, self.output).map_err(|error| {
             let why = vec![error.to_string()];
             self.failed = Some(error);
-            RollingError::NotNow(why)
+            RollingError::Deferred(why)
         })
     }
 }
 
-impl Ready {
+impl ReadyPlan {
     /// Applies the plan. In a cluster, leadership is handed over first, and all members are healthy afterwards.
     ///
     /// # Errors
     /// When a step fails, or another member is unhealthy.
-    pub(super) fn carry(&mut self, output: &Output) -> Result<(), CommandError> {
-        let Some((door, lock)) = &self.turn else {
-            return Ok(apply::carry(&mut self.prepared, &self.plan, output)?);
+    pub(super) fn execute(&mut self, output: &Output) -> Result<(), CommandError> {
+        let Some((endpoint, lock)) = &self.turn else {
+            return Ok(apply::execute_plan(&mut self.prepared, &self.plan, output)?);
         };
-        let _maintenance = demand_maintenance(paths::MAINTENANCE_DIR.as_ref())?;
+        let _maintenance = lock_maintenance_or_fail(paths::MAINTENANCE_DIR.as_ref())?;
         let spec = self.prepared.configuration.spec.clone();
-        let mut work = Carrying {
+        let mut work = ApplyWork {
             prepared: &mut self.prepared,
             plan: &self.plan,
             output,
             failed: None,
         };
-        let mut fleet = RealFleet {
+        let mut fleet = LiveCluster {
             spec: &spec,
-            door,
-            new_door: Some(&Address::local(&spec)),
+            endpoint,
+            new_endpoint: Some(&MemberAddress::local(&spec)),
             lock,
             output,
             work: &mut work,
         };
-        let ended = rolling::restart(&mut fleet, spec.defrag.settle.as_duration());
-        match (work.failed, ended) {
+        let result = rolling::restart(&mut fleet, spec.defrag.settle.as_duration());
+        match (work.failed, result) {
             (Some(error), _) => Err(error.into()),
-            (None, ended) => {
-                if let Some(name) = ended?.leadership_to {
+            (None, result) => {
+                if let Some(name) = result?.new_leader {
                     output.progress(&format!("Leadership moved to {name} before the restart"));
                 }
                 Ok(())

@@ -6,28 +6,30 @@ use std::time::Duration;
 
 use super::CommandError;
 use crate::maintenance::MaintenanceError;
-use crate::member::{Address, Client, Heard, PeerMember, hear, peer_address};
+use crate::member::{
+    MemberAddress, MemberClient, PeerMember, ProbeResult, peer_address, probe_peer,
+};
 use crate::output::Output;
 use crate::spec::{HttpUrl, MEMBERS_MAX, Spec};
 
 /// A member that has just started on a slow host needs a while; one that is down is detected at once.
-const HEAR_LIMIT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A member may have several peer URLs, and may have moved once or twice.
 const ADDRESSES_MAX: usize = 4 * MEMBERS_MAX;
 
 /// The state of the member at a peer URL.
-enum Told {
+enum PeerState {
     /// Nothing responds there.
-    Nothing,
+    Unreachable,
     /// It runs, without a leader.
     NoLeader,
     /// It runs and has a leader.
-    Led { cluster: u64, leader: u64 },
+    HasLeader { cluster: u64, leader: u64 },
     /// It runs and has not read its log yet.
-    Starts { cluster: u64 },
+    Starting { cluster: u64 },
     /// It runs, but its state cannot be determined.
-    Unclear(String),
+    Unknown(String),
 }
 
 /// A cluster that other hosts may have created without this one: restoring the same backup gives the same cluster on
@@ -43,26 +45,26 @@ pub(super) struct NewCluster<'a> {
 ///
 /// # Errors
 /// When a member has a leader, or runs and its state cannot be determined.
-pub(super) fn refuse_beside(
+pub(super) fn refuse_if_cluster_is_running(
     spec: &Spec,
     peers: Vec<String>,
-    but: Option<&NewCluster<'_>>,
+    allowed: Option<&NewCluster<'_>>,
     output: &Output,
 ) -> Result<(), CommandError> {
     output.progress("Checking whether the cluster is running without this host");
-    let mut asked = BTreeSet::new();
+    let mut queried = BTreeSet::new();
     let mut open: BTreeSet<String> = peers.into_iter().collect();
     while !open.is_empty() {
-        let answers = ask_all(spec, &open);
-        asked.append(&mut open);
-        for (peer, told, members) in answers {
-            if let Some(why) = against(&peer, &told, &members, but) {
+        let results = probe_all(spec, &open);
+        queried.append(&mut open);
+        for (peer, state, members) in results {
+            if let Some(why) = blocking_reason(&peer, &state, &members, allowed) {
                 return Err(MaintenanceError::Refused(why).into());
             }
             let known = members.into_iter().flat_map(|member| member.peer_urls);
-            open.extend(known.filter(|peer| !asked.contains(peer)));
+            open.extend(known.filter(|peer| !queried.contains(peer)));
         }
-        if asked.len() + open.len() > ADDRESSES_MAX {
+        if queried.len() + open.len() > ADDRESSES_MAX {
             let why = format!(
                 "the members report more than {ADDRESSES_MAX} peer URLs, which no cluster has; list the right members in cluster.members, and check which servers respond there"
             );
@@ -73,90 +75,100 @@ pub(super) fn refuse_beside(
 }
 
 /// Why the state of the member at `peer` prevents continuing, if it does.
-fn against(
+fn blocking_reason(
     peer: &str,
-    told: &Told,
+    state: &PeerState,
     members: &[PeerMember],
-    but: Option<&NewCluster<'_>>,
+    allowed: Option<&NewCluster<'_>>,
 ) -> Option<String> {
-    let is_new = |cluster: &u64| but.is_some_and(|new| new.id == *cluster);
-    let own = but.map_or("", |new| new.own);
+    let is_new = |cluster: &u64| allowed.is_some_and(|new| new.id == *cluster);
+    let own = allowed.map_or("", |new| new.own);
     let is_own = |url: &String| own.split(',').any(|own| own == url);
     let has_served =
         |it: &PeerMember| !it.client_urls.is_empty() && it.peer_urls.iter().any(is_own);
-    Some(match told {
-        Told::Nothing | Told::NoLeader => return None,
-        Told::Led { cluster, .. } if is_new(cluster) && members.iter().any(has_served) => format!(
-            "according to the member at {peer}, this host already serves in cluster {cluster:x}, which is the one that this restore would create; to start it again: systemctl start holdfast.service"
-        ),
-        Told::Led { cluster, .. } | Told::Starts { cluster } if is_new(cluster) => return None,
-        Told::Starts { cluster } => format!(
+    Some(match state {
+        PeerState::Unreachable | PeerState::NoLeader => return None,
+        PeerState::HasLeader { cluster, .. }
+            if is_new(cluster) && members.iter().any(has_served) =>
+        {
+            format!(
+                "according to the member at {peer}, this host already serves in cluster {cluster:x}, which is the one that this restore would create; to start it again: systemctl start holdfast.service"
+            )
+        }
+        PeerState::HasLeader { cluster, .. } | PeerState::Starting { cluster }
+            if is_new(cluster) =>
+        {
+            return None;
+        }
+        PeerState::Starting { cluster } => format!(
             "the member at {peer} of cluster {cluster:x} is starting; run this again when it has started. To abandon that cluster, first run on all of its hosts: systemctl disable --now holdfast.service"
         ),
-        Told::Led { cluster, leader } => format!(
+        PeerState::HasLeader { cluster, leader } => format!(
             "the member at {peer} has a leader, {leader:x} of cluster {cluster:x}: the cluster is running without this host. To bring this host back: provision bootstrap, or if its data is lost: provision replace NAME. To abandon that cluster, first run on all of its hosts: systemctl disable --now holdfast.service"
         ),
-        Told::Unclear(why) => format!(
+        PeerState::Unknown(why) => format!(
             "a server responds at {peer}, but it is unknown whether it is a member with a leader ({why}). If this host's certificates have expired: provision pki renew. Otherwise make that server reachable, or stop it if its cluster is to be abandoned"
         ),
     })
 }
 
 /// Queries all peers in parallel; each result includes the members that the peer knows.
-fn ask_all(spec: &Spec, peers: &BTreeSet<String>) -> Vec<(String, Told, Vec<PeerMember>)> {
+fn probe_all(spec: &Spec, peers: &BTreeSet<String>) -> Vec<(String, PeerState, Vec<PeerMember>)> {
     std::thread::scope(|scope| {
-        let asking: Vec<_> = peers
+        let handles: Vec<_> = peers
             .iter()
             .map(|peer| (peer, scope.spawn(move || ask(spec, peer))))
             .collect();
-        let answers = asking.into_iter().map(|(peer, thread)| {
-            let (told, members) = thread.join().expect("queries do not panic");
-            (peer.clone(), told, members)
+        let results = handles.into_iter().map(|(peer, thread)| {
+            let (state, members) = thread.join().expect("queries do not panic");
+            (peer.clone(), state, members)
         });
-        answers.collect()
+        results.collect()
     })
 }
 
-fn ask(spec: &Spec, peer: &str) -> (Told, Vec<PeerMember>) {
+fn ask(spec: &Spec, peer: &str) -> (PeerState, Vec<PeerMember>) {
     // No server can listen on an invalid URL.
     let Ok(url) = peer.parse::<HttpUrl>() else {
-        return (Told::Nothing, Vec::new());
+        return (PeerState::Unreachable, Vec::new());
     };
-    match hear(&peer_address(spec, url), HEAR_LIMIT) {
-        Heard::Member {
+    match probe_peer(&peer_address(spec, url), PROBE_TIMEOUT) {
+        ProbeResult::Member {
             cluster_id: cluster,
             members,
-        } if members.is_empty() => (Told::Starts { cluster }, members),
-        Heard::Member { members, .. } => (leader(spec, peer, &members), members),
-        Heard::Nothing(_) | Heard::Ready(_) => (Told::Nothing, Vec::new()),
-        Heard::Unclear(why) => (Told::Unclear(why), Vec::new()),
+        } if members.is_empty() => (PeerState::Starting { cluster }, members),
+        ProbeResult::Member { members, .. } => (leader(spec, peer, &members), members),
+        ProbeResult::Unreachable(_) | ProbeResult::Ready(_) => (PeerState::Unreachable, Vec::new()),
+        ProbeResult::Unrecognized(why) => (PeerState::Unknown(why), Vec::new()),
     }
 }
 
-fn leader(spec: &Spec, peer: &str, members: &[PeerMember]) -> Told {
+fn leader(spec: &Spec, peer: &str, members: &[PeerMember]) -> PeerState {
     let own = members
         .iter()
         .filter(|member| member.peer_urls.iter().any(|url| url == peer));
     // A member that has never served has no client URL. The members that it knows are queried too.
-    let mut told = Told::NoLeader;
+    let mut state = PeerState::NoLeader;
     for url in own.flat_map(|member| &member.client_urls) {
         let Ok(client) = url.parse::<HttpUrl>() else {
             continue;
         };
-        match Client::connect(&Address::of(spec, client)).and_then(|mut client| client.status()) {
+        match MemberClient::connect(&MemberAddress::new(spec, client))
+            .and_then(|mut client| client.status())
+        {
             Ok(status) => {
                 return match status.leader_id {
-                    None => Told::NoLeader,
-                    Some(leader) => Told::Led {
+                    None => PeerState::NoLeader,
+                    Some(leader) => PeerState::HasLeader {
                         cluster: status.cluster_id,
                         leader,
                     },
                 };
             }
-            Err(error) => told = Told::Unclear(error.to_string()),
+            Err(error) => state = PeerState::Unknown(error.to_string()),
         }
     }
-    told
+    state
 }
 
 #[cfg(test)]
@@ -164,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restore_that_is_repeated_takes_nothing_from_a_member_that_has_served() {
+    fn repeated_restore_is_refused_once_member_has_served() {
         let member = |peer: &str, clients: &[&str]| PeerMember {
             id: 1,
             name: String::new(),
@@ -177,8 +189,8 @@ mod tests {
             own: "http://a:2380,http://a:3380",
         };
         let refused = |cluster, members: &[PeerMember]| {
-            let told = Told::Led { cluster, leader: 2 };
-            against("http://b:2380", &told, members, Some(&new)).is_some()
+            let state = PeerState::HasLeader { cluster, leader: 2 };
+            blocking_reason("http://b:2380", &state, members, Some(&new)).is_some()
         };
         let other = member("http://b:2380", &["http://b:2379"]);
         assert!(!refused(5, &[other.clone(), member("http://a:3380", &[])]));

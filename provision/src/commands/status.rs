@@ -6,16 +6,16 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::contact::others;
-use super::prepare::{Prepared, WhenMissing, known, prepare};
+use super::contact::other_peer_urls;
+use super::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
 use super::{CommandError, plan};
 use crate::clock;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
-use crate::host::{Child, Host, HostError, unit_trouble};
-use crate::live_status::{self, Asking, answering, leader_name};
+use crate::host::{ChildCommand, Host, HostError, unit_failure};
+use crate::live_status::{self, ClusterQuery, leader_name, responding_summary};
 use crate::maintenance::{self, fragmentation};
-use crate::member::{self, Address, Client, MemberStatus};
+use crate::member::{self, MemberAddress, MemberClient, MemberStatus};
 use crate::output::{Output, StepLine, StepStatus};
 use crate::paths;
 use crate::paths::SERVER_UNIT;
@@ -27,7 +27,7 @@ use crate::render::{
 use crate::spec::{ByteSize, HttpUrl, Spec, TimeSpan};
 
 /// How long each member may take to respond.
-const LOOK_LIMIT: Duration = Duration::from_secs(3);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArguments {
@@ -43,7 +43,7 @@ pub(crate) struct StatusArguments {
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &StatusArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -64,7 +64,7 @@ pub(crate) fn run(
     let in_sync = show_sync(&prepared, output);
     let units = show_units(&prepared, output)?;
     let healthy = show_member(spec, output);
-    let cluster_healthy = show_cluster(spec, &others(spec, prepared.record()), output);
+    let cluster_healthy = show_cluster(spec, &other_peer_urls(spec, prepared.record()), output);
     show_backups(spec, output);
     let restorable = show_archive(spec, output);
     show_defrag(output);
@@ -86,7 +86,7 @@ pub(crate) fn run(
 
 /// The status on a host without systemd, such as a container, where a server may still run.
 fn without_systemd(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &StatusArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -94,11 +94,11 @@ fn without_systemd(
         let text = "status --watch also shows units, but systemd is not running on this host; run: provision status, or: provision members";
         return Err(CommandError::Usage(text.to_owned()));
     }
-    let (spec, record) = known(global)?;
+    let (spec, record) = spec_and_record(global)?;
     let text = "systemd is not running on this host, so there are no units";
     show(output, false, "units", text, json!({ "systemd": false }));
     let healthy = show_member(&spec, output);
-    let cluster_healthy = show_cluster(&spec, &others(&spec, record.as_ref()), output);
+    let cluster_healthy = show_cluster(&spec, &other_peer_urls(&spec, record.as_ref()), output);
     show_backups(&spec, output);
     let restorable = show_archive(&spec, output);
     show_defrag(output);
@@ -118,40 +118,42 @@ fn without_systemd(
 
 /// Refreshes until the given number is reached; the last state determines the exit code.
 fn watch(
-    prepared: &Prepared,
+    prepared: &PreparedTarget,
     arguments: &StatusArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     let spec = &prepared.configuration.spec;
-    let is_drawn = output.is_drawn_on();
+    let is_drawn = output.is_interactive();
     let every = arguments.every.as_duration();
-    let peers = others(spec, prepared.record());
-    let asking = Asking {
+    let peers = other_peer_urls(spec, prepared.record());
+    let query = ClusterQuery {
         spec,
         peers: &peers,
         // Half of the interval, as there are two rounds of queries: for the list of members, then to each member.
-        limit: (every / 2).clamp(Duration::from_secs(1), LOOK_LIMIT),
+        timeout: (every / 2).clamp(Duration::from_secs(1), QUERY_TIMEOUT),
     };
-    let mut looks = 0;
+    let mut refreshes = 0;
     loop {
-        let began = clock::now();
-        let glance = live_status::gather(asking, &prepared.host, &wanted_units(spec), next_elapse)?;
-        looks += 1;
-        output.event(live_status::event(&glance));
+        let start_time = clock::now();
+        let snapshot =
+            live_status::gather(query, &prepared.host, &wanted_units(spec), next_elapse)?;
+        refreshes += 1;
+        output.event(live_status::render_json(&snapshot));
         if is_drawn {
-            let lines = live_status::block(&glance, &|code, text| output.paint(code, text));
+            let lines =
+                live_status::render_table(&snapshot, &|code, text| output.paint(code, text));
             output.redraw(&lines);
         } else {
-            output.line(&live_status::line(&glance));
+            output.line(&live_status::render_line(&snapshot));
         }
         // A closed pipe ends the loop too.
-        if arguments.times.is_some_and(|times| looks >= times) || output.is_lost() {
-            return Ok(match glance.is_well() {
+        if arguments.times.is_some_and(|times| refreshes >= times) || output.has_write_error() {
+            return Ok(match snapshot.is_healthy() {
                 true => Exit::Done,
                 false => Exit::Unhealthy,
             });
         }
-        std::thread::sleep(every.saturating_sub(began.elapsed()));
+        std::thread::sleep(every.saturating_sub(start_time.elapsed()));
     }
 }
 
@@ -199,19 +201,19 @@ fn show_archive(spec: &Spec, output: &Output) -> bool {
     rows.iter().all(|(_, row)| row.is_ok())
 }
 
-fn show_sync(prepared: &Prepared, output: &Output) -> bool {
-    let plan = plan::make(prepared, Goal::InPlace, false);
+fn show_sync(prepared: &PreparedTarget, output: &Output) -> bool {
+    let plan = plan::make(prepared, Goal::Configured, false);
     let detail = match (plan.steps.len(), plan.conflicts.len()) {
         (0, 0) => "in sync with the configuration".to_owned(),
         (steps, 0) => format!("{steps} steps pending; see: provision plan"),
         (_, conflicts) => format!("{conflicts} files edited by hand; see: provision plan"),
     };
     let facts = json!({ "pending": plan.steps.len(), "conflicts": plan.conflicts.len() });
-    show(output, plan.is_idle(), "config", &detail, facts);
-    plan.is_idle()
+    show(output, plan.is_empty(), "config", &detail, facts);
+    plan.is_empty()
 }
 
-fn show_units(prepared: &Prepared, output: &Output) -> Result<bool, CommandError> {
+fn show_units(prepared: &PreparedTarget, output: &Output) -> Result<bool, CommandError> {
     let spec = &prepared.configuration.spec;
     let mut good = true;
     for (name, wanted) in wanted_units(spec) {
@@ -219,22 +221,22 @@ fn show_units(prepared: &Prepared, output: &Output) -> Result<bool, CommandError
         let next = next_elapse(name)
             .map(|next| format!(", next {next}"))
             .unwrap_or_default();
-        let trouble = unit_trouble(name);
+        let problem = unit_failure(name);
         let detail = format!(
             "{name}: {}, {}{next}{}",
             if unit.active { "active" } else { "not active" },
             if unit.enabled { "enabled" } else { "disabled" },
-            trouble
+            problem
                 .as_ref()
-                .map(|trouble| format!("; {trouble}"))
+                .map(|problem| format!("; {problem}"))
                 .unwrap_or_default()
         );
-        let as_wanted = unit.active == wanted && unit.enabled == wanted && trouble.is_none();
+        let as_wanted = unit.active == wanted && unit.enabled == wanted && problem.is_none();
         let facts = json!({
             "unit": name,
             "active": unit.active,
             "enabled": unit.enabled,
-            "trouble": trouble,
+            "trouble": problem,
         });
         show(output, as_wanted, "units", &detail, facts);
         good &= as_wanted;
@@ -246,19 +248,19 @@ fn next_elapse(name: &str) -> Option<String> {
     if !name.ends_with(".timer") {
         return None;
     }
-    let asked = Child::new("systemctl").args([
+    let command = ChildCommand::new("systemctl").args([
         "--no-pager",
         "show",
         "--property=NextElapseUSecRealtime",
         "--value",
         name,
     ]);
-    let next = asked.succeed().ok()?.output.trim().to_owned();
+    let next = command.run_checked().ok()?.stdout.trim().to_owned();
     (!next.is_empty()).then_some(next)
 }
 
 fn show_member(spec: &Spec, output: &Output) -> bool {
-    let url = Address::local(spec);
+    let url = MemberAddress::local(spec);
     let health = match member::health(&url) {
         Ok(health) => health,
         Err(error) => {
@@ -272,13 +274,13 @@ fn show_member(spec: &Spec, output: &Output) -> bool {
             return false;
         }
     };
-    let status = Client::connect(&url).and_then(|mut client| client.status());
+    let status = MemberClient::connect(&url).and_then(|mut client| client.status());
     let healthy = health.is_healthy();
     match status {
         Ok(status) => {
             let text = match healthy {
                 true => format!("{url} healthy, {}", describe(&status)),
-                false => format!("{url} {}; {}", describe(&status), health.trouble()),
+                false => format!("{url} {}; {}", describe(&status), health.problem()),
             };
             show(
                 output,
@@ -305,33 +307,36 @@ fn show_member(spec: &Spec, output: &Output) -> bool {
 
 /// Returns whether all members respond and one is the leader. A single member has only its own row.
 fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
-    let asking = Asking {
+    let query = ClusterQuery {
         spec,
         peers,
-        limit: LOOK_LIMIT,
+        timeout: QUERY_TIMEOUT,
     };
-    let members = asking.ask().members;
+    let members = query.run().members;
     if members.len() < 2 {
         return true;
     }
     let leader = leader_name(&members);
-    let silent = members.iter().filter(|member| member.answer.is_err());
-    let silent: Vec<&str> = silent.map(|member| &*member.name).collect();
-    let but = match silent.is_empty() {
+    let unreachable = members.iter().filter(|member| member.response.is_err());
+    let unreachable: Vec<&str> = unreachable.map(|member| &*member.name).collect();
+    let unreachable_note = match unreachable.is_empty() {
         true => String::new(),
-        false => format!("; no response from {}", silent.join(", ")),
+        false => format!("; no response from {}", unreachable.join(", ")),
     };
     let leads = match leader {
         Some(leader) => format!("{leader} is the leader"),
         None => "no leader, so writes are blocked".to_owned(),
     };
-    let text = format!("{}, {leads}{but}", answering(&members));
+    let text = format!(
+        "{}, {leads}{unreachable_note}",
+        responding_summary(&members)
+    );
     let facts = json!({
         "members": members.len(),
-        "answering": members.len() - silent.len(),
+        "answering": members.len() - unreachable.len(),
         "leader": leader,
     });
-    let healthy = silent.is_empty() && leader.is_some();
+    let healthy = unreachable.is_empty() && leader.is_some();
     show(output, healthy, "cluster", &text, facts);
     healthy
 }
@@ -401,7 +406,7 @@ fn show_backups(spec: &Spec, output: &Output) {
                 let size = ByteSize::from_bytes(newest.size).rounded();
                 let text = format!(
                     "{}, the newest from {} ({size}, revision {}){}{failed}",
-                    super::backup_list::counted(backups.len(), "backup"),
+                    super::backup_list::pluralize(backups.len(), "backup"),
                     newest.time,
                     newest.revision,
                     if is_old { ", which is too old" } else { "" }
@@ -436,7 +441,7 @@ fn show_defrag(output: &Output) {
         Ok(Some(last)) => {
             let text = format!(
                 "last run {}: {} to {}, took {:.3} s",
-                moment::shown(last.unix_seconds),
+                moment::format_utc(last.unix_seconds),
                 ByteSize::from_bytes(last.size_before).rounded(),
                 ByteSize::from_bytes(last.size_after).rounded(),
                 std::time::Duration::from_millis(last.took_ms).as_secs_f64()

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use crate::maintenance::catalog::{HostIdentity, Repository};
+use crate::maintenance::catalog::{BackupRepository, HostIdentity};
 use crate::maintenance::{self, MaintenanceError};
-use crate::member::{Address, Client};
+use crate::member::{MemberAddress, MemberClient};
 use crate::output::Output;
 use crate::spec::Spec;
 use crate::{clock, paths};
@@ -19,10 +19,10 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 const AGE_MAX: Duration = Duration::from_secs(180);
 
 /// A row: its name, and its text as `Ok` if it is healthy.
-pub(super) type Row = (&'static str, Result<String, String>);
+pub(super) type StatusRow = (&'static str, Result<String, String>);
 
 /// The rows for the configured features.
-pub(super) fn rows(spec: &Spec) -> Vec<Row> {
+pub(super) fn rows(spec: &Spec) -> Vec<StatusRow> {
     let (sender, results) = channel();
     // The store retries for minutes, so the thread may be left behind.
     std::thread::spawn({
@@ -53,9 +53,9 @@ pub(super) fn rows(spec: &Spec) -> Vec<Row> {
         .collect()
 }
 
-fn repository(spec: &Spec) -> Result<Repository<'_>, MaintenanceError> {
+fn repository(spec: &Spec) -> Result<BackupRepository<'_>, MaintenanceError> {
     let bar = Output::from_process(true).bar("status");
-    Repository::open(&spec.backup, spec.backup.dir.as_path(), bar)
+    BackupRepository::open(&spec.backup, spec.backup.dir.as_path(), bar)
 }
 
 fn bucket(spec: &Spec) -> Result<String, String> {
@@ -67,7 +67,7 @@ fn bucket(spec: &Spec) -> Result<String, String> {
     let remote = repository
         .remote
         .as_ref()
-        .map(maintenance::RemoteBackups::shown);
+        .map(maintenance::RemoteBackups::display_url);
     Ok(format!("{} responds", remote.unwrap_or_default()))
 }
 
@@ -77,10 +77,10 @@ fn archive(spec: &Spec) -> Result<Result<String, String>, MaintenanceError> {
     if let Some(problem) = state.and_then(|state| state.problem) {
         return Ok(Err(format!("{problem}; {ADVICE}")));
     }
-    let member = Client::looking(&Address::local(spec), TIMEOUT);
+    let member = MemberClient::connect_for_probe(&MemberAddress::local(spec), TIMEOUT);
     let position = member.and_then(|mut member| member.position()).ok();
     let state_directory = Path::new(paths::MAINTENANCE_DIR);
-    let host = HostIdentity::of(position.as_ref(), spec.data_dir.as_path(), state_directory);
+    let host = HostIdentity::new(position.as_ref(), spec.data_dir.as_path(), state_directory);
     let lineage = repository(spec)?.lineage(&host)?;
     let current = lineage
         .incarnations
@@ -91,7 +91,10 @@ fn archive(spec: &Spec) -> Result<Result<String, String>, MaintenanceError> {
             "no time of this member's incarnation of the cluster can be restored; {ADVICE}"
         )));
     };
-    let (from, until) = (moment::shown(*span.start()), moment::shown(*span.end()));
+    let (from, until) = (
+        moment::format_utc(*span.start()),
+        moment::format_utc(*span.end()),
+    );
     let now = position.map_or_else(clock::unix_seconds, |position| position.now);
     let age_max = AGE_MAX + spec.backup.archive.interval.as_duration();
     Ok(if now.saturating_sub(*span.end()) > age_max.as_secs() {

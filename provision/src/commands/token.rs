@@ -6,11 +6,11 @@ use serde_json::json;
 use super::CommandError;
 use super::prepare::{WhenMissing, configuration};
 use crate::clock;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
-use crate::host::Child;
+use crate::host::ChildCommand;
 use crate::output::{Output, StepLine, StepStatus};
-use crate::pki::{self, Allowance, Door, Folder, Kept, PkiError, Tokens};
+use crate::pki::{self, Admission, CertDir, PkiError, StoredToken, TokenPolicy, TokenStore};
 use crate::render::PKI_UNIT;
 use crate::spec::{Spec, TimeSpan, TlsMode};
 
@@ -48,7 +48,7 @@ pub(crate) struct RevokeArguments {
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     command: &TokenCommand,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -62,19 +62,19 @@ pub(crate) fn run(
         let message = "tokens need the cluster's own CA: set tls.mode = \"cluster-ca\"";
         return Err(CommandError::Usage(message.to_owned()));
     }
-    let folder = Folder::of_host(&spec.tls);
-    let authority = folder.authority()?;
+    let dir = CertDir::for_host(&spec.tls);
+    let authority = dir.authority()?;
     match command {
         TokenCommand::Create(arguments) => {
-            create(&folder, &spec, authority.fingerprint(), arguments, output)
+            create(&dir, &spec, authority.fingerprint(), arguments, output)
         }
-        TokenCommand::List => list(&folder, output),
-        TokenCommand::Revoke(arguments) => revoke(&folder, &arguments.id, output),
+        TokenCommand::List => list(&dir, output),
+        TokenCommand::Revoke(arguments) => revoke(&dir, &arguments.id, output),
     }
 }
 
 fn create(
-    folder: &Folder,
+    dir: &CertDir,
     spec: &Spec,
     pin: String,
     arguments: &CreateArguments,
@@ -85,20 +85,20 @@ fn create(
         return Err(CommandError::Usage(message));
     }
     let now = clock::unix_seconds();
-    let ends = now.saturating_add(arguments.ttl.as_duration().as_secs());
-    let allowance = Allowance {
+    let expires_at = now.saturating_add(arguments.ttl.as_duration().as_secs());
+    let allowance = TokenPolicy {
         allowed: arguments.allow.clone(),
         hosts_max: arguments.hosts,
-        ends,
+        expires_at,
     };
-    let token = Tokens::change(folder, |tokens| tokens.create(pin, allowance, now))??;
+    let token = TokenStore::update(dir, |tokens| tokens.create(pin, allowance, now))??;
     let serving = start_serving();
     let host = pki::names(spec, crate::spec::LeafRole::Server, &pki::host_name());
     let host = host.first().map_or("HOST", String::as_str);
     output.result(json!({
         "token": token.to_string(),
         "id": token.id,
-        "ends": ends,
+        "ends": expires_at,
         "serving": serving.is_ok(),
     }));
     output.line(&format!("{token}"));
@@ -108,7 +108,7 @@ fn create(
             1 => "one host".to_owned(),
             hosts => format!("{hosts} hosts"),
         },
-        moment::shown(ends)
+        moment::format_utc(expires_at)
     ));
     if let Err(why) = serving {
         output.progress(&format!(
@@ -123,8 +123,8 @@ fn create(
 
 /// Starts signing certificates if there are valid tokens or hosts that have joined.
 pub(super) fn start_signing(spec: &Spec, output: &Output) {
-    let door = pki::door(&Folder::of_host(&spec.tls), clock::unix_seconds());
-    if matches!(door, Ok(Door::Closed)) {
+    let admission = pki::admission(&CertDir::for_host(&spec.tls), clock::unix_seconds());
+    if matches!(admission, Ok(Admission::Closed)) {
         return;
     }
     // A failure does not stop this command: the other hosts report it when they connect.
@@ -135,30 +135,31 @@ pub(super) fn start_signing(spec: &Spec, output: &Output) {
 
 /// The unit exits by itself when it is not needed. It is enabled, as joined hosts need it after a reboot too.
 fn start_serving() -> Result<(), String> {
-    let systemctl = |arguments: &[&str]| Child::new("systemctl").args(arguments).arg(PKI_UNIT);
+    let systemctl =
+        |arguments: &[&str]| ChildCommand::new("systemctl").args(arguments).arg(PKI_UNIT);
     // Enabling an enabled unit would make systemd reload all units.
     let is_enabled = systemctl(&["is-enabled", "--quiet"])
-        .end()
-        .is_ok_and(|ended| ended.code == Some(0));
+        .run()
+        .is_ok_and(|result| result.code == Some(0));
     let start = match is_enabled {
         true => systemctl(&["start"]),
         false => systemctl(&["enable", "--now"]),
     };
     start
-        .succeed()
+        .run_checked()
         .map(|_| ())
         .map_err(|error| error.to_string())
 }
 
-fn list(folder: &Folder, output: &Output) -> Result<Exit, CommandError> {
+fn list(dir: &CertDir, output: &Output) -> Result<Exit, CommandError> {
     let now = clock::unix_seconds();
-    let tokens = Tokens::read(folder)?.tokens;
-    let living: Vec<&Kept> = tokens.iter().filter(|token| token.lives(now)).collect();
-    for token in &living {
+    let tokens = TokenStore::read(dir)?.tokens;
+    let valid: Vec<&StoredToken> = tokens.iter().filter(|token| token.is_valid(now)).collect();
+    for token in &valid {
         let hosts: Vec<&str> = token.hosts.iter().map(String::as_str).collect();
         let detail = format!(
             "valid until {}, used by {} of {} hosts{}, allows {}",
-            moment::shown(token.ends),
+            moment::format_utc(token.ends),
             hosts.len(),
             token.hosts_max,
             match hosts.is_empty() {
@@ -181,15 +182,15 @@ fn list(folder: &Folder, output: &Output) -> Result<Exit, CommandError> {
             }),
         });
     }
-    output.result(json!({ "tokens": living.len() }));
-    if living.is_empty() {
+    output.result(json!({ "tokens": valid.len() }));
+    if valid.is_empty() {
         output.line("There is no valid token.");
     }
     Ok(Exit::Done)
 }
 
-fn revoke(folder: &Folder, id: &str, output: &Output) -> Result<Exit, CommandError> {
-    let removed = Tokens::change(folder, |tokens| {
+fn revoke(dir: &CertDir, id: &str, output: &Output) -> Result<Exit, CommandError> {
+    let removed = TokenStore::update(dir, |tokens| {
         let before = tokens.tokens.len();
         tokens.tokens.retain(|token| token.id != id);
         tokens.tokens.len() < before

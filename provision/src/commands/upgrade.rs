@@ -9,19 +9,21 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::confirm::planned;
-use super::maintenance_lock::await_maintenance;
+use super::confirm::finish_plan_only;
+use super::maintenance_lock::wait_for_maintenance_lock;
 use super::prepare::{WhenMissing, configuration, lock_host};
 use super::{CommandError, backup, restart, wait_for_members};
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
-use crate::host::{Host, HostError, Program, RealHost, UnitAction, forget_programs_but};
+use crate::host::{Host, HostError, RealHost, ServerBinary, UnitAction, remove_binaries_except};
 use crate::maintenance::MaintenanceError;
-use crate::member::{Address, Client};
+use crate::member::{MemberAddress, MemberClient};
 use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::paths::SERVER_UNIT;
-use crate::rolling::{self, Holder, RealFleet, RollingError, Step, Work, gate};
+use crate::rolling::{
+    self, GateStep, LiveCluster, LocalOperation, LockHolder, RollingError, find_blockers,
+};
 use crate::spec::{Spec, TimeSpan};
 
 const PHASE: &str = "upgrade";
@@ -54,7 +56,7 @@ pub(crate) struct UpgradeArguments {
 }
 
 pub(crate) fn run(
-    global: &Global,
+    global: &GlobalArguments,
     arguments: &UpgradeArguments,
     output: &Output,
 ) -> Result<Exit, CommandError> {
@@ -64,20 +66,20 @@ pub(crate) fn run(
     }
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let environment = std::fs::read_to_string(paths::ENVIRONMENT_FILE).unwrap_or_default();
-    if would_ask_for_certificates(&spec, &environment) {
+    if would_require_client_certs(&spec, &environment) {
         let text = format!(
             "tls.client_auth is false, but {} was written by an earlier version, and with it this server would reject clients without a certificate. First: provision apply",
             paths::ENVIRONMENT_FILE
         );
         return Err(CommandError::Usage(text));
     }
-    let door = Address::local(&spec);
+    let endpoint = MemberAddress::local(&spec);
     let installed = PathBuf::from(paths::SERVER_BINARY);
-    let new = Program::at(arguments.program.as_ref().unwrap_or(&installed))?;
-    let Some(old) = Program::running()? else {
-        return revive(global, arguments, &spec, new, output);
+    let new = ServerBinary::from_path(arguments.program.as_ref().unwrap_or(&installed))?;
+    let Some(old) = ServerBinary::running()? else {
+        return start_stopped_server(global, arguments, &spec, new, output);
     };
-    if new.hash == old.hash && Program::is_on_trial() {
+    if new.hash == old.hash && ServerBinary::is_on_trial() {
         return end_trial(global, arguments.plan, &spec, &new, output);
     }
     if new.hash == old.hash {
@@ -93,7 +95,7 @@ pub(crate) fn run(
         ));
         return Ok(Exit::Done);
     }
-    let view = rolling::look(&spec, &door)?;
+    let view = rolling::inspect_cluster(&spec, &endpoint)?;
     let work = format!(
         "restart holdfast.service with version {} ({}) instead of {}, which is kept",
         new.version,
@@ -109,48 +111,50 @@ pub(crate) fn run(
         true => arguments.wait.as_duration(),
         false => Duration::ZERO,
     };
-    let lock = restart::turn(&spec, &door, limit, PHASE, output)?;
+    let lock = restart::wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
     let failed = format!("{FAILED_PREFIX}{}", new.hash.as_str());
     if !arguments.again {
-        refuse_failed(&door, &failed, &new)?;
+        refuse_failed(&endpoint, &failed, &new)?;
     }
     if !arguments.no_backup {
         // The new version is not proven yet, so the old one makes the backup.
-        backup::first(global, &door, &old.path, output)?;
+        backup::before_change(global, &endpoint, &old.path, output)?;
     }
     let _host = lock_host(global)?;
-    let patience = spec.backup.timeout.as_duration();
-    let _maintenance = await_maintenance(paths::MAINTENANCE_DIR.as_ref(), patience, output)?;
-    let mut exchange = Exchange {
-        old: old.keep()?,
-        new: new.in_place()?,
-        door: &door,
+    let timeout = spec.backup.timeout.as_duration();
+    let _maintenance = wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, output)?;
+    let mut swap = BinarySwap {
+        old: old.store_copy()?,
+        new: new.ensure_installed()?,
+        endpoint: &endpoint,
         trial: arguments.trial.as_duration(),
     };
-    let mut fleet = RealFleet {
+    let mut fleet = LiveCluster {
         spec: &spec,
-        door: &door,
-        new_door: None,
+        endpoint: &endpoint,
+        new_endpoint: None,
         lock: &lock,
         output,
-        work: &mut exchange,
+        work: &mut swap,
     };
-    let ended = rolling::on_trial(&mut fleet, spec.defrag.settle.as_duration());
-    if let Err(RollingError::TakenBack(_)) = &ended {
-        let value = serde_json::to_vec(&Holder::this_process(PHASE)).expect("strings serialize");
+    let outcome = rolling::restart_or_roll_back(&mut fleet, spec.defrag.settle.as_duration());
+    if let Err(RollingError::RolledBack(_)) = &outcome {
+        let value =
+            serde_json::to_vec(&LockHolder::this_process(PHASE)).expect("strings serialize");
         // Without free space or a serving member there is no record, and each host finds out for itself.
-        if let Err(error) = Client::connect(&door).and_then(|mut client| client.put(&failed, value))
+        if let Err(error) =
+            MemberClient::connect(&endpoint).and_then(|mut client| client.put(&failed, value))
         {
             output.progress(&format!(
                 "The failure could not be recorded in the cluster: {error}"
             ));
         }
     }
-    let ended = ended?;
-    let Exchange { old, new, .. } = exchange;
-    new.choose()?;
-    Client::connect(&door)?.delete(&failed)?;
-    forget_programs_but(&[&old.path, &new.path])?;
+    let outcome = outcome?;
+    let BinarySwap { old, new, .. } = swap;
+    new.select()?;
+    MemberClient::connect(&endpoint)?.delete(&failed)?;
+    remove_binaries_except(&[&old.path, &new.path])?;
     let text = format!("version {} runs, and all members are healthy", new.version);
     output.log(
         StepStatus::Changed,
@@ -161,7 +165,7 @@ pub(crate) fn run(
     output.result(json!({
         "changed": true,
         "version": new.version,
-        "leadership_to": ended.leadership_to,
+        "leadership_to": outcome.new_leader,
         "kept": old.path,
     }));
     output.line(&format!(
@@ -173,17 +177,17 @@ pub(crate) fn run(
 
 /// Earlier versions always wrote the client CA into the environment file, and a server with a client CA requires a
 /// certificate from every client.
-fn would_ask_for_certificates(spec: &Spec, environment: &str) -> bool {
-    let names_authorities = |line: &str| line.starts_with("ETCD_TRUSTED_CA_FILE=");
-    spec.tls.is_on() && !spec.tls.client_auth && environment.lines().any(names_authorities)
+fn would_require_client_certs(spec: &Spec, environment: &str) -> bool {
+    let sets_trusted_ca = |line: &str| line.starts_with("ETCD_TRUSTED_CA_FILE=");
+    spec.tls.is_on() && !spec.tls.client_auth && environment.lines().any(sets_trusted_ca)
 }
 
 /// Completes an interrupted run: the version on trial stays if all members are healthy.
 fn end_trial(
-    global: &Global,
+    global: &GlobalArguments,
     is_plan: bool,
     spec: &Spec,
-    new: &Program,
+    new: &ServerBinary,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     if is_plan {
@@ -192,16 +196,19 @@ fn end_trial(
             new.version
         );
         output.log(StepStatus::Pending, PHASE, &text, json!({}));
-        return Ok(planned(Exit::ChangesPending, output));
+        return Ok(finish_plan_only(Exit::ChangesPending, output));
     }
     // A run that is still testing the version holds this lock.
     let _host = lock_host(global)?;
-    let mut against = gate(&rolling::look(spec, &Address::local(spec))?, Step::Look);
-    if !against.is_empty() {
-        against.push(format!("version {} stays on trial until the next boot; to roll back now: provision upgrade FILE, with the one in {}", new.version, paths::PROGRAMS_DIR));
-        return Err(RollingError::NotNow(against).into());
+    let mut blockers = find_blockers(
+        &rolling::inspect_cluster(spec, &MemberAddress::local(spec))?,
+        GateStep::HealthCheck,
+    );
+    if !blockers.is_empty() {
+        blockers.push(format!("version {} stays on trial until the next boot; to roll back now: provision upgrade FILE, with the one in {}", new.version, paths::PROGRAMS_DIR));
+        return Err(RollingError::Deferred(blockers).into());
     }
-    new.clone().in_place()?.choose()?;
+    new.clone().ensure_installed()?.select()?;
     let text = format!(
         "version {} was on trial and stays: all members are healthy",
         new.version
@@ -217,11 +224,11 @@ fn end_trial(
 }
 
 /// Starts a stopped server with this version. It is down already, so there is no need to wait for its turn.
-fn revive(
-    global: &Global,
+fn start_stopped_server(
+    global: &GlobalArguments,
     arguments: &UpgradeArguments,
     spec: &Spec,
-    new: Program,
+    new: ServerBinary,
     output: &Output,
 ) -> Result<Exit, CommandError> {
     if !wait_for_members::has_data(spec) {
@@ -241,12 +248,12 @@ fn revive(
     }
     output.progress(&text);
     let _host = lock_host(global)?;
-    let patience = spec.backup.timeout.as_duration();
-    let _maintenance = await_maintenance(paths::MAINTENANCE_DIR.as_ref(), patience, output)?;
-    let program = new.in_place()?;
+    let timeout = spec.backup.timeout.as_duration();
+    let _maintenance = wait_for_maintenance_lock(paths::MAINTENANCE_DIR.as_ref(), timeout, output)?;
+    let program = new.ensure_installed()?;
     start(
-        || program.choose(),
-        &Address::local(spec),
+        || program.select(),
+        &MemberAddress::local(spec),
         arguments.trial.as_duration(),
     )?;
     let text = format!("version {} runs", program.version);
@@ -263,7 +270,7 @@ fn revive(
 /// Stops the server and starts the binary that `choose` selects.
 fn start(
     choose: impl Fn() -> Result<(), HostError>,
-    door: &Address,
+    endpoint: &MemberAddress,
     trial: Duration,
 ) -> Result<(), HostError> {
     let mut host = RealHost::open(None)?;
@@ -271,14 +278,18 @@ fn start(
     host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
     choose()?;
     host.act_on_unit(SERVER_UNIT, UnitAction::Start)?;
-    host.wait_until_serving(door, trial)
+    host.wait_until_serving(endpoint, trial)
 }
 
-fn refuse_failed(door: &Address, key: &str, new: &Program) -> Result<(), CommandError> {
-    let Some(value) = Client::connect(door)?.get(key)? else {
+fn refuse_failed(
+    endpoint: &MemberAddress,
+    key: &str,
+    new: &ServerBinary,
+) -> Result<(), CommandError> {
+    let Some(value) = MemberClient::connect(endpoint)?.get(key)? else {
         return Ok(());
     };
-    let Holder { host, since, .. } = Holder::parse(&value);
+    let LockHolder { host, since, .. } = LockHolder::parse(&value);
     Err(MaintenanceError::Refused(format!(
         "version {} did not become healthy on {host} at {since} and was rolled back there, so it is not tried here; see journalctl -u holdfast on that host. To try it anyway: --again",
         new.version
@@ -287,22 +298,26 @@ fn refuse_failed(door: &Address, key: &str, new: &Program) -> Result<(), Command
 }
 
 /// Replaces one binary with another.
-struct Exchange<'a> {
-    old: Program,
-    new: Program,
-    door: &'a Address,
+struct BinarySwap<'a> {
+    old: ServerBinary,
+    new: ServerBinary,
+    endpoint: &'a MemberAddress,
     trial: Duration,
 }
 
-impl Work for Exchange<'_> {
-    fn carry(&mut self) -> Result<(), RollingError> {
+impl LocalOperation for BinarySwap<'_> {
+    fn execute(&mut self) -> Result<(), RollingError> {
         // The host boots with the old version until the new one is proven.
-        self.old.choose()?;
-        Ok(start(|| self.new.try_out(), self.door, self.trial)?)
+        self.old.select()?;
+        Ok(start(
+            || self.new.select_for_trial(),
+            self.endpoint,
+            self.trial,
+        )?)
     }
 
-    fn take_back(&mut self) -> Result<(), RollingError> {
-        Ok(start(|| self.old.choose(), self.door, self.trial)?)
+    fn roll_back(&mut self) -> Result<(), RollingError> {
+        Ok(start(|| self.old.select(), self.endpoint, self.trial)?)
     }
 }
 
@@ -312,7 +327,7 @@ mod tests {
     use crate::spec::parse;
 
     #[test]
-    fn an_environment_of_before_is_renewed_first_where_clients_show_nothing() {
+    fn stale_trusted_ca_without_client_auth_is_detected() {
         let old = "# x\nETCD_TRUSTED_CA_FILE=\"/etc/holdfast/pki/ca.crt\"\n";
         for (tls, environment, expected) in [
             ("mode = \"files\"\nclient_auth = false", old, true),
@@ -321,7 +336,7 @@ mod tests {
         ] {
             let spec = parse(&format!("[tls]\n{tls}\n"), None).expect("good");
             assert_eq!(
-                would_ask_for_certificates(&spec, environment),
+                would_require_client_certs(&spec, environment),
                 expected,
                 "{tls}"
             );

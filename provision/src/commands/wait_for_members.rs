@@ -7,25 +7,26 @@ use serde_json::json;
 
 use super::CommandError;
 use super::local_member::OwnUrls;
-use super::prepare::Prepared;
-use crate::carry_out::remember_cluster;
+use super::prepare::PreparedTarget;
+use crate::carry_out::record_cluster;
 use crate::check::{DataState, data_state};
 use crate::clock;
 use crate::cluster::{
-    ClusterError, Founding, ReadyListener, Refusal, Verdict, founded_cluster, judge, listed_by_dns,
-    strangers,
+    BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, ReadyListener,
+    decide_bootstrap, initial_cluster_id, listed_by_dns, unknown_members,
 };
 use crate::facts::{Facts, recorded_state};
 use crate::member::{
-    Address, Client, Heard, MemberError, MemberStatus, Membership, Ready, hear, peer_address,
+    BootstrapReady, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient,
+    ProbeResult, peer_address, probe_peer,
 };
 use crate::output::{Output, StepLine, StepStatus};
 use crate::plan::Goal;
-use crate::spec::{Cluster, ListedMember, Spec, Start, quorum};
+use crate::spec::{Cluster, ListedMember, Spec, StartMode, quorum};
 use crate::state::{ClusterRecord, RecordedMember, Stage};
 
 /// Short, because another host either responds at once or is down.
-const HEAR_LIMIT: Duration = Duration::from_millis(1500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Pause between two rounds of queries: short at first, longer after a minute, as the others may start much later.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(300);
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3);
@@ -34,7 +35,7 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_secs(3);
 ///
 /// # Errors
 /// When its data is lost, or it is configured to join in another way.
-pub(super) fn must_found(prepared: &Prepared) -> Result<bool, ClusterError> {
+pub(super) fn must_bootstrap(prepared: &PreparedTarget) -> Result<bool, ClusterError> {
     let spec = &prepared.configuration.spec;
     if spec.cluster == Cluster::Unset {
         return Err(ClusterError::Usage(
@@ -47,7 +48,7 @@ pub(super) fn must_found(prepared: &Prepared) -> Result<bool, ClusterError> {
     let name = spec.fixed_name().unwrap_or_default();
     let known = |id: &Option<String>| id.clone().unwrap_or_else(|| "of unknown id".to_owned());
     match &prepared.facts.state.cluster {
-        Some(record) if record.stage == Stage::Member => Err(Refusal::LostOwnData {
+        Some(record) if record.stage == Stage::Member => Err(BootstrapRefusal::LostOwnData {
             name: name.to_owned(),
             member: known(&record.member_id),
             cluster: known(&record.cluster_id),
@@ -72,12 +73,12 @@ pub(super) fn must_found(prepared: &Prepared) -> Result<bool, ClusterError> {
 ///
 /// # Errors
 /// When DNS does not list them, or this host is not among them.
-pub(super) fn look_members_up(prepared: &mut Prepared) -> Result<(), ClusterError> {
+pub(super) fn resolve_srv_members(prepared: &mut PreparedTarget) -> Result<(), ClusterError> {
     let spec = &mut prepared.configuration.spec;
     if let Cluster::Srv { domain, size } = &spec.cluster {
         let members = listed_by_dns(spec, domain.as_str())?;
         if let Some(size) = size.filter(|size| *size != members.len()) {
-            return Err(ClusterError::NotThere(format!(
+            return Err(ClusterError::Unavailable(format!(
                 "DNS lists {} members of {}, but cluster.size is {size}; no cluster was created. Correct the records, and run provision bootstrap again",
                 members.len(),
                 domain.as_str()
@@ -102,47 +103,47 @@ pub(super) fn has_data(spec: &Spec) -> bool {
 /// # Errors
 /// When the cluster already exists, or not enough members are ready within `limit`.
 pub(super) fn wait_for_others(
-    prepared: &mut Prepared,
+    prepared: &mut PreparedTarget,
     limit: Duration,
     output: &Output,
 ) -> Result<(), ClusterError> {
-    let began = clock::now();
+    let start_time = clock::now();
     let spec = &prepared.configuration.spec;
-    let Some(founding) = founding(spec) else {
+    let Some(bootstrap) = bootstrap_spec(spec) else {
         return Ok(());
     };
-    let members = founding.members;
-    let ready = Ready {
-        name: founding.own.name.to_string(),
-        founds: format!("{:x}", founding.cluster_id),
+    let members = bootstrap.members;
+    let ready = BootstrapReady {
+        name: bootstrap.own.name.to_string(),
+        founds: format!("{:x}", bootstrap.cluster_id),
     };
-    let cluster_id = founding.cluster_id;
-    let own = peer_address(spec, founding.own.peer.clone());
+    let cluster_id = bootstrap.cluster_id;
+    let own = peer_address(spec, bootstrap.own.peer.clone());
     let tls = own.tls.map(|files| files.server_config()).transpose();
     let tls = tls.map_err(MemberError::from)?;
-    let listener = ReadyListener::on(&spec.listen.peer, &ready, tls.as_ref())?;
-    let ready = rounds(spec, &founding, began + limit, output)?;
+    let listener = ReadyListener::bind(&spec.listen.peer, &ready, tls.as_ref())?;
+    let ready = poll_until_ready(spec, &bootstrap, start_time + limit, output)?;
     drop(listener);
     let record = ClusterRecord {
         stage: Stage::Founding,
-        cluster_id: Some(format!("{:x}", founding.cluster_id)),
+        cluster_id: Some(format!("{:x}", bootstrap.cluster_id)),
         member_id: None,
         members: members.iter().map(recorded).collect(),
     };
-    remember_cluster(&mut prepared.host, Some(record))?;
+    record_cluster(&mut prepared.host, Some(record))?;
     let of = members.len();
-    prepared.look_again()?;
+    prepared.refresh()?;
     output.step(&StepLine {
         status: StepStatus::Ok,
         phase: "cluster",
         detail: &format!("{ready} of {of} members are ready to create cluster {cluster_id:x}"),
-        elapsed: Some(began.elapsed()),
+        elapsed: Some(start_time.elapsed()),
         facts: json!({ "ready": ready, "members": of }),
     });
     Ok(())
 }
 
-fn founding(spec: &Spec) -> Option<Founding<'_>> {
+fn bootstrap_spec(spec: &Spec) -> Option<BootstrapSpec<'_>> {
     let Cluster::Static {
         members,
         names_known,
@@ -152,7 +153,7 @@ fn founding(spec: &Spec) -> Option<Founding<'_>> {
         return None;
     };
     let is_own = |member: &&ListedMember| Some(member.name.as_str()) == spec.fixed_name();
-    Some(Founding {
+    Some(BootstrapSpec {
         own: members
             .iter()
             .find(is_own)
@@ -160,14 +161,14 @@ fn founding(spec: &Spec) -> Option<Founding<'_>> {
         members,
         names_known: *names_known,
         expect: *expect,
-        cluster_id: founded_cluster(members, &spec.token),
+        cluster_id: initial_cluster_id(members, &spec.token),
     })
 }
 
-fn others<'a>(founding: &Founding<'a>) -> Vec<&'a ListedMember> {
-    let members = founding.members.iter();
+fn others<'a>(bootstrap: &BootstrapSpec<'a>) -> Vec<&'a ListedMember> {
+    let members = bootstrap.members.iter();
     members
-        .filter(|member| member.name != founding.own.name)
+        .filter(|member| member.name != bootstrap.own.name)
         .collect()
 }
 
@@ -175,27 +176,27 @@ fn others<'a>(founding: &Founding<'a>) -> Vec<&'a ListedMember> {
 ///
 /// # Errors
 /// When the cluster already exists, or the hosts are configured for different clusters.
-pub(super) fn refuse_known(spec: &Spec) -> Result<(), ClusterError> {
-    if let Some(founding) = founding(spec) {
-        judge(&founding, &hear_all(spec, &others(&founding)))?;
+pub(super) fn refuse_existing_cluster(spec: &Spec) -> Result<(), ClusterError> {
+    if let Some(bootstrap) = bootstrap_spec(spec) {
+        decide_bootstrap(&bootstrap, &probe_all(spec, &others(&bootstrap)))?;
     }
     Ok(())
 }
 
-fn rounds(
+fn poll_until_ready(
     spec: &Spec,
-    founding: &Founding<'_>,
+    bootstrap: &BootstrapSpec<'_>,
     deadline: Instant,
     output: &Output,
 ) -> Result<usize, ClusterError> {
-    let others = others(founding);
-    let began = clock::now();
-    let mut told = String::new();
+    let others = others(bootstrap);
+    let start_time = clock::now();
+    let mut last_reported = String::new();
     loop {
-        let heard = hear_all(spec, &others);
-        let (ready, missing) = match judge(founding, &heard)? {
-            Verdict::Found { ready } => return Ok(ready),
-            Verdict::Wait { ready, missing } => (ready, missing),
+        let probes = probe_all(spec, &others);
+        let (ready, missing) = match decide_bootstrap(bootstrap, &probes)? {
+            BootstrapDecision::Create { ready } => return Ok(ready),
+            BootstrapDecision::Wait { ready, missing } => (ready, missing),
         };
         let missing: Vec<String> = missing
             .iter()
@@ -203,36 +204,41 @@ fn rounds(
             .collect();
         let text = format!(
             "{ready} of {} members are ready, {} are needed; no response from: {}",
-            founding.members.len(),
-            founding.expect,
+            bootstrap.members.len(),
+            bootstrap.expect,
             missing.join(", ")
         );
         if clock::now() >= deadline {
-            return Err(ClusterError::NotThere(format!(
+            return Err(ClusterError::Unavailable(format!(
                 "{text}. No server was started. Run provision bootstrap on the other hosts too, in any order; it waits for them (--wait)"
             )));
         }
-        if text != told {
+        if text != last_reported {
             output.progress(&text);
-            told = text;
+            last_reported = text;
         }
-        std::thread::sleep((began.elapsed() / 20).clamp(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX));
+        std::thread::sleep((start_time.elapsed() / 20).clamp(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX));
     }
 }
 
 /// Queries all members in parallel, so that one that is down does not delay the others.
-fn hear_all<'a>(spec: &Spec, members: &[&'a ListedMember]) -> Vec<(&'a ListedMember, Heard)> {
+fn probe_all<'a>(
+    spec: &Spec,
+    members: &[&'a ListedMember],
+) -> Vec<(&'a ListedMember, ProbeResult)> {
     std::thread::scope(|scope| {
-        let asking: Vec<_> = members
+        let handles: Vec<_> = members
             .iter()
             .map(|member| {
                 (
                     *member,
-                    scope.spawn(|| hear(&peer_address(spec, member.peer.clone()), HEAR_LIMIT)),
+                    scope.spawn(|| {
+                        probe_peer(&peer_address(spec, member.peer.clone()), PROBE_TIMEOUT)
+                    }),
                 )
             })
             .collect();
-        asking
+        handles
             .into_iter()
             .map(|(member, thread)| (member, thread.join().expect("queries do not panic")))
             .collect()
@@ -251,8 +257,8 @@ fn recorded(member: &ListedMember) -> RecordedMember {
 /// # Errors
 /// When the configuration lists members that are not in the cluster of this host's member.
 pub(super) fn require_own_cluster(
-    prepared: &Prepared,
-    client: &mut Client,
+    prepared: &PreparedTarget,
+    client: &mut MemberClient,
     status: &MemberStatus,
 ) -> Result<(), ClusterError> {
     let cluster = format!("{:x}", status.cluster_id);
@@ -262,13 +268,13 @@ pub(super) fn require_own_cluster(
         return Ok(());
     }
     let spec = &prepared.configuration.spec;
-    let strangers = strangers(spec.cluster.listed(), &client.members()?);
-    if strangers.is_empty() {
+    let unknown = unknown_members(spec.cluster.listed(), &client.members()?);
+    if unknown.is_empty() {
         return Ok(());
     }
-    Err(Refusal::AnotherCluster {
+    Err(BootstrapRefusal::AnotherCluster {
         cluster,
-        strangers: strangers.join(", "),
+        unknown_members: unknown.join(", "),
         data_dir: spec.data_dir.to_string(),
     }
     .into())
@@ -278,8 +284,8 @@ pub(super) fn require_own_cluster(
 ///
 /// # Errors
 /// When the record or the server's file cannot be written.
-pub(super) fn remember_member(
-    prepared: &mut Prepared,
+pub(super) fn record_member(
+    prepared: &mut PreparedTarget,
     status: &MemberStatus,
     output: &Output,
 ) -> Result<(), ClusterError> {
@@ -299,35 +305,39 @@ pub(super) fn remember_member(
         members,
     };
     if before.as_ref() != Some(&record) {
-        remember_cluster(&mut prepared.host, Some(record))?;
+        record_cluster(&mut prepared.host, Some(record))?;
     }
-    prepared.look_again()?;
-    let plan = super::plan::make(prepared, Goal::InPlace, false);
+    prepared.refresh()?;
+    let plan = super::plan::make(prepared, Goal::Configured, false);
     if !plan.conflicts.is_empty() {
         super::plan::show_conflicts(&plan, output);
-        return Err(ClusterError::InTheWay);
+        return Err(ClusterError::Conflicts);
     }
-    super::apply::carry(prepared, &plan, output)?;
+    super::apply::execute_plan(prepared, &plan, output)?;
     Ok(())
 }
 
 /// Updates this member's peer URLs in the cluster if they differ from the configuration, since the other members
 /// connect to them. A failure does not keep this member from serving.
-pub(super) fn tell_addresses(spec: &Spec, status: &MemberStatus, output: &Output) {
-    if let Err(error) = try_to_tell(spec, status, output) {
+pub(super) fn update_peer_urls(spec: &Spec, status: &MemberStatus, output: &Output) {
+    if let Err(error) = try_update_peer_urls(spec, status, output) {
         output.progress(&format!(
             "The peer URLs of this member could not be updated in the cluster: {error}"
         ));
     }
 }
 
-fn try_to_tell(spec: &Spec, status: &MemberStatus, output: &Output) -> Result<(), CommandError> {
-    let wanted: Vec<String> = OwnUrls::of(spec)?
+fn try_update_peer_urls(
+    spec: &Spec,
+    status: &MemberStatus,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let wanted: Vec<String> = OwnUrls::from_spec(spec)?
         .advertised
         .split(',')
         .map(str::to_owned)
         .collect();
-    let mut membership = Membership::connect(&Address::local(spec))?;
+    let mut membership = MembershipClient::connect(&MemberAddress::local(spec))?;
     let members = membership.list()?.members;
     if spec.cluster == Cluster::Single && members.len() > 1 {
         output.progress(&format!(
@@ -349,12 +359,13 @@ fn try_to_tell(spec: &Spec, status: &MemberStatus, output: &Output) -> Result<()
     Ok(())
 }
 
-impl Prepared {
+impl PreparedTarget {
     /// Renders the files and gathers the facts again, after the recorded cluster has changed.
-    pub(super) fn look_again(&mut self) -> Result<(), ClusterError> {
+    pub(super) fn refresh(&mut self) -> Result<(), ClusterError> {
         let state = recorded_state(&self.host)?;
         let configuration = &mut self.configuration;
-        configuration.spec.start = Start::after(state.cluster.as_ref(), &configuration.spec);
+        configuration.spec.start =
+            StartMode::from_record(state.cluster.as_ref(), &configuration.spec);
         self.desired = configuration.desired()?;
         self.facts = Facts::gather(&self.host, &self.desired)?;
         Ok(())

@@ -8,39 +8,40 @@ use serde::{Deserialize, Serialize};
 use super::CommandError;
 use super::prepare::{WhenMissing, prepare};
 use crate::clock;
-use crate::commands::arguments::Global;
+use crate::commands::arguments::GlobalArguments;
 use crate::host::{
-    Host, HostError, Keeper, Owned, Ownership, UnitAction, file_error, replace_file, sync_parent,
+    Host, HostError, Ownership, SavedOwnership, Supervisor, UnitAction, file_error, replace_file,
+    sync_parent,
 };
-use crate::member::{Address, health};
+use crate::member::{MemberAddress, health};
 use crate::paths;
 
 /// etcd, too, needs minutes to read a large log.
-const BACK_LIMIT: Duration = Duration::from_secs(600);
+const ETCD_START_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The state needed to run etcd again on its data. Written to disk before anything is changed.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct WayBack {
-    pub(super) keeper: Keeper,
+pub(super) struct AdoptionRecord {
+    pub(super) keeper: Supervisor,
     /// The release of that etcd; earlier releases of provision did not record it.
     #[serde(default)]
     pub(super) version: Option<String>,
     /// The data directories, with their previous owners.
-    pub(super) folders: Vec<Owned>,
+    pub(super) folders: Vec<SavedOwnership>,
 }
 
-impl WayBack {
+impl AdoptionRecord {
     /// The record of an interrupted takeover.
-    pub(super) fn unfinished() -> Result<Option<WayBack>, HostError> {
-        WayBack::read(paths::ADOPTION_FILE)
+    pub(super) fn unfinished() -> Result<Option<AdoptionRecord>, HostError> {
+        AdoptionRecord::read(paths::ADOPTION_FILE)
     }
 
     /// The record of the completed takeover that created this host's member.
-    pub(super) fn of_member() -> Result<Option<WayBack>, HostError> {
-        WayBack::read(paths::ADOPTED_FILE)
+    pub(super) fn completed() -> Result<Option<AdoptionRecord>, HostError> {
+        AdoptionRecord::read(paths::ADOPTED_FILE)
     }
 
-    fn read(path: &str) -> Result<Option<WayBack>, HostError> {
+    fn read(path: &str) -> Result<Option<AdoptionRecord>, HostError> {
         let read = match std::fs::read(path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             read => read.map_err(file_error("read", path))?,
@@ -52,17 +53,17 @@ impl WayBack {
     /// Marks the start of a takeover, or of its rollback.
     pub(super) fn write(&self) -> Result<(), HostError> {
         let text = serde_json::to_vec_pretty(self).expect("paths and numbers serialize");
-        put(Path::new(paths::ADOPTION_FILE), &text)
+        write_private_file(Path::new(paths::ADOPTION_FILE), &text)
     }
 
     /// Marks the takeover as complete, and keeps the record for `adopt --back`.
-    pub(super) fn finished() -> Result<(), HostError> {
+    pub(super) fn mark_finished() -> Result<(), HostError> {
         let (from, to) = (paths::ADOPTION_FILE, paths::ADOPTED_FILE);
         std::fs::rename(from, to).map_err(file_error("move", from))?;
         sync_parent(Path::new(to))
     }
 
-    fn forget() -> Result<(), HostError> {
+    fn remove_records() -> Result<(), HostError> {
         for path in [paths::ADOPTED_FILE, paths::ADOPTION_FILE] {
             match std::fs::remove_file(path) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -73,7 +74,7 @@ impl WayBack {
     }
 
     /// Returns the data to etcd, and waits until it is healthy.
-    pub(super) fn go(&self, global: &Global) -> Result<(), CommandError> {
+    pub(super) fn roll_back(&self, global: &GlobalArguments) -> Result<(), CommandError> {
         let mut prepared = prepare(global, WhenMissing::Refuse)?;
         for unit in &prepared.desired.units {
             let facts = prepared.facts.unit(unit.name);
@@ -85,13 +86,13 @@ impl WayBack {
             }
         }
         prepared.host.reload_manager()?;
-        for folder in &self.folders {
-            folder.give_back()?;
+        for dir in &self.folders {
+            dir.restore()?;
         }
         self.keeper.restore()?;
-        let door = Address::local(&prepared.configuration.spec);
-        let is_well = || health(&door).is_ok_and(|health| health.is_healthy());
-        let came_up = clock::wait_for(BACK_LIMIT, || match is_well() {
+        let endpoint = MemberAddress::local(&prepared.configuration.spec);
+        let is_healthy = || health(&endpoint).is_ok_and(|health| health.is_healthy());
+        let came_up = clock::wait_for(ETCD_START_TIMEOUT, || match is_healthy() {
             true => Some(true),
             false => self.keeper.has_given_up().then_some(false),
         });
@@ -99,14 +100,14 @@ impl WayBack {
             let text = format!("etcd does not become healthy ({})", self.keeper);
             return Err(HostError::NotServing(text).into());
         }
-        Ok(WayBack::forget()?)
+        Ok(AdoptionRecord::remove_records()?)
     }
 }
 
 /// Readable by root only, until the service's group exists.
-pub(super) fn put(path: &Path, content: &[u8]) -> Result<(), HostError> {
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+pub(super) fn write_private_file(path: &Path, content: &[u8]) -> Result<(), HostError> {
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     let ownership = Ownership {
         ids: Some((0, 0)),
         mode: 0o600,

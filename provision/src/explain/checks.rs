@@ -9,7 +9,7 @@ pub(super) fn explanation(id: CheckId) -> Explanation {
         name: id.name().to_owned(),
         kind: "check",
         parts: vec![
-            ("asks", text.asks.to_owned()),
+            ("asks", text.question.to_owned()),
             ("why", text.why.to_owned()),
             ("how it is measured", text.measured.to_owned()),
             ("threshold", text.threshold.to_owned()),

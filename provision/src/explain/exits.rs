@@ -48,7 +48,7 @@ fn what_to_do(exit: Exit) -> &'static str {
             "The message names the file, the line and the closest known name. provision explain SECTION.KEY describes a setting."
         }
         Exit::ChangesPending => {
-            "provision plan lists the steps; provision apply carries them out. A file that was edited by hand is overwritten only with --overwrite-drift, which keeps a copy beside it. To keep the edit, add it to the configuration."
+            "provision plan lists the steps; provision apply executes them. A file that was edited by hand is overwritten only with --overwrite-drift, which keeps a copy beside it. To keep the edit, add it to the configuration."
         }
         Exit::Deferred => {
             "Nothing is broken, and the systemd units count this code as success. Run the command later, or wait for the timer. The message names the holder of the lock or the condition."

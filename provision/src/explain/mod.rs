@@ -50,12 +50,12 @@ pub(crate) fn explain(name: &str) -> Result<Explanation, ExplainError> {
         return Ok(setting);
     }
     let names: Vec<String> = names()?.into_iter().map(|(name, _)| name).collect();
-    let with_it = names.iter().filter(|known| known.contains(name));
-    let with_it: Vec<&str> = with_it.map(String::as_str).take(HINTS_MAX).collect();
+    let containing = names.iter().filter(|known| known.contains(name));
+    let containing: Vec<&str> = containing.map(String::as_str).take(HINTS_MAX).collect();
     let hint = match nearest(name, names.iter().map(String::as_str)) {
         Some(word) => format!("did you mean {word:?}?"),
-        None if !with_it.is_empty() && name.len() > 2 => {
-            format!("there are {}", with_it.join(", "))
+        None if !containing.is_empty() && name.len() > 2 => {
+            format!("there are {}", containing.join(", "))
         }
         None => "provision explain lists every name".to_owned(),
     };
@@ -72,7 +72,7 @@ pub(crate) fn explain(name: &str) -> Result<Explanation, ExplainError> {
 pub(crate) fn names() -> Result<Vec<(String, String)>, ExplainError> {
     let checks = CheckId::ALL
         .into_iter()
-        .map(|id| (id.name().to_owned(), id.about().asks.to_owned()));
+        .map(|id| (id.name().to_owned(), id.about().question.to_owned()));
     let exits = Exit::ALL
         .into_iter()
         .map(|exit| (exits::name(exit), exits::meaning(exit).to_owned()));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_number_is_an_exit_code_and_a_slip_is_answered_with_what_was_meant() {
+    fn number_is_an_exit_code_and_typo_gets_a_suggestion() {
         assert_eq!(explain("7").expect("exit code").name, "exit.7");
         assert_eq!(explain("exit.7").expect("exit code").name, "exit.7");
         let error = explain("disk.fsync_p9").expect_err("a slip").to_string();

@@ -31,7 +31,7 @@ pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, ExplainErro
     };
     Ok(all.iter().find(within).map(|setting| {
         let (section, key) = setting.name.split_once('.').unwrap_or(("", &setting.name));
-        let place = match section {
+        let location = match section {
             "" => "/etc/holdfast/provision.toml, above the first section".to_owned(),
             section => format!("/etc/holdfast/provision.toml, section [{section}]"),
         };
@@ -46,10 +46,10 @@ pub(super) fn explanation(name: &str) -> Result<Option<Explanation>, ExplainErro
             parts: vec![
                 ("purpose", setting.comment.clone()),
                 (heading, format!("{key} = {}", setting.value)),
-                ("where", place),
+                ("where", location),
                 (
                     "after a change",
-                    "provision plan lists the resulting steps, provision apply carries them out."
+                    "provision plan lists the resulting steps, provision apply executes them."
                         .to_owned(),
                 ),
             ],
@@ -121,13 +121,13 @@ mod tests {
             "" => "zzzzzzzzzzzzzzzzzzzzzzzz = 1\n".to_owned(),
             section => format!("[{section}]\nzzzzzzzzzzzzzzzzzzzzzzzz = 1\n"),
         };
-        let faults = crate::spec::parse(&text, None).expect_err("an unknown key");
-        let known = faults[0].message.split_once("known here: ")?.1.to_owned();
+        let errors = crate::spec::parse(&text, None).expect_err("an unknown key");
+        let known = errors[0].message.split_once("known here: ")?.1.to_owned();
         Some(known.split(", ").map(str::to_owned).collect())
     }
 
     #[test]
-    fn every_key_that_the_reader_knows_is_explained() {
+    fn every_configuration_key_is_explained() {
         let mut names = Vec::new();
         for key in known_keys("").expect("the first level") {
             match known_keys(&key) {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_holds_for_the_keys_below_it() {
+    fn comment_applies_to_the_keys_below_it() {
         let text = "\
 # The file.
 

@@ -4,31 +4,31 @@ use std::path::Path;
 
 use nix::unistd::{Uid, User};
 
-use super::Child;
+use super::ChildCommand;
 use crate::paths;
 
 /// Whether the service can read the file. `None` if that is unknown: without root privileges, or before the service
 /// account exists.
-pub(crate) fn service_reads(path: &Path) -> Option<bool> {
-    reads(paths::SERVICE_ACCOUNT, path)
+pub(crate) fn service_can_read(path: &Path) -> Option<bool> {
+    can_read(paths::SERVICE_ACCOUNT, path)
 }
 
 /// Tests the access as that user, because groups, parent folders and ACLs matter as well.
-fn reads(account: &str, path: &Path) -> Option<bool> {
+fn can_read(account: &str, path: &Path) -> Option<bool> {
     if !Uid::effective().is_root() {
         return None;
     }
     let user = User::from_name(account).ok().flatten()?;
-    let ended = Child::new("setpriv")
+    let result = ChildCommand::new("setpriv")
         .arg(format!("--reuid={}", user.uid))
         .arg(format!("--regid={}", user.gid))
         .args(["--init-groups", "--", "test", "-r"])
         .arg(path)
-        .end()
+        .run()
         .ok()?;
-    match ended.code {
+    match result.code {
         Some(0) => Some(true),
-        Some(1) if ended.errors.is_empty() => Some(false),
+        Some(1) if result.stderr.is_empty() => Some(false),
         _ => None,
     }
 }
@@ -40,22 +40,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_read_by_whom_its_mode_and_all_folders_above_let() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let file = folder.path().join("server.key");
+    fn readability_depends_on_file_and_parent_modes() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let file = dir.path().join("server.key");
         std::fs::write(&file, "key").expect("file");
         let set = |path: &Path, mode| {
             std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).expect("mode");
         };
-        let told = |answer| Uid::effective().is_root().then_some(answer);
-        set(folder.path(), 0o755);
+        let if_root = |expected| Uid::effective().is_root().then_some(expected);
+        set(dir.path(), 0o755);
         set(&file, 0o644);
-        assert_eq!(reads("nobody", &file), told(true));
+        assert_eq!(can_read("nobody", &file), if_root(true));
         set(&file, 0o640);
-        assert_eq!(reads("nobody", &file), told(false));
+        assert_eq!(can_read("nobody", &file), if_root(false));
         set(&file, 0o644);
-        set(folder.path(), 0o700);
-        assert_eq!(reads("nobody", &file), told(false));
-        assert_eq!(reads("no-such-account", &file), None);
+        set(dir.path(), 0o700);
+        assert_eq!(can_read("nobody", &file), if_root(false));
+        assert_eq!(can_read("no-such-account", &file), None);
     }
 }

@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use ground::builder::CALLER;
+use ground::builder::CALLER_ENV;
 pub(super) use ground::builder::{PACKAGE, PROGRAM};
 
 use super::{HostError, file_error};
@@ -16,9 +16,7 @@ use super::{HostError, file_error};
 ///
 /// # Errors
 /// When there is none; otherwise this does not return.
-pub(crate) fn become_builder(
-    arguments: &[OsString],
-) -> Result<std::convert::Infallible, HostError> {
+pub(crate) fn exec_builder(arguments: &[OsString]) -> Result<std::convert::Infallible, HostError> {
     let own = std::env::current_exe().map_err(file_error("find", "this program"))?;
     let beside = own.with_file_name(PROGRAM);
     let builder = match beside.is_file() {
@@ -27,7 +25,7 @@ pub(crate) fn become_builder(
     };
     let error = Command::new(&builder)
         .args(arguments)
-        .env(CALLER, own)
+        .env(CALLER_ENV, own)
         .exec();
     Err(match error.kind() {
         ErrorKind::NotFound => HostError::NoImageBuilder,

@@ -16,28 +16,28 @@ use crate::clock;
 /// Captured bytes per stream; the rest is read and discarded.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// systemd's tools finish in well under a second; a busy host may need a hundred times as long.
-const LIMIT: Duration = Duration::from_secs(120);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A builder for a child process.
 #[derive(Clone, Debug)]
-pub(crate) struct Child {
+pub(crate) struct ChildCommand {
     program: Cow<'static, str>,
     arguments: Vec<OsString>,
-    limit: Duration,
+    timeout: Duration,
     input: &'static str,
     /// Environment variables with this prefix are not inherited.
     hidden_prefix: Option<&'static str>,
     variables: Vec<(String, String)>,
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
 }
 
 /// The exit status and output of a program.
 #[derive(Clone, Debug)]
-pub(crate) struct Ended {
+pub(crate) struct CommandOutput {
     /// Absent if a signal killed it.
     pub(crate) code: Option<i32>,
-    pub(crate) output: String,
-    pub(crate) errors: String,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
     command: String,
 }
 
@@ -52,7 +52,7 @@ pub(crate) enum ChildError {
     },
     /// It could not be started.
     #[error("cannot run {program}: {source}")]
-    NotRun {
+    SpawnFailed {
         program: Cow<'static, str>,
         source: std::io::Error,
     },
@@ -68,50 +68,50 @@ pub(crate) enum ChildError {
     TimedOut { command: String, limit: Duration },
 }
 
-impl Child {
-    pub(crate) fn new(program: impl Into<Cow<'static, str>>) -> Child {
-        Child {
+impl ChildCommand {
+    pub(crate) fn new(program: impl Into<Cow<'static, str>>) -> ChildCommand {
+        ChildCommand {
             program: program.into(),
             arguments: Vec::new(),
-            limit: LIMIT,
+            timeout: DEFAULT_TIMEOUT,
             input: "",
             hidden_prefix: None,
             variables: Vec::new(),
-            folder: None,
+            dir: None,
         }
     }
 
     /// Overrides the default timeout, which suits systemd's tools.
-    pub(crate) fn limit(mut self, limit: Duration) -> Child {
-        self.limit = limit;
+    pub(crate) fn limit(mut self, timeout: Duration) -> ChildCommand {
+        self.timeout = timeout;
         self
     }
 
     /// Sets its standard input.
-    pub(crate) fn input(mut self, input: &'static str) -> Child {
+    pub(crate) fn input(mut self, input: &'static str) -> ChildCommand {
         self.input = input;
         self
     }
 
     /// Removes variables with `prefix` from its environment.
-    pub(crate) fn without_variables(mut self, prefix: &'static str) -> Child {
+    pub(crate) fn without_variables(mut self, prefix: &'static str) -> ChildCommand {
         self.hidden_prefix = Some(prefix);
         self
     }
 
     /// Adds environment variables.
-    pub(crate) fn variables(mut self, variables: &[(String, String)]) -> Child {
+    pub(crate) fn variables(mut self, variables: &[(String, String)]) -> ChildCommand {
         self.variables = variables.to_vec();
         self
     }
 
     /// Sets its working directory.
-    pub(crate) fn folder(mut self, folder: &Path) -> Child {
-        self.folder = Some(folder.to_owned());
+    pub(crate) fn dir(mut self, dir: &Path) -> ChildCommand {
+        self.dir = Some(dir.to_owned());
         self
     }
 
-    pub(crate) fn arg(mut self, argument: impl Into<OsString>) -> Child {
+    pub(crate) fn arg(mut self, argument: impl Into<OsString>) -> ChildCommand {
         self.arguments.push(argument.into());
         self
     }
@@ -119,7 +119,7 @@ impl Child {
     pub(crate) fn args<A: Into<OsString>>(
         mut self,
         arguments: impl IntoIterator<Item = A>,
-    ) -> Child {
+    ) -> ChildCommand {
         self.arguments.extend(arguments.into_iter().map(Into::into));
         self
     }
@@ -128,12 +128,12 @@ impl Child {
     ///
     /// # Errors
     /// When it cannot be started, times out, or returns another exit code than 0.
-    pub(crate) fn succeed(self) -> Result<Ended, ChildError> {
-        let ended = self.end()?;
-        if ended.code == Some(0) {
-            Ok(ended)
+    pub(crate) fn run_checked(self) -> Result<CommandOutput, ChildError> {
+        let result = self.run()?;
+        if result.code == Some(0) {
+            Ok(result)
         } else {
-            Err(ended.into_error())
+            Err(result.into_error())
         }
     }
 
@@ -141,14 +141,14 @@ impl Child {
     ///
     /// # Errors
     /// When it cannot be started or times out.
-    pub(crate) fn end(self) -> Result<Ended, ChildError> {
+    pub(crate) fn run(self) -> Result<CommandOutput, ChildError> {
         let command = self.command_line();
         let mut prepared = Command::new(&*self.program);
         if let Some(prefix) = self.hidden_prefix {
             hide_variables(&mut prepared, prefix);
         }
-        if let Some(folder) = &self.folder {
-            prepared.current_dir(folder);
+        if let Some(dir) = &self.dir {
+            prepared.current_dir(dir);
         }
         let variables = self.variables.iter().map(|(name, value)| (name, value));
         let mut child = prepared
@@ -169,7 +169,7 @@ impl Child {
                     program: self.program.clone(),
                     package: package_of(&self.program),
                 },
-                _ => ChildError::NotRun {
+                _ => ChildError::SpawnFailed {
                     program: self.program.clone(),
                     source,
                 },
@@ -181,18 +181,18 @@ impl Child {
         let output = child
             .stdout
             .take()
-            .map(|pipe| std::thread::spawn(move || read_some(pipe)));
+            .map(|pipe| std::thread::spawn(move || read_bounded(pipe)));
         let errors = child
             .stderr
             .take()
-            .map(|pipe| std::thread::spawn(move || read_some(pipe)));
-        let Some(status) = clock::wait_for(self.limit, || child.try_wait().ok().flatten()) else {
+            .map(|pipe| std::thread::spawn(move || read_bounded(pipe)));
+        let Some(status) = clock::wait_for(self.timeout, || child.try_wait().ok().flatten()) else {
             // If it exits right now, there is nothing to kill.
             let _ = child.kill();
             let _ = child.wait();
             return Err(ChildError::TimedOut {
                 command,
-                limit: self.limit,
+                limit: self.timeout,
             });
         };
         let text = |reader: Option<std::thread::JoinHandle<String>>| {
@@ -200,10 +200,10 @@ impl Child {
                 .and_then(|reader| reader.join().ok())
                 .unwrap_or_default()
         };
-        Ok(Ended {
+        Ok(CommandOutput {
             code: status.code(),
-            output: text(output),
-            errors: text(errors),
+            stdout: text(output),
+            stderr: text(errors),
             command,
         })
     }
@@ -218,10 +218,10 @@ impl Child {
     }
 }
 
-impl Ended {
+impl CommandOutput {
     /// The output of both streams, for an error message.
     pub(crate) fn message(&self) -> String {
-        [self.errors.trim(), self.output.trim()]
+        [self.stderr.trim(), self.stdout.trim()]
             .into_iter()
             .filter(|text| !text.is_empty())
             .collect::<Vec<_>>()
@@ -282,7 +282,7 @@ pub(super) fn hide_variables(command: &mut Command, prefix: &str) {
     }
 }
 
-fn read_some(mut pipe: impl Read) -> String {
+fn read_bounded(mut pipe: impl Read) -> String {
     let mut bytes = Vec::new();
     let limit = u64::try_from(OUTPUT_BYTES_MAX).unwrap_or(u64::MAX);
     // A read error truncates the captured output; the exit code decides.
@@ -306,7 +306,7 @@ fn package_of(program: &str) -> &'static str {
 ///
 /// # Errors
 /// When the handler cannot be installed.
-pub(crate) fn outlive_terminal() -> std::io::Result<()> {
+pub(crate) fn ignore_hangup() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
@@ -320,18 +320,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_program_is_named_with_its_package() {
-        let error = Child::new("no-such-program-here")
-            .succeed()
+    fn missing_binary_gives_missing_error() {
+        let error = ChildCommand::new("no-such-program-here")
+            .run_checked()
             .expect_err("missing");
         assert!(matches!(error, ChildError::Missing { .. }), "{error}");
     }
 
     #[test]
-    fn a_failed_program_is_named_with_its_arguments_code_and_words() {
-        let error = Child::new("sh")
+    fn failure_reports_arguments_exit_code_and_stderr() {
+        let error = ChildCommand::new("sh")
             .args(["-c", "echo why >&2; exit 7"])
-            .succeed()
+            .run_checked()
             .expect_err("7");
         let text = error.to_string();
         assert!(

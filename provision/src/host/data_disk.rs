@@ -6,13 +6,13 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use super::partition::grow_partition;
-use super::{Child, HostError, Ownership, file_error, replace_file};
+use super::{ChildCommand, HostError, Ownership, file_error, replace_file};
 use crate::paths;
 use crate::render::{RenderError, data_mount};
 use crate::spec::{DataDisk, Spec};
 
 /// Every partition table, file system or volume writes into this range; a blank disk has zeros there.
-const LOOKED_AT_BYTES: u64 = 4 << 20;
+const BLANK_CHECK_BYTES: u64 = 4 << 20;
 /// The exit code of `blkid` if it recognises nothing.
 const BLKID_FOUND_NOTHING: i32 = 2;
 const GROW_FILE_SYSTEM: &str = "/usr/lib/systemd/systemd-growfs";
@@ -27,9 +27,9 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
     };
     let refused = |error: RenderError| HostError::NoDataDisk(error.to_string());
     let (name, text) = data_mount(spec, disk).map_err(refused)?;
-    let is_mounted = Child::new("systemctl")
+    let is_mounted = ChildCommand::new("systemctl")
         .args(["--quiet", "is-active", &name])
-        .end()?;
+        .run()?;
     if is_mounted.code == Some(0) {
         return Ok(());
     }
@@ -42,7 +42,7 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
         )));
     }
     if !by_label(disk).exists() {
-        make(disk)?;
+        format_blank_disk(disk)?;
     }
     let unit = Path::new(paths::UNIT_DIR).join(&name);
     let ownership = Ownership {
@@ -50,8 +50,12 @@ pub(crate) fn attach_data_disk(spec: &Spec) -> Result<(), HostError> {
         mode: 0o644,
     };
     replace_file(&unit, text.as_bytes(), ownership)?;
-    Child::new("systemctl").arg("daemon-reload").succeed()?;
-    Child::new("systemctl").args(["start", &name]).succeed()?;
+    ChildCommand::new("systemctl")
+        .arg("daemon-reload")
+        .run_checked()?;
+    ChildCommand::new("systemctl")
+        .args(["start", &name])
+        .run_checked()?;
     Ok(())
 }
 
@@ -69,9 +73,9 @@ pub(crate) fn grow_data_disk(spec: &Spec, disk: &DataDisk) -> Result<String, Hos
         true => format!("{} was grown to the size of its disk; ", device.display()),
         false => String::new(),
     };
-    let grown = Child::new(GROW_FILE_SYSTEM)
+    let grown = ChildCommand::new(GROW_FILE_SYSTEM)
         .arg(spec.data_dir.as_str())
-        .succeed()?;
+        .run_checked()?;
     Ok(format!("{partition}{}", grown.message()))
 }
 
@@ -79,7 +83,7 @@ fn by_label(disk: &DataDisk) -> PathBuf {
     Path::new("/dev/disk/by-label").join(disk.label.as_str())
 }
 
-fn make(disk: &DataDisk) -> Result<(), HostError> {
+fn format_blank_disk(disk: &DataDisk) -> Result<(), HostError> {
     let label = &disk.label;
     let missing =
         |why: String| HostError::NoDataDisk(format!("no disk has the label {label}: {why}"));
@@ -101,30 +105,30 @@ fn make(disk: &DataDisk) -> Result<(), HostError> {
             device.display()
         )));
     }
-    Child::new("mkfs.ext4")
+    ChildCommand::new("mkfs.ext4")
         .args(["-q", "-m", "0", "-L", label.as_str()])
         .arg(device)
-        .succeed()?;
-    Child::new("udevadm")
+        .run_checked()?;
+    ChildCommand::new("udevadm")
         .args(["trigger", "--settle"])
         .arg(device)
-        .succeed()?;
+        .run_checked()?;
     Ok(())
 }
 
 /// Whether the device has no signature that `blkid` knows, and starts with zeros.
 fn is_blank(device: &Path) -> Result<bool, HostError> {
     // The partition's entry in the partition table says nothing about its contents.
-    let known = Child::new("blkid")
+    let probe = ChildCommand::new("blkid")
         .args(["-p", "--no-part-details"])
         .arg(device)
-        .end()?;
-    if known.code != Some(BLKID_FOUND_NOTHING) {
+        .run()?;
+    if probe.code != Some(BLKID_FOUND_NOTHING) {
         return Ok(false);
     }
     let mut start = Vec::new();
     File::open(device)
-        .and_then(|disk| disk.take(LOOKED_AT_BYTES).read_to_end(&mut start))
+        .and_then(|disk| disk.take(BLANK_CHECK_BYTES).read_to_end(&mut start))
         .map_err(file_error("read", device.display()))?;
     Ok(!start.is_empty() && start.iter().all(|byte| *byte == 0))
 }
@@ -134,9 +138,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_disk_without_a_trace_of_anything_is_blank() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let disk = folder.path().join("disk");
+    fn only_a_zeroed_disk_is_blank() {
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let disk = dir.path().join("disk");
         let size = 16 << 20;
         let file = File::create(&disk).expect("it can be made");
         file.set_len(size).expect("it can grow");
@@ -146,10 +150,10 @@ mod tests {
         assert!(!is_blank(&disk).expect("it can be read"));
         let file = File::create(&disk).expect("it can be made anew");
         file.set_len(size).expect("it can grow");
-        Child::new("mkfs.ext4")
+        ChildCommand::new("mkfs.ext4")
             .arg("-q")
             .arg(&disk)
-            .succeed()
+            .run_checked()
             .expect("a file system");
         assert!(!is_blank(&disk).expect("it can be read"));
     }

@@ -9,16 +9,16 @@ use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Child, HostError, Ownership, UnitAction, file_error, replace_file, sync_parent, systemd,
+    ChildCommand, HostError, Ownership, UnitAction, file_error, replace_file, sync_parent, systemd,
 };
-use crate::adopt::Process;
+use crate::adopt::EtcdProcess;
 use crate::clock;
 use crate::paths;
 
 /// The static pod manifest that kubeadm writes for kubelet.
 const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// A drop-in that blocks a unit: its condition is never true.
-const BARRIER: &str = "\
+const BLOCKING_DROP_IN: &str = "\
 # Written by provision adopt: holdfast.service runs on this etcd's data. To return to etcd: provision adopt --back
 [Unit]
 ConditionPathExists=!/
@@ -26,30 +26,30 @@ ConditionPathExists=!/
 /// A path that kubelet does not watch.
 const MANIFEST_ASIDE: &str = "/etc/kubernetes/etcd.yaml.before-holdfast";
 /// Kubelet checks the manifests every 20 seconds, and the member has 30 seconds to stop.
-const END_LIMIT: Duration = Duration::from_secs(180);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// An etcd that runs on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RunningEtcd {
-    pub(crate) process: Process,
-    pub(crate) keeper: Keeper,
-    pub(crate) number: u32,
+    pub(crate) process: EtcdProcess,
+    pub(crate) supervisor: Supervisor,
+    pub(crate) pid: u32,
 }
 
 /// The supervisor that would restart an etcd.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Keeper {
+pub(crate) enum Supervisor {
     Unit(String),
     StaticPod,
     /// None: it was started manually or by a script.
-    Hand(Box<Started>),
+    Hand(Box<ManualProcess>),
 }
 
 /// How a process was started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Started {
+pub(crate) struct ManualProcess {
     program: PathBuf,
-    process: Process,
+    process: EtcdProcess,
     user: u32,
     group: u32,
 }
@@ -61,20 +61,20 @@ impl RunningEtcd {
     /// When the processes cannot be read, and when one runs in a container.
     pub(crate) fn all() -> Result<Vec<RunningEtcd>, HostError> {
         let entries = std::fs::read_dir("/proc").map_err(file_error("read", "/proc"))?;
-        let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        let is_etcd = |number: &u32| {
-            let read = |name: &str| std::fs::read(format!("/proc/{number}/{name}"));
+        let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        let is_etcd = |pid: &u32| {
+            let read = |name: &str| std::fs::read(format!("/proc/{pid}/{name}"));
             // Ignore processes that have exited meanwhile, and zombies, which have no arguments.
             read("comm").is_ok_and(|name| name.trim_ascii() == b"etcd")
                 && read("cmdline").is_ok_and(|arguments| !arguments.is_empty())
         };
-        numbers.filter(is_etcd).map(RunningEtcd::read).collect()
+        pids.filter(is_etcd).map(RunningEtcd::read).collect()
     }
 
-    fn read(number: u32) -> Result<RunningEtcd, HostError> {
-        let folder = PathBuf::from(format!("/proc/{number}"));
+    fn read(pid: u32) -> Result<RunningEtcd, HostError> {
+        let dir = PathBuf::from(format!("/proc/{pid}"));
         let parts = |name: &str| {
-            let path = folder.join(name);
+            let path = dir.join(name);
             let content = std::fs::read(&path).map_err(file_error("read", path.display()))?;
             let content = content.strip_suffix(&[0]).unwrap_or(&content).to_vec();
             let parts = content.split(|byte| *byte == 0);
@@ -90,22 +90,21 @@ impl RunningEtcd {
             let (name, value) = text.split_once('=')?;
             Some((name.to_owned(), value.to_owned()))
         };
-        let process = Process {
+        let process = EtcdProcess {
             arguments: parts("cmdline")?.into_iter().skip(1).collect(),
             environment: parts("environ")?.iter().filter_map(variable).collect(),
-            folder: link(&folder.join("cwd"))?,
+            folder: link(&dir.join("cwd"))?,
         };
         let group = parts("cgroup")?.concat();
-        let is_contained = link(&folder.join("ns/pid"))? != link(Path::new("/proc/self/ns/pid"))?;
-        let place = place(&group, is_contained, Path::new(MANIFEST).exists());
-        let keeper = match place.map_err(HostError::NotServing)? {
-            Place::Unit(unit) => Keeper::Unit(unit),
-            Place::StaticPod => Keeper::StaticPod,
-            Place::Nowhere => {
-                let owner =
-                    std::fs::metadata(&folder).map_err(file_error("access", folder.display()))?;
-                Keeper::Hand(Box::new(Started {
-                    program: link(&folder.join("exe"))?,
+        let is_in_container = link(&dir.join("ns/pid"))? != link(Path::new("/proc/self/ns/pid"))?;
+        let kind = classify_cgroup(&group, is_in_container, Path::new(MANIFEST).exists());
+        let supervisor = match kind.map_err(HostError::NotServing)? {
+            CgroupKind::Unit(unit) => Supervisor::Unit(unit),
+            CgroupKind::StaticPod => Supervisor::StaticPod,
+            CgroupKind::Unmanaged => {
+                let owner = std::fs::metadata(&dir).map_err(file_error("access", dir.display()))?;
+                Supervisor::Hand(Box::new(ManualProcess {
+                    program: link(&dir.join("exe"))?,
                     process: process.clone(),
                     user: owner.uid(),
                     group: owner.gid(),
@@ -114,8 +113,8 @@ impl RunningEtcd {
         };
         Ok(RunningEtcd {
             process,
-            keeper,
-            number,
+            supervisor,
+            pid,
         })
     }
 
@@ -123,47 +122,50 @@ impl RunningEtcd {
     ///
     /// # Errors
     /// When it cannot be stopped or disabled.
-    pub(crate) fn retire(&self) -> Result<(), HostError> {
-        self.keeper.retire(Some(self.number))
+    pub(crate) fn stop_and_disable(&self) -> Result<(), HostError> {
+        self.supervisor.stop_and_disable(Some(self.pid))
     }
 }
 
-fn await_end(number: u32, otherwise: &str) -> Result<(), HostError> {
-    let arguments = format!("/proc/{number}/cmdline");
+fn wait_for_exit(pid: u32, timeout_message: &str) -> Result<(), HostError> {
+    let arguments = format!("/proc/{pid}/cmdline");
     // Its parent process may be late to reap it; a zombie has no arguments.
     let is_gone = || std::fs::read(&arguments).map_or(true, |arguments| arguments.is_empty());
-    clock::wait_for(END_LIMIT, || is_gone().then_some(())).ok_or_else(|| {
-        HostError::NotServing(format!("{otherwise} within {} s", END_LIMIT.as_secs()))
+    clock::wait_for(EXIT_TIMEOUT, || is_gone().then_some(())).ok_or_else(|| {
+        HostError::NotServing(format!(
+            "{timeout_message} within {} s",
+            EXIT_TIMEOUT.as_secs()
+        ))
     })
 }
 
-impl Keeper {
+impl Supervisor {
     /// Stops the etcd and disables it at boot; `pid` is its process, if it runs.
     ///
     /// # Errors
     /// When it cannot be stopped or disabled.
-    pub(crate) fn retire(&self, number: Option<u32>) -> Result<(), HostError> {
-        match (self, number) {
-            (Keeper::Unit(unit), _) => {
-                bar(unit)?;
-                systemd::act(&super::Target::Live, unit, UnitAction::Stop)?;
-                systemd::act(&super::Target::Live, unit, UnitAction::Disable)?;
+    pub(crate) fn stop_and_disable(&self, pid: Option<u32>) -> Result<(), HostError> {
+        match (self, pid) {
+            (Supervisor::Unit(unit), _) => {
+                block_unit(unit)?;
+                systemd::run_unit_action(&super::Target::Live, unit, UnitAction::Stop)?;
+                systemd::run_unit_action(&super::Target::Live, unit, UnitAction::Disable)?;
                 systemd::reload()
             }
-            (Keeper::StaticPod, number) => {
-                moved(MANIFEST, MANIFEST_ASIDE)?;
-                number.map_or(Ok(()), |number| {
-                    await_end(number, "kubelet did not stop etcd")
+            (Supervisor::StaticPod, pid) => {
+                move_file(MANIFEST, MANIFEST_ASIDE)?;
+                pid.map_or(Ok(()), |pid| {
+                    wait_for_exit(pid, "kubelet did not stop etcd")
                 })
             }
-            (Keeper::Hand(_), None) => Ok(()),
-            (Keeper::Hand(_), Some(number)) => {
+            (Supervisor::Hand(_), None) => Ok(()),
+            (Supervisor::Hand(_), Some(pid)) => {
                 // It may have exited since.
                 let _ = kill(
-                    Pid::from_raw(i32::try_from(number).unwrap_or(i32::MAX)),
+                    Pid::from_raw(i32::try_from(pid).unwrap_or(i32::MAX)),
                     Signal::SIGTERM,
                 );
-                await_end(number, "etcd did not exit after SIGTERM")
+                wait_for_exit(pid, "etcd did not exit after SIGTERM")
             }
         }
     }
@@ -171,10 +173,10 @@ impl Keeper {
     /// Whether systemd no longer tries to start it.
     pub(crate) fn has_given_up(&self) -> bool {
         match self {
-            Keeper::Unit(unit) => {
+            Supervisor::Unit(unit) => {
                 systemd::server_state(unit).is_ok_and(|state| state.active_state == "failed")
             }
-            Keeper::StaticPod | Keeper::Hand(_) => false,
+            Supervisor::StaticPod | Supervisor::Hand(_) => false,
         }
     }
 
@@ -184,35 +186,35 @@ impl Keeper {
     /// When it cannot be started.
     pub(crate) fn restore(&self) -> Result<(), HostError> {
         match self {
-            Keeper::Unit(unit) => {
-                unbar(unit)?;
-                systemd::act(&super::Target::Live, unit, UnitAction::Enable)?;
+            Supervisor::Unit(unit) => {
+                unblock_unit(unit)?;
+                systemd::run_unit_action(&super::Target::Live, unit, UnitAction::Enable)?;
                 systemd::reload()?;
-                systemd::act(&super::Target::Live, unit, UnitAction::Start)
+                systemd::run_unit_action(&super::Target::Live, unit, UnitAction::Start)
             }
-            Keeper::StaticPod => moved(MANIFEST_ASIDE, MANIFEST),
-            Keeper::Hand(started) => started.again(),
+            Supervisor::StaticPod => move_file(MANIFEST_ASIDE, MANIFEST),
+            Supervisor::Hand(started) => started.restart(),
         }
     }
 }
 
-impl std::fmt::Display for Keeper {
+impl std::fmt::Display for Supervisor {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Keeper::Unit(unit) => formatter.write_str(unit),
-            Keeper::StaticPod => write!(formatter, "the static pod of {MANIFEST}"),
-            Keeper::Hand(_) => formatter.write_str("the etcd that was started by hand"),
+            Supervisor::Unit(unit) => formatter.write_str(unit),
+            Supervisor::StaticPod => write!(formatter, "the static pod of {MANIFEST}"),
+            Supervisor::Hand(_) => formatter.write_str("the etcd that was started by hand"),
         }
     }
 }
 
-impl Started {
+impl ManualProcess {
     /// Starts the process again as a transient systemd unit, because its terminal is gone.
-    fn again(&self) -> Result<(), HostError> {
+    fn restart(&self) -> Result<(), HostError> {
         // Escape `$`, because systemd expands variables.
         let plain = |text: &str| text.replace('$', "$$");
         let variables = self.process.environment.iter();
-        Child::new("systemd-run")
+        ChildCommand::new("systemd-run")
             .args(["--quiet", "--collect", "--unit=etcd-before-holdfast"])
             .arg(format!("--uid={}", self.user))
             .arg(format!("--gid={}", self.group))
@@ -224,29 +226,33 @@ impl Started {
             .arg("--")
             .arg(&self.program)
             .args(self.process.arguments.iter().map(|text| plain(text)))
-            .succeed()?;
+            .run_checked()?;
         Ok(())
     }
 }
 
 /// The kind of cgroup that a process runs in.
 #[derive(Debug, PartialEq, Eq)]
-enum Place {
+enum CgroupKind {
     Unit(String),
     StaticPod,
-    Nowhere,
+    Unmanaged,
 }
 
 /// Classifies a process by its cgroups, in the format of `/proc/PID/cgroup`.
 ///
 /// # Errors
 /// When the process runs in a container, whose paths differ from the host's.
-fn place(groups: &str, is_contained: bool, has_manifest: bool) -> Result<Place, String> {
+fn classify_cgroup(
+    groups: &str,
+    is_in_container: bool,
+    has_manifest: bool,
+) -> Result<CgroupKind, String> {
     if groups.contains("kubepods") && has_manifest {
-        return Ok(Place::StaticPod);
+        return Ok(CgroupKind::StaticPod);
     }
     let last = |line: &str| line.rsplit('/').next().unwrap_or_default().to_owned();
-    if is_contained {
+    if is_in_container {
         let names = groups.lines().map(last);
         let name = names.max_by_key(String::len).unwrap_or_default();
         return Err(format!(
@@ -258,10 +264,12 @@ fn place(groups: &str, is_contained: bool, has_manifest: bool) -> Result<Place, 
         // Units below a user's service manager are not units of the host.
         .take_while(|part| !part.starts_with("user@"))
         .find(|part| part.ends_with(".service"));
-    Ok(unit.map_or(Place::Nowhere, |unit| Place::Unit(unit.to_owned())))
+    Ok(unit.map_or(CgroupKind::Unmanaged, |unit| {
+        CgroupKind::Unit(unit.to_owned())
+    }))
 }
 
-fn barrier(unit: &str) -> PathBuf {
+fn blocking_drop_in_path(unit: &str) -> PathBuf {
     Path::new(paths::UNIT_DIR)
         .join(format!("{unit}.d"))
         .join("50-holdfast.conf")
@@ -269,19 +277,19 @@ fn barrier(unit: &str) -> PathBuf {
 
 /// Installs a drop-in that makes systemd skip the unit, so that etcd does not run on the data even if it is enabled or
 /// started again.
-fn bar(unit: &str) -> Result<(), HostError> {
-    let path = barrier(unit);
-    let folder = path.parent().expect("it is in the unit's folder");
-    std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+fn block_unit(unit: &str) -> Result<(), HostError> {
+    let path = blocking_drop_in_path(unit);
+    let dir = path.parent().expect("it is in the unit's folder");
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
     let ownership = Ownership {
         ids: None,
         mode: 0o644,
     };
-    replace_file(&path, BARRIER.as_bytes(), ownership)
+    replace_file(&path, BLOCKING_DROP_IN.as_bytes(), ownership)
 }
 
-fn unbar(unit: &str) -> Result<(), HostError> {
-    let path = barrier(unit);
+fn unblock_unit(unit: &str) -> Result<(), HostError> {
+    let path = blocking_drop_in_path(unit);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         removed => removed.map_err(file_error("remove", path.display()))?,
@@ -291,7 +299,7 @@ fn unbar(unit: &str) -> Result<(), HostError> {
     Ok(())
 }
 
-fn moved(from: &str, to: &str) -> Result<(), HostError> {
+fn move_file(from: &str, to: &str) -> Result<(), HostError> {
     if !Path::new(from).exists() && Path::new(to).exists() {
         return Ok(());
     }
@@ -305,10 +313,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_keeps_an_etcd_running_shows_in_its_control_groups() {
-        let unit = |name: &str| Ok(Place::Unit(name.to_owned()));
+    fn supervisor_is_derived_from_cgroups() {
+        let unit = |name: &str| Ok(CgroupKind::Unit(name.to_owned()));
         let pod = "0::/kubepods.slice/kubepods-burstable.slice/cri-containerd-1f.scope\n";
-        for (groups, is_contained, has_manifest, expected) in [
+        for (groups, is_in_container, has_manifest, expected) in [
             (
                 "0::/system.slice/etcd.service\n",
                 false,
@@ -321,23 +329,23 @@ mod tests {
                 true,
                 unit("etcd.service"),
             ),
-            (pod, true, true, Ok(Place::StaticPod)),
+            (pod, true, true, Ok(CgroupKind::StaticPod)),
             (
                 "0::/user.slice/user-0.slice/session-3.scope\n",
                 false,
                 false,
-                Ok(Place::Nowhere),
+                Ok(CgroupKind::Unmanaged),
             ),
             (
                 "0::/user.slice/user-1000.slice/user@1000.service/app.slice/etcd.service\n",
                 false,
                 false,
-                Ok(Place::Nowhere),
+                Ok(CgroupKind::Unmanaged),
             ),
-            ("0::/\n", false, false, Ok(Place::Nowhere)),
+            ("0::/\n", false, false, Ok(CgroupKind::Unmanaged)),
         ] {
             assert_eq!(
-                place(groups, is_contained, has_manifest),
+                classify_cgroup(groups, is_in_container, has_manifest),
                 expected,
                 "{groups}"
             );
@@ -347,7 +355,7 @@ mod tests {
             "0::/system.slice/etcd.service/libpod-payload-1f\n",
             pod,
         ] {
-            let error = place(groups, true, false).expect_err(groups);
+            let error = classify_cgroup(groups, true, false).expect_err(groups);
             assert!(error.contains("1f"), "{error}");
         }
     }

@@ -4,8 +4,11 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Entry, Held, Host, HostError, Make, ServiceIds, Target, UnitAction, UnitFacts};
-use crate::member::Address;
+use super::{
+    Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction,
+    UnitFacts,
+};
+use crate::member::MemberAddress;
 use crate::render::{Access, Account};
 
 const SERVICE: ServiceIds = ServiceIds {
@@ -26,20 +29,20 @@ pub(crate) struct FakeHost {
     /// All changes, in order.
     pub(crate) calls: Vec<String>,
     /// The number of changes before the power failure.
-    power_left: Cell<Option<usize>>,
+    changes_until_power_cut: Cell<Option<usize>>,
     /// The change that fails, by a prefix of its call.
-    pub(crate) broken: Option<String>,
+    pub(crate) failing_call: Option<String>,
 }
 
 impl FakeHost {
     /// A new Debian host, or its tree.
     pub(crate) fn fresh(target: Target) -> FakeHost {
-        let held = Held {
+        let attributes = FileAttributes {
             user: 0,
             group: 0,
             mode: 0o755,
         };
-        let folders = [
+        let dirs = [
             "/etc",
             "/etc/systemd",
             "/etc/systemd/system",
@@ -56,27 +59,27 @@ impl FakeHost {
         ];
         FakeHost {
             target,
-            entries: folders
-                .map(|path| (path.to_owned(), Entry::Folder { held }))
+            entries: dirs
+                .map(|path| (path.to_owned(), Entry::Dir { attributes }))
                 .into(),
             has_accounts: false,
             enabled: BTreeSet::new(),
             active: BTreeSet::new(),
             stale: BTreeSet::new(),
             calls: Vec::new(),
-            power_left: Cell::new(None),
-            broken: None,
+            changes_until_power_cut: Cell::new(None),
+            failing_call: None,
         }
     }
 
     /// Simulates a power failure after this many changes.
     pub(crate) fn cut_power_after(&mut self, changes: usize) {
-        self.power_left.set(Some(changes));
+        self.changes_until_power_cut.set(Some(changes));
     }
 
     /// Boots after a power failure: only enabled units run.
     pub(crate) fn boot(&mut self) {
-        self.power_left.set(None);
+        self.changes_until_power_cut.set(None);
         self.active = self.enabled.clone();
         self.stale.clear();
         self.calls.clear();
@@ -87,24 +90,24 @@ impl FakeHost {
         (&self.entries, &self.enabled)
     }
 
-    fn change(&mut self, call: String) -> Result<(), HostError> {
-        match self.power_left.get() {
+    fn record_call(&mut self, call: String) -> Result<(), HostError> {
+        match self.changes_until_power_cut.get() {
             Some(0) => return Err(HostError::PowerOff),
-            Some(left) => self.power_left.set(Some(left - 1)),
+            Some(left) => self.changes_until_power_cut.set(Some(left - 1)),
             None => {}
         }
         if self
-            .broken
+            .failing_call
             .as_ref()
             .is_some_and(|broken| call.starts_with(broken.as_str()))
         {
-            return Err(HostError::UnitsRefused(format!("{call} is broken")));
+            return Err(HostError::UnitsRejected(format!("{call} is broken")));
         }
         self.calls.push(call);
         Ok(())
     }
 
-    fn held(&self, access: Access) -> Held {
+    fn attributes(&self, access: Access) -> FileAttributes {
         let needs = [access.owner, access.group].contains(&Account::Service);
         assert!(
             !needs || self.has_accounts,
@@ -120,7 +123,7 @@ impl FakeHost {
         } else {
             SERVICE.group
         };
-        Held {
+        FileAttributes {
             user,
             group,
             mode: access.mode,
@@ -129,9 +132,9 @@ impl FakeHost {
 
     fn assert_parent(&self, path: &str) {
         let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
-        let there = matches!(self.entries.get(parent), Some(Entry::Folder { .. }));
+        let exists = matches!(self.entries.get(parent), Some(Entry::Dir { .. }));
         assert!(
-            there || parent.is_empty(),
+            exists || parent.is_empty(),
             "the parent folder of {path} does not exist"
         );
     }
@@ -169,9 +172,9 @@ impl Host for FakeHost {
         content: &[u8],
         access: Access,
     ) -> Result<(), HostError> {
-        self.change(format!("write {path}"))?;
+        self.record_call(format!("write {path}"))?;
         self.assert_parent(path);
-        let held = self.held(access);
+        let attributes = self.attributes(access);
         if let Some(name) = crate::facts::unit_name(path) {
             self.stale.insert(name.to_owned());
         }
@@ -179,21 +182,21 @@ impl Host for FakeHost {
             path.to_owned(),
             Entry::File {
                 content: content.to_vec(),
-                held,
+                attributes,
             },
         );
         Ok(())
     }
 
-    fn make_certificates(&mut self, folder: &str, _: Make<'_>) -> Result<(), HostError> {
+    fn make_certificates(&mut self, dir: &str, _: IssueCertificates<'_>) -> Result<(), HostError> {
         assert_eq!(self.target, Target::Live, "a tree may become many hosts");
         assert!(self.has_accounts, "the service's group reads the keys");
-        self.assert_parent(folder);
-        self.change("certificates".to_owned())
+        self.assert_parent(dir);
+        self.record_call("certificates".to_owned())
     }
 
     fn remove_file(&mut self, path: &str) -> Result<(), HostError> {
-        self.change(format!("remove {path}"))?;
+        self.record_call(format!("remove {path}"))?;
         assert!(
             matches!(self.entries.remove(path), Some(Entry::File { .. })),
             "{path} is not a file"
@@ -201,16 +204,17 @@ impl Host for FakeHost {
         Ok(())
     }
 
-    fn make_folder(&mut self, path: &str, access: Access) -> Result<(), HostError> {
-        self.change(format!("make {path}"))?;
+    fn make_dir(&mut self, path: &str, access: Access) -> Result<(), HostError> {
+        self.record_call(format!("make {path}"))?;
         self.assert_parent(path);
-        let held = self.held(access);
-        self.entries.insert(path.to_owned(), Entry::Folder { held });
+        let attributes = self.attributes(access);
+        self.entries
+            .insert(path.to_owned(), Entry::Dir { attributes });
         Ok(())
     }
 
-    fn remove_empty_folder(&mut self, path: &str) -> Result<(), HostError> {
-        self.change(format!("remove-folder {path}"))?;
+    fn remove_empty_dir(&mut self, path: &str) -> Result<(), HostError> {
+        self.record_call(format!("remove-folder {path}"))?;
         let below = format!("{path}/");
         if !self.entries.keys().any(|other| other.starts_with(&below)) {
             self.entries.remove(path);
@@ -219,21 +223,23 @@ impl Host for FakeHost {
     }
 
     fn set_access(&mut self, path: &str, access: Access) -> Result<(), HostError> {
-        let held = self.held(access);
-        self.restore_held(path, held)
+        let attributes = self.attributes(access);
+        self.restore_attributes(path, attributes)
     }
 
-    fn restore_held(&mut self, path: &str, wanted: Held) -> Result<(), HostError> {
-        self.change(format!("access {path}"))?;
+    fn restore_attributes(&mut self, path: &str, wanted: FileAttributes) -> Result<(), HostError> {
+        self.record_call(format!("access {path}"))?;
         match self.entries.get_mut(path) {
-            Some(Entry::File { held, .. } | Entry::Folder { held }) => *held = wanted,
+            Some(Entry::File { attributes, .. } | Entry::Dir { attributes }) => {
+                *attributes = wanted;
+            }
             other => panic!("{path} is {other:?}"),
         }
         Ok(())
     }
 
     fn create_accounts(&mut self, sysusers_file: &str) -> Result<(), HostError> {
-        self.change("create-accounts".to_owned())?;
+        self.record_call("create-accounts".to_owned())?;
         assert!(
             self.entries.contains_key(sysusers_file),
             "{sysusers_file} must exist first"
@@ -243,18 +249,18 @@ impl Host for FakeHost {
     }
 
     fn verify_units(&mut self, units: &[(String, String)]) -> Result<(), HostError> {
-        self.change(format!("verify {}", units.len()))
+        self.record_call(format!("verify {}", units.len()))
     }
 
     fn reload_manager(&mut self) -> Result<(), HostError> {
         assert_eq!(self.target, Target::Live, "a tree has no manager");
-        self.change("reload".to_owned())?;
+        self.record_call("reload".to_owned())?;
         self.stale.clear();
         Ok(())
     }
 
     fn act_on_unit(&mut self, name: &str, action: UnitAction) -> Result<(), HostError> {
-        self.change(format!("{} {name}", action.verb()))?;
+        self.record_call(format!("{} {name}", action.verb()))?;
         match action {
             UnitAction::Enable => {
                 let path = format!("{}/{name}", crate::paths::UNIT_DIR);
@@ -286,11 +292,15 @@ impl Host for FakeHost {
 
     fn set_kernel_settings(&mut self, sysctl_file: &str) -> Result<(), HostError> {
         assert_eq!(self.target, Target::Live, "a tree has no kernel");
-        self.change(format!("sysctl {sysctl_file}"))
+        self.record_call(format!("sysctl {sysctl_file}"))
     }
 
-    fn wait_until_serving(&mut self, _client: &Address, _limit: Duration) -> Result<(), HostError> {
-        self.change("wait".to_owned())?;
+    fn wait_until_serving(
+        &mut self,
+        _client: &MemberAddress,
+        _limit: Duration,
+    ) -> Result<(), HostError> {
+        self.record_call("wait".to_owned())?;
         assert!(
             self.active.contains(crate::paths::SERVER_UNIT),
             "the server was not started"

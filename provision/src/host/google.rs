@@ -6,22 +6,22 @@ use std::time::Duration;
 use hyper::Method;
 
 use super::{HostError, file_error};
-use crate::net::{Listener, Question};
+use crate::net::{HttpEndpoint, HttpRequest};
 
 /// The DMI product name, which identifies the platform.
 const PRODUCT: &str = "/sys/class/dmi/id/product_name";
-const GOOGLES: &str = "Google Compute Engine";
+const GCE_PRODUCT_NAME: &str = "Google Compute Engine";
 /// Exists in containers, which must not use their host's metadata.
 const CONTAINER: &str = "/run/systemd/container";
 const ADDRESS: (&str, u16) = ("169.254.169.254", 80);
 /// Short, because the service runs on the instance's hypervisor.
-const LIMIT: Duration = Duration::from_secs(5);
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The paths of the instance name and of its custom metadata.
 const NAME: &str = "/computeMetadata/v1/instance/name";
 const ATTRIBUTES: &str = "/computeMetadata/v1/instance/attributes";
 const HEADER: (&str, &str) = ("metadata-flavor", "Google");
-const ABSENT: u16 = 404;
+const NOT_FOUND: u16 = 404;
 
 /// The instance metadata used at the first boot.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,27 +40,27 @@ pub(crate) struct GoogleSeed {
 /// When the metadata service does not respond, as before the network is up.
 pub(crate) fn read_google_seed() -> Result<Option<GoogleSeed>, HostError> {
     let product = std::fs::read_to_string(Path::new(PRODUCT)).unwrap_or_default();
-    match product.trim() == GOOGLES && !Path::new(CONTAINER).exists() {
+    match product.trim() == GCE_PRODUCT_NAME && !Path::new(CONTAINER).exists() {
         true => read(ADDRESS).map(Some),
         false => Ok(None),
     }
 }
 
 fn read((host, port): (&str, u16)) -> Result<GoogleSeed, HostError> {
-    let service = Listener::new((host, port), host.to_owned(), None);
+    let service = HttpEndpoint::new((host, port), host.to_owned(), None);
     let get = |path: &str| {
-        let question = Question {
+        let request = HttpRequest {
             method: &Method::GET,
             path,
             header: Some(HEADER),
             body: "",
-            limit: LIMIT,
-            bytes_max: ANSWER_BYTES_MAX,
+            timeout: REQUEST_TIMEOUT,
+            bytes_max: RESPONSE_BYTES_MAX,
         };
-        let why = match service.ask(&question) {
-            Ok(answer) if answer.status == ABSENT => return Ok(None),
-            Ok(answer) if answer.status == 200 => return Ok(Some(answer.body)),
-            Ok(answer) => format!("{path} has status {}", answer.status),
+        let why = match service.execute(&request) {
+            Ok(response) if response.status == NOT_FOUND => return Ok(None),
+            Ok(response) if response.status == 200 => return Ok(Some(response.body)),
+            Ok(response) => format!("{path} has status {}", response.status),
             Err(error) => error.to_string(),
         };
         let what = format!("Google's metadata service at {host}");
@@ -89,10 +89,10 @@ mod tests {
                 let lines = BufReader::new(client.try_clone().expect("a socket")).lines();
                 let lines = lines.map(|line| line.expect("text"));
                 let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-                let is_asked_well = head.iter().any(|line| line == "metadata-flavor: Google");
+                let has_flavor_header = head.iter().any(|line| line == "metadata-flavor: Google");
                 let path = head[0].split(' ').nth(1).unwrap_or_default();
                 let (status, body) = match path {
-                    _ if !is_asked_well => {
+                    _ if !has_flavor_header => {
                         ("403 Forbidden", "Missing Metadata-Flavor:Google header.")
                     }
                     NAME => ("200 OK", "db-1"),
@@ -100,26 +100,27 @@ mod tests {
                     _ => ("404 Not Found", "<html>"),
                 };
                 let length = body.len();
-                let answer = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}");
-                client.write_all(answer.as_bytes()).expect("a client");
+                let response =
+                    format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}");
+                client.write_all(response.as_bytes()).expect("a client");
             }
         });
         port
     }
 
     #[test]
-    fn a_machine_hears_its_name_and_what_it_was_given() {
-        let told = read(("127.0.0.1", service("#provision\n"))).expect("an answer");
+    fn reads_instance_name_and_user_data() {
+        let seed = read(("127.0.0.1", service("#provision\n"))).expect("an answer");
         let expected = GoogleSeed {
             name: Some("db-1".to_owned()),
             user_data: Some("#provision\n".to_owned()),
             token: None,
         };
-        assert_eq!(told, expected);
+        assert_eq!(seed, expected);
     }
 
     #[test]
-    fn a_silent_service_is_an_error_so_that_the_next_attempt_asks_again() {
+    fn unreachable_metadata_service_is_an_error() {
         let (_socket, port) = crate::net::refusing_port();
         let error = read(("127.0.0.1", port))
             .expect_err("nobody is there")

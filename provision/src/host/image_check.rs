@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use ground::checks::{Check, Entry, Place, Verdict};
+use ground::checks::{Check, CheckResult, Entry, FileSystemView};
 
-use super::Child;
+use super::ChildCommand;
 
 /// How much of a command's output a verdict shows.
 const SHOWN_CHARACTERS_MAX: usize = 300;
@@ -14,27 +14,27 @@ const SHOWN_CHARACTERS_MAX: usize = 300;
 const SHOWN_LINES_MAX: usize = 30;
 
 /// Runs one check on this host.
-pub(crate) fn image_verdict(check: &Check) -> Verdict {
-    check.verdict(match check {
-        Check::Entry(check) => check.look(&ThisHost),
+pub(crate) fn image_verdict(check: &Check) -> CheckResult {
+    check.to_result(match check {
+        Check::Entry(check) => check.inspect(&HostFileSystem),
         Check::Unit {
             name,
             active,
             enabled,
-        } => look_at_unit(name, active.as_deref(), enabled.as_deref()),
-        Check::Port(port) => look_at_port(*port),
-        Check::Command { argv, exit, output } => look_at_command(argv, *exit, output.as_deref()),
-        Check::Sysctl { key, value } => look_at_sysctl(key, value),
+        } => check_unit(name, active.as_deref(), enabled.as_deref()),
+        Check::Port(port) => check_port(*port),
+        Check::Command { argv, exit, output } => check_command(argv, *exit, output.as_deref()),
+        Check::Sysctl { key, value } => check_sysctl(key, value),
     })
 }
 
-fn look_at_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Result<String, String> {
+fn check_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Result<String, String> {
     let mut found = Vec::new();
     for (verb, wanted) in [("is-active", active), ("is-enabled", enabled)] {
         let Some(wanted) = wanted else { continue };
-        let asked = Child::new("systemctl").args(["--no-pager", verb, name]);
-        let ended = asked.end().map_err(|error| error.to_string())?;
-        let state = ended.output.trim();
+        let command = ChildCommand::new("systemctl").args(["--no-pager", verb, name]);
+        let result = command.run().map_err(|error| error.to_string())?;
+        let state = result.stdout.trim();
         if state != wanted {
             return Err(format!("{verb}: {state} instead of {wanted}"));
         }
@@ -43,14 +43,14 @@ fn look_at_unit(name: &str, active: Option<&str>, enabled: Option<&str>) -> Resu
     Ok(found.join(", "))
 }
 
-fn look_at_port(port: u16) -> Result<String, String> {
+fn check_port(port: u16) -> Result<String, String> {
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
         let text = fs::read_to_string(table).unwrap_or_default();
         if listens(&text, port) {
-            return Ok("somebody listens".to_owned());
+            return Ok("a process listens".to_owned());
         }
     }
-    Err("nobody listens".to_owned())
+    Err("no process listens".to_owned())
 }
 
 /// `/proc/net/tcp` has `sl local_address rem_address st …`, ports in hexadecimal, 0A for a listener.
@@ -63,16 +63,16 @@ fn listens(table: &str, port: u16) -> bool {
     })
 }
 
-fn look_at_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<String, String> {
+fn check_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<String, String> {
     let (program, arguments) = argv.split_first().ok_or("names no program")?;
-    let child = Child::new(program.clone()).args(arguments);
-    let ended = child.end().map_err(|error| error.to_string())?;
-    if ended.code != Some(exit) {
-        let code = match ended.code {
+    let child = ChildCommand::new(program.clone()).args(arguments);
+    let result = child.run().map_err(|error| error.to_string())?;
+    if result.code != Some(exit) {
+        let code = match result.code {
             Some(code) => code.to_string(),
             None => "a signal".to_owned(),
         };
-        let message = ended.message();
+        let message = result.message();
         let mut last: Vec<&str> = message.lines().rev().take(SHOWN_LINES_MAX).collect();
         last.reverse();
         return Err(format!(
@@ -80,7 +80,7 @@ fn look_at_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<S
             last.join("\n")
         ));
     }
-    let printed = ended.output.trim();
+    let printed = result.stdout.trim();
     let shown: String = printed.chars().take(SHOWN_CHARACTERS_MAX).collect();
     match output {
         Some(wanted) if !printed.contains(wanted) => {
@@ -90,7 +90,7 @@ fn look_at_command(argv: &[String], exit: i32, output: Option<&str>) -> Result<S
     }
 }
 
-fn look_at_sysctl(key: &str, value: &str) -> Result<String, String> {
+fn check_sysctl(key: &str, value: &str) -> Result<String, String> {
     let path = Path::new("/proc/sys").join(key.replace('.', "/"));
     let found =
         fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -103,9 +103,9 @@ fn look_at_sysctl(key: &str, value: &str) -> Result<String, String> {
 }
 
 /// The file system of this host.
-struct ThisHost;
+struct HostFileSystem;
 
-impl Place for ThisHost {
+impl FileSystemView for HostFileSystem {
     fn entry(&self, path: &str) -> Result<Option<Entry>, String> {
         match fs::symlink_metadata(path) {
             Ok(metadata) => Ok(Some(Entry {
@@ -122,8 +122,8 @@ impl Place for ThisHost {
         }
     }
 
-    fn names(&self, folder: &str) -> Result<Vec<String>, String> {
-        let entries = fs::read_dir(folder).map_err(|error| error.to_string())?;
+    fn names(&self, dir: &str) -> Result<Vec<String>, String> {
+        let entries = fs::read_dir(dir).map_err(|error| error.to_string())?;
         Ok(entries
             .flatten()
             .map(|entry| entry.file_name().to_string_lossy().into_owned())
@@ -149,13 +149,13 @@ mod tests {
 
     /// The verdict on a check as it is written in checks.toml.
     #[track_caller]
-    fn verdict(check: &str) -> Verdict {
+    fn verdict(check: &str) -> CheckResult {
         let checks = Checks::parse(&format!("[[booted]]\n{check}")).expect("a check");
         image_verdict(&checks.booted[0])
     }
 
     #[test]
-    fn a_listener_is_told_from_a_connection() {
+    fn listening_socket_is_distinguished_from_connection() {
         let table = "  sl  local_address rem_address   st tx_queue\n\
             0: 00000000:094B 00000000:0000 0A 00000000:00000000\n\
             1: 0100007F:094C 0100007F:1234 01 00000000:00000000\n";
@@ -165,12 +165,12 @@ mod tests {
     }
 
     #[test]
-    fn this_host_is_seen_as_it_is() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let path = folder.path().join("file");
+    fn file_checks_reflect_the_file_system() {
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let path = dir.path().join("file");
         fs::write(&path, "x").expect("it can be written");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("it is ours");
-        let (folder, path) = (folder.path().display(), path.display());
+        let (dir, path) = (dir.path().display(), path.display());
         for (check, is_true) in [
             (
                 format!("file = '{path}'\nmode = '0640'\nempty = false"),
@@ -180,11 +180,8 @@ mod tests {
             (format!("folder = '{path}'"), false),
             (format!("absent = '{path}'"), false),
             (format!("absent = '{path}2'"), true),
-            (format!("folder = '{folder}'\nwithout_prefix = 'fi'"), false),
-            (
-                format!("folder = '{folder}'\nwithout_prefix = 'other'"),
-                true,
-            ),
+            (format!("folder = '{dir}'\nwithout_prefix = 'fi'"), false),
+            (format!("folder = '{dir}'\nwithout_prefix = 'other'"), true),
         ] {
             assert_eq!(verdict(&check).passed, is_true, "{check}");
         }
@@ -193,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_judged_by_code_and_output() {
+    fn command_checks_compare_exit_code_and_output() {
         for (line, wanted, is_true) in [
             ("echo yes", "output = 'yes'", true),
             ("echo no", "output = 'yes'", false),

@@ -11,7 +11,7 @@ const LOCK_MODE: u32 = 0o640;
 
 /// A held lock; released when dropped.
 #[derive(Debug)]
-pub(crate) struct Lock {
+pub(crate) struct FileLock {
     _file: File,
 }
 
@@ -19,7 +19,7 @@ pub(crate) struct Lock {
 ///
 /// # Errors
 /// When the file cannot be opened or locked for another reason.
-pub(crate) fn try_lock(path: &Path) -> Result<Option<Lock>, HostError> {
+pub(crate) fn try_lock(path: &Path) -> Result<Option<FileLock>, HostError> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -28,25 +28,25 @@ pub(crate) fn try_lock(path: &Path) -> Result<Option<Lock>, HostError> {
         .mode(LOCK_MODE)
         .open(path)
         .map_err(file_error("open the lock", path.display()))?;
-    if let Some((user, group)) = Ownership::of_the_folder(path, LOCK_MODE)?.ids {
+    if let Some((user, group)) = Ownership::from_parent_dir(path, LOCK_MODE)?.ids {
         std::os::unix::fs::fchown(&file, Some(user), Some(group))
             .map_err(file_error("set the owner of the lock", path.display()))?;
     }
-    hold(file, path)
+    try_lock_file(file, path)
 }
 
 /// Takes a lock on a folder itself; `None` if another process holds it.
 ///
 /// # Errors
 /// When the folder cannot be opened or locked for another reason.
-pub(crate) fn try_lock_folder(path: &Path) -> Result<Option<Lock>, HostError> {
-    let folder = File::open(path).map_err(file_error("open", path.display()))?;
-    hold(folder, path)
+pub(crate) fn try_lock_dir(path: &Path) -> Result<Option<FileLock>, HostError> {
+    let dir = File::open(path).map_err(file_error("open", path.display()))?;
+    try_lock_file(dir, path)
 }
 
-fn hold(file: File, path: &Path) -> Result<Option<Lock>, HostError> {
+fn try_lock_file(file: File, path: &Path) -> Result<Option<FileLock>, HostError> {
     match file.try_lock() {
-        Ok(()) => Ok(Some(Lock { _file: file })),
+        Ok(()) => Ok(Some(FileLock { _file: file })),
         Err(TryLockError::WouldBlock) => Ok(None),
         Err(TryLockError::Error(error)) => Err(file_error("take the lock", path.display())(error)),
     }
@@ -57,16 +57,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_is_held_once_and_free_again_when_dropped() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("lock");
+    fn lock_is_exclusive_and_released_on_drop() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path().join("lock");
         let first = try_lock(&path).expect("lock");
         assert!(first.is_some());
         assert!(try_lock(&path).expect("lock").is_none());
         drop(first);
         assert!(try_lock(&path).expect("lock").is_some());
-        let first = try_lock_folder(folder.path()).expect("lock");
+        let first = try_lock_dir(dir.path()).expect("lock");
         assert!(first.is_some());
-        assert!(try_lock_folder(folder.path()).expect("lock").is_none());
+        assert!(try_lock_dir(dir.path()).expect("lock").is_none());
     }
 }

@@ -34,32 +34,33 @@ use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use account::service_reads;
-pub(crate) use builder::become_builder;
-pub(crate) use child::{Child, ChildError, catch_termination, outlive_terminal};
+pub(crate) use account::service_can_read;
+pub(crate) use builder::exec_builder;
+pub(crate) use child::{ChildCommand, ChildError, catch_termination, ignore_hangup};
 pub(crate) use data_disk::{attach_data_disk, grow_data_disk};
-pub(crate) use etcd::{Keeper, RunningEtcd};
+pub(crate) use etcd::{RunningEtcd, Supervisor};
 pub(crate) use google::read_google_seed;
 pub(crate) use image_check::image_verdict;
-pub(crate) use managers::{Manager, managers};
-pub(crate) use name::name_host;
-pub(crate) use programs::{Program, forget_programs_but};
+pub(crate) use managers::{ConfigManager, detect_config_managers};
+pub(crate) use name::set_host_name;
+pub(crate) use programs::{ServerBinary, remove_binaries_except};
 pub(crate) use real::RealHost;
 pub(crate) use replace::{Ownership, parent_dir, replace_file, sync_parent};
-pub(crate) use scratch_member::{ScratchMember, ScratchPlan};
+pub(crate) use scratch_member::{ScratchMember, ScratchOptions};
 pub(crate) use secret::read_secret;
 pub(crate) use seed_disk::read_seed;
 #[cfg(test)]
 pub(crate) use server_tool::tests::built as server_tool_built;
 pub(crate) use server_tool::{
-    ChangesOf, Checked, KeyHash, LogSources, Rebuild, Replayed, ServerTool, ToolError,
+    CheckSummary, HistoryQuery, KeyHash, LogSources, ReplaySummary, RestoreOptions, ServerTool,
+    ToolError,
 };
 pub(crate) use set_aside::{is_set_aside, set_aside};
-pub(crate) use sysprep::empty_baked_guest;
-pub(crate) use systemd::unit_trouble;
-pub(crate) use tree::{Owned, copy_tree, exchange, give_to_owner_of, tree_bytes};
+pub(crate) use sysprep::generalize_guest;
+pub(crate) use systemd::unit_failure;
+pub(crate) use tree::{SavedOwnership, chown_like, copy_tree, exchange, tree_bytes};
 
-use crate::member::Address;
+use crate::member::MemberAddress;
 use crate::render::Access;
 
 /// The kind of target.
@@ -77,10 +78,10 @@ pub(crate) enum Entry {
     Missing,
     File {
         content: Vec<u8>,
-        held: Held,
+        attributes: FileAttributes,
     },
-    Folder {
-        held: Held,
+    Dir {
+        attributes: FileAttributes,
     },
     /// A link, a device, a socket.
     Other {
@@ -90,7 +91,7 @@ pub(crate) enum Entry {
 
 /// Owner, group and mode of a file or folder, with the target's ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct FileAttributes {
     pub(crate) user: u32,
     pub(crate) group: u32,
     pub(crate) mode: u32,
@@ -144,7 +145,7 @@ impl UnitAction {
 }
 
 /// A callback that issues certificates.
-pub(crate) type Make<'a> = &'a dyn Fn() -> Result<(), Box<dyn Error + Send + Sync>>;
+pub(crate) type IssueCertificates<'a> = &'a dyn Fn() -> Result<(), Box<dyn Error + Send + Sync>>;
 
 /// A target that can be queried and changed.
 pub(crate) trait Host {
@@ -163,17 +164,25 @@ pub(crate) trait Host {
     fn replace_file(&mut self, path: &str, content: &[u8], access: Access)
     -> Result<(), HostError>;
     /// Issues the certificates that the host lacks, in this folder, by calling `make`.
-    fn make_certificates(&mut self, folder: &str, make: Make<'_>) -> Result<(), HostError>;
+    fn make_certificates(
+        &mut self,
+        dir: &str,
+        make: IssueCertificates<'_>,
+    ) -> Result<(), HostError>;
     /// Removes a file, durably.
     fn remove_file(&mut self, path: &str) -> Result<(), HostError>;
     /// Creates a folder and its missing parents.
-    fn make_folder(&mut self, path: &str, access: Access) -> Result<(), HostError>;
+    fn make_dir(&mut self, path: &str, access: Access) -> Result<(), HostError>;
     /// Removes a folder if it is empty.
-    fn remove_empty_folder(&mut self, path: &str) -> Result<(), HostError>;
+    fn remove_empty_dir(&mut self, path: &str) -> Result<(), HostError>;
     /// Sets owner, group and mode.
     fn set_access(&mut self, path: &str, access: Access) -> Result<(), HostError>;
     /// Restores the previous owner, group and mode of a file or folder.
-    fn restore_held(&mut self, path: &str, held: Held) -> Result<(), HostError>;
+    fn restore_attributes(
+        &mut self,
+        path: &str,
+        attributes: FileAttributes,
+    ) -> Result<(), HostError>;
     /// Creates the accounts that a sysusers.d file declares.
     fn create_accounts(&mut self, sysusers_file: &str) -> Result<(), HostError>;
     /// Lets systemd verify unit files, given by name and content, before they are installed.
@@ -186,7 +195,11 @@ pub(crate) trait Host {
     /// Applies the kernel settings in a sysctl.d file.
     fn set_kernel_settings(&mut self, sysctl_file: &str) -> Result<(), HostError>;
     /// Waits until the server responds at its client URL.
-    fn wait_until_serving(&mut self, client: &Address, limit: Duration) -> Result<(), HostError>;
+    fn wait_until_serving(
+        &mut self,
+        client: &MemberAddress,
+        limit: Duration,
+    ) -> Result<(), HostError>;
 }
 
 /// Why a query or a change of the target failed.
@@ -214,7 +227,7 @@ pub(crate) enum HostError {
     #[error(
         "systemd rejects the rendered units; nothing was installed. Correct the configuration value that it names:\n{0}"
     )]
-    UnitsRefused(String),
+    UnitsRejected(String),
     /// A missing systemd credential.
     #[error(
         "the credential {0} does not exist; store it in /etc/credstore/{0} (mode 0600). If it is encrypted in /etc/credstore.encrypted, only the unit can read it: systemctl start holdfast-backup.service"

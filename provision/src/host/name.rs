@@ -5,16 +5,16 @@ use crate::spec::is_certificate_name;
 
 const FILE: &str = "/etc/hostname";
 /// The host name in our images, before a host gets its own.
-const OF_THE_IMAGE: &str = "holdfast";
+const IMAGE_HOST_NAME: &str = "holdfast";
 
 /// Sets the host name if it is still that of the image and `name` is a valid host name. A name that the operator set
 /// stays.
 ///
 /// # Errors
 /// When the name cannot be set.
-pub(crate) fn name_host(name: &str) -> Result<(), HostError> {
-    let now = std::fs::read_to_string(FILE).unwrap_or_default();
-    if now.trim() != OF_THE_IMAGE || !is_certificate_name(name) {
+pub(crate) fn set_host_name(name: &str) -> Result<(), HostError> {
+    let current = std::fs::read_to_string(FILE).unwrap_or_default();
+    if current.trim() != IMAGE_HOST_NAME || !is_certificate_name(name) {
         return Ok(());
     }
     nix::unistd::sethostname(name)

@@ -3,18 +3,18 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use super::{Child, HostError, file_error};
+use super::{ChildCommand, HostError, file_error};
 
 /// Block devices in sysfs.
 const BLOCK_DEVICES: &str = "/sys/class/block";
 /// The kernel's unit of sizes, regardless of the disk's sector size.
 const SECTOR_BYTES: u64 = 512;
 /// Smaller gaps behind a partition are normal: alignment, and the backup of the partition table.
-const ROOM_BYTES_MIN: u64 = 2 << 20;
+const FREE_BYTES_MIN: u64 = 2 << 20;
 
 /// The last partition of a disk, with free space behind it.
 #[derive(Debug, PartialEq, Eq)]
-struct Growing {
+struct GrowablePartition {
     /// The disk's name in `/dev`.
     disk: OsString,
     /// The partition's number in the partition table.
@@ -26,51 +26,52 @@ struct Growing {
 /// # Errors
 /// When the partition table cannot be written.
 pub(super) fn grow_partition(device: &Path) -> Result<bool, HostError> {
-    let known = Path::new(BLOCK_DEVICES).join(device.file_name().unwrap_or_default());
-    let Some(Growing { disk, number }) = look(&known)? else {
+    let sysfs_dir = Path::new(BLOCK_DEVICES).join(device.file_name().unwrap_or_default());
+    let Some(GrowablePartition { disk, number }) = find_growable(&sysfs_dir)? else {
         return Ok(false);
     };
     let disk = Path::new("/dev").join(disk);
     let number = number.to_string();
     // The kernel does not reread the table while its partitions are in use; partx reports the new size to it.
-    Child::new("sfdisk")
+    ChildCommand::new("sfdisk")
         .args(["--quiet", "--no-reread", "--force", "-N", &number])
         .arg(&disk)
         .input(", +\n")
-        .succeed()?;
-    Child::new("partx")
+        .run_checked()?;
+    ChildCommand::new("partx")
         .args(["--update", "--nr", &number])
         .arg(&disk)
-        .succeed()?;
+        .run_checked()?;
     Ok(true)
 }
 
 /// Reads the partition from its directory in sysfs; `None` if it cannot grow.
-fn look(known: &Path) -> Result<Option<Growing>, HostError> {
-    if !known.join("partition").exists() {
+fn find_growable(sysfs_dir: &Path) -> Result<Option<GrowablePartition>, HostError> {
+    if !sysfs_dir.join("partition").exists() {
         return Ok(None);
     }
-    let own = known
+    let own = sysfs_dir
         .canonicalize()
-        .map_err(file_error("find", known.display()))?;
+        .map_err(file_error("find", sysfs_dir.display()))?;
     let disk = own.parent().unwrap_or(Path::new("/"));
-    let start: u64 = number(&own.join("start"))?;
-    let end = start + number::<u64>(&own.join("size"))?;
+    let start: u64 = read_number(&own.join("start"))?;
+    let end = start + read_number::<u64>(&own.join("size"))?;
     let siblings = std::fs::read_dir(disk).map_err(file_error("read", disk.display()))?;
     for sibling in siblings.filter_map(Result::ok) {
         let sibling = sibling.path();
-        if sibling.join("partition").exists() && number::<u64>(&sibling.join("start"))? > start {
+        if sibling.join("partition").exists() && read_number::<u64>(&sibling.join("start"))? > start
+        {
             return Ok(None);
         }
     }
-    let room = number::<u64>(&disk.join("size"))?.saturating_sub(end) * SECTOR_BYTES;
-    Ok((room >= ROOM_BYTES_MIN).then_some(Growing {
+    let free_bytes = read_number::<u64>(&disk.join("size"))?.saturating_sub(end) * SECTOR_BYTES;
+    Ok((free_bytes >= FREE_BYTES_MIN).then_some(GrowablePartition {
         disk: disk.file_name().unwrap_or_default().to_owned(),
-        number: number(&own.join("partition"))?,
+        number: read_number(&own.join("partition"))?,
     }))
 }
 
-fn number<N: std::str::FromStr>(path: &Path) -> Result<N, HostError> {
+fn read_number<N: std::str::FromStr>(path: &Path) -> Result<N, HostError> {
     let text = std::fs::read_to_string(path).map_err(file_error("read", path.display()))?;
     text.trim().parse().map_err(|_| {
         let what = std::io::Error::other(format!("unexpected content {:?}", text.trim()));
@@ -86,8 +87,8 @@ mod tests {
 
     /// A disk of 100 MiB in sysfs, with partitions given by number, start and size in MiB.
     fn disk(partitions: &[(u32, u64, u64)]) -> tempfile::TempDir {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let disk = folder.path().join("vdb");
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let disk = dir.path().join("vdb");
         let sectors = |mebibytes: u64| format!("{}\n", (mebibytes << 20) / SECTOR_BYTES);
         let write = |path: PathBuf, text: String| {
             std::fs::create_dir_all(path.parent().expect("a folder")).expect("made");
@@ -101,14 +102,14 @@ mod tests {
             write(own.join("start"), sectors(*start));
             write(own.join("size"), sectors(*size));
         }
-        folder
+        dir
     }
 
     #[test]
-    fn the_last_partition_grows_if_there_is_room() {
+    fn last_partition_grows_into_free_space() {
         let grows = |partitions: &[(u32, u64, u64)], name: &str| {
-            let folder = disk(partitions);
-            let found = look(&folder.path().join("vdb").join(name)).expect("readable");
+            let dir = disk(partitions);
+            let found = find_growable(&dir.path().join("vdb").join(name)).expect("readable");
             found.map(|growing| growing.number)
         };
         assert_eq!(grows(&[(1, 1, 49)], "vdb1"), Some(1));

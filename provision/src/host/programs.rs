@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Child, HostError, Ownership, file_error, replace_file, sync_parent, systemd};
+use super::{ChildCommand, HostError, Ownership, file_error, replace_file, sync_parent, systemd};
 use crate::paths;
 use crate::paths::SERVER_UNIT;
 use crate::state::Sha256Hex;
@@ -14,7 +14,7 @@ const SELINUX: &str = "/sys/fs/selinux/enforce";
 
 /// A version of the server binary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Program {
+pub(crate) struct ServerBinary {
     pub(crate) path: PathBuf,
     pub(crate) hash: Sha256Hex,
     /// As reported by `--version`.
@@ -22,25 +22,26 @@ pub(crate) struct Program {
 }
 
 /// Labels a binary `bin_t`: with SELinux, systemd does not execute files with this directory's default data label.
-fn label(program: &Path) -> Result<(), HostError> {
+fn set_selinux_label(program: &Path) -> Result<(), HostError> {
     if Path::new(SELINUX).exists() {
-        let child = Child::new("chcon").arg("--type=bin_t").arg(program);
-        child.succeed()?;
+        let child = ChildCommand::new("chcon").arg("--type=bin_t").arg(program);
+        child.run_checked()?;
     }
     Ok(())
 }
 
-impl Program {
+impl ServerBinary {
     /// Reads the binary at `path`, which must run on this host.
     ///
     /// # Errors
     /// When it cannot be read or does not report its version.
-    pub(crate) fn at(path: &Path) -> Result<Program, HostError> {
+    pub(crate) fn from_path(path: &Path) -> Result<ServerBinary, HostError> {
         let content = std::fs::read(path).map_err(file_error("read", path.display()))?;
-        let child = Child::new(path.to_string_lossy().into_owned()).without_variables("ETCD");
-        let said = child.arg("--version").succeed()?.output;
-        let first = said.lines().next().unwrap_or_default();
-        Ok(Program {
+        let child =
+            ChildCommand::new(path.to_string_lossy().into_owned()).without_variables("ETCD");
+        let output = child.arg("--version").run_checked()?.stdout;
+        let first = output.lines().next().unwrap_or_default();
+        Ok(ServerBinary {
             path: path.to_owned(),
             hash: Sha256Hex::of(&content),
             version: first.rsplit(' ').next().unwrap_or_default().to_owned(),
@@ -51,14 +52,14 @@ impl Program {
     ///
     /// # Errors
     /// When systemd cannot be queried, or the program cannot be read.
-    pub(crate) fn running() -> Result<Option<Program>, HostError> {
-        let process = systemd::main_process(SERVER_UNIT)?;
+    pub(crate) fn running() -> Result<Option<ServerBinary>, HostError> {
+        let process = systemd::main_pid(SERVER_UNIT)?;
         let path = process.map(|process| PathBuf::from(format!("/proc/{process}/exe")));
-        path.map(|path| Program::at(&path)).transpose()
+        path.map(|path| ServerBinary::from_path(&path)).transpose()
     }
 
     /// The path of its copy that survives package upgrades.
-    pub(crate) fn kept_path(&self) -> PathBuf {
+    pub(crate) fn stored_path(&self) -> PathBuf {
         let start: String = self.hash.as_str().chars().take(12).collect();
         Path::new(paths::PROGRAMS_DIR).join(format!("holdfast-{start}"))
     }
@@ -67,23 +68,23 @@ impl Program {
     ///
     /// # Errors
     /// When the copy cannot be written or does not run.
-    pub(crate) fn keep(&self) -> Result<Program, HostError> {
-        let to = self.kept_path();
-        if let Ok(kept) = Program::at(&to)
+    pub(crate) fn store_copy(&self) -> Result<ServerBinary, HostError> {
+        let to = self.stored_path();
+        if let Ok(kept) = ServerBinary::from_path(&to)
             && kept.hash == self.hash
         {
             return Ok(kept);
         }
-        let folder = Path::new(paths::PROGRAMS_DIR);
-        std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+        let dir = Path::new(paths::PROGRAMS_DIR);
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
         let content = std::fs::read(&self.path).map_err(file_error("read", self.path.display()))?;
         let ownership = Ownership {
             ids: Some((0, 0)),
             mode: 0o755,
         };
         replace_file(&to, &content, ownership)?;
-        label(&to)?;
-        Program::at(&to)
+        set_selinux_label(&to)?;
+        ServerBinary::from_path(&to)
     }
 
     /// Returns the binary at a path that a unit can use: the package's or image's own path, or a copy of any other
@@ -91,10 +92,10 @@ impl Program {
     ///
     /// # Errors
     /// As [`ServerBinary::store_copy`].
-    pub(crate) fn in_place(self) -> Result<Program, HostError> {
+    pub(crate) fn ensure_installed(self) -> Result<ServerBinary, HostError> {
         match self.path == Path::new(paths::SERVER_BINARY) {
             true => Ok(self),
-            false => self.keep(),
+            false => self.store_copy(),
         }
     }
 
@@ -102,7 +103,7 @@ impl Program {
     ///
     /// # Errors
     /// When a drop-in cannot be changed, or systemd cannot reload.
-    pub(crate) fn choose(&self) -> Result<(), HostError> {
+    pub(crate) fn select(&self) -> Result<(), HostError> {
         match self.path == Path::new(paths::SERVER_BINARY) {
             true => remove(Path::new(paths::PROGRAM_DROP_IN))?,
             false => self.write_drop_in(paths::PROGRAM_DROP_IN)?,
@@ -116,7 +117,7 @@ impl Program {
     ///
     /// # Errors
     /// When the drop-in cannot be written, or systemd cannot reload.
-    pub(crate) fn try_out(&self) -> Result<(), HostError> {
+    pub(crate) fn select_for_trial(&self) -> Result<(), HostError> {
         self.write_drop_in(paths::TRIAL_DROP_IN)?;
         systemd::reload()
     }
@@ -128,8 +129,8 @@ impl Program {
 
     fn write_drop_in(&self, path: &str) -> Result<(), HostError> {
         let path = Path::new(path);
-        let folder = path.parent().unwrap_or(Path::new("/"));
-        std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
+        let dir = path.parent().unwrap_or(Path::new("/"));
+        std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
         let ownership = Ownership {
             ids: Some((0, 0)),
             mode: 0o644,
@@ -141,8 +142,8 @@ impl Program {
 fn remove(path: &Path) -> Result<(), HostError> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        ended => {
-            ended.map_err(file_error("remove", path.display()))?;
+        result => {
+            result.map_err(file_error("remove", path.display()))?;
             sync_parent(path)
         }
     }
@@ -159,9 +160,9 @@ fn drop_in(program: &Path) -> String {
 ///
 /// # Errors
 /// When the folder cannot be read, or one cannot be removed.
-pub(crate) fn forget_programs_but(kept: &[&Path]) -> Result<(), HostError> {
-    let folder = Path::new(paths::PROGRAMS_DIR);
-    let entries = std::fs::read_dir(folder).map_err(file_error("read", folder.display()))?;
+pub(crate) fn remove_binaries_except(kept: &[&Path]) -> Result<(), HostError> {
+    let dir = Path::new(paths::PROGRAMS_DIR);
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
     for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
         if !kept.contains(&path.as_path()) {
             std::fs::remove_file(&path).map_err(file_error("remove", path.display()))?;

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use super::replace::{self, Ownership};
 use super::{
-    Entry, Held, Host, HostError, Make, ServiceIds, Target, UnitAction, UnitFacts, file_error,
-    systemd,
+    Entry, FileAttributes, Host, HostError, IssueCertificates, ServiceIds, Target, UnitAction,
+    UnitFacts, file_error, systemd,
 };
 use crate::clock;
-use crate::member::{self, Address, Heard};
+use crate::member::{self, MemberAddress, ProbeResult};
 use crate::output::Output;
 use crate::paths;
 use crate::paths::SERVER_UNIT;
@@ -20,11 +20,11 @@ use crate::render::{Access, Account};
 /// Largest file that is compared; our files have a few KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The folder in which units are verified before they are installed.
-const VERIFY_FOLDER: &str = "/run/provision/verify";
+const VERIFY_DIR: &str = "/run/provision/verify";
 /// Progress is reported only if the start takes longer.
 const QUIET_START: Duration = Duration::from_secs(2);
 /// Time limit for a response of another member; a running one responds immediately.
-const HEAR_LIMIT: Duration = Duration::from_millis(300);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Polling interval for a starting server.
 const SERVING_POLL: Duration = Duration::from_millis(200);
 
@@ -34,9 +34,9 @@ pub(crate) struct RealHost {
     target: Target,
     is_root: bool,
     /// The output for the progress of a starting server, and the other members that it needs.
-    told: Option<(Output, Vec<Address>)>,
+    progress: Option<(Output, Vec<MemberAddress>)>,
     /// The server process that a restart replaces. It responds until then.
-    outgoing: Option<u32>,
+    replaced_pid: Option<u32>,
 }
 
 impl RealHost {
@@ -60,31 +60,31 @@ impl RealHost {
         Ok(RealHost {
             target,
             is_root,
-            told: None,
-            outgoing: None,
+            progress: None,
+            replaced_pid: None,
         })
     }
 
     /// Enables progress messages for a slow start, including how many of the other members are reachable.
-    pub(crate) fn tell(&mut self, output: &Output, others: Vec<Address>) {
-        self.told = Some((output.clone(), others));
+    pub(crate) fn enable_progress(&mut self, output: &Output, others: Vec<MemberAddress>) {
+        self.progress = Some((output.clone(), others));
     }
 
     fn show_waiting(&self, state: &systemd::ServerState, shown: &mut String) {
-        let Some((output, others)) = &self.told else {
+        let Some((output, others)) = &self.progress else {
             return;
         };
-        let heard = others
+        let reachable = others
             .iter()
-            .map(|peer| member::hear(peer, HEAR_LIMIT))
-            .filter(|heard| matches!(heard, Heard::Ready(_) | Heard::Member { .. }))
+            .map(|peer| member::probe_peer(peer, PROBE_TIMEOUT))
+            .filter(|probe| matches!(probe, ProbeResult::Ready(_) | ProbeResult::Member { .. }))
             .count();
         let mut text = format!(
             "{SERVER_UNIT} is not serving yet{}",
-            said(&state.status_text)
+            status_suffix(&state.status_text)
         );
         if state.active_state == "inactive"
-            && let Ok(first) = systemd::awaited(SERVER_UNIT)
+            && let Ok(first) = systemd::blocking_units(SERVER_UNIT)
             && !first.is_empty()
         {
             text = format!("systemd starts {} before {SERVER_UNIT}", first.join(", "));
@@ -93,7 +93,7 @@ impl RealHost {
             let members = others.len() + 1;
             text.push_str(&format!(
                 "; {} of {members} members are reachable",
-                heard + 1
+                reachable + 1
             ));
         }
         if text != *shown {
@@ -112,8 +112,8 @@ impl RealHost {
         };
         let full = root.join(path.trim_start_matches('/'));
         let mut above = full.parent();
-        while let Some(folder) = above {
-            match folder.canonicalize() {
+        while let Some(dir) = above {
+            match dir.canonicalize() {
                 Ok(real) if real.starts_with(root) => return Ok(full),
                 Ok(_) => {
                     let root = root.display().to_string();
@@ -124,16 +124,16 @@ impl RealHost {
                 }
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                     // A dangling link is not a missing folder: writing would follow it.
-                    if folder.is_symlink() {
+                    if dir.is_symlink() {
                         let root = root.display().to_string();
                         return Err(HostError::LeavesTree {
                             path: path.to_owned(),
                             root,
                         });
                     }
-                    above = folder.parent();
+                    above = dir.parent();
                 }
-                Err(error) => return Err(file_error("access", folder.display())(error)),
+                Err(error) => return Err(file_error("access", dir.display())(error)),
             }
         }
         Ok(full)
@@ -181,19 +181,19 @@ impl Host for RealHost {
             }
             Err(error) => return Err(file_error("access", full.display())(error)),
         };
-        let held = Held {
+        let attributes = FileAttributes {
             user: metadata.uid(),
             group: metadata.gid(),
             mode: metadata.mode() & 0o7777,
         };
         let kind = metadata.file_type();
         if kind.is_dir() {
-            return Ok(Entry::Folder { held });
+            return Ok(Entry::Dir { attributes });
         }
         if kind.is_file() {
             return Ok(Entry::File {
                 content: read_bounded(&full)?,
-                held,
+                attributes,
             });
         }
         let kind = if kind.is_symlink() {
@@ -233,7 +233,7 @@ impl Host for RealHost {
         replace::replace_file(&self.locate(path)?, content, self.ownership(access)?)
     }
 
-    fn make_certificates(&mut self, _: &str, make: Make<'_>) -> Result<(), HostError> {
+    fn make_certificates(&mut self, _: &str, make: IssueCertificates<'_>) -> Result<(), HostError> {
         make().map_err(HostError::Certificates)
     }
 
@@ -243,7 +243,7 @@ impl Host for RealHost {
         replace::sync_parent(&full)
     }
 
-    fn make_folder(&mut self, path: &str, access: Access) -> Result<(), HostError> {
+    fn make_dir(&mut self, path: &str, access: Access) -> Result<(), HostError> {
         let full = self.locate(path)?;
         match std::fs::create_dir(&full) {
             Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
@@ -255,7 +255,7 @@ impl Host for RealHost {
         replace::sync_parent(&full)
     }
 
-    fn remove_empty_folder(&mut self, path: &str) -> Result<(), HostError> {
+    fn remove_empty_dir(&mut self, path: &str) -> Result<(), HostError> {
         let full = self.locate(path)?;
         match std::fs::remove_dir(&full) {
             Err(error)
@@ -274,13 +274,19 @@ impl Host for RealHost {
         replace::set_ownership(&self.locate(path)?, self.ownership(access)?)
     }
 
-    fn restore_held(&mut self, path: &str, held: Held) -> Result<(), HostError> {
-        let ids = self.can_set_owners().then_some((held.user, held.group));
+    fn restore_attributes(
+        &mut self,
+        path: &str,
+        attributes: FileAttributes,
+    ) -> Result<(), HostError> {
+        let ids = self
+            .can_set_owners()
+            .then_some((attributes.user, attributes.group));
         replace::set_ownership(
             &self.locate(path)?,
             Ownership {
                 ids,
-                mode: held.mode,
+                mode: attributes.mode,
             },
         )
     }
@@ -290,7 +296,7 @@ impl Host for RealHost {
     }
 
     fn verify_units(&mut self, units: &[(String, String)]) -> Result<(), HostError> {
-        systemd::verify(Path::new(VERIFY_FOLDER), units)
+        systemd::verify(Path::new(VERIFY_DIR), units)
     }
 
     fn reload_manager(&mut self) -> Result<(), HostError> {
@@ -299,23 +305,28 @@ impl Host for RealHost {
 
     fn act_on_unit(&mut self, name: &str, action: UnitAction) -> Result<(), HostError> {
         if action == UnitAction::Restart && name == SERVER_UNIT {
-            self.outgoing = systemd::main_process(name)?;
+            self.replaced_pid = systemd::main_pid(name)?;
         }
-        systemd::act(&self.target, name, action)
+        systemd::run_unit_action(&self.target, name, action)
     }
 
     fn set_kernel_settings(&mut self, sysctl_file: &str) -> Result<(), HostError> {
         systemd::set_kernel_settings(sysctl_file)
     }
 
-    fn wait_until_serving(&mut self, client: &Address, limit: Duration) -> Result<(), HostError> {
-        let began = clock::now();
-        let deadline = began + limit;
+    fn wait_until_serving(
+        &mut self,
+        client: &MemberAddress,
+        limit: Duration,
+    ) -> Result<(), HostError> {
+        let start_time = clock::now();
+        let deadline = start_time + limit;
         let mut shown = String::new();
         loop {
             let health = member::health(client);
             if health.is_ok_and(|health| health.is_serving())
-                && (self.outgoing.is_none() || systemd::main_process(SERVER_UNIT)? != self.outgoing)
+                && (self.replaced_pid.is_none()
+                    || systemd::main_pid(SERVER_UNIT)? != self.replaced_pid)
             {
                 return Ok(());
             }
@@ -328,10 +339,10 @@ impl Host for RealHost {
                     "{client} did not respond within {} s; {SERVER_UNIT} is {}{}",
                     limit.as_secs(),
                     state.active_state,
-                    said(&state.status_text)
+                    status_suffix(&state.status_text)
                 )));
             }
-            if began.elapsed() >= QUIET_START {
+            if start_time.elapsed() >= QUIET_START {
                 self.show_waiting(&state, &mut shown);
             }
             std::thread::sleep(SERVING_POLL);
@@ -384,11 +395,11 @@ fn why_failed(state: &systemd::ServerState) -> String {
     format!(
         "{SERVER_UNIT} exited{code} ({}): {advice}{}{log}",
         state.result,
-        said(&state.status_text)
+        status_suffix(&state.status_text)
     )
 }
 
-fn said(status: &str) -> String {
+fn status_suffix(status: &str) -> String {
     if status.is_empty() {
         String::new()
     } else {

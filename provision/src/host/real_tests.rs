@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use super::{Entry, Host, HostError, RealHost, UnitAction};
-use crate::carry_out::carry_out;
+use crate::carry_out::execute;
 use crate::facts::Facts;
-use crate::member::Address;
+use crate::member::MemberAddress;
 use crate::paths;
 use crate::paths::SERVER_UNIT;
-use crate::plan::{Goal, Options, Plan, plan};
-use crate::render::{Access, Account, Desired, desired};
+use crate::plan::{Goal, Plan, PlanOptions, plan};
+use crate::render::{Access, Account, DesiredState, desired};
 use crate::spec;
 
 const PUBLIC: Access = Access {
@@ -21,45 +21,45 @@ const PUBLIC: Access = Access {
 /// The minimum of a Debian tree that systemd's tools need.
 fn tree() -> tempfile::TempDir {
     let tree = tempfile::tempdir().expect("temporary folder");
-    for folder in [
+    for dir in [
         "etc/systemd/system",
         "usr/lib/systemd/system",
         "usr/bin",
         "var/lib",
     ] {
-        std::fs::create_dir_all(tree.path().join(folder)).expect("folder");
+        std::fs::create_dir_all(tree.path().join(dir)).expect("folder");
     }
     let target = tree.path().join("usr/lib/systemd/system/multi-user.target");
     std::fs::write(target, "[Unit]\nDescription=x\n").expect("target");
     tree
 }
 
-fn wanted(config: &str) -> Desired {
+fn desired_state(config: &str) -> DesiredState {
     desired(&spec::parse(config, None).expect("configuration"), config).expect("rendered")
 }
 
 fn apply(root: &Path, config: &str) -> Plan {
     let mut host = RealHost::open(Some(root)).expect("tree");
-    let desired = wanted(config);
+    let desired = desired_state(config);
     let facts = Facts::gather(&host, &desired).expect("facts");
-    let client = Address::local(&spec::parse("", None).expect("defaults"));
-    let options = Options {
-        goal: Goal::InPlace,
+    let client = MemberAddress::local(&spec::parse("", None).expect("defaults"));
+    let options = PlanOptions {
+        goal: Goal::Configured,
         overwrite_drift: false,
         client,
         certificates: None,
     };
     let plan = plan(&desired, &facts, &options);
     if plan.conflicts.is_empty() {
-        carry_out(&mut host, &desired, &plan, &mut |_| {}).expect("apply");
+        execute(&mut host, &desired, &plan, &mut |_| {}).expect("apply");
     }
     plan
 }
 
 #[test]
-fn a_tree_gets_user_files_and_links_and_the_second_run_is_idle() {
+fn apply_to_tree_installs_everything_and_is_idempotent() {
     let tree = tree();
-    assert!(!apply(tree.path(), "").is_idle());
+    assert!(!apply(tree.path(), "").is_empty());
     let read = |path: &str| {
         std::fs::read_to_string(tree.path().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"))
     };
@@ -71,7 +71,7 @@ fn a_tree_gets_user_files_and_links_and_the_second_run_is_idle() {
     assert!(link.is_symlink());
     let host = RealHost::open(Some(tree.path())).expect("tree");
     assert!(host.unit(SERVER_UNIT).expect("unit").enabled);
-    let Entry::Folder { held } = host.entry(paths::DATA_DIR).expect("data") else {
+    let Entry::Dir { attributes: held } = host.entry(paths::DATA_DIR).expect("data") else {
         panic!()
     };
     assert_eq!(held.mode, 0o700);
@@ -79,16 +79,16 @@ fn a_tree_gets_user_files_and_links_and_the_second_run_is_idle() {
         let ids = host.service_ids().expect("ids").expect("an account");
         assert_eq!((held.user, held.group), (ids.user, ids.group));
     }
-    assert!(apply(tree.path(), "").is_idle());
+    assert!(apply(tree.path(), "").is_empty());
     // Another configuration changes only the affected files.
     let changed = apply(tree.path(), "[storage]\nquota = \"1GiB\"\n");
     let steps: Vec<String> = changed.steps.iter().map(ToString::to_string).collect();
     assert_eq!(steps.len(), 2, "{steps:?}");
-    assert!(apply(tree.path(), "[storage]\nquota = \"1GiB\"\n").is_idle());
+    assert!(apply(tree.path(), "[storage]\nquota = \"1GiB\"\n").is_empty());
 }
 
 #[test]
-fn an_edited_file_in_a_tree_is_seen() {
+fn edited_file_in_tree_is_a_conflict() {
     let tree = tree();
     apply(tree.path(), "");
     let path = tree.path().join("etc/systemd/system/holdfast.service");

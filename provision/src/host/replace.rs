@@ -20,9 +20,9 @@ impl Ownership {
     ///
     /// # Errors
     /// When the owner of the folder cannot be read.
-    pub(crate) fn of_the_folder(path: &Path, mode: u32) -> Result<Ownership, HostError> {
-        let folder = parent_dir(path);
-        let owner = std::fs::metadata(folder).map_err(file_error("access", folder.display()))?;
+    pub(crate) fn from_parent_dir(path: &Path, mode: u32) -> Result<Ownership, HostError> {
+        let dir = parent_dir(path);
+        let owner = std::fs::metadata(dir).map_err(file_error("access", dir.display()))?;
         let ids = nix::unistd::geteuid()
             .is_root()
             .then_some((owner.uid(), owner.gid()));
@@ -39,19 +39,19 @@ pub(crate) fn replace_file(
     content: &[u8],
     ownership: Ownership,
 ) -> Result<(), HostError> {
-    let aside = aside(path);
+    let temporary = temporary_path(path);
     let shown = path.display();
     // A leftover of an interrupted run.
-    match std::fs::remove_file(&aside) {
+    match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(file_error("remove", aside.display())(error));
+            return Err(file_error("remove", temporary.display())(error));
         }
         _ => {}
     }
-    let written = write_new(&aside, content, ownership);
-    if let Err(error) = written.and_then(|()| std::fs::rename(&aside, path)) {
+    let written = write_new(&temporary, content, ownership);
+    if let Err(error) = written.and_then(|()| std::fs::rename(&temporary, path)) {
         // The first error is returned; the next run removes a leftover.
-        let _ = std::fs::remove_file(&aside);
+        let _ = std::fs::remove_file(&temporary);
         return Err(file_error("write", shown)(error));
     }
     sync_parent(path)
@@ -72,7 +72,7 @@ fn write_new(path: &Path, content: &[u8], ownership: Ownership) -> std::io::Resu
     file.sync_all()
 }
 
-fn aside(path: &Path) -> PathBuf {
+fn temporary_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!(".{name}.provision-new"))
 }
@@ -90,7 +90,7 @@ pub(crate) fn parent_dir(path: &Path) -> &Path {
 pub(crate) fn sync_parent(path: &Path) -> Result<(), HostError> {
     let parent = parent_dir(path);
     File::open(parent)
-        .and_then(|folder| folder.sync_all())
+        .and_then(|dir| dir.sync_all())
         .map_err(file_error("sync the folder", parent.display()))
 }
 
@@ -113,23 +113,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replaced_file_has_the_new_content_and_mode_and_leaves_nothing_aside() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("x.conf");
+    fn replace_sets_content_and_mode_and_removes_temp_file() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path().join("x.conf");
         let ownership = |mode| Ownership { ids: None, mode };
         replace_file(&path, b"old", ownership(0o644)).expect("first");
-        std::fs::write(aside(&path), b"cut off").expect("leftover");
+        std::fs::write(temporary_path(&path), b"cut off").expect("leftover");
         replace_file(&path, b"new", ownership(0o640)).expect("second");
         assert_eq!(std::fs::read(&path).expect("content"), b"new");
         let mode = std::fs::metadata(&path).expect("metadata").mode();
         assert_eq!(mode & 0o7777, 0o640);
-        assert_eq!(std::fs::read_dir(folder.path()).expect("folder").count(), 1);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("folder").count(), 1);
     }
 
     #[test]
     fn bare_file_name_is_in_the_working_directory() {
         let bare = Path::new("holdfast.prom");
-        Ownership::of_the_folder(bare, 0o644).expect("an owner");
+        Ownership::from_parent_dir(bare, 0o644).expect("an owner");
         sync_parent(bare).expect("synced");
         for (path, parent) in [
             ("a", "."),
@@ -143,18 +143,18 @@ mod tests {
     }
 
     #[test]
-    fn what_root_writes_belongs_to_the_owner_of_the_folder() {
+    fn files_written_by_root_get_the_directory_owner() {
         const OWNER: u32 = 12_345;
-        let folder = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary folder");
         let root = nix::unistd::geteuid().is_root();
-        let own = std::fs::metadata(folder.path()).expect("metadata").uid();
+        let own = std::fs::metadata(dir.path()).expect("metadata").uid();
         if root {
-            std::os::unix::fs::chown(folder.path(), Some(OWNER), Some(OWNER)).expect("root may");
+            std::os::unix::fs::chown(dir.path(), Some(OWNER), Some(OWNER)).expect("root may");
         }
-        let path = folder.path().join("history.json");
-        let ownership = Ownership::of_the_folder(&path, 0o640).expect("a folder");
+        let path = dir.path().join("history.json");
+        let ownership = Ownership::from_parent_dir(&path, 0o640).expect("a folder");
         replace_file(&path, b"1", ownership).expect("written");
-        let lock = folder.path().join("lock");
+        let lock = dir.path().join("lock");
         drop(crate::host::lock::try_lock(&lock).expect("lock"));
         for file in [path, lock] {
             let owner = std::fs::metadata(file).expect("metadata").uid();
@@ -164,8 +164,8 @@ mod tests {
 
     #[test]
     fn a_write_that_fails_names_the_file() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("missing/x.conf");
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path().join("missing/x.conf");
         let error = replace_file(
             &path,
             b"x",

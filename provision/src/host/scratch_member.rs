@@ -17,13 +17,13 @@ use crate::clock;
 use crate::spec::HttpUrl;
 
 /// Time limit for a clean shutdown; after that the server is killed.
-const STOP_LIMIT: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Log lines that an error shows.
 const LOG_LINES_SHOWN: usize = 5;
 
 /// How to start the server.
 #[derive(Clone, Debug)]
-pub(crate) struct ScratchPlan<'a> {
+pub(crate) struct ScratchOptions<'a> {
     pub(crate) tool: &'a ServerTool,
     pub(crate) data_dir: &'a Path,
     pub(crate) wal_dir: Option<&'a Path>,
@@ -51,24 +51,24 @@ impl ScratchMember {
     ///
     /// # Errors
     /// When it cannot be started.
-    pub(crate) fn start(plan: &ScratchPlan<'_>) -> Result<ScratchMember, HostError> {
-        let program = plan.tool.program();
+    pub(crate) fn start(options: &ScratchOptions<'_>) -> Result<ScratchMember, HostError> {
+        let program = options.tool.program();
         let shown = program.display();
-        let log = File::create(plan.log).map_err(file_error("create", plan.log.display()))?;
+        let log = File::create(options.log).map_err(file_error("create", options.log.display()))?;
         let errors = log
             .try_clone()
-            .map_err(file_error("reopen", plan.log.display()))?;
+            .map_err(file_error("reopen", options.log.display()))?;
         let client = HttpUrl::on_loopback(free_port()?);
-        let peer = match plan.peer_port {
+        let peer = match options.peer_port {
             Some(port) => HttpUrl::on_loopback(port),
             None => HttpUrl::on_loopback(free_port()?),
         };
         let (client_url, peer_url) = (client.to_string(), peer.to_string());
-        let data_dir = plan.data_dir.display().to_string();
-        let wal_dir = plan.wal_dir.map(|dir| dir.display().to_string());
-        let members = format!("{}={peer_url}", plan.name);
+        let data_dir = options.data_dir.display().to_string();
+        let wal_dir = options.wal_dir.map(|dir| dir.display().to_string());
+        let members = format!("{}={peer_url}", options.name);
         let mut flags = vec![
-            ("name", plan.name),
+            ("name", options.name),
             ("data-dir", &data_dir),
             ("listen-client-urls", &client_url),
             ("advertise-client-urls", &client_url),
@@ -82,10 +82,10 @@ impl ScratchMember {
         if let Some(wal_dir) = &wal_dir {
             flags.push(("wal-dir", wal_dir));
         }
-        if plan.force_new_cluster {
+        if options.force_new_cluster {
             flags.push(("force-new-cluster", "true"));
         }
-        let mut command = match plan.force_new_cluster {
+        let mut command = match options.force_new_cluster {
             // It runs on the member's own data and must not continue if this process is killed.
             true => {
                 let mut command = Command::new("setpriv");
@@ -99,7 +99,7 @@ impl ScratchMember {
         command
             .env_remove("NOTIFY_SOCKET")
             .env_remove("WATCHDOG_USEC");
-        if let Some((user, group)) = plan.ids {
+        if let Some((user, group)) = options.ids {
             command.uid(user).gid(group);
         }
         let process = command
@@ -112,7 +112,7 @@ impl ScratchMember {
         Ok(ScratchMember {
             process,
             client,
-            log: plan.log.to_owned(),
+            log: options.log.to_owned(),
         })
     }
 
@@ -122,13 +122,13 @@ impl ScratchMember {
     }
 
     /// Why it exited unexpectedly, if it did.
-    pub(crate) fn ended(&mut self) -> Option<String> {
+    pub(crate) fn exit_reason(&mut self) -> Option<String> {
         let status = self.process.try_wait().ok().flatten()?;
-        Some(format!("it exited with {status}; {}", self.last_words()))
+        Some(format!("it exited with {status}; {}", self.log_tail()))
     }
 
     /// The last lines of its log.
-    pub(crate) fn last_words(&self) -> String {
+    pub(crate) fn log_tail(&self) -> String {
         let text = std::fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();
@@ -138,28 +138,28 @@ impl ScratchMember {
 
     /// Stops it and waits. Returns whether it shut down cleanly.
     pub(crate) fn stop(mut self) -> bool {
-        self.end().is_some_and(|status| status.success())
+        self.terminate().is_some_and(|status| status.success())
     }
 
-    fn end(&mut self) -> Option<std::process::ExitStatus> {
+    fn terminate(&mut self) -> Option<std::process::ExitStatus> {
         if let Ok(pid) = i32::try_from(self.process.id())
             && self.process.try_wait().ok().flatten().is_none()
         {
             // It may exit right now.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
-        let ended = clock::wait_for(STOP_LIMIT, || self.process.try_wait().ok().flatten());
-        if ended.is_none() {
+        let status = clock::wait_for(STOP_TIMEOUT, || self.process.try_wait().ok().flatten());
+        if status.is_none() {
             let _ = self.process.kill();
             let _ = self.process.wait();
         }
-        ended
+        status
     }
 }
 
 impl Drop for ScratchMember {
     fn drop(&mut self) {
-        self.end();
+        self.terminate();
     }
 }
 

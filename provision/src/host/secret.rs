@@ -21,8 +21,8 @@ pub(crate) fn read_secret(source: &SecretSource) -> Result<String, HostError> {
     let path = match source {
         SecretSource::File(path) => path.as_path().to_owned(),
         SecretSource::Credential(name) => {
-            let of_unit = std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
-            credential_path(name, of_unit.as_deref())?
+            let unit_dir = std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
+            credential_path(name, unit_dir.as_deref())?
         }
     };
     std::fs::read_to_string(&path).map_err(file_error("read the secret", path.display()))
@@ -30,9 +30,9 @@ pub(crate) fn read_secret(source: &SecretSource) -> Result<String, HostError> {
 
 /// A unit gets the folder of its credentials through its environment. For commands in a terminal, the same file in
 /// systemd's credential store is used.
-fn credential_path(name: &str, of_unit: Option<&Path>) -> Result<PathBuf, HostError> {
-    let by_name = of_unit.map(|directory| directory.join(name));
-    let by_path = of_unit
+fn credential_path(name: &str, unit_dir: Option<&Path>) -> Result<PathBuf, HostError> {
+    let by_name = unit_dir.map(|directory| directory.join(name));
+    let by_path = unit_dir
         .map(|directory| directory.join(format!("{name}{BY_PATH_SUFFIX}")))
         .filter(|path| std::fs::read(path).is_ok_and(|content| content != PLACEHOLDER));
     let stored = STORES.iter().map(|store| Path::new(store).join(name));
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credential_loaded_by_path_is_the_fallback_unless_it_is_the_placeholder() {
+    fn by_path_credential_is_fallback_unless_placeholder() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let [by_name, by_path] = ["test-key", "test-key@etc"].map(|it| directory.path().join(it));
         let found = || credential_path("test-key", Some(directory.path())).ok();

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Child, HostError, file_error};
+use super::{ChildCommand, HostError, file_error};
 
 /// The label, as tools for ISO images and for FAT write it.
 const LABELS: [&str; 2] = ["cidata", "CIDATA"];
@@ -19,22 +19,24 @@ pub(crate) fn read_seed<const COUNT: usize>(
     names: [&str; COUNT],
 ) -> Result<Option<[Option<String>; COUNT]>, HostError> {
     // The links to disks may not exist yet during boot.
-    let _ = Child::new("udevadm").args(["settle", "--timeout=30"]).end();
+    let _ = ChildCommand::new("udevadm")
+        .args(["settle", "--timeout=30"])
+        .run();
     let by_label = LABELS.map(|label| PathBuf::from("/dev/disk/by-label").join(label));
     let Some(device) = by_label.iter().find(|device| device.exists()) else {
         return Ok(None);
     };
-    let folder = Path::new(MOUNT_POINT);
-    std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
-    Child::new("mount")
+    let dir = Path::new(MOUNT_POINT);
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+    ChildCommand::new("mount")
         .args(["-o", "ro,nosuid,nodev,noexec"])
-        .args([device, folder])
-        .succeed()?;
-    let texts = names.map(|name| read(&folder.join(name)));
-    Child::new("umount").arg(folder).succeed()?;
+        .args([device, dir])
+        .run_checked()?;
+    let texts = names.map(|name| read(&dir.join(name)));
+    ChildCommand::new("umount").arg(dir).run_checked()?;
     let mut found = [const { None }; COUNT];
-    for (place, text) in found.iter_mut().zip(texts) {
-        *place = text?;
+    for (slot, text) in found.iter_mut().zip(texts) {
+        *slot = text?;
     }
     Ok(Some(found))
 }

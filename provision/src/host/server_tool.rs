@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Child, ChildError};
-use crate::adopt::{Process, Told};
-use crate::member::Address;
+use super::{ChildCommand, ChildError};
+use crate::adopt::{EffectiveSettings, EtcdProcess};
+use crate::member::MemberAddress;
 
 /// The server's binary, run for its tools.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub(crate) struct KeyHash {
 
 /// The output of `holdfast check` for a valid data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Checked {
+pub(crate) struct CheckSummary {
     /// The number of existing keys.
     pub(crate) keys: u64,
     pub(crate) revision: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Checked {
 
 /// The inputs for a new data directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Rebuild<'a> {
+pub(crate) struct RestoreOptions<'a> {
     pub(crate) snapshot: &'a Path,
     pub(crate) data_dir: &'a Path,
     pub(crate) wal_dir: Option<&'a Path>,
@@ -67,7 +67,7 @@ pub(crate) struct Rebuild<'a> {
 
 /// The output of `holdfast snapshot replay`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct Replayed {
+pub(crate) struct ReplaySummary {
     pub(crate) revision: u64,
     /// The last entry in the result.
     pub(crate) index: u64,
@@ -100,7 +100,7 @@ impl LogSources {
 
 /// The arguments of `holdfast snapshot history`. Times are in seconds since 1970.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ChangesOf<'a> {
+pub(crate) struct HistoryQuery<'a> {
     pub(crate) key: &'a str,
     /// All keys that begin with `key`.
     pub(crate) is_prefix: bool,
@@ -117,14 +117,14 @@ pub(crate) enum ToolError {
     Child(#[from] ChildError),
     /// It succeeded, but with unknown output.
     #[error(
-        "unexpected output of {command}: {said:?}; use the holdfast that came with this provision"
+        "unexpected output of {command}: {printed:?}; use the holdfast that came with this provision"
     )]
-    Strange { command: String, said: String },
+    UnexpectedOutput { command: String, printed: String },
 }
 
 impl ToolError {
     /// Whether the tool found damage, as opposed to a failure of the tool itself.
-    pub(crate) fn is_verdict(&self) -> bool {
+    pub(crate) fn is_corruption(&self) -> bool {
         matches!(self, ToolError::Child(ChildError::Failed { status, .. }) if status == "exit code 3")
     }
 }
@@ -147,9 +147,9 @@ impl ServerTool {
     pub(crate) fn snapshot_status(
         &self,
         file: &Path,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<SnapshotStatus, ToolError> {
-        self.json(&["snapshot", "status", "-w", "json"], file, limit)
+        self.json(&["snapshot", "status", "-w", "json"], file, timeout)
     }
 
     /// Hashes the keys of a database file or backup, up to a revision or to the newest one.
@@ -160,30 +160,34 @@ impl ServerTool {
         &self,
         file: &Path,
         revision: Option<u64>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<KeyHash, ToolError> {
         let revision = revision.unwrap_or(0).to_string();
-        self.json(&["hashkv", "-w", "json", "--rev", &revision], file, limit)
+        self.json(&["hashkv", "-w", "json", "--rev", &revision], file, timeout)
     }
 
     /// The settings of an etcd process, from its flags, environment and configuration file.
     ///
     /// # Errors
     /// When holdfast does not know a setting, or the tool cannot be run.
-    pub(crate) fn settings(&self, process: &Process, limit: Duration) -> Result<Told, ToolError> {
+    pub(crate) fn settings(
+        &self,
+        process: &EtcdProcess,
+        timeout: Duration,
+    ) -> Result<EffectiveSettings, ToolError> {
         let variables = process.environment.iter();
         let variables = variables.filter(|(name, _)| name.starts_with("ETCD_"));
-        let said = self
-            .child(limit)
+        let printed = self
+            .child(timeout)
             .variables(&variables.cloned().collect::<Vec<_>>())
-            .folder(&process.folder)
+            .dir(&process.folder)
             .args(["settings", "--json", "--"])
             .args(&process.arguments)
-            .succeed()?
-            .output;
-        serde_json::from_str(&said).map_err(|_| ToolError::Strange {
+            .run_checked()?
+            .stdout;
+        serde_json::from_str(&printed).map_err(|_| ToolError::UnexpectedOutput {
             command: "holdfast settings".to_owned(),
-            said,
+            printed,
         })
     }
 
@@ -195,20 +199,20 @@ impl ServerTool {
         &self,
         data_dir: &Path,
         wal_dir: Option<&Path>,
-        limit: Duration,
-    ) -> Result<Checked, ToolError> {
+        timeout: Duration,
+    ) -> Result<CheckSummary, ToolError> {
         let mut child = self
-            .child(limit)
+            .child(timeout)
             .arg("check")
             .arg("--data-dir")
             .arg(data_dir);
         if let Some(wal_dir) = wal_dir {
             child = child.arg("--wal-dir").arg(wal_dir);
         }
-        let said = child.succeed()?.output;
-        parse_check(&said).ok_or_else(|| ToolError::Strange {
+        let printed = child.run_checked()?.stdout;
+        parse_check(&printed).ok_or_else(|| ToolError::UnexpectedOutput {
             command: "holdfast check".to_owned(),
-            said,
+            printed,
         })
     }
 
@@ -219,26 +223,26 @@ impl ServerTool {
     /// When a member needs another level, or the tool cannot be run.
     pub(crate) fn level(
         &self,
-        door: &Address,
+        endpoint: &MemberAddress,
         new: Option<&str>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<String, ToolError> {
         #[derive(Deserialize)]
-        struct Told {
+        struct LevelOutput {
             level: String,
         }
-        let child = self.child(limit).args(["level", "-w", "json"]);
-        let child = child.args(connection_flags(door));
-        let said = child.args(new).succeed()?.output;
-        let told: Result<Told, _> = serde_json::from_str(&said);
-        let told = told.map_err(|_| ToolError::Strange {
+        let child = self.child(timeout).args(["level", "-w", "json"]);
+        let child = child.args(connection_flags(endpoint));
+        let printed = child.args(new).run_checked()?.stdout;
+        let parsed: Result<LevelOutput, _> = serde_json::from_str(&printed);
+        let parsed = parsed.map_err(|_| ToolError::UnexpectedOutput {
             command: "holdfast level".to_owned(),
-            said,
+            printed,
         })?;
-        Ok(told.level)
+        Ok(parsed.level)
     }
 
-    /// Replays the log onto a backup, up to a given second or to its end, and writes the new backup `output`.
+    /// Replays the log onto a backup, up to a given second or to its end, and writes the new backup `stdout`.
     ///
     /// # Errors
     /// When entries are missing, something is damaged, or the tool cannot be run.
@@ -247,15 +251,17 @@ impl ServerTool {
         sources: &LogSources,
         until: Option<u64>,
         output: &Path,
-        limit: Duration,
-    ) -> Result<Replayed, ToolError> {
-        let child = self.child(limit).args(["snapshot", "replay", "-w", "json"]);
+        timeout: Duration,
+    ) -> Result<ReplaySummary, ToolError> {
+        let child = self
+            .child(timeout)
+            .args(["snapshot", "replay", "-w", "json"]);
         let until = until.map_or("latest".to_owned(), |second| format!("@{second}"));
         let child = child.args(["--until", &until, "--output"]).arg(output);
-        let said = child.args(sources.arguments()).succeed()?.output;
-        serde_json::from_str(&said).map_err(|_| ToolError::Strange {
+        let printed = child.args(sources.arguments()).run_checked()?.stdout;
+        serde_json::from_str(&printed).map_err(|_| ToolError::UnexpectedOutput {
             command: "holdfast snapshot replay".to_owned(),
-            said,
+            printed,
         })
     }
 
@@ -266,16 +272,18 @@ impl ServerTool {
     pub(crate) fn history(
         &self,
         sources: &LogSources,
-        wanted: &ChangesOf<'_>,
-        limit: Duration,
+        query: &HistoryQuery<'_>,
+        timeout: Duration,
     ) -> Result<String, ToolError> {
-        let form = if wanted.in_json { "json" } else { "simple" };
-        let child = self.child(limit).args(["snapshot", "history", "-w", form]);
-        let child = child.args(wanted.is_prefix.then_some("--prefix"));
-        let child = child.args(["--since".to_owned(), format!("@{}", wanted.since)]);
-        let until = wanted.until.map(|until| format!("--until=@{until}"));
+        let form = if query.in_json { "json" } else { "simple" };
+        let child = self
+            .child(timeout)
+            .args(["snapshot", "history", "-w", form]);
+        let child = child.args(query.is_prefix.then_some("--prefix"));
+        let child = child.args(["--since".to_owned(), format!("@{}", query.since)]);
+        let until = query.until.map(|until| format!("--until=@{until}"));
         let child = child.args(until).args(sources.arguments());
-        Ok(child.args(["--", wanted.key]).succeed()?.output)
+        Ok(child.args(["--", query.key]).run_checked()?.stdout)
     }
 
     /// Runs `holdfast undo --from-snapshot` on the operator's terminal and with their `ETCDCTL_USER`. Returns its exit
@@ -285,7 +293,7 @@ impl ServerTool {
     /// When the tool cannot be run.
     pub(crate) fn undo(
         &self,
-        member: &Address,
+        member: &MemberAddress,
         snapshot: &Path,
         flags: &[String],
         key: &str,
@@ -299,7 +307,7 @@ impl ServerTool {
             .status();
         let program = self.program.to_string_lossy().into_owned().into();
         Ok(status
-            .map_err(|source| ChildError::NotRun { program, source })?
+            .map_err(|source| ChildError::SpawnFailed { program, source })?
             .code())
     }
 
@@ -307,12 +315,19 @@ impl ServerTool {
     ///
     /// # Errors
     /// When the data cannot be read, or the tool cannot be run.
-    pub(crate) fn peers(&self, data_dir: &Path, limit: Duration) -> Result<Vec<String>, ToolError> {
-        let child = self.child(limit).arg("inspect").arg("--data-dir");
-        let said = child.arg(data_dir).args(["bucket", "members"]).succeed()?;
-        parse_peers(&said.output).ok_or_else(|| ToolError::Strange {
+    pub(crate) fn peers(
+        &self,
+        data_dir: &Path,
+        timeout: Duration,
+    ) -> Result<Vec<String>, ToolError> {
+        let child = self.child(timeout).arg("inspect").arg("--data-dir");
+        let printed = child
+            .arg(data_dir)
+            .args(["bucket", "members"])
+            .run_checked()?;
+        parse_peers(&printed.stdout).ok_or_else(|| ToolError::UnexpectedOutput {
             command: "holdfast inspect bucket members".to_owned(),
-            said: said.output,
+            printed: printed.stdout,
         })
     }
 
@@ -320,9 +335,13 @@ impl ServerTool {
     ///
     /// # Errors
     /// When the backup is damaged, the disk is full, or the tool cannot be run.
-    pub(crate) fn rebuild(&self, rebuild: &Rebuild<'_>, limit: Duration) -> Result<(), ToolError> {
+    pub(crate) fn rebuild(
+        &self,
+        rebuild: &RestoreOptions<'_>,
+        timeout: Duration,
+    ) -> Result<(), ToolError> {
         let mut child = self
-            .child(limit)
+            .child(timeout)
             .args(["snapshot", "restore"])
             .arg(rebuild.snapshot)
             .arg("--data-dir")
@@ -340,7 +359,7 @@ impl ServerTool {
                 .arg(bump.to_string())
                 .arg("--mark-compacted");
         }
-        child.succeed()?;
+        child.run_checked()?;
         Ok(())
     }
 
@@ -348,31 +367,33 @@ impl ServerTool {
         &self,
         arguments: &[&str],
         file: &Path,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<T, ToolError> {
-        let said = self
-            .child(limit)
+        let printed = self
+            .child(timeout)
             .args(arguments)
             .arg(file)
-            .succeed()?
-            .output;
-        serde_json::from_str(&said).map_err(|_| ToolError::Strange {
+            .run_checked()?
+            .stdout;
+        serde_json::from_str(&printed).map_err(|_| ToolError::UnexpectedOutput {
             command: format!("holdfast {}", arguments.join(" ")),
-            said,
+            printed,
         })
     }
 
-    fn child(&self, limit: Duration) -> Child {
+    fn child(&self, timeout: Duration) -> ChildCommand {
         let program = self.program.to_string_lossy().into_owned();
         // The tools would read the server's environment as their own flags.
-        Child::new(program).without_variables("ETCD").limit(limit)
+        ChildCommand::new(program)
+            .without_variables("ETCD")
+            .limit(timeout)
     }
 }
 
-fn connection_flags(member: &Address) -> Vec<OsString> {
+fn connection_flags(member: &MemberAddress) -> Vec<OsString> {
     let mut flags = vec!["--endpoints".into(), member.url.to_string().into()];
     if let Some(tls) = &member.tls {
-        flags.extend(["--cacert".into(), (&tls.authorities).into()]);
+        flags.extend(["--cacert".into(), (&tls.ca_file).into()]);
         if let Some((certificate, key)) = &tls.pair {
             flags.extend([
                 "--cert".into(),
@@ -386,28 +407,30 @@ fn connection_flags(member: &Address) -> Vec<OsString> {
 }
 
 /// Parses `keys       7 exist, in 9 records; revision 12, never compacted`.
-fn parse_check(said: &str) -> Option<Checked> {
-    let line = said.lines().find_map(|line| line.strip_prefix("keys "))?;
+fn parse_check(printed: &str) -> Option<CheckSummary> {
+    let line = printed
+        .lines()
+        .find_map(|line| line.strip_prefix("keys "))?;
     let (keys, rest) = line.trim_start().split_once(" exist,")?;
     let (_, rest) = rest.split_once("; revision ")?;
     let (revision, _) = rest.split_once(',')?;
-    Some(Checked {
+    Some(CheckSummary {
         keys: keys.parse().ok()?,
         revision: revision.parse().ok()?,
     })
 }
 
 /// Parses lines such as `8211f1d0f64f3269 = {"id":1,"peerURLs":["http://10.0.0.1:2380"],"name":"n1"}`.
-fn parse_peers(said: &str) -> Option<Vec<String>> {
+fn parse_peers(printed: &str) -> Option<Vec<String>> {
     #[derive(Deserialize)]
-    struct Known {
+    struct StoredMember {
         #[serde(rename = "peerURLs")]
         peer_urls: Vec<String>,
     }
     let mut peers = Vec::new();
-    for line in said.lines() {
+    for line in printed.lines() {
         let (_, member) = line.split_once(" = ")?;
-        peers.extend(serde_json::from_str::<Known>(member).ok()?.peer_urls);
+        peers.extend(serde_json::from_str::<StoredMember>(member).ok()?.peer_urls);
     }
     Some(peers)
 }
@@ -429,8 +452,8 @@ pub(crate) mod tests {
         let beside = || {
             let own = std::env::current_exe().expect("this program has a path");
             // <target>/<profile>/deps/provision-<hash>
-            let folder = own.ancestors().nth(2).expect("a folder");
-            folder.join("holdfast")
+            let dir = own.ancestors().nth(2).expect("a folder");
+            dir.join("holdfast")
         };
         let program = std::env::var_os("HOLDFAST_BIN").map_or_else(beside, PathBuf::from);
         assert!(
@@ -442,19 +465,19 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_check_prints_is_read_and_nothing_else() {
+    fn parse_check_accepts_only_well_formed_output() {
         let text = "/x is sound\npages      3 in use and 1 free, of 4096 bytes; 12 pairs in all buckets\nkeys       7 exist, in 9 records; revision 12, never compacted\nleases     0, with 0 keys\n";
-        let expected = Checked {
+        let expected = CheckSummary {
             keys: 7,
             revision: 12,
         };
         assert_eq!(parse_check(text), Some(expected));
-        for strange in [
+        for malformed in [
             "",
             "keys       x exist, in 9 records; revision 12, x",
             "keys 1",
         ] {
-            assert_eq!(parse_check(strange), None, "{strange:?}");
+            assert_eq!(parse_check(malformed), None, "{malformed:?}");
         }
     }
 }

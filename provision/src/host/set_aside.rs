@@ -5,43 +5,39 @@ use std::path::{Path, PathBuf};
 use super::{HostError, file_error, sync_parent};
 
 /// Part of the names of entries that were moved aside.
-const MARK: &str = ".removed-";
+const SET_ASIDE_MARKER: &str = ".removed-";
 
 /// Whether a name in a mounted folder belongs to an entry that was moved aside.
 pub(crate) fn is_set_aside(name: &str) -> bool {
-    name.contains(MARK)
+    name.contains(SET_ASIDE_MARKER)
 }
 
-/// Renames `folder` to `FOLDER.removed-SECONDS`. A mount point cannot be renamed: then its contents are moved to
+/// Renames `dir` to `FOLDER.removed-SECONDS`. A mount point cannot be renamed: then its contents are moved to
 /// `INNER.removed-SECONDS` inside it. Returns the new path; `None` if there was nothing to move.
 pub(crate) fn set_aside(
-    folder: &Path,
+    dir: &Path,
     inner: &str,
     seconds: u64,
 ) -> Result<Option<PathBuf>, HostError> {
-    let mut name = folder.as_os_str().to_owned();
-    name.push(format!("{MARK}{seconds}"));
+    let mut name = dir.as_os_str().to_owned();
+    name.push(format!("{SET_ASIDE_MARKER}{seconds}"));
     let to = PathBuf::from(name);
-    match std::fs::rename(folder, &to) {
+    match std::fs::rename(dir, &to) {
         Ok(()) => {
             sync_parent(&to)?;
             Ok(Some(to))
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {
-            set_content_aside(folder, inner, seconds)
+            set_content_aside(dir, inner, seconds)
         }
-        Err(error) => Err(file_error("move aside", folder.display())(error)),
+        Err(error) => Err(file_error("move aside", dir.display())(error)),
     }
 }
 
-fn set_content_aside(
-    folder: &Path,
-    inner: &str,
-    seconds: u64,
-) -> Result<Option<PathBuf>, HostError> {
-    let to = folder.join(format!("{inner}{MARK}{seconds}"));
-    let entries = std::fs::read_dir(folder).map_err(file_error("read", folder.display()))?;
+fn set_content_aside(dir: &Path, inner: &str, seconds: u64) -> Result<Option<PathBuf>, HostError> {
+    let to = dir.join(format!("{inner}{SET_ASIDE_MARKER}{seconds}"));
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
     let stays = |name: &str| name == "lost+found" || is_set_aside(name);
     let mut names: Vec<_> = entries
         .filter_map(|entry| Some(entry.ok()?.file_name()))
@@ -54,7 +50,7 @@ fn set_content_aside(
     names.sort();
     std::fs::create_dir_all(&to).map_err(file_error("create", to.display()))?;
     for name in names {
-        let from = folder.join(&name);
+        let from = dir.join(&name);
         std::fs::rename(&from, to.join(&name)).map_err(file_error("move aside", from.display()))?;
     }
     sync_parent(&to.join(inner))?;
@@ -68,7 +64,7 @@ mod tests {
     use crate::check::{DataState, data_state};
 
     #[test]
-    fn a_folder_goes_aside_whole_and_a_missing_one_is_none() {
+    fn set_aside_renames_dir_and_ignores_missing_one() {
         let parent = tempfile::tempdir().expect("temporary folder");
         let data = parent.path().join("data");
         std::fs::create_dir_all(data.join("member")).expect("folder");
@@ -80,7 +76,7 @@ mod tests {
         assert_eq!(set_aside(&data, "member", 8).expect("nothing"), None);
     }
     #[test]
-    fn what_is_mounted_is_emptied_into_itself_and_counts_as_empty_then() {
+    fn mount_point_contents_move_to_subdir() {
         let mounted = tempfile::tempdir().expect("temporary folder");
         let path = mounted.path();
         for file in ["0-0.wal", "1-9.wal"] {

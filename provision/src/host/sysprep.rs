@@ -4,20 +4,20 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::{Child, HostError, file_error};
+use super::{ChildCommand, HostError, file_error};
 use crate::paths::{FIRST_BOOT_UNIT, SERVER_UNIT};
 
 /// Created by the image builder on a tmpfs, so it vanishes at shutdown. Nothing is removed unless it exists.
-const BAKE_MARK: &str = "/run/provision/bake";
+const BAKE_MARKER: &str = "/run/provision/bake";
 
 /// Services to stop, if installed, because they would rewrite their state at shutdown.
-const STOPPED: [&str; 2] = ["chrony.service", "systemd-random-seed.service"];
+const UNITS_TO_STOP: [&str; 2] = ["chrony.service", "systemd-random-seed.service"];
 const UNIT_DIR: &str = "/usr/lib/systemd/system";
 /// Cloud base images include cloud-init, which fetches keys and a hostname at first boot.
 const CLOUD_INIT: &str = "/usr/bin/cloud-init";
 
 /// Files and directories to remove.
-const REMOVED: [&str; 10] = [
+const PATHS_TO_REMOVE: [&str; 10] = [
     "/root/.ssh",
     "/root/.bash_history",
     "/root/.cache",
@@ -31,7 +31,7 @@ const REMOVED: [&str; 10] = [
 ];
 
 /// Directories whose files are removed. Subdirectories stay, because packages set their owners and modes.
-const EMPTIED: [&str; 5] = [
+const DIRS_TO_STRIP: [&str; 5] = [
     "/var/lib/apt/lists",
     "/var/cache/apt",
     "/var/cache/debconf",
@@ -40,58 +40,62 @@ const EMPTIED: [&str; 5] = [
 ];
 
 /// Directories that are emptied, except for the private directories of running services.
-const SWEPT: [&str; 2] = ["/tmp", "/var/tmp"];
-const HELD_BY_SERVICES: &str = "systemd-private-";
+const TEMP_DIRS: [&str; 2] = ["/tmp", "/var/tmp"];
+const PRIVATE_TMP_PREFIX: &str = "systemd-private-";
 
 /// Removes instance-specific state from the guest being baked.
 ///
 /// # Errors
 /// When a removal fails, or the host is not being baked; in that case nothing is removed.
-pub(crate) fn empty_baked_guest() -> Result<(), HostError> {
-    if !Path::new(BAKE_MARK).exists() {
-        return Err(HostError::NotBaked(BAKE_MARK));
+pub(crate) fn generalize_guest() -> Result<(), HostError> {
+    if !Path::new(BAKE_MARKER).exists() {
+        return Err(HostError::NotBaked(BAKE_MARKER));
     }
-    let stopped = STOPPED.into_iter();
-    Child::new("systemctl")
+    let stopped = UNITS_TO_STOP.into_iter();
+    ChildCommand::new("systemctl")
         .args(["--no-pager", "stop"])
         .args(stopped.filter(|unit| Path::new(UNIT_DIR).join(unit).exists()))
-        .succeed()?;
+        .run_checked()?;
     if Path::new(CLOUD_INIT).exists() {
-        Child::new(CLOUD_INIT).args(["clean", "--logs"]).succeed()?;
+        ChildCommand::new(CLOUD_INIT)
+            .args(["clean", "--logs"])
+            .run_checked()?;
     }
     // The host's identity must be set before its server starts.
     if Path::new(FIRST_BOOT_UNIT).exists() {
-        Child::new("systemctl")
+        ChildCommand::new("systemctl")
             .args(["--no-pager", "disable", SERVER_UNIT])
-            .succeed()?;
+            .run_checked()?;
     }
     // From here on the journal is kept in memory.
-    Child::new("journalctl").arg("--relinquish-var").succeed()?;
-    for path in REMOVED {
+    ChildCommand::new("journalctl")
+        .arg("--relinquish-var")
+        .run_checked()?;
+    for path in PATHS_TO_REMOVE {
         remove(Path::new(path))?;
     }
-    for home in names(Path::new("/home"))? {
+    for home in list_dir(Path::new("/home"))? {
         remove(&home.join(".ssh"))?;
     }
-    for folder in EMPTIED {
-        remove_files(Path::new(folder))?;
+    for dir in DIRS_TO_STRIP {
+        remove_files(Path::new(dir))?;
     }
-    for entry in names(Path::new("/var/log/journal"))? {
+    for entry in list_dir(Path::new("/var/log/journal"))? {
         remove(&entry)?;
     }
-    for folder in SWEPT {
-        for path in names(Path::new(folder))? {
+    for dir in TEMP_DIRS {
+        for path in list_dir(Path::new(dir))? {
             let name = path
                 .file_name()
                 .unwrap_or_default()
                 .to_string_lossy()
                 .into_owned();
-            if !name.starts_with(HELD_BY_SERVICES) {
+            if !name.starts_with(PRIVATE_TMP_PREFIX) {
                 remove(&path)?;
             }
         }
     }
-    for path in names(Path::new("/etc/ssh"))? {
+    for path in list_dir(Path::new("/etc/ssh"))? {
         if path
             .file_name()
             .is_some_and(|name| name.to_string_lossy().starts_with("ssh_host_"))
@@ -104,20 +108,20 @@ pub(crate) fn empty_baked_guest() -> Result<(), HostError> {
     let machine_id = Path::new("/etc/machine-id");
     fs::write(machine_id, "").map_err(file_error("write", machine_id.display()))?;
     // Freed blocks become holes in the image.
-    Child::new("fstrim").arg("/").succeed()?;
+    ChildCommand::new("fstrim").arg("/").run_checked()?;
     Ok(())
 }
 
-fn names(folder: &Path) -> Result<Vec<PathBuf>, HostError> {
-    match fs::read_dir(folder) {
+fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, HostError> {
+    match fs::read_dir(dir) {
         Ok(entries) => Ok(entries.flatten().map(|entry| entry.path()).collect()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(file_error("read", folder.display())(error)),
+        Err(error) => Err(file_error("read", dir.display())(error)),
     }
 }
 
-fn remove_files(folder: &Path) -> Result<(), HostError> {
-    for path in names(folder)? {
+fn remove_files(dir: &Path) -> Result<(), HostError> {
+    for path in list_dir(dir)? {
         if path.is_dir() && !path.is_symlink() {
             remove_files(&path)?;
         } else {
@@ -146,11 +150,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_that_is_not_being_baked_keeps_all_it_has() {
+    fn sysprep_refuses_to_run_outside_a_bake() {
         assert!(
-            !Path::new(BAKE_MARK).exists(),
+            !Path::new(BAKE_MARKER).exists(),
             "tests do not run in a guest that is being baked"
         );
-        assert!(matches!(empty_baked_guest(), Err(HostError::NotBaked(_))));
+        assert!(matches!(generalize_guest(), Err(HostError::NotBaked(_))));
     }
 }

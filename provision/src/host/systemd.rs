@@ -2,19 +2,19 @@
 
 use std::path::Path;
 
-use super::{Child, HostError, Target, UnitAction, UnitFacts, file_error};
+use super::{ChildCommand, HostError, Target, UnitAction, UnitFacts, file_error};
 
 /// Exists if the machine was booted with systemd.
-const RUNNING_MARK: &str = "/run/systemd/system";
+const RUNNING_MARKER: &str = "/run/systemd/system";
 /// Sets kernel settings; not in any PATH.
 const SYSCTL_PROGRAM: &str = "/usr/lib/systemd/systemd-sysctl";
 
 pub(super) fn is_running() -> bool {
-    Path::new(RUNNING_MARK).is_dir()
+    Path::new(RUNNING_MARKER).is_dir()
 }
 
-fn systemctl(target: &Target) -> Child {
-    let child = Child::new("systemctl").arg("--no-pager");
+fn systemctl(target: &Target) -> ChildCommand {
+    let child = ChildCommand::new("systemctl").arg("--no-pager");
     match target {
         Target::Live => child,
         Target::Tree(root) => {
@@ -29,20 +29,20 @@ pub(super) fn unit(target: &Target, name: &str) -> Result<UnitFacts, HostError> 
     match target {
         Target::Tree(_) => {
             // The exit code is 1 for a disabled or missing unit.
-            let ended = systemctl(target).arg("is-enabled").arg(name).end()?;
+            let finished = systemctl(target).arg("is-enabled").arg(name).run()?;
             Ok(UnitFacts {
-                enabled: ended.output.trim() == "enabled",
+                enabled: finished.stdout.trim() == "enabled",
                 ..UnitFacts::default()
             })
         }
         Target::Live => {
             let properties = "--property=ActiveState,UnitFileState,NeedDaemonReload";
-            let ended = systemctl(target)
+            let finished = systemctl(target)
                 .arg("show")
                 .arg(properties)
                 .arg(name)
-                .succeed()?;
-            Ok(parse_unit(&ended.output))
+                .run_checked()?;
+            Ok(parse_unit(&finished.stdout))
         }
     }
 }
@@ -63,7 +63,11 @@ fn parse_unit(output: &str) -> UnitFacts {
 }
 
 /// Enabling and disabling take effect at the next [`reload`]; one is enough for several units.
-pub(super) fn act(target: &Target, name: &str, action: UnitAction) -> Result<(), HostError> {
+pub(super) fn run_unit_action(
+    target: &Target,
+    name: &str,
+    action: UnitAction,
+) -> Result<(), HostError> {
     let child = systemctl(target);
     let child = match action {
         // The caller waits for readiness, with a time limit and the unit's status.
@@ -73,14 +77,16 @@ pub(super) fn act(target: &Target, name: &str, action: UnitAction) -> Result<(),
     };
     if action == UnitAction::Start && *target == Target::Live {
         // A unit that failed too often does not start until its counter is reset.
-        let _ = systemctl(target).arg("reset-failed").arg(name).end()?;
+        let _ = systemctl(target).arg("reset-failed").arg(name).run()?;
     }
-    child.arg(action.verb()).arg(name).succeed()?;
+    child.arg(action.verb()).arg(name).run_checked()?;
     Ok(())
 }
 
 pub(super) fn reload() -> Result<(), HostError> {
-    systemctl(&Target::Live).arg("daemon-reload").succeed()?;
+    systemctl(&Target::Live)
+        .arg("daemon-reload")
+        .run_checked()?;
     Ok(())
 }
 
@@ -88,7 +94,7 @@ pub(super) fn reload() -> Result<(), HostError> {
 /// outside the tree.
 pub(super) fn create_accounts(target: &Target, sysusers_file: &str) -> Result<(), HostError> {
     let name = sysusers_file.rsplit('/').next().unwrap_or(sysusers_file);
-    let child = Child::new("systemd-sysusers");
+    let child = ChildCommand::new("systemd-sysusers");
     let child = match target {
         Target::Live => child,
         Target::Tree(root) => {
@@ -97,54 +103,56 @@ pub(super) fn create_accounts(target: &Target, sysusers_file: &str) -> Result<()
             child.arg(argument)
         }
     };
-    child.arg(name).succeed()?;
+    child.arg(name).run_checked()?;
     Ok(())
 }
 
 pub(super) fn set_kernel_settings(sysctl_file: &str) -> Result<(), HostError> {
-    Child::new(SYSCTL_PROGRAM).arg(sysctl_file).succeed()?;
+    ChildCommand::new(SYSCTL_PROGRAM)
+        .arg(sysctl_file)
+        .run_checked()?;
     Ok(())
 }
 
 /// Verifies the units together, in a temporary folder.
-pub(super) fn verify(folder: &Path, units: &[(String, String)]) -> Result<(), HostError> {
+pub(super) fn verify(dir: &Path, units: &[(String, String)]) -> Result<(), HostError> {
     // A leftover of an interrupted run; if it cannot be removed, the next call fails.
-    let _ = std::fs::remove_dir_all(folder);
-    std::fs::create_dir_all(folder).map_err(file_error("create", folder.display()))?;
-    let judged = judge(folder, units);
+    let _ = std::fs::remove_dir_all(dir);
+    std::fs::create_dir_all(dir).map_err(file_error("create", dir.display()))?;
+    let result = analyze_units(dir, units);
     // Under /run: deleted at the next boot at the latest.
-    let _ = std::fs::remove_dir_all(folder);
-    judged
+    let _ = std::fs::remove_dir_all(dir);
+    result
 }
 
 /// Errors in units that these depend on do not count. systemd before 250 has no option for that.
-const OWN_ERRORS: &str = "--recursive-errors=no";
+const NO_RECURSIVE_ERRORS: &str = "--recursive-errors=no";
 
-fn judge(folder: &Path, units: &[(String, String)]) -> Result<(), HostError> {
-    match judge_with(&["verify", "--man=no", OWN_ERRORS], folder, units) {
-        Err(HostError::UnitsRefused(message)) if message.contains("--recursive-errors") => {
-            judge_with(&["verify", "--man=no"], folder, units)
+fn analyze_units(dir: &Path, units: &[(String, String)]) -> Result<(), HostError> {
+    match analyze_units_with(&["verify", "--man=no", NO_RECURSIVE_ERRORS], dir, units) {
+        Err(HostError::UnitsRejected(message)) if message.contains("--recursive-errors") => {
+            analyze_units_with(&["verify", "--man=no"], dir, units)
         }
-        judged => judged,
+        result => result,
     }
 }
 
-fn judge_with(
+fn analyze_units_with(
     arguments: &[&str],
-    folder: &Path,
+    dir: &Path,
     units: &[(String, String)],
 ) -> Result<(), HostError> {
-    let mut child = Child::new("systemd-analyze").args(arguments);
+    let mut child = ChildCommand::new("systemd-analyze").args(arguments);
     for (name, content) in units {
-        let path = folder.join(name);
+        let path = dir.join(name);
         std::fs::write(&path, content).map_err(file_error("write", path.display()))?;
         child = child.arg(path);
     }
-    let ended = child.end()?;
-    if ended.code == Some(0) {
+    let finished = child.run()?;
+    if finished.code == Some(0) {
         Ok(())
     } else {
-        Err(HostError::UnitsRefused(ended.message()))
+        Err(HostError::UnitsRejected(finished.message()))
     }
 }
 
@@ -159,14 +167,14 @@ pub(super) struct ServerState {
 
 pub(super) fn server_state(name: &str) -> Result<ServerState, HostError> {
     let properties = "--property=ActiveState,Result,ExecMainStatus,StatusText";
-    let ended = systemctl(&Target::Live)
+    let finished = systemctl(&Target::Live)
         .arg("show")
         .arg(properties)
         .arg(name)
-        .succeed()?;
+        .run_checked()?;
     let value = |key: &str| {
         let find = |line: &str| Some(line.strip_prefix(key)?.strip_prefix('=')?.to_owned());
-        ended.output.lines().find_map(find).unwrap_or_default()
+        finished.stdout.lines().find_map(find).unwrap_or_default()
     };
     Ok(ServerState {
         active_state: value("ActiveState"),
@@ -177,9 +185,9 @@ pub(super) fn server_state(name: &str) -> Result<ServerState, HostError> {
 }
 
 /// How a unit failed, with the last log line of its program; `None` if it did not fail.
-pub(crate) fn unit_trouble(name: &str) -> Option<String> {
+pub(crate) fn unit_failure(name: &str) -> Option<String> {
     let state = server_state(name).ok()?;
-    let how = how_it_failed(&state)?;
+    let how = describe_failure(&state)?;
     Some(match last_line(name) {
         Some(line) => format!("{how}; last log line: {line}"),
         None => how,
@@ -187,7 +195,7 @@ pub(crate) fn unit_trouble(name: &str) -> Option<String> {
 }
 
 /// A failed unit may already be restarting.
-fn how_it_failed(state: &ServerState) -> Option<String> {
+fn describe_failure(state: &ServerState) -> Option<String> {
     let word = match (state.active_state.as_str(), state.result.as_str()) {
         (_, "" | "success") => return None,
         ("failed", _) => "failed",
@@ -205,9 +213,9 @@ fn how_it_failed(state: &ServerState) -> Option<String> {
 
 /// The last log line of the program itself, without systemd's own messages about the unit.
 fn last_line(name: &str) -> Option<String> {
-    let child = Child::new("journalctl").args(["--no-pager", "-q", "-o", "cat", "-n", "1"]);
+    let child = ChildCommand::new("journalctl").args(["--no-pager", "-q", "-o", "cat", "-n", "1"]);
     let child = child.arg(format!("_SYSTEMD_UNIT={name}"));
-    let output = child.succeed().ok()?.output;
+    let output = child.run_checked().ok()?.stdout;
     let line = output.trim();
     (!line.is_empty()).then(|| message(line))
 }
@@ -224,14 +232,14 @@ fn message(line: &str) -> String {
 }
 
 /// Units that a starting unit waits for.
-pub(super) fn awaited(name: &str) -> Result<Vec<String>, HostError> {
-    let ended = systemctl(&Target::Live)
+pub(super) fn blocking_units(name: &str) -> Result<Vec<String>, HostError> {
+    let finished = systemctl(&Target::Live)
         .args(["list-jobs", "--no-legend", "--plain", "--before", name])
-        .succeed()?;
-    Ok(parse_awaited(&ended.output))
+        .run_checked()?;
+    Ok(parse_blocking_units(&finished.stdout))
 }
 
-fn parse_awaited(output: &str) -> Vec<String> {
+fn parse_blocking_units(output: &str) -> Vec<String> {
     let awaited = |line: &str| {
         let (_, job) = line.split_once("waiting for job ")?;
         let (_, unit) = job.split_once('(')?;
@@ -241,20 +249,20 @@ fn parse_awaited(output: &str) -> Vec<String> {
 }
 
 /// The main process of a running unit.
-pub(super) fn main_process(name: &str) -> Result<Option<u32>, HostError> {
+pub(super) fn main_pid(name: &str) -> Result<Option<u32>, HostError> {
     let child = systemctl(&Target::Live).args(["show", "--property=MainPID", "--value"]);
-    let said = child.arg(name).succeed()?.output;
+    let stdout = child.arg(name).run_checked()?.stdout;
     // 0: none.
-    Ok(said.trim().parse().ok().filter(|process| *process != 0))
+    Ok(stdout.trim().parse().ok().filter(|process| *process != 0))
 }
 
 /// The last lines that a unit wrote to the journal; empty without a journal.
 pub(super) fn journal_tail(name: &str) -> String {
-    let child = Child::new("journalctl").args(["--no-pager", "-o", "cat", "-n", "10", "-u"]);
+    let child = ChildCommand::new("journalctl").args(["--no-pager", "-o", "cat", "-n", "10", "-u"]);
     child
         .arg(name)
-        .succeed()
-        .map(|ended| ended.output.trim().to_owned())
+        .run_checked()
+        .map(|finished| finished.stdout.trim().to_owned())
         .unwrap_or_default()
 }
 
@@ -263,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_that_starts_counts_as_active_and_a_failed_one_does_not() {
+    fn activating_unit_is_active_and_failed_unit_is_not() {
         let read = |state: &str| {
             parse_unit(&format!(
                 "ActiveState={state}\nUnitFileState=enabled\nNeedDaemonReload=no\n"
@@ -279,43 +287,43 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_unit_tells_how_it_ended() {
+    fn failed_unit_reports_exit_reason() {
         let how = |active_state: &str, result: &str, exit_code| {
-            how_it_failed(&ServerState {
+            describe_failure(&ServerState {
                 active_state: active_state.to_owned(),
                 result: result.to_owned(),
                 exit_code,
                 status_text: String::new(),
             })
         };
-        let said = |text: &str| Some(text.to_owned());
+        let some = |text: &str| Some(text.to_owned());
         assert_eq!(how("active", "success", Some(0)), None);
         assert_eq!(how("inactive", "success", Some(0)), None);
         assert_eq!(how("activating", "success", None), None);
         assert_eq!(
             how("failed", "exit-code", Some(3)),
-            said("failed (exit code 3)")
+            some("failed (exit code 3)")
         );
         assert_eq!(
             how("activating", "exit-code", Some(1)),
-            said("restarting after a failure (exit code 1)")
+            some("restarting after a failure (exit code 1)")
         );
         assert_eq!(
             how("failed", "signal", Some(9)),
-            said("failed (killed by signal 9)")
+            some("failed (killed by signal 9)")
         );
-        assert_eq!(how("failed", "timeout", Some(0)), said("failed (timeout)"));
+        assert_eq!(how("failed", "timeout", Some(0)), some("failed (timeout)"));
         let line = r#"{"level":"error","msg":"cannot listen","error":"address in use"}"#;
         assert_eq!(message(line), "cannot listen: address in use");
         assert_eq!(message("holdfast: no"), "holdfast: no");
     }
 
     #[test]
-    fn what_a_start_waits_for_is_told() {
+    fn blocking_units_are_parsed_from_job_list() {
         let jobs = "134 holdfast.service                   start waiting\n\
             `-  \twaiting for job 184 (mid.target/start)   -     -\n\
             `-  \twaiting for job 185 (slow.service/start) -     -\n";
-        assert_eq!(parse_awaited(jobs), ["mid.target", "slow.service"]);
-        assert_eq!(parse_awaited(""), [""; 0]);
+        assert_eq!(parse_blocking_units(jobs), ["mid.target", "slow.service"]);
+        assert_eq!(parse_blocking_units(""), [""; 0]);
     }
 }

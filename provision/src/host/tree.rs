@@ -19,18 +19,18 @@ const DEPTH_MAX: usize = 16;
 /// # Errors
 /// When a file cannot be read or written; `to` is then incomplete.
 pub(crate) fn copy_tree(from: &Path, to: &Path) -> Result<(), HostError> {
-    copy_below(from, to, DEPTH_MAX)?;
+    copy_recursive(from, to, DEPTH_MAX)?;
     sync_parent(to)
 }
 
-fn copy_below(from: &Path, to: &Path, depth: usize) -> Result<(), HostError> {
+fn copy_recursive(from: &Path, to: &Path, depth: usize) -> Result<(), HostError> {
     std::fs::create_dir(to).map_err(file_error("create", to.display()))?;
     for path in entries(from, depth)? {
         let target = to.join(path.file_name().unwrap_or_default());
         let kind =
             std::fs::symlink_metadata(&path).map_err(file_error("access", path.display()))?;
         if kind.is_dir() {
-            copy_below(&path, &target, depth - 1)?;
+            copy_recursive(&path, &target, depth - 1)?;
         } else if kind.is_file() {
             std::fs::copy(&path, &target)
                 .and_then(|_| File::open(&target)?.sync_all())
@@ -38,27 +38,27 @@ fn copy_below(from: &Path, to: &Path, depth: usize) -> Result<(), HostError> {
         }
     }
     File::open(to)
-        .and_then(|folder| folder.sync_all())
+        .and_then(|dir| dir.sync_all())
         .map_err(file_error("sync the folder", to.display()))
 }
 
 /// Changes the owner of a folder and its contents to the owner of `like`.
-pub(crate) fn give_to_owner_of(path: &Path, like: &Path) -> Result<(), HostError> {
+pub(crate) fn chown_like(path: &Path, like: &Path) -> Result<(), HostError> {
     let owner = std::fs::metadata(like).map_err(file_error("access", like.display()))?;
-    give(path, owner.uid(), owner.gid(), DEPTH_MAX)
+    chown_recursive(path, owner.uid(), owner.gid(), DEPTH_MAX)
 }
 
 /// A data folder, and its original owner.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Owned {
+pub(crate) struct SavedOwnership {
     path: PathBuf,
     ids: (u32, u32),
     /// Parent folders that other users cannot enter, with their modes.
     closed: Vec<(PathBuf, u32)>,
 }
 
-impl Owned {
-    pub(crate) fn look(path: &Path) -> Result<Owned, HostError> {
+impl SavedOwnership {
+    pub(crate) fn capture(path: &Path) -> Result<SavedOwnership, HostError> {
         let metadata =
             |path: &Path| std::fs::metadata(path).map_err(file_error("access", path.display()));
         let own = metadata(path)?;
@@ -69,7 +69,7 @@ impl Owned {
                 closed.push((above.to_owned(), mode));
             }
         }
-        Ok(Owned {
+        Ok(SavedOwnership {
             path: path.to_owned(),
             ids: (own.uid(), own.gid()),
             closed,
@@ -77,18 +77,18 @@ impl Owned {
     }
 
     /// Changes the owner of the whole folder. The new owner can traverse the parent folders, but not list them.
-    pub(crate) fn give(&self, (user, group): (u32, u32)) -> Result<(), HostError> {
-        self.open(0o011)?;
-        give(&self.path, user, group, DEPTH_MAX)
+    pub(crate) fn chown(&self, (user, group): (u32, u32)) -> Result<(), HostError> {
+        self.add_parent_mode_bits(0o011)?;
+        chown_recursive(&self.path, user, group, DEPTH_MAX)
     }
 
     /// Restores the original owner and modes.
-    pub(crate) fn give_back(&self) -> Result<(), HostError> {
-        give(&self.path, self.ids.0, self.ids.1, DEPTH_MAX)?;
-        self.open(0)
+    pub(crate) fn restore(&self) -> Result<(), HostError> {
+        chown_recursive(&self.path, self.ids.0, self.ids.1, DEPTH_MAX)?;
+        self.add_parent_mode_bits(0)
     }
 
-    fn open(&self, more: u32) -> Result<(), HostError> {
+    fn add_parent_mode_bits(&self, more: u32) -> Result<(), HostError> {
         for (path, mode) in &self.closed {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode | more))
                 .map_err(file_error("set the mode of", path.display()))?;
@@ -97,28 +97,28 @@ impl Owned {
     }
 }
 
-fn give(path: &Path, user: u32, group: u32, depth: usize) -> Result<(), HostError> {
-    let found = std::fs::symlink_metadata(path).map_err(file_error("access", path.display()))?;
-    if found.is_dir() {
+fn chown_recursive(path: &Path, user: u32, group: u32, depth: usize) -> Result<(), HostError> {
+    let metadata = std::fs::symlink_metadata(path).map_err(file_error("access", path.display()))?;
+    if metadata.is_dir() {
         for entry in entries(path, depth)? {
-            give(&entry, user, group, depth - 1)?;
+            chown_recursive(&entry, user, group, depth - 1)?;
         }
     }
-    if (found.uid(), found.gid()) == (user, group) {
+    if (metadata.uid(), metadata.gid()) == (user, group) {
         return Ok(());
     }
     std::os::unix::fs::lchown(path, Some(user), Some(group))
         .map_err(file_error("set the owner of", path.display()))
 }
 
-fn entries(folder: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
+fn entries(dir: &Path, depth: usize) -> Result<Vec<PathBuf>, HostError> {
     if depth == 0 {
         let deep = io::Error::other("it is nested deeper than any folder of a member");
-        return Err(file_error("read", folder.display())(deep));
+        return Err(file_error("read", dir.display())(deep));
     }
-    let read = std::fs::read_dir(folder)
-        .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut paths: Vec<PathBuf> = read.map_err(file_error("read", folder.display()))?;
+    let read =
+        std::fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = read.map_err(file_error("read", dir.display()))?;
     paths.sort();
     Ok(paths)
 }
@@ -144,11 +144,11 @@ pub(crate) fn tree_bytes(path: &Path) -> Result<u64, HostError> {
     fn below(path: &Path, depth: usize) -> Result<u64, HostError> {
         let mut bytes = 0;
         for entry in entries(path, depth)? {
-            let found =
+            let metadata =
                 std::fs::symlink_metadata(&entry).map_err(file_error("access", entry.display()))?;
-            bytes += match found.is_dir() {
+            bytes += match metadata.is_dir() {
                 true => below(&entry, depth - 1)?,
-                false => found.len(),
+                false => metadata.len(),
             };
         }
         Ok(bytes)
@@ -161,9 +161,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_has_all_files_and_an_exchange_swaps_or_moves() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let at = |name: &str| folder.path().join(name);
+    fn copy_is_complete_and_exchange_swaps_or_renames() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let at = |name: &str| dir.path().join(name);
         std::fs::create_dir_all(at("old/snap")).expect("folder");
         std::fs::write(at("old/snap/db"), "old").expect("file");
         copy_tree(&at("old"), &at("new")).expect("copied");

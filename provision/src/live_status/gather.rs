@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{Asking, BackupGlance, CertificateGlance, ClusterGlance, Glance, UnitGlance};
+use super::{
+    BackupOverview, CertificateOverview, ClusterOverview, ClusterQuery, Overview, UnitOverview,
+};
 use crate::clock;
-use crate::host::{Host, HostError, unit_trouble};
+use crate::host::{Host, HostError, unit_failure};
 use crate::maintenance;
-use crate::monitoring::first_to_end;
+use crate::monitoring::first_to_expire;
 use crate::spec::{AbsolutePath, LeafRole, Spec};
 
 /// Gathers everything once. `units` are the units of this host, and whether each should run; `next` returns when a
@@ -15,24 +17,24 @@ use crate::spec::{AbsolutePath, LeafRole, Spec};
 /// # Errors
 /// When systemd does not respond.
 pub(crate) fn gather(
-    asking: Asking<'_>,
+    query: ClusterQuery<'_>,
     host: &dyn Host,
     units: &[(&str, bool)],
     next: impl Fn(&str) -> Option<String>,
-) -> Result<Glance, HostError> {
-    let spec = asking.spec;
-    let ClusterGlance { members, alarms } = asking.ask();
+) -> Result<Overview, HostError> {
+    let spec = query.spec;
+    let ClusterOverview { members, alarms } = query.run();
     let unit = |(name, should_be): &(&str, bool)| {
-        Ok(UnitGlance {
+        Ok(UnitOverview {
             name: (*name).to_owned(),
             is_active: host.unit(name)?.active,
-            should_be: *should_be,
-            trouble: unit_trouble(name),
+            should_be_active: *should_be,
+            failure: unit_failure(name),
             next: next(name),
         })
     };
-    let units: Result<Vec<UnitGlance>, HostError> = units.iter().map(unit).collect();
-    Ok(Glance {
+    let units: Result<Vec<UnitOverview>, HostError> = units.iter().map(unit).collect();
+    Ok(Overview {
         unix_seconds: clock::unix_seconds(),
         members,
         alarms,
@@ -43,23 +45,23 @@ pub(crate) fn gather(
     })
 }
 
-fn backup(spec: &Spec) -> BackupGlance {
+fn backup(spec: &Spec) -> BackupOverview {
     if !spec.backup.enabled {
-        return BackupGlance::Off;
+        return BackupOverview::Off;
     }
     match maintenance::list(spec.backup.dir.as_path()) {
         Ok(backups) => match backups.last() {
-            Some(newest) => BackupGlance::Newest {
+            Some(newest) => BackupOverview::Newest {
                 count: backups.len(),
                 unix_seconds: newest.unix_seconds(),
             },
-            None => BackupGlance::None,
+            None => BackupOverview::None,
         },
-        Err(error) => BackupGlance::Unreadable(error.to_string()),
+        Err(error) => BackupOverview::Unreadable(error.to_string()),
     }
 }
 
-fn certificates(spec: &Spec) -> Vec<CertificateGlance> {
+fn certificates(spec: &Spec) -> Vec<CertificateOverview> {
     let watched = spec.alerts.certificates.iter();
     let watched = watched.map(|(role, path)| (role.clone(), path.clone()));
     let roles = [LeafRole::Server, LeafRole::Peer, LeafRole::Client];
@@ -68,9 +70,9 @@ fn certificates(spec: &Spec) -> Vec<CertificateGlance> {
     let files: BTreeMap<String, AbsolutePath> = own.chain(watched).collect();
     files
         .into_iter()
-        .map(|(role, path)| CertificateGlance {
+        .map(|(role, path)| CertificateOverview {
             role,
-            ends: first_to_end(path.as_path()).map(|validity| validity.not_after),
+            expires_at: first_to_expire(path.as_path()).map(|validity| validity.not_after),
         })
         .collect()
 }

@@ -27,11 +27,10 @@ use super::backup_name::BackupName;
 use super::retention::to_prune;
 use crate::clock::{self, Deadline};
 use crate::host::{
-    KeyHash, Ownership, ServerTool, ToolError, file_error, give_to_owner_of, replace_file,
-    sync_parent,
+    KeyHash, Ownership, ServerTool, ToolError, chown_like, file_error, replace_file, sync_parent,
 };
-use crate::member::Client;
-use crate::progress::Bar;
+use crate::member::MemberClient;
+use crate::progress::ProgressLine;
 use crate::spec::{ByteSize, Retention};
 use crate::state::Sha256Hex;
 
@@ -42,9 +41,9 @@ const TRAILER_BYTES: usize = 32;
 /// A database consists of whole pages of at least this size, so the size of a snapshot is a multiple of it plus 32.
 const PAGE_ALIGNMENT: u64 = 512;
 /// Space that must be free in addition to the database's size.
-const SPARE_ROOM: ByteSize = ByteSize::from_mib(16);
+const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(16);
 /// A backup without a completion time may contain entries up to this many seconds after the time in its name.
-const SAVING_TAKES: u64 = 5;
+const ASSUMED_SAVE_SECONDS: u64 = 5;
 /// Size of a read.
 const READ_BYTES: usize = 1 << 20;
 
@@ -55,34 +54,34 @@ pub(super) const SUMS: &str = "SHA256SUMS";
 /// Contains the reason why the backup no longer counts.
 pub(super) const DAMAGED: &str = "DAMAGED";
 /// How long the last backup of a cluster is kept in any case, in seconds.
-const LAST_OF_A_CLUSTER_STAYS: u64 = 30 * 24 * 3600;
+const LAST_BACKUP_MIN_RETENTION: u64 = 30 * 24 * 3600;
 /// Suffix of a backup that is being created or removed.
 const PART: &str = ".part";
 
 /// The options for a new backup.
 #[derive(Debug)]
-pub(crate) struct Making<'a> {
-    pub(crate) folder: &'a Path,
+pub(crate) struct BackupOptions<'a> {
+    pub(crate) dir: &'a Path,
     pub(crate) tool: &'a ServerTool,
     /// The host's configuration.
     pub(crate) config: &'a str,
     /// The incarnations that the host has been part of, besides those of its backups.
     pub(crate) incarnations: &'a [String],
     pub(crate) deadline: Deadline,
-    pub(crate) bar: &'a Bar,
+    pub(crate) bar: &'a ProgressLine,
 }
 
 /// A new backup.
 #[derive(Clone, Debug)]
-pub(crate) struct Created {
+pub(crate) struct CreatedBackup {
     pub(crate) path: PathBuf,
-    pub(crate) meta: Meta,
-    pub(crate) took: Duration,
+    pub(crate) meta: BackupMeta,
+    pub(crate) elapsed: Duration,
 }
 
 /// Metadata recorded when the backup was verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Meta {
+pub(crate) struct BackupMeta {
     pub(crate) schema: u32,
     pub(crate) name: String,
     /// RFC 3339, UTC.
@@ -116,12 +115,12 @@ pub(crate) struct Meta {
     pub(crate) config_sha256: Sha256Hex,
     /// How the snapshot is stored in a remote; only in the remote copy of this file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) stored: Option<Stored>,
+    pub(crate) stored: Option<StoredSnapshot>,
 }
 
-impl Meta {
+impl BackupMeta {
     /// The name of its directory in a bucket, and of its log archive's directory.
-    pub(crate) fn filed_under(&self) -> String {
+    pub(crate) fn storage_key(&self) -> String {
         match &self.incarnation {
             Some(incarnation) => format!("{}-{incarnation}", self.cluster_id),
             None => self.cluster_id.clone(),
@@ -131,7 +130,9 @@ impl Meta {
     /// The first second that it can restore together with the log.
     pub(crate) fn usable_from(&self) -> u64 {
         self.completed
-            .map_or(self.unix_seconds() + SAVING_TAKES, |second| second + 1)
+            .map_or(self.unix_seconds() + ASSUMED_SAVE_SECONDS, |second| {
+                second + 1
+            })
     }
 
     /// When the backup was started, in seconds since 1970, according to its name.
@@ -142,7 +143,7 @@ impl Meta {
 
 /// The snapshot as stored in a remote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct StoredSnapshot {
     /// The object's name within the backup.
     pub(crate) file: String,
     pub(crate) size: u64,
@@ -161,7 +162,7 @@ pub(crate) struct BackupInfo {
     pub(crate) revision: u64,
     /// It was verified, still has the same size, and no later check failed.
     pub(crate) verified: bool,
-    pub(crate) meta: Option<Meta>,
+    pub(crate) meta: Option<BackupMeta>,
 }
 
 impl BackupInfo {
@@ -171,7 +172,7 @@ impl BackupInfo {
     }
 
     /// `meta` of a verified backup; otherwise `None`.
-    pub(crate) fn verified_meta(&self) -> Option<&Meta> {
+    pub(crate) fn verified_meta(&self) -> Option<&BackupMeta> {
         self.meta.as_ref().filter(|_| self.verified)
     }
 }
@@ -182,52 +183,52 @@ impl BackupInfo {
 /// When there is not enough space, the member does not send the snapshot, or the snapshot is damaged. Then the folder
 /// contains only the old backups.
 pub(crate) fn create(
-    client: &mut Client,
-    making: &Making<'_>,
-) -> Result<Created, MaintenanceError> {
-    let began = clock::now();
-    let folder = making.folder;
+    client: &mut MemberClient,
+    options: &BackupOptions<'_>,
+) -> Result<CreatedBackup, MaintenanceError> {
+    let started = clock::now();
+    let dir = options.dir;
     let before = client.position()?;
     let status = client.status()?;
-    let local = list(folder)?;
+    let local = list(dir)?;
     let local = local.iter().filter_map(BackupInfo::verified_meta);
-    let mut predecessors: BTreeSet<String> = local.map(Meta::filed_under).collect();
-    predecessors.extend(making.incarnations.iter().cloned());
-    predecessors.remove(&before.filed_under());
-    remove_leftovers(folder)?;
-    check_room(folder, status.size)?;
+    let mut predecessors: BTreeSet<String> = local.map(BackupMeta::storage_key).collect();
+    predecessors.extend(options.incarnations.iter().cloned());
+    predecessors.remove(&before.storage_key());
+    remove_leftovers(dir)?;
+    check_free_space(dir, status.size)?;
     let mut name = BackupName {
         unix_seconds: clock::unix_seconds(),
         revision: u64::try_from(status.revision).unwrap_or(0),
     };
     // Avoids a name collision between two backups of the same revision within a second.
-    while folder.join(name.to_string()).exists() {
+    while dir.join(name.to_string()).exists() {
         name.unix_seconds += 1;
     }
-    let path = folder.join(name.to_string());
-    let part = folder.join(format!("{name}{PART}"));
-    let filled = make_folder(&part).and_then(|()| {
+    let path = dir.join(name.to_string());
+    let part = dir.join(format!("{name}{PART}"));
+    let filled = create_private_dir(&part).and_then(|()| {
         // Do this first: if a run as root is interrupted here, the timer's user must be able to remove the directory.
-        give_to_owner_of(&part, folder)?;
+        chown_like(&part, dir)?;
         let snapshot = part.join(SNAPSHOT);
-        let (size, sha256) = stream(client, &snapshot, making)?;
+        let (size, sha256) = download_snapshot(client, &snapshot, options)?;
         let after = client.position()?;
-        if after.filed_under() != before.filed_under() {
+        if after.storage_key() != before.storage_key() {
             let why = "the cluster was replaced while it was saved".to_owned();
-            return Err(MaintenanceError::NotWhole(why));
+            return Err(MaintenanceError::InvalidSnapshot(why));
         }
-        making.bar.say("verifying the snapshot");
-        let judged = judge(making.tool, &snapshot, making.deadline)?;
-        if judged.revision < name.revision {
-            return Err(MaintenanceError::NotWhole(format!(
+        options.bar.message("verifying the snapshot");
+        let summary = summarize_snapshot(options.tool, &snapshot, options.deadline)?;
+        if summary.revision < name.revision {
+            return Err(MaintenanceError::InvalidSnapshot(format!(
                 "it ends at revision {}, but the member was at {}",
-                judged.revision, name.revision
+                summary.revision, name.revision
             )));
         }
-        let meta = Meta {
+        let meta = BackupMeta {
             schema: META_SCHEMA,
             name: name.to_string(),
-            time: moment::shown(name.unix_seconds),
+            time: moment::format_utc(name.unix_seconds),
             cluster_id: format!("{:x}", status.cluster_id),
             incarnation: before.incarnation.map(|it| format!("{it:016x}")),
             predecessors: Vec::from_iter(predecessors),
@@ -236,18 +237,18 @@ pub(crate) fn create(
             server_version: status.version.clone(),
             size,
             sha256,
-            revision: judged.revision,
+            revision: summary.revision,
             log_index: Some(status.applied_index),
-            pairs: judged.pairs,
-            content_hash: judged.content_hash,
-            key_hash: judged.key_hash,
+            pairs: summary.pairs,
+            content_hash: summary.content_hash,
+            key_hash: summary.key_hash,
             provision_version: env!("CARGO_PKG_VERSION").to_owned(),
-            config_sha256: Sha256Hex::of(making.config.as_bytes()),
+            config_sha256: Sha256Hex::of(options.config.as_bytes()),
             stored: None,
         };
-        write_beside(&part, &meta, making.config)?;
+        write_sidecar_files(&part, &meta, options.config)?;
         // The timer must be able to prune a backup that root created.
-        give_to_owner_of(&part, folder)?;
+        chown_like(&part, dir)?;
         Ok(meta)
     });
     let meta = match filled {
@@ -260,20 +261,24 @@ pub(crate) fn create(
     };
     std::fs::rename(&part, &path).map_err(file_error("rename to", path.display()))?;
     sync_parent(&path)?;
-    Ok(Created {
+    Ok(CreatedBackup {
         path,
         meta,
-        took: began.elapsed(),
+        elapsed: started.elapsed(),
     })
 }
 
-fn make_folder(path: &Path) -> Result<(), MaintenanceError> {
+fn create_private_dir(path: &Path) -> Result<(), MaintenanceError> {
     let made = DirBuilder::new().mode(0o700).create(path);
     Ok(made.map_err(file_error("create", path.display()))?)
 }
 
 /// Writes the files that belong to a snapshot next to it.
-fn write_beside(folder: &Path, meta: &Meta, config: &str) -> Result<(), MaintenanceError> {
+fn write_sidecar_files(
+    dir: &Path,
+    meta: &BackupMeta,
+    config: &str,
+) -> Result<(), MaintenanceError> {
     let mut meta_text = serde_json::to_string_pretty(meta).expect("strings and numbers serialize");
     meta_text.push('\n');
     let sums = sums_text(&[
@@ -282,7 +287,7 @@ fn write_beside(folder: &Path, meta: &Meta, config: &str) -> Result<(), Maintena
         (CONFIG, &meta.config_sha256),
     ]);
     for (name, text) in [(META, &meta_text[..]), (CONFIG, config), (SUMS, &sums)] {
-        write_private(&folder.join(name), text)?;
+        write_private(&dir.join(name), text)?;
     }
     Ok(())
 }
@@ -304,7 +309,7 @@ pub(super) fn sums_text(sums: &[(&str, &Sha256Hex)]) -> String {
 
 /// The content of a snapshot, as determined by the server's tool.
 #[derive(Debug)]
-struct Judged {
+struct SnapshotSummary {
     revision: u64,
     pairs: u64,
     content_hash: u32,
@@ -312,18 +317,18 @@ struct Judged {
 }
 
 /// Opens the snapshot as a restore would, and hashes its content.
-fn judge(
+fn summarize_snapshot(
     tool: &ServerTool,
     snapshot: &Path,
     deadline: Deadline,
-) -> Result<Judged, MaintenanceError> {
+) -> Result<SnapshotSummary, MaintenanceError> {
     let status = tool
         .snapshot_status(snapshot, deadline.remaining())
-        .map_err(unsound)?;
+        .map_err(classify_tool_error)?;
     let key_hash = tool
         .key_hash(snapshot, None, deadline.remaining())
-        .map_err(unsound)?;
-    Ok(Judged {
+        .map_err(classify_tool_error)?;
+    Ok(SnapshotSummary {
         // The revision of the newest record may be lower, if the last change was a deletion that has been compacted.
         revision: key_hash.revision,
         pairs: status.pairs,
@@ -332,25 +337,25 @@ fn judge(
     })
 }
 
-fn unsound(error: ToolError) -> MaintenanceError {
-    match error.is_verdict() {
-        true => MaintenanceError::NotWhole(error.to_string()),
+fn classify_tool_error(error: ToolError) -> MaintenanceError {
+    match error.is_corruption() {
+        true => MaintenanceError::InvalidSnapshot(error.to_string()),
         false => MaintenanceError::Tool(error),
     }
 }
 
 /// Writes the stream to `path` and syncs it; returns the size and hash of the file.
-fn stream(
-    client: &mut Client,
+fn download_snapshot(
+    client: &mut MemberClient,
     path: &Path,
-    making: &Making<'_>,
+    options: &BackupOptions<'_>,
 ) -> Result<(u64, Sha256Hex), MaintenanceError> {
     let mut file = new_file(path)?;
     let mut check = TrailerCheck::default();
     let mut remaining = None;
     let mut whole = None;
-    client.snapshot(making.deadline.remaining(), |piece, left| {
-        check.update(piece);
+    client.snapshot(options.deadline.remaining(), |chunk, left| {
+        check.update(chunk);
         // The free space was checked for the size announced first, which may not include the hash at the end.
         let announced = check.size.saturating_add(left);
         let whole = *whole.get_or_insert(announced.saturating_add(TRAILER_BYTES as u64));
@@ -359,16 +364,16 @@ fn stream(
                 "the member sends more than the announced {whole} bytes"
             )));
         }
-        making.bar.bytes("saving", check.size, whole);
+        options.bar.bytes("saving", check.size, whole);
         remaining = Some(left);
-        file.write_all(piece)
+        file.write_all(chunk)
     })?;
     if let Some(left @ 1..) = remaining {
-        return Err(MaintenanceError::NotWhole(format!(
+        return Err(MaintenanceError::InvalidSnapshot(format!(
             "{left} bytes are missing at its end"
         )));
     }
-    let whole = check.finish().map_err(MaintenanceError::NotWhole)?;
+    let whole = check.finish().map_err(MaintenanceError::InvalidSnapshot)?;
     file.sync_all()
         .map_err(file_error("sync", path.display()))?;
     Ok(whole)
@@ -393,9 +398,9 @@ struct TrailerCheck {
 }
 
 impl TrailerCheck {
-    fn update(&mut self, piece: &[u8]) {
-        self.size += u64::try_from(piece.len()).expect("a piece is far below 2^64 bytes");
-        self.tail.extend_from_slice(piece);
+    fn update(&mut self, chunk: &[u8]) {
+        self.size += u64::try_from(chunk.len()).expect("a piece is far below 2^64 bytes");
+        self.tail.extend_from_slice(chunk);
         let ready = self.tail.len().saturating_sub(TRAILER_BYTES);
         self.hasher.update(&self.tail[..ready]);
         self.tail.drain(..ready);
@@ -425,18 +430,18 @@ impl TrailerCheck {
 }
 
 /// Checks that `size` plus a margin fits into the folder.
-pub(super) fn check_room(folder: &Path, size: ByteSize) -> Result<(), MaintenanceError> {
-    let found = nix::sys::statvfs::statvfs(folder)
-        .map_err(|errno| file_error("examine", folder.display())(errno.into()))?;
+pub(super) fn check_free_space(dir: &Path, size: ByteSize) -> Result<(), MaintenanceError> {
+    let found = nix::sys::statvfs::statvfs(dir)
+        .map_err(|errno| file_error("examine", dir.display())(errno.into()))?;
     let available = ByteSize::from_bytes(
         found
             .blocks_available()
             .saturating_mul(found.fragment_size()),
     );
-    let needed = size.plus(SPARE_ROOM);
+    let needed = size.plus(FREE_SPACE_MARGIN);
     if available < needed {
-        return Err(MaintenanceError::NoRoom {
-            folder: folder.display().to_string(),
+        return Err(MaintenanceError::InsufficientSpace {
+            dir: dir.display().to_string(),
             available: available.rounded(),
             needed: needed.rounded(),
         });
@@ -444,36 +449,36 @@ pub(super) fn check_room(folder: &Path, size: ByteSize) -> Result<(), Maintenanc
     Ok(())
 }
 
-/// The backups in `folder`, the newest last.
-pub(crate) fn list(folder: &Path) -> Result<Vec<BackupInfo>, MaintenanceError> {
-    let mut names: Vec<BackupName> = file_names(folder)?
+/// The backups in `dir`, the newest last.
+pub(crate) fn list(dir: &Path) -> Result<Vec<BackupInfo>, MaintenanceError> {
+    let mut names: Vec<BackupName> = file_names(dir)?
         .iter()
         .filter_map(|name| BackupName::parse(name))
-        .filter(|name| folder.join(name.to_string()).is_dir())
+        .filter(|name| dir.join(name.to_string()).is_dir())
         .collect();
     let now = clock::unix_seconds();
-    names.sort_by_key(|name| name.age(now));
-    Ok(names.into_iter().map(|name| info(folder, name)).collect())
+    names.sort_by_key(|name| name.sort_key(now));
+    Ok(names.into_iter().map(|name| info(dir, name)).collect())
 }
 
 /// The storage key of the newest verified backup in `dir`.
-pub(crate) fn cluster_of_newest(folder: &Path) -> Result<Option<String>, MaintenanceError> {
-    let backups = list(folder)?;
+pub(crate) fn cluster_of_newest(dir: &Path) -> Result<Option<String>, MaintenanceError> {
+    let backups = list(dir)?;
     let newest = backups.iter().rev().find_map(BackupInfo::verified_meta);
-    Ok(newest.map(Meta::filed_under))
+    Ok(newest.map(BackupMeta::storage_key))
 }
 
-fn info(folder: &Path, name: BackupName) -> BackupInfo {
-    let path = folder.join(name.to_string());
+fn info(dir: &Path, name: BackupName) -> BackupInfo {
+    let path = dir.join(name.to_string());
     let size = std::fs::metadata(path.join(SNAPSHOT)).map_or(0, |metadata| metadata.len());
     let meta = std::fs::read(path.join(META)).ok();
-    let meta = meta.and_then(|bytes| serde_json::from_slice::<Meta>(&bytes).ok());
+    let meta = meta.and_then(|bytes| serde_json::from_slice::<BackupMeta>(&bytes).ok());
     let verified = meta.as_ref().is_some_and(|meta| meta.size == size)
         && path.join(SUMS).is_file()
         && !path.join(DAMAGED).exists();
     BackupInfo {
         name: name.to_string(),
-        time: moment::shown(name.unix_seconds),
+        time: moment::format_utc(name.unix_seconds),
         size,
         revision: meta.as_ref().map_or(name.revision, |meta| meta.revision),
         verified,
@@ -487,13 +492,13 @@ fn info(folder: &Path, name: BackupName) -> BackupInfo {
 /// # Errors
 /// When it is damaged, or could not be examined.
 pub(crate) fn verify(
-    folder: &Path,
+    dir: &Path,
     name: &str,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Meta, MaintenanceError> {
-    let path = folder.join(name);
-    let damage = match look(&path, tool, deadline)? {
+) -> Result<BackupMeta, MaintenanceError> {
+    let path = dir.join(name);
+    let damage = match verify_files(&path, tool, deadline)? {
         Ok(meta) => return Ok(meta),
         Err(damage) => damage,
     };
@@ -505,11 +510,11 @@ pub(crate) fn verify(
 }
 
 /// The inner result is the verdict: the recorded data of the backup, or a description of the damage.
-fn look(
+fn verify_files(
     path: &Path,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Result<Meta, String>, MaintenanceError> {
+) -> Result<Result<BackupMeta, String>, MaintenanceError> {
     let read = |name: &str| match std::fs::read_to_string(path.join(name)) {
         Ok(text) => Ok(Ok(text)),
         Err(error)
@@ -526,7 +531,7 @@ fn look(
         (Ok(sums), Ok(meta)) => (sums, meta),
         (Err(damage), _) | (_, Err(damage)) => return Ok(Err(damage)),
     };
-    let meta: Meta = match serde_json::from_str(&meta) {
+    let meta: BackupMeta = match serde_json::from_str(&meta) {
         Ok(meta) => meta,
         Err(error) => return Ok(Err(format!("{META}: {error}"))),
     };
@@ -546,26 +551,26 @@ fn look(
             )));
         }
     }
-    look_inside(&path.join(SNAPSHOT), meta, tool, deadline)
+    verify_snapshot(&path.join(SNAPSHOT), meta, tool, deadline)
 }
 
 /// Opens a snapshot and compares its content with the recorded data.
-pub(super) fn look_inside(
+pub(super) fn verify_snapshot(
     snapshot: &Path,
-    meta: Meta,
+    meta: BackupMeta,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Result<Meta, String>, MaintenanceError> {
-    let judged = match judge(tool, snapshot, deadline) {
-        Ok(judged) => judged,
-        Err(MaintenanceError::NotWhole(damage)) => return Ok(Err(damage)),
+) -> Result<Result<BackupMeta, String>, MaintenanceError> {
+    let summary = match summarize_snapshot(tool, snapshot, deadline) {
+        Ok(summary) => summary,
+        Err(MaintenanceError::InvalidSnapshot(damage)) => return Ok(Err(damage)),
         Err(error) => return Err(error),
     };
-    let found = (judged.revision, judged.pairs, judged.content_hash);
-    let noted = (meta.revision, meta.pairs, meta.content_hash);
-    if found != noted || judged.key_hash != meta.key_hash {
+    let found = (summary.revision, summary.pairs, summary.content_hash);
+    let recorded = (meta.revision, meta.pairs, meta.content_hash);
+    if found != recorded || summary.key_hash != meta.key_hash {
         return Ok(Err(format!(
-            "revision, pairs and hash are {found:?}, but {META} has {noted:?}"
+            "revision, pairs and hash are {found:?}, but {META} has {recorded:?}"
         )));
     }
     Ok(Ok(meta))
@@ -575,11 +580,11 @@ pub(super) fn look_inside(
 pub(super) fn hash_file(path: &Path) -> std::io::Result<Sha256Hex> {
     let mut file = File::open(path)?;
     let mut hasher = Sha256::new();
-    let mut piece = vec![0; READ_BYTES];
+    let mut chunk = vec![0; READ_BYTES];
     loop {
-        match file.read(&mut piece)? {
+        match file.read(&mut chunk)? {
             0 => return Ok(Sha256Hex::from_digest(&hasher.finalize())),
-            read => hasher.update(&piece[..read]),
+            read => hasher.update(&chunk[..read]),
         }
     }
 }
@@ -587,31 +592,33 @@ pub(super) fn hash_file(path: &Path) -> std::io::Result<Sha256Hex> {
 /// Removes the backups that `retention` does not keep, oldest first; never the last verified one, nor those in
 /// `needed`, which the log archive depends on. With `dry_run`, removes nothing and only returns the names.
 pub(crate) fn prune(
-    folder: &Path,
+    dir: &Path,
     retention: Retention,
     needed: &BTreeSet<String>,
-    only_named: bool,
+    dry_run: bool,
 ) -> Result<Vec<String>, MaintenanceError> {
-    let there = list(folder)?;
-    let backups: BTreeMap<BackupName, bool> = there
+    let existing = list(dir)?;
+    let backups: BTreeMap<BackupName, bool> = existing
         .iter()
         .filter_map(|backup| Some((BackupName::parse(&backup.name)?, backup.verified)))
         .collect();
     // Keeps the last backup of each cluster: this host's present cluster may have been created by mistake.
-    let mut last_of_all = BTreeMap::new();
-    for meta in there.iter().filter_map(BackupInfo::verified_meta) {
-        last_of_all.insert(meta.filed_under(), meta.name.as_str());
+    let mut last_per_cluster = BTreeMap::new();
+    for meta in existing.iter().filter_map(BackupInfo::verified_meta) {
+        last_per_cluster.insert(meta.storage_key(), meta.name.as_str());
     }
     let now = clock::unix_seconds();
     let mut removed = Vec::new();
     for name in to_prune(&backups, retention, now) {
-        let is_last = last_of_all.values().any(|last| *last == name.to_string());
-        let is_recent = now.saturating_sub(name.unix_seconds) < LAST_OF_A_CLUSTER_STAYS;
+        let is_last = last_per_cluster
+            .values()
+            .any(|last| *last == name.to_string());
+        let is_recent = now.saturating_sub(name.unix_seconds) < LAST_BACKUP_MIN_RETENTION;
         if is_last && is_recent || needed.contains(&name.to_string()) {
             continue;
         }
-        if !only_named {
-            remove(folder, &name.to_string())?;
+        if !dry_run {
+            remove(dir, &name.to_string())?;
         }
         removed.push(name.to_string());
     }
@@ -619,8 +626,8 @@ pub(crate) fn prune(
 }
 
 /// Renamed first, so that a partly removed backup does not count.
-fn remove(folder: &Path, name: &str) -> Result<(), MaintenanceError> {
-    let (path, part) = (folder.join(name), folder.join(format!("{name}{PART}")));
+fn remove(dir: &Path, name: &str) -> Result<(), MaintenanceError> {
+    let (path, part) = (dir.join(name), dir.join(format!("{name}{PART}")));
     std::fs::rename(&path, &part).map_err(file_error("remove", path.display()))?;
     sync_parent(&path)?;
     std::fs::remove_dir_all(&part).map_err(file_error("remove", part.display()))?;
@@ -628,19 +635,19 @@ fn remove(folder: &Path, name: &str) -> Result<(), MaintenanceError> {
 }
 
 /// Removes the leftovers of interrupted runs. The caller holds the lock, so no other run is using them.
-fn remove_leftovers(folder: &Path) -> Result<(), MaintenanceError> {
-    for name in file_names(folder)? {
+fn remove_leftovers(dir: &Path) -> Result<(), MaintenanceError> {
+    for name in file_names(dir)? {
         let ours = name.strip_suffix(PART).and_then(BackupName::parse);
         if ours.is_some() {
-            let path = folder.join(name);
+            let path = dir.join(name);
             std::fs::remove_dir_all(&path).map_err(file_error("remove", path.display()))?;
         }
     }
     Ok(())
 }
 
-fn file_names(folder: &Path) -> Result<Vec<String>, MaintenanceError> {
-    let entries = std::fs::read_dir(folder).map_err(file_error("read", folder.display()))?;
+fn file_names(dir: &Path) -> Result<Vec<String>, MaintenanceError> {
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
     // Our names are always UTF-8.
     Ok(entries
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())

@@ -13,21 +13,21 @@ pub(crate) struct BackupName {
 const PREFIX: &str = "holdfast-";
 /// How many seconds a name may be ahead of the clock: two backups within a second get different seconds, and clocks
 /// are adjusted.
-const AHEAD_MAX: u64 = 60;
+const CLOCK_SKEW_MAX: u64 = 60;
 
 impl fmt::Display for BackupName {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = compact(self.unix_seconds);
+        let time = format_compact(self.unix_seconds);
         write!(formatter, "{PREFIX}{time}-r{}", self.revision)
     }
 }
 
 /// `20260131T020000Z`, for names of files.
-pub(super) fn compact(unix_seconds: u64) -> String {
-    moment::shown(unix_seconds).replace(['-', ':'], "")
+pub(super) fn format_compact(unix_seconds: u64) -> String {
+    moment::format_utc(unix_seconds).replace(['-', ':'], "")
 }
 
-/// The inverse of [`compact`]; it also accepts other forms of a time.
+/// The inverse of [`format_compact`]; it also accepts other forms of a time.
 pub(super) fn parse_compact(text: &str) -> Option<u64> {
     moment::parse(text, u64::MAX).ok()
 }
@@ -35,8 +35,8 @@ pub(super) fn parse_compact(text: &str) -> Option<u64> {
 impl BackupName {
     /// Sort key: oldest first, but backups with a time in the future come before all others. They were made while the
     /// clock was wrong, and would otherwise stay the newest until that time.
-    pub(crate) fn age(self, now: u64) -> impl Ord {
-        (self.unix_seconds <= now + AHEAD_MAX, self)
+    pub(crate) fn sort_key(self, now: u64) -> impl Ord {
+        (self.unix_seconds <= now + CLOCK_SKEW_MAX, self)
     }
 
     /// Parses a name exactly as [`BackupName`] writes it; others are not ours.
@@ -56,7 +56,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_name_says_when_and_which_revision() {
+    fn name_contains_time_and_revision() {
         let name = BackupName {
             unix_seconds: 1_769_824_800,
             revision: 123,
@@ -65,18 +65,18 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_of_the_future_is_not_the_newest() {
+    fn future_dated_backups_sort_first() {
         let at = |unix_seconds| BackupName {
             unix_seconds,
             revision: 1,
         };
         let mut names = [at(9_000), at(1_001), at(500), at(8_000)];
-        names.sort_by_key(|name| name.age(1_000));
+        names.sort_by_key(|name| name.sort_key(1_000));
         assert_eq!(names, [at(8_000), at(9_000), at(500), at(1_001)]);
     }
 
     #[test]
-    fn other_names_are_not_ours() {
+    fn foreign_names_are_rejected() {
         for name in [
             "holdfast-20260131T020000Z-r123.part",
             "holdfast-20260131T020000Z-r123.db",
@@ -94,7 +94,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_name_reads_back_as_it_is_written(
+        fn name_round_trips(
             unix_seconds in 0..253_402_300_800u64, revision: u64,
         ) {
             let name = BackupName { unix_seconds, revision };

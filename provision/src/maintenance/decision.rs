@@ -7,18 +7,18 @@ use crate::member::{Alarm, MemberStatus};
 use crate::spec::{ByteSize, Defrag, TimeSpan};
 
 /// Copying rate assumed for the first run: a slow SSD, including reading and writing.
-const FIRST_RATE_PER_SECOND: ByteSize = ByteSize::from_mib(100);
+const DEFAULT_COPY_RATE: ByteSize = ByteSize::from_mib(100);
 /// Safety margin of a forecast, in percent.
 const FORECAST_MARGIN_PERCENT: u32 = 20;
 /// From this share of the quota on, neither the interval nor the pause defers a run: a database that rejects writes
 /// is worse.
-const PRESSING_QUOTA_PERCENT: u64 = 80;
+const NEAR_QUOTA_PERCENT: u64 = 80;
 /// The copy needs space for the data in use, plus this margin, in percent.
-const ROOM_PERCENT: u64 = 120;
+const COPY_SPACE_PERCENT: u64 = 120;
 
 /// Everything that the decision depends on.
 #[derive(Clone, Debug)]
-pub(crate) struct Circumstances<'a> {
+pub(crate) struct DefragInputs<'a> {
     pub(crate) settings: &'a Defrag,
     pub(crate) status: &'a MemberStatus,
     pub(crate) alarms: &'a [Alarm],
@@ -26,18 +26,18 @@ pub(crate) struct Circumstances<'a> {
     /// The member moves pages within its file, as holdfast does: no copy is made, and requests do not wait.
     pub(crate) in_place: bool,
     /// Free space on the file system of the database; absent if unknown.
-    pub(crate) room: Option<ByteSize>,
+    pub(crate) free_space: Option<ByteSize>,
     pub(crate) last: Option<LastDefrag>,
     pub(crate) unix_seconds: u64,
     /// The file that disables defragmentation exists.
     pub(crate) disabled: bool,
     /// An operator asked for the run: thresholds, interval and pause do not apply.
-    pub(crate) asked_for: bool,
+    pub(crate) forced: bool,
 }
 
 /// The decision, with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum DefragDecision {
     Run {
         why: String,
         /// How long the member is expected to pause.
@@ -48,7 +48,7 @@ pub(crate) enum Decision {
     /// Worth it, but not now.
     Defer { why: String },
     /// The member is unhealthy and must not be defragmented.
-    Unfit { why: String },
+    Unhealthy { why: String },
 }
 
 /// The free share of the file, 0 to 1.
@@ -64,37 +64,37 @@ fn free(status: &MemberStatus) -> ByteSize {
     ByteSize::from_bytes(status.size.bytes().saturating_sub(status.in_use.bytes()))
 }
 
-pub(crate) fn decide(circumstances: &Circumstances<'_>) -> Decision {
-    let Circumstances { status, alarms, .. } = circumstances;
+pub(crate) fn decide_defrag(inputs: &DefragInputs<'_>) -> DefragDecision {
+    let DefragInputs { status, alarms, .. } = inputs;
     if alarms.contains(&Alarm::Corrupt) {
-        return Decision::Unfit {
+        return DefragDecision::Unhealthy {
             why: "the CORRUPT alarm is raised".to_owned(),
         };
     }
     if status.leader_id.is_none() {
-        return Decision::Unfit {
+        return DefragDecision::Unhealthy {
             why: "it has no leader".to_owned(),
         };
     }
-    if circumstances.disabled {
+    if inputs.disabled {
         let path = crate::paths::DEFRAG_DISABLED;
-        return Decision::Skip {
+        return DefragDecision::Skip {
             why: format!("{path} exists; remove it to allow defragmentation"),
         };
     }
     if status.is_learner {
-        return Decision::Skip {
+        return DefragDecision::Skip {
             why: "a learner cannot be defragmented".to_owned(),
         };
     }
-    let gain = match worth(circumstances) {
+    let gain = match expected_gain(inputs) {
         Ok(gain) => gain,
-        Err(why) => return Decision::Skip { why },
+        Err(why) => return DefragDecision::Skip { why },
     };
-    let forecast = forecast(circumstances);
-    match obstacle(circumstances, forecast) {
-        Some(why) => Decision::Defer { why },
-        None => Decision::Run {
+    let forecast = forecast(inputs);
+    match reason_to_defer(inputs, forecast) {
+        Some(why) => DefragDecision::Defer { why },
+        None => DefragDecision::Run {
             why: gain,
             forecast,
         },
@@ -102,17 +102,17 @@ pub(crate) fn decide(circumstances: &Circumstances<'_>) -> Decision {
 }
 
 /// The expected gain, or why it is too small.
-fn worth(circumstances: &Circumstances<'_>) -> Result<String, String> {
-    let Circumstances {
+fn expected_gain(inputs: &DefragInputs<'_>) -> Result<String, String> {
+    let DefragInputs {
         settings, status, ..
-    } = circumstances;
+    } = inputs;
     let gain = format!(
         "{} of {} free ({:.0} %)",
         free(status).rounded(),
         status.size.rounded(),
         fragmentation(status) * 100.0
     );
-    if circumstances.asked_for {
+    if inputs.forced {
         return Ok(gain);
     }
     if status.size < settings.min_size {
@@ -134,10 +134,10 @@ fn worth(circumstances: &Circumstances<'_>) -> Result<String, String> {
             settings.min_free
         ));
     }
-    if let Some(last) = circumstances.last
-        && !pressing(circumstances)
+    if let Some(last) = inputs.last
+        && !is_near_quota(inputs)
     {
-        let since = circumstances.unix_seconds.saturating_sub(last.unix_seconds);
+        let since = inputs.unix_seconds.saturating_sub(last.unix_seconds);
         let since = TimeSpan::from_secs(since);
         if since < settings.min_interval {
             return Err(format!(
@@ -149,47 +149,47 @@ fn worth(circumstances: &Circumstances<'_>) -> Result<String, String> {
     Ok(gain)
 }
 
-fn pressing(circumstances: &Circumstances<'_>) -> bool {
-    let quota = circumstances.quota.bytes();
-    let size = circumstances.status.size.bytes();
-    quota > 0 && u128::from(size) * 100 >= u128::from(quota) * u128::from(PRESSING_QUOTA_PERCENT)
+fn is_near_quota(inputs: &DefragInputs<'_>) -> bool {
+    let quota = inputs.quota.bytes();
+    let size = inputs.status.size.bytes();
+    quota > 0 && u128::from(size) * 100 >= u128::from(quota) * u128::from(NEAR_QUOTA_PERCENT)
 }
 
-fn forecast(circumstances: &Circumstances<'_>) -> Duration {
-    if circumstances.in_place {
+fn forecast(inputs: &DefragInputs<'_>) -> Duration {
+    if inputs.in_place {
         return Duration::ZERO;
     }
-    let in_use = circumstances.status.in_use;
-    let by_rate = circumstances.last.and_then(|last| last.forecast(in_use));
-    let bare = by_rate.unwrap_or_else(|| {
-        Duration::from_secs_f64(in_use.bytes() as f64 / FIRST_RATE_PER_SECOND.bytes() as f64)
+    let in_use = inputs.status.in_use;
+    let by_rate = inputs.last.and_then(|last| last.forecast(in_use));
+    let estimate = by_rate.unwrap_or_else(|| {
+        Duration::from_secs_f64(in_use.bytes() as f64 / DEFAULT_COPY_RATE.bytes() as f64)
     });
-    bare + bare * FORECAST_MARGIN_PERCENT / 100
+    estimate + estimate * FORECAST_MARGIN_PERCENT / 100
 }
 
-fn obstacle(circumstances: &Circumstances<'_>, forecast: Duration) -> Option<String> {
-    let Circumstances {
+fn reason_to_defer(inputs: &DefragInputs<'_>, forecast: Duration) -> Option<String> {
+    let DefragInputs {
         settings,
         status,
-        room,
+        free_space,
         ..
-    } = circumstances;
+    } = inputs;
     let needed = ByteSize::from_bytes(
-        u64::try_from(u128::from(status.in_use.bytes()) * u128::from(ROOM_PERCENT) / 100)
+        u64::try_from(u128::from(status.in_use.bytes()) * u128::from(COPY_SPACE_PERCENT) / 100)
             .unwrap_or(u64::MAX),
     );
-    if let Some(room) = room
-        && !circumstances.in_place
-        && *room < needed
+    if let Some(free_space) = free_space
+        && !inputs.in_place
+        && *free_space < needed
     {
         return Some(format!(
             "the disk has {} free, but a copy may need {}; free some space",
-            room.rounded(),
+            free_space.rounded(),
             needed.rounded()
         ));
     }
     let too_long = forecast > settings.max_pause.as_duration();
-    if too_long && !circumstances.asked_for && !pressing(circumstances) {
+    if too_long && !inputs.forced && !is_near_quota(inputs) {
         return Some(format!(
             "the member would pause for about {:.1} s, longer than defrag.max_pause = {}; choose a quiet time and run: provision defrag --now",
             forecast.as_secs_f64(),
@@ -235,28 +235,28 @@ mod tests {
 
     #[track_caller]
     #[expect(clippy::needless_pass_by_value, reason = "each case creates its own")]
-    fn check(status: MemberStatus, expected: &str, change: impl FnOnce(&mut Circumstances<'_>)) {
+    fn check(status: MemberStatus, expected: &str, change: impl FnOnce(&mut DefragInputs<'_>)) {
         let spec = Spec::defaults(Profile::Prod);
-        let mut circumstances = Circumstances {
+        let mut inputs = DefragInputs {
             settings: &spec.defrag,
             status: &status,
             alarms: &[],
             quota: ByteSize::from_gib(2),
             in_place: false,
-            room: Some(ByteSize::from_gib(10)),
+            free_space: Some(ByteSize::from_gib(10)),
             last: None,
             unix_seconds: NOW,
             disabled: false,
-            asked_for: false,
+            forced: false,
         };
-        change(&mut circumstances);
-        let decision = decide(&circumstances);
+        change(&mut inputs);
+        let decision = decide_defrag(&inputs);
         let text = format!("{decision:?}");
         assert!(text.contains(expected), "wanted {expected:?}, got {text}");
     }
 
     #[test]
-    fn only_a_large_and_mostly_free_file_is_worth_a_pause() {
+    fn defrag_requires_large_fragmented_database() {
         check(
             status(200, 100),
             "Run { why: \"100.0 MiB of 200.0 MiB free (50 %)\"",
@@ -266,11 +266,11 @@ mod tests {
         check(status(200, 120), "defrag.min_fragmentation", |_| {});
         check(status(110, 50), "defrag.min_free", |_| {});
         check(status(0, 0), "defrag.min_size", |_| {});
-        check(status(99, 98), "Run", |c| c.asked_for = true);
+        check(status(99, 98), "Run", |c| c.forced = true);
     }
 
     #[test]
-    fn runs_keep_their_distance_unless_the_quota_presses() {
+    fn defrag_respects_min_interval_unless_near_quota() {
         check(status(200, 100), "defrag.min_interval", |c| {
             c.last = last(3600);
         });
@@ -278,19 +278,19 @@ mod tests {
         check(status(1700, 100), "Run", |c| c.last = last(3600));
         check(status(200, 100), "Run", |c| {
             c.last = last(3600);
-            c.asked_for = true;
+            c.forced = true;
         });
     }
 
     #[test]
-    fn a_long_pause_is_left_to_a_person_unless_the_quota_presses() {
+    fn long_pause_defers_defrag_unless_near_quota() {
         // 600 MiB at 100 MiB/s, plus 20 percent.
         check(
             status(1200, 600),
             "Defer { why: \"the member would pause for about 7.2 s",
             |_| {},
         );
-        check(status(1200, 600), "forecast: 7.2s", |c| c.asked_for = true);
+        check(status(1200, 600), "forecast: 7.2s", |c| c.forced = true);
         check(status(1700, 600), "Run", |_| {});
         // The rate of the last run counts: 100 MiB in a second changes nothing, ten times that rate does.
         check(status(1200, 600), "Run", |c| {
@@ -302,34 +302,36 @@ mod tests {
     }
 
     #[test]
-    fn without_room_for_the_copy_nothing_is_begun() {
-        let room = |c: &mut Circumstances<'_>| c.room = Some(ByteSize::from_mib(119));
+    fn defrag_is_deferred_without_space_for_copy() {
+        let free_space = |c: &mut DefragInputs<'_>| c.free_space = Some(ByteSize::from_mib(119));
         check(
             status(200, 100),
             "Defer { why: \"the disk has 119.0 MiB free",
-            room,
+            free_space,
         );
-        check(status(200, 100), "Run", |c| c.room = None);
+        check(status(200, 100), "Run", |c| c.free_space = None);
     }
 
     #[test]
-    fn a_member_that_works_in_place_needs_neither_room_nor_a_quiet_time() {
+    fn in_place_defrag_ignores_space_and_pause_limits() {
         check(status(1200, 600), "forecast: 0ns", |c| {
             c.in_place = true;
-            c.room = Some(ByteSize::from_mib(1));
+            c.free_space = Some(ByteSize::from_mib(1));
         });
         check(status(99, 10), "defrag.min_size", |c| c.in_place = true);
     }
 
     #[test]
-    fn a_member_that_is_not_well_is_not_touched() {
-        check(status(200, 100), "Unfit", |c| c.alarms = &[Alarm::Corrupt]);
+    fn unhealthy_member_is_not_defragmented() {
+        check(status(200, 100), "Unhealthy", |c| {
+            c.alarms = &[Alarm::Corrupt];
+        });
         check(
             MemberStatus {
                 leader_id: None,
                 ..status(200, 100)
             },
-            "Unfit",
+            "Unhealthy",
             |_| {},
         );
         check(
@@ -342,7 +344,7 @@ mod tests {
         );
         check(status(200, 100), "defrag.disabled", |c| {
             c.disabled = true;
-            c.asked_for = true;
+            c.forced = true;
         });
         // NOSPACE is the reason to defragment.
         check(status(200, 100), "Run", |c| c.alarms = &[Alarm::NoSpace]);

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::MaintenanceError;
-use super::backup::check_room;
+use super::backup::check_free_space;
 use super::backup_name::BackupName;
-use super::drill::wait_until_it_leads;
+use super::drill::wait_for_leadership;
 use crate::clock::{self, Deadline};
 use crate::host::{
-    Checked, Rebuild, ScratchMember, ScratchPlan, ServerTool, copy_tree, exchange, file_error,
-    give_to_owner_of, sync_parent, tree_bytes,
+    CheckSummary, RestoreOptions, ScratchMember, ScratchOptions, ServerTool, chown_like, copy_tree,
+    exchange, file_error, sync_parent, tree_bytes,
 };
 use crate::member::MemberStatus;
 use crate::spec::ByteSize;
@@ -21,18 +21,18 @@ const MEMBER: &str = "member";
 /// Where a backup is restored, on the same file system.
 const RESTORED: &str = "restored";
 /// Suffixes of folders that the server's tool is still writing.
-const UNFINISHED: [&str; 2] = ["restoring", "restoring.tmp"];
+const UNFINISHED_SUFFIXES: [&str; 2] = ["restoring", "restoring.tmp"];
 /// Suffix of copies that we are still writing.
 const PART: &str = "part";
-const COPY: &str = "before-recovery-";
+const COPY_PREFIX: &str = "before-recovery-";
 /// Pause before another attempt to find a free name.
-const STAMP_PAUSE: Duration = Duration::from_millis(100);
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// More than enough for the first segment of the log, its copy in the database, and the members.
-const SPARE_ROOM: ByteSize = ByteSize::from_mib(128);
+const FREE_SPACE_MARGIN: ByteSize = ByteSize::from_mib(128);
 
 /// The folders of a member.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Folders<'a> {
+pub(crate) struct MemberDirs<'a> {
     pub(crate) data: &'a Path,
     pub(crate) wal: Option<&'a Path>,
 }
@@ -49,7 +49,7 @@ pub(crate) struct NewMember<'a> {
 
 /// The result of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Replaced {
+pub(crate) struct RestoreOutcome {
     pub(crate) revision: u64,
     pub(crate) keys: u64,
     /// Where the previous data was moved; empty if there was none.
@@ -61,14 +61,14 @@ pub(crate) struct Replaced {
 ///
 /// # Errors
 /// When a step fails. Until the last step, the member's data is unchanged.
-pub(crate) fn replace_by_backup(
-    folders: Folders<'_>,
+pub(crate) fn restore_from_backup(
+    dirs: MemberDirs<'_>,
     snapshot: &Path,
     new: &NewMember<'_>,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Replaced, MaintenanceError> {
-    let Folders { data, wal } = folders;
+) -> Result<RestoreOutcome, MaintenanceError> {
+    let MemberDirs { data, wal } = dirs;
     // 1. Restore next to the present data.
     let restored = data.join(RESTORED);
     let restored_wal = wal.map(|wal| wal.join(RESTORED));
@@ -77,14 +77,17 @@ pub(crate) fn replace_by_backup(
         .flatten()
     {
         remove_tree(leftover)?;
-        for end in UNFINISHED {
+        for end in UNFINISHED_SUFFIXES {
             remove_tree(&leftover.with_added_extension(end))?;
         }
     }
     let size = std::fs::metadata(snapshot).map_err(file_error("examine", snapshot.display()))?;
-    check_room(data, ByteSize::from_bytes(size.len()).plus(SPARE_ROOM))?;
+    check_free_space(
+        data,
+        ByteSize::from_bytes(size.len()).plus(FREE_SPACE_MARGIN),
+    )?;
     tool.rebuild(
-        &Rebuild {
+        &RestoreOptions {
             snapshot,
             data_dir: &restored,
             wal_dir: restored_wal.as_deref(),
@@ -98,14 +101,15 @@ pub(crate) fn replace_by_backup(
     )?;
     // 2. Check it, and change its owner to the member's user.
     let checked = tool.check(&restored, restored_wal.as_deref(), deadline.remaining())?;
-    give_to_owner_of(&restored, data)?;
+    chown_like(&restored, data)?;
     if let (Some(restored_wal), Some(wal)) = (&restored_wal, wal) {
-        give_to_owner_of(restored_wal, wal)?;
+        chown_like(restored_wal, wal)?;
     }
     // 3. Exchange. A log in a separate folder is moved first, starting with its oldest segment: no server starts on a
     // database without its log. The new data is moved to the name under which the old data is kept, so the exchange
     // leaves both in place.
-    let (archive, stamp) = stamped(|stamp| data.join(format!("{MEMBER}.removed-{stamp}")));
+    let (archive, stamp) =
+        unique_timestamped_path(|stamp| data.join(format!("{MEMBER}.removed-{stamp}")));
     std::fs::rename(restored.join(MEMBER), &archive)
         .map_err(file_error("rename to", archive.display()))?;
     let mut kept = Vec::new();
@@ -124,7 +128,7 @@ pub(crate) fn replace_by_backup(
     }
     remove_tree(&restored)?;
     sync_parent(&restored)?;
-    Ok(Replaced {
+    Ok(RestoreOutcome {
         revision: checked.revision,
         keys: checked.keys,
         kept,
@@ -132,14 +136,14 @@ pub(crate) fn replace_by_backup(
 }
 
 /// A free path that contains the time, and that time: two runs may fall into the same second.
-fn stamped(path: impl Fn(&str) -> PathBuf) -> (PathBuf, String) {
+fn unique_timestamped_path(path: impl Fn(&str) -> PathBuf) -> (PathBuf, String) {
     loop {
         let stamp = stamp();
         let path = path(&stamp);
         if !path.exists() {
             return (path, stamp);
         }
-        std::thread::sleep(STAMP_PAUSE);
+        std::thread::sleep(NAME_RETRY_DELAY);
     }
 }
 
@@ -186,8 +190,8 @@ fn archive_log(wal: &Path, stamp: &str) -> Result<Option<PathBuf>, MaintenanceEr
     Ok(Some(archive))
 }
 
-fn move_into(file: &Path, folder: &Path) -> Result<(), MaintenanceError> {
-    let target = folder.join(file.file_name().unwrap_or_default());
+fn move_into(file: &Path, dir: &Path) -> Result<(), MaintenanceError> {
+    let target = dir.join(file.file_name().unwrap_or_default());
     std::fs::rename(file, &target).map_err(file_error("rename to", target.display()))?;
     Ok(sync_parent(&target)?)
 }
@@ -198,23 +202,23 @@ fn move_into(file: &Path, folder: &Path) -> Result<(), MaintenanceError> {
 /// When there is not enough space, or the copy is damaged. Then the data is damaged too, and this member cannot be
 /// used.
 pub(crate) fn copy_aside(
-    folders: Folders<'_>,
+    dirs: MemberDirs<'_>,
     to: &Path,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<(PathBuf, Checked), MaintenanceError> {
-    let member = folders.data.join(MEMBER);
+) -> Result<(PathBuf, CheckSummary), MaintenanceError> {
+    let member = dirs.data.join(MEMBER);
     let mut bytes = tree_bytes(&member)?;
-    if let Some(wal) = folders.wal {
+    if let Some(wal) = dirs.wal {
         bytes += tree_bytes(wal)?;
     }
     remove_part_copies(to)?;
-    check_room(to, ByteSize::from_bytes(bytes))?;
-    let (copy, _) = stamped(|stamp| to.join(format!("{COPY}{stamp}")));
+    check_free_space(to, ByteSize::from_bytes(bytes))?;
+    let (copy, _) = unique_timestamped_path(|stamp| to.join(format!("{COPY_PREFIX}{stamp}")));
     let part = copy.with_added_extension(PART);
     std::fs::create_dir(&part).map_err(file_error("create", part.display()))?;
     copy_tree(&member, &part.join(MEMBER))?;
-    let wal = folders.wal.map(|wal| (wal, part.join("wal")));
+    let wal = dirs.wal.map(|wal| (wal, part.join("wal")));
     if let Some((wal, to)) = &wal {
         copy_tree(wal, to)?;
     }
@@ -226,11 +230,11 @@ pub(crate) fn copy_aside(
 }
 
 /// Removes interrupted copies.
-fn remove_part_copies(folder: &Path) -> Result<(), MaintenanceError> {
-    let entries = std::fs::read_dir(folder).map_err(file_error("read", folder.display()))?;
+fn remove_part_copies(dir: &Path) -> Result<(), MaintenanceError> {
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
     for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with(COPY) && path.extension().is_some_and(|end| end == PART) {
+        if name.starts_with(COPY_PREFIX) && path.extension().is_some_and(|end| end == PART) {
             remove_tree(&path)?;
         }
     }
@@ -242,19 +246,19 @@ fn remove_part_copies(folder: &Path) -> Result<(), MaintenanceError> {
 ///
 /// # Errors
 /// When it does not start, has less data than `before`, or still lists other members.
-pub(crate) fn force_alone(
-    folders: Folders<'_>,
+pub(crate) fn force_new_cluster(
+    dirs: MemberDirs<'_>,
     name: &str,
-    before: Checked,
+    before: CheckSummary,
     log: &Path,
     tool: &ServerTool,
     deadline: Deadline,
 ) -> Result<MemberStatus, MaintenanceError> {
-    let ids = owner(folders.data)?;
-    let mut member = ScratchMember::start(&ScratchPlan {
+    let ids = owner(dirs.data)?;
+    let mut member = ScratchMember::start(&ScratchOptions {
         tool,
-        data_dir: folders.data,
-        wal_dir: folders.wal,
+        data_dir: dirs.data,
+        wal_dir: dirs.wal,
         name,
         log,
         ids,
@@ -265,7 +269,7 @@ pub(crate) fn force_alone(
         MaintenanceError::Refused(format!("the member could not continue alone: {why}"))
     };
     let (mut client, status) =
-        wait_until_it_leads(&mut member, deadline.remaining()).map_err(failed)?;
+        wait_for_leadership(&mut member, deadline.remaining()).map_err(failed)?;
     let members = client.members()?;
     if members.len() != 1 {
         return Err(failed(format!("it still lists {} members", members.len())));
@@ -284,9 +288,9 @@ pub(crate) fn force_alone(
 }
 
 /// User and group of a folder, if they differ from ours.
-fn owner(folder: &Path) -> Result<Option<(u32, u32)>, MaintenanceError> {
+fn owner(dir: &Path) -> Result<Option<(u32, u32)>, MaintenanceError> {
     use std::os::unix::fs::MetadataExt;
-    let found = std::fs::metadata(folder).map_err(file_error("examine", folder.display()))?;
+    let metadata = std::fs::metadata(dir).map_err(file_error("examine", dir.display()))?;
     let ours = nix::unistd::geteuid().as_raw();
-    Ok((found.uid() != ours).then(|| (found.uid(), found.gid())))
+    Ok((metadata.uid() != ours).then(|| (metadata.uid(), metadata.gid())))
 }

@@ -8,21 +8,21 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::MaintenanceError;
-use super::backup::{Meta, check_room, write_private};
+use super::backup::{BackupMeta, check_free_space, write_private};
 use super::runs::read_history;
 use super::source::connect;
 use crate::clock::{self, Deadline};
 use crate::host::{
-    Checked, KeyHash, Ownership, Rebuild, ScratchMember, ScratchPlan, ServerTool, file_error,
-    give_to_owner_of, replace_file,
+    CheckSummary, KeyHash, Ownership, RestoreOptions, ScratchMember, ScratchOptions, ServerTool,
+    chown_like, file_error, replace_file,
 };
-use crate::member::{Address, Client, MemberStatus};
+use crate::member::{MemberAddress, MemberClient, MemberStatus};
 use crate::spec::ByteSize;
 
 /// Name and token of the test member, which never has contact with others.
 const NAME: &str = "drill";
 /// A single member elects itself within two election timeouts; a slow disk may need a hundred times that.
-const ANSWER_LIMIT: Duration = Duration::from_secs(120);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The result of a completed drill.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,16 +57,16 @@ pub(crate) fn last_drill(path: &Path) -> Result<Option<LastDrill>, MaintenanceEr
 }
 
 /// Records a drill.
-pub(crate) fn remember_drill(path: &Path, drill: &LastDrill) -> Result<(), MaintenanceError> {
+pub(crate) fn record_drill(path: &Path, drill: &LastDrill) -> Result<(), MaintenanceError> {
     let mut bytes = serde_json::to_vec_pretty(drill).expect("strings and numbers serialize");
     bytes.push(b'\n');
-    let ownership = Ownership::of_the_folder(path, 0o640)?;
+    let ownership = Ownership::from_parent_dir(path, 0o640)?;
     Ok(replace_file(path, &bytes, ownership)?)
 }
 
 /// The content of a restored member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct RestoredContent {
     pub(crate) revision: u64,
     pub(crate) keys: u64,
     pub(crate) key_hash: KeyHash,
@@ -74,19 +74,19 @@ pub(crate) struct Held {
 
 /// A folder for the test member; emptied before and after.
 #[derive(Debug)]
-pub(crate) struct Scratch(PathBuf);
+pub(crate) struct ScratchDir(PathBuf);
 
-impl Scratch {
+impl ScratchDir {
     /// Creates the folder and checks that `size` fits into it.
     ///
     /// # Errors
     /// When it cannot be created, or there is not enough space.
-    pub(crate) fn make(path: PathBuf, size: ByteSize) -> Result<Scratch, MaintenanceError> {
-        Scratch::clear(&path)?;
+    pub(crate) fn create(path: PathBuf, size: ByteSize) -> Result<ScratchDir, MaintenanceError> {
+        ScratchDir::clear(&path)?;
         std::fs::create_dir(&path).map_err(file_error("create", path.display()))?;
-        give_to_owner_of(&path, crate::host::parent_dir(&path))?;
-        let scratch = Scratch(path);
-        check_room(&scratch.0, size)?;
+        chown_like(&path, crate::host::parent_dir(&path))?;
+        let scratch = ScratchDir(path);
+        check_free_space(&scratch.0, size)?;
         Ok(scratch)
     }
 
@@ -105,7 +105,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         // If this fails, the next drill or backup removes the rest.
         let _ = std::fs::remove_dir_all(&self.0);
@@ -118,15 +118,15 @@ impl Drop for Scratch {
 /// # Errors
 /// When the drill could not be run.
 pub(crate) fn drill(
-    scratch: &Scratch,
+    scratch: &ScratchDir,
     snapshot: &Path,
-    meta: &Meta,
+    meta: &BackupMeta,
     tool: &ServerTool,
     deadline: Deadline,
-) -> Result<Result<Held, String>, MaintenanceError> {
+) -> Result<Result<RestoredContent, String>, MaintenanceError> {
     let data_dir = scratch.path().join("data");
     let peer = "http://127.0.0.1:1";
-    let rebuild = Rebuild {
+    let rebuild = RestoreOptions {
         snapshot,
         data_dir: &data_dir,
         wal_dir: None,
@@ -140,15 +140,15 @@ pub(crate) fn drill(
         .rebuild(&rebuild, deadline.remaining())
         .and_then(|()| tool.check(&data_dir, None, deadline.remaining()));
     let checked = match made {
-        Err(error) if error.is_verdict() => return Ok(Err(error.to_string())),
+        Err(error) if error.is_corruption() => return Ok(Err(error.to_string())),
         other => other?,
     };
     if checked.revision != meta.revision {
-        return Ok(differs("the revision", checked.revision, meta.revision));
+        return Ok(mismatch("the revision", checked.revision, meta.revision));
     }
     let log = scratch.path().join("log");
     write_private(&log, "")?;
-    let mut member = ScratchMember::start(&ScratchPlan {
+    let mut member = ScratchMember::start(&ScratchOptions {
         tool,
         data_dir: &data_dir,
         wal_dir: None,
@@ -158,9 +158,9 @@ pub(crate) fn drill(
         peer_port: None,
         force_new_cluster: false,
     })?;
-    let limit = ANSWER_LIMIT.min(deadline.remaining());
-    let (mut client, status) = match wait_until_it_leads(&mut member, limit) {
-        Ok(answer) => answer,
+    let timeout = STARTUP_TIMEOUT.min(deadline.remaining());
+    let (mut client, status) = match wait_for_leadership(&mut member, timeout) {
+        Ok(ready) => ready,
         Err(why) => return Ok(Err(why)),
     };
     let served = client.count_keys()?;
@@ -175,67 +175,67 @@ pub(crate) fn drill(
     let database = data_dir.join("member/snap/db");
     let upto = Some(meta.key_hash.revision);
     let key_hash = match tool.key_hash(&database, upto, deadline.remaining()) {
-        Err(error) if error.is_verdict() => return Ok(Err(error.to_string())),
+        Err(error) if error.is_corruption() => return Ok(Err(error.to_string())),
         other => other?,
     };
     if key_hash != meta.key_hash {
-        return Ok(differs("the hash over all keys", key_hash, meta.key_hash));
+        return Ok(mismatch("the hash over all keys", key_hash, meta.key_hash));
     }
-    Ok(Ok(Held {
+    Ok(Ok(RestoredContent {
         revision: checked.revision,
         keys: checked.keys,
         key_hash,
     }))
 }
 
-fn differs<T>(what: &str, found: impl Debug, noted: impl Debug) -> Result<T, String> {
+fn mismatch<T>(what: &str, found: impl Debug, expected: impl Debug) -> Result<T, String> {
     Err(format!(
-        "{what} is {found:?} after the restore; it should be {noted:?}"
+        "{what} is {found:?} after the restore; it should be {expected:?}"
     ))
 }
 
 /// A serving member has at least the content that it was restored from.
 fn compare_served(
-    checked: &Checked,
+    checked: &CheckSummary,
     status: &MemberStatus,
     served: Option<u64>,
 ) -> Result<(), String> {
     let revision = u64::try_from(status.revision).unwrap_or(0);
     if revision < checked.revision {
-        return differs("the revision served", revision, checked.revision);
+        return mismatch("the revision served", revision, checked.revision);
     }
     match served {
         // The number changes when a lease expires.
         Some(served) if revision == checked.revision && served != checked.keys => {
-            differs("the number of keys served", served, checked.keys)
+            mismatch("the number of keys served", served, checked.keys)
         }
         _ => Ok(()),
     }
 }
 
 /// Waits until a test member is its own leader; otherwise returns the reason.
-pub(crate) fn wait_until_it_leads(
+pub(crate) fn wait_for_leadership(
     member: &mut ScratchMember,
-    limit: Duration,
-) -> Result<(Client, MemberStatus), String> {
+    timeout: Duration,
+) -> Result<(MemberClient, MemberStatus), String> {
     // Loopback connections do not need TLS.
-    let address = Address {
+    let address = MemberAddress {
         url: member.client().clone(),
         tls: None,
     };
-    let looked = clock::wait_for(limit, || {
-        if let Some(why) = member.ended() {
+    let result = clock::wait_for(timeout, || {
+        if let Some(why) = member.exit_reason() {
             return Some(Err(why));
         }
         let mut client = connect(&address).ok()?;
         let status = client.status().ok()?;
         status.leader_id.is_some().then_some(Ok((client, status)))
     });
-    looked.unwrap_or_else(|| {
+    result.unwrap_or_else(|| {
         Err(format!(
             "the member did not respond within {} s; {}",
-            limit.as_secs(),
-            member.last_words()
+            timeout.as_secs(),
+            member.log_tail()
         ))
     })
 }
@@ -245,8 +245,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fewer_keys_or_an_older_revision_is_told_and_a_lease_that_ran_out_is_not() {
-        let checked = Checked {
+    fn drill_detects_lost_data_but_tolerates_lease_expiry() {
+        let checked = CheckSummary {
             keys: 5,
             revision: 12,
         };
@@ -275,9 +275,9 @@ mod tests {
     }
 
     #[test]
-    fn a_verdict_of_an_older_version_reads_and_a_new_one_reads_back() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("last_drill.json");
+    fn drill_record_reads_old_format_and_round_trips() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path().join("last_drill.json");
         assert_eq!(last_drill(&path).expect("none yet"), None);
         std::fs::write(
             &path,
@@ -287,7 +287,7 @@ mod tests {
         let old = last_drill(&path).expect("read").expect("a drill");
         assert!(!old.passed && old.why == "hash" && old.keys == 0);
         let drill = LastDrill { keys: 5, ..old };
-        remember_drill(&path, &drill).expect("written");
+        record_drill(&path, &drill).expect("written");
         assert_eq!(last_drill(&path).expect("read"), Some(drill));
     }
 }

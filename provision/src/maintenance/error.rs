@@ -18,17 +18,17 @@ pub(crate) enum MaintenanceError {
         cause: serde_json::Error,
     },
     #[error(
-        "not enough space for a backup in {folder}: {available} free, about {needed} needed; free some space or choose another backup.dir"
+        "not enough space for a backup in {dir}: {available} free, about {needed} needed; free some space or choose another backup.dir"
     )]
-    NoRoom {
-        folder: String,
+    InsufficientSpace {
+        dir: String,
         available: String,
         needed: String,
     },
     #[error(
         "the snapshot is incomplete or damaged: {0}; no backup was made, the old ones are kept"
     )]
-    NotWhole(String),
+    InvalidSnapshot(String),
     #[error("the server's tool could not examine the data: {0}")]
     Tool(#[from] ToolError),
     #[error(
@@ -42,21 +42,21 @@ pub(crate) enum MaintenanceError {
     #[error("{0}")]
     Encryption(#[from] EncryptionError),
     #[error("{what} timed out; raise {key}, or find out why it is slow")]
-    TooSlow { what: String, key: &'static str },
+    TimedOut { what: String, key: &'static str },
     #[error("no verified backup in {0}; create one: provision backup create")]
     NoBackup(String),
     #[error(
         "the member at {url} cannot be defragmented: {why}; see provision status and the server's log"
     )]
-    Unfit { url: String, why: String },
+    Unhealthy { url: String, why: String },
 }
 
 impl MaintenanceError {
-    pub(crate) fn exit(&self) -> Exit {
+    pub(crate) fn exit_code(&self) -> Exit {
         match self {
             MaintenanceError::Member(MemberError::Unreachable { .. })
-            | MaintenanceError::Unfit { .. } => Exit::Unhealthy,
-            MaintenanceError::NotWhole(_) | MaintenanceError::Damaged { .. } => {
+            | MaintenanceError::Unhealthy { .. } => Exit::Unhealthy,
+            MaintenanceError::InvalidSnapshot(_) | MaintenanceError::Damaged { .. } => {
                 Exit::VerificationFailed
             }
             MaintenanceError::Refused(_) => Exit::RefusedForSafety,
@@ -65,10 +65,10 @@ impl MaintenanceError {
             | MaintenanceError::NoBackup(_)
             | MaintenanceError::Remote(_)
             | MaintenanceError::Encryption(_)
-            | MaintenanceError::TooSlow { .. }
+            | MaintenanceError::TimedOut { .. }
             | MaintenanceError::Host(_)
             | MaintenanceError::DamagedHistory { .. }
-            | MaintenanceError::NoRoom { .. } => Exit::Failed,
+            | MaintenanceError::InsufficientSpace { .. } => Exit::Failed,
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::host::{Ownership, replace_file};
 use crate::spec::ByteSize;
 
 /// Copying less than this takes no longer than opening the files, and says nothing about the rate.
-const TELLING_BYTES_MIN: u64 = 16 << 20;
+const RATE_SAMPLE_BYTES_MIN: u64 = 16 << 20;
 
 /// The last successful defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub(crate) struct LastDefrag {
 impl LastDefrag {
     /// How long copying `bytes` takes at the rate of the last run; `None` if that run was too small to tell.
     pub(crate) fn forecast(&self, bytes: ByteSize) -> Option<Duration> {
-        if self.in_use < TELLING_BYTES_MIN {
+        if self.in_use < RATE_SAMPLE_BYTES_MIN {
             return None;
         }
         let millis = u128::from(bytes.bytes()) * u128::from(self.took_ms) / u128::from(self.in_use);
@@ -58,9 +58,12 @@ pub(crate) fn archive_state(path: &Path) -> Result<Option<ArchiveState>, Mainten
 }
 
 /// Records the state of the log archive.
-pub(crate) fn remember_archive(path: &Path, state: &ArchiveState) -> Result<(), MaintenanceError> {
+pub(crate) fn record_archive_state(
+    path: &Path,
+    state: &ArchiveState,
+) -> Result<(), MaintenanceError> {
     let bytes = serde_json::to_vec(state).expect("strings and numbers serialize");
-    let ownership = Ownership::of_the_folder(path, 0o640)?;
+    let ownership = Ownership::from_parent_dir(path, 0o640)?;
     Ok(replace_file(path, &bytes, ownership)?)
 }
 
@@ -70,13 +73,13 @@ pub(crate) fn last_defrag(path: &Path) -> Result<Option<LastDefrag>, Maintenance
 }
 
 /// Records a defragmentation.
-pub(crate) fn remember_defrag(path: &Path, defrag: LastDefrag) -> Result<(), MaintenanceError> {
+pub(crate) fn record_defrag(path: &Path, defrag: LastDefrag) -> Result<(), MaintenanceError> {
     let mut bytes = serde_json::to_vec_pretty(&defrag).expect("numbers always serialize");
     bytes.push(b'\n');
     Ok(replace_file(
         path,
         &bytes,
-        Ownership::of_the_folder(path, 0o640)?,
+        Ownership::from_parent_dir(path, 0o640)?,
     )?)
 }
 
@@ -85,9 +88,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_history_reads_back_and_forecasts_by_its_rate() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("defrag.json");
+    fn defrag_history_round_trips_and_forecasts_duration() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path().join("defrag.json");
         assert_eq!(last_defrag(&path).expect("none yet"), None);
         let defrag = LastDefrag {
             unix_seconds: 1,
@@ -96,7 +99,7 @@ mod tests {
             in_use: 16 << 20,
             took_ms: 500,
         };
-        remember_defrag(&path, defrag).expect("written");
+        record_defrag(&path, defrag).expect("written");
         assert_eq!(last_defrag(&path).expect("read"), Some(defrag));
         assert_eq!(
             defrag.forecast(ByteSize::from_mib(64)),

@@ -15,15 +15,18 @@ mod runs;
 mod source;
 
 pub(crate) use backup::{
-    BackupInfo, Created, Making, Meta, cluster_of_newest, create, list, prune, verify,
+    BackupInfo, BackupMeta, BackupOptions, CreatedBackup, cluster_of_newest, create, list, prune,
+    verify,
 };
-pub(crate) use decision::{Circumstances, Decision, decide, fragmentation};
-pub(crate) use disaster::{Folders, NewMember, copy_aside, force_alone, replace_by_backup};
-pub(crate) use drill::{LastDrill, Scratch, drill, last_drill, remember_drill};
+pub(crate) use decision::{DefragDecision, DefragInputs, decide_defrag, fragmentation};
+pub(crate) use disaster::{
+    MemberDirs, NewMember, copy_aside, force_new_cluster, restore_from_backup,
+};
+pub(crate) use drill::{LastDrill, ScratchDir, drill, last_drill, record_drill};
 pub(crate) use error::MaintenanceError;
 pub(crate) use history::{
-    ArchiveState, LastDefrag, archive_state, last_defrag, remember_archive, remember_defrag,
+    ArchiveState, LastDefrag, archive_state, last_defrag, record_archive_state, record_defrag,
 };
-pub(crate) use remote::{RemoteBackups, RemoteInfo};
-pub(crate) use runs::{Runs, last_runs, remember_run};
-pub(crate) use source::{Source, choose, connect};
+pub(crate) use remote::{RemoteBackupInfo, RemoteBackups};
+pub(crate) use runs::{RunHistory, last_runs, record_run};
+pub(crate) use source::{SnapshotSource, choose_source, connect};

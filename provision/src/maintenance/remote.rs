@@ -19,15 +19,15 @@ use sha2::{Digest, Sha256};
 
 use super::MaintenanceError;
 use super::backup::{
-    CONFIG, DAMAGED, META, Meta, SNAPSHOT, SUMS, Stored, hash_file, look_inside, new_file,
-    sums_text,
+    BackupMeta, CONFIG, DAMAGED, META, SNAPSHOT, SUMS, StoredSnapshot, hash_file, new_file,
+    sums_text, verify_snapshot,
 };
 use super::backup_name::BackupName;
 use super::retention::to_prune;
 use crate::clock::{self, Deadline};
 use crate::encryption::{self, EncryptionError};
 use crate::host::{ServerTool, file_error, read_secret};
-use crate::progress::Bar;
+use crate::progress::ProgressLine;
 use crate::spec::{KeySource, Remote, Retention};
 use crate::state::Sha256Hex;
 use crate::store::{Object, Store, StoreError};
@@ -35,7 +35,7 @@ use crate::store::{Object, Store, StoreError};
 /// Size of a read.
 const READ_BYTES: usize = 1 << 20;
 /// Suffix of a compressed and encrypted snapshot. Earlier versions did not compress it.
-const SEALED: &str = ".gz.age";
+const ENCRYPTED_SUFFIX: &str = ".gz.age";
 
 /// The backups in a bucket.
 #[derive(Debug)]
@@ -43,12 +43,12 @@ pub(crate) struct RemoteBackups<'a> {
     store: Store,
     remote: &'a Remote,
     /// Shows the progress of transfers.
-    bar: Bar,
+    bar: ProgressLine,
 }
 
 /// A backup in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct RemoteInfo {
+pub(crate) struct RemoteBackupInfo {
     pub(crate) cluster: String,
     /// Its storage key: the cluster ID, and the incarnation if the member had one.
     pub(crate) directory: String,
@@ -59,7 +59,7 @@ pub(crate) struct RemoteInfo {
     pub(crate) size: u64,
     /// It was read back after the upload, and still has the same size.
     pub(crate) verified: bool,
-    pub(crate) meta: Option<Meta>,
+    pub(crate) meta: Option<BackupMeta>,
 }
 
 /// Opens the store of a remote.
@@ -81,7 +81,7 @@ impl<'a> RemoteBackups<'a> {
     /// When the credentials cannot be read.
     pub(crate) fn open(
         remote: &'a Remote,
-        bar: Bar,
+        bar: ProgressLine,
     ) -> Result<RemoteBackups<'a>, MaintenanceError> {
         Ok(RemoteBackups {
             store: open_store(remote)?,
@@ -91,8 +91,8 @@ impl<'a> RemoteBackups<'a> {
     }
 
     /// The URL to show to the operator.
-    pub(crate) fn shown(&self) -> String {
-        format!("{}/{}", self.store.shown(), self.remote.prefix)
+    pub(crate) fn display_url(&self) -> String {
+        format!("{}/{}", self.store.display_url(), self.remote.prefix)
     }
 
     fn key(&self, cluster: &str, name: &str, file: &str) -> String {
@@ -103,29 +103,29 @@ impl<'a> RemoteBackups<'a> {
     ///
     /// # Errors
     /// When the stored copy differs or the upload fails. An incomplete copy does not count as a backup.
-    pub(crate) fn send(
+    pub(crate) fn upload(
         &self,
         local: &Path,
-        meta: &Meta,
+        meta: &BackupMeta,
         deadline: Deadline,
-    ) -> Result<Stored, MaintenanceError> {
-        let key = |file: &str| self.key(&meta.filed_under(), &meta.name, file);
+    ) -> Result<StoredSnapshot, MaintenanceError> {
+        let key = |file: &str| self.key(&meta.storage_key(), &meta.name, file);
         if !self.store.list(&key(""))?.is_empty() {
             return Err(MaintenanceError::Refused(format!(
                 "{} already has objects at {}, from another host of this cluster; run the command again",
-                self.store.shown(),
+                self.store.display_url(),
                 key("")
             )));
         }
         // 1. The snapshot.
         let encrypted = !self.remote.encrypt_to.is_empty();
         let file = match encrypted {
-            true => format!("{SNAPSHOT}{SEALED}"),
+            true => format!("{SNAPSHOT}{ENCRYPTED_SUFFIX}"),
             false => SNAPSHOT.to_owned(),
         };
         let snapshot = key(&file);
-        let (size, sha256) = self.send_snapshot(&local.join(SNAPSHOT), &snapshot, deadline)?;
-        let stored = Stored {
+        let (size, sha256) = self.upload_snapshot(&local.join(SNAPSHOT), &snapshot, deadline)?;
+        let stored = StoredSnapshot {
             file,
             size,
             sha256,
@@ -134,7 +134,7 @@ impl<'a> RemoteBackups<'a> {
         // 2. The metadata and the configuration.
         let config = std::fs::read(local.join(CONFIG))
             .map_err(file_error("read", local.join(CONFIG).display()))?;
-        let meta = Meta {
+        let meta = BackupMeta {
             stored: Some(stored.clone()),
             ..meta.clone()
         };
@@ -148,7 +148,7 @@ impl<'a> RemoteBackups<'a> {
         for (file, content) in [(CONFIG, config), (META, text)] {
             self.store.put(&key(file), Bytes::from(content.clone()))?;
             if self.store.read_small(&key(file))? != content {
-                return Err(self.differs(&key(file)));
+                return Err(self.mismatch_error(&key(file)));
             }
         }
         // 3. Compare the stored copy.
@@ -159,22 +159,22 @@ impl<'a> RemoteBackups<'a> {
         Ok(stored)
     }
 
-    fn send_snapshot(
+    fn upload_snapshot(
         &self,
         path: &Path,
         key: &str,
         deadline: Deadline,
     ) -> Result<(u64, Sha256Hex), MaintenanceError> {
         let file = File::open(path).map_err(file_error("read", path.display()))?;
-        let whole = file.metadata().map_or(0, |metadata| metadata.len());
-        let told = |done| self.bar.bytes("sending", done, whole);
+        let total = file.metadata().map_or(0, |metadata| metadata.len());
+        let on_progress = |done| self.bar.bytes("sending", done, total);
         let mut upload = self.store.upload(key);
         let copied = match &self.remote.encrypt_to[..] {
-            [] => copy(file, &mut upload, deadline, told),
+            [] => copy(file, &mut upload, deadline, on_progress),
             // Compress first: encrypted data does not compress.
             recipients => encryption::encrypt(recipients, &mut upload).and_then(|writer| {
                 let mut writer = GzEncoder::new(writer, Compression::fast());
-                copy(file, &mut writer, deadline, told)?;
+                copy(file, &mut writer, deadline, on_progress)?;
                 writer.finish()?.finish()?;
                 Ok(())
             }),
@@ -182,7 +182,7 @@ impl<'a> RemoteBackups<'a> {
         if let Err(error) = copied {
             return Err(match upload.into_failure() {
                 Some(failure) => failure.into(),
-                None if error.kind() == std::io::ErrorKind::TimedOut => too_slow("the upload"),
+                None if error.kind() == std::io::ErrorKind::TimedOut => timeout_error("the upload"),
                 None => file_error("read", path.display())(error).into(),
             });
         }
@@ -193,41 +193,44 @@ impl<'a> RemoteBackups<'a> {
     fn read_back(
         &self,
         key: &str,
-        stored: &Stored,
+        stored: &StoredSnapshot,
         deadline: Deadline,
     ) -> Result<(), MaintenanceError> {
         if self.store.size(key)? != Some(stored.size) {
-            return Err(self.differs(key));
+            return Err(self.mismatch_error(key));
         }
         let mut hasher = Sha256::new();
         let mut done = 0;
-        let read = self.store.read(key, |piece| {
-            hasher.update(piece);
-            done += piece.len() as u64;
+        let read = self.store.read(key, |chunk| {
+            hasher.update(chunk);
+            done += chunk.len() as u64;
             self.bar.bytes("reading the upload back", done, stored.size);
-            in_time(deadline)
+            check_deadline(deadline)
         });
-        read.map_err(|error| slow("reading the upload back", error))?;
+        read.map_err(|error| map_store_error("reading the upload back", error))?;
         match Sha256Hex::from_digest(&hasher.finalize()) == stored.sha256 {
             true => Ok(()),
-            false => Err(self.differs(key)),
+            false => Err(self.mismatch_error(key)),
         }
     }
 
-    fn differs(&self, key: &str) -> MaintenanceError {
+    fn mismatch_error(&self, key: &str) -> MaintenanceError {
         MaintenanceError::Damaged {
-            backup: format!("{}/{key}", self.store.shown()),
+            backup: format!("{}/{key}", self.store.display_url()),
             damage: "the stored copy differs from what was uploaded".to_owned(),
         }
     }
 
     /// The storage keys of all clusters with backups in the bucket.
     pub(crate) fn clusters(&self) -> Result<Vec<String>, MaintenanceError> {
-        Ok(self.store.numbered_folders(&self.remote.prefix)?)
+        Ok(self.store.hex_named_dirs(&self.remote.prefix)?)
     }
 
     /// The backups of one cluster or of all, the newest last.
-    pub(crate) fn list(&self, cluster: Option<&str>) -> Result<Vec<RemoteInfo>, MaintenanceError> {
+    pub(crate) fn list(
+        &self,
+        cluster: Option<&str>,
+    ) -> Result<Vec<RemoteBackupInfo>, MaintenanceError> {
         let prefix = &self.remote.prefix;
         let clusters = match cluster {
             Some(cluster) => vec![cluster.to_owned()],
@@ -237,9 +240,11 @@ impl<'a> RemoteBackups<'a> {
         for cluster in clusters {
             objects.extend(self.store.list(&format!("{prefix}{cluster}/"))?);
         }
-        let mut groups: Vec<_> = grouped(&objects, &self.remote.prefix).into_iter().collect();
+        let mut groups: Vec<_> = group_by_backup(&objects, &self.remote.prefix)
+            .into_iter()
+            .collect();
         let now = clock::unix_seconds();
-        groups.sort_by_key(|((name, _), _)| name.age(now));
+        groups.sort_by_key(|((name, _), _)| name.sort_key(now));
         let mut backups = Vec::new();
         for ((name, cluster), files) in groups {
             backups.push(self.info(name, cluster, &files)?);
@@ -252,13 +257,13 @@ impl<'a> RemoteBackups<'a> {
         name: BackupName,
         cluster: String,
         files: &BTreeMap<String, u64>,
-    ) -> Result<RemoteInfo, MaintenanceError> {
+    ) -> Result<RemoteBackupInfo, MaintenanceError> {
         let meta = match files.contains_key(META) {
             true => {
                 let content =
                     self.store
                         .read_small(&self.key(&cluster, &name.to_string(), META))?;
-                serde_json::from_slice::<Meta>(&content).ok()
+                serde_json::from_slice::<BackupMeta>(&content).ok()
             }
             false => None,
         };
@@ -267,11 +272,11 @@ impl<'a> RemoteBackups<'a> {
         let verified = stored.is_some_and(|stored| size == Some(stored.size))
             && files.contains_key(SUMS)
             && !files.contains_key(DAMAGED);
-        Ok(RemoteInfo {
+        Ok(RemoteBackupInfo {
             cluster: cluster.split('-').next().unwrap_or_default().to_owned(),
             directory: cluster,
             name: name.to_string(),
-            time: moment::shown(name.unix_seconds),
+            time: moment::format_utc(name.unix_seconds),
             size: size.unwrap_or(0),
             verified,
             meta,
@@ -284,12 +289,12 @@ impl<'a> RemoteBackups<'a> {
     /// When the stored copy is damaged, or this host cannot decrypt it.
     pub(crate) fn fetch(
         &self,
-        backup: &RemoteInfo,
+        backup: &RemoteBackupInfo,
         to: &Path,
         deadline: Deadline,
-    ) -> Result<Meta, MaintenanceError> {
+    ) -> Result<BackupMeta, MaintenanceError> {
         let damaged = |damage: String| MaintenanceError::Damaged {
-            backup: format!("{}{}/{}", self.shown(), backup.directory, backup.name),
+            backup: format!("{}{}/{}", self.display_url(), backup.directory, backup.name),
             damage,
         };
         let known = backup.meta.as_ref();
@@ -308,12 +313,12 @@ impl<'a> RemoteBackups<'a> {
         if !sums.lines().any(|other| other == line) {
             return Err(damaged(format!("{SUMS} and {META} do not match")));
         }
-        let sealed = match identity {
+        let encrypted_path = match identity {
             Some(_) => to.with_extension("sealed"),
             None => to.to_owned(),
         };
-        let found = self.download(&key(&stored.file), stored.size, &sealed, deadline)?;
-        self.bar.say("verifying the snapshot");
+        let found = self.download(&key(&stored.file), stored.size, &encrypted_path, deadline)?;
+        self.bar.message("verifying the snapshot");
         if found != stored.sha256 {
             return Err(damaged(format!(
                 "the SHA-256 of {} is {}, but {SUMS} has another",
@@ -322,9 +327,10 @@ impl<'a> RemoteBackups<'a> {
             )));
         }
         if let Some(identity) = identity {
-            let is_compressed = stored.file.ends_with(SEALED);
-            decrypt(&sealed, to, &identity, is_compressed, deadline)?;
-            std::fs::remove_file(&sealed).map_err(file_error("remove", sealed.display()))?;
+            let is_compressed = stored.file.ends_with(ENCRYPTED_SUFFIX);
+            decrypt(&encrypted_path, to, &identity, is_compressed, deadline)?;
+            std::fs::remove_file(&encrypted_path)
+                .map_err(file_error("remove", encrypted_path.display()))?;
         }
         let plain = hash_file(to).map_err(file_error("read", to.display()))?;
         match plain == meta.sha256 {
@@ -348,23 +354,23 @@ impl<'a> RemoteBackups<'a> {
         let mut file = new_file(to)?;
         let mut hasher = Sha256::new();
         let mut done = 0;
-        let read = self.store.read(key, |piece| {
-            done += piece.len() as u64;
+        let read = self.store.read(key, |chunk| {
+            done += chunk.len() as u64;
             if done > size {
                 return Err(std::io::Error::other(format!(
                     "the store sends more than the {size} bytes that were uploaded"
                 )));
             }
-            hasher.update(piece);
-            file.write_all(piece)?;
+            hasher.update(chunk);
+            file.write_all(chunk)?;
             self.bar.bytes("fetching", done, size);
-            in_time(deadline)
+            check_deadline(deadline)
         });
         read.map_err(|error| match error {
             StoreError::Sink(error) if error.kind() != std::io::ErrorKind::TimedOut => {
                 file_error("write", to.display())(error).into()
             }
-            error => slow("the download", error),
+            error => map_store_error("the download", error),
         })?;
         Ok(Sha256Hex::from_digest(&hasher.finalize()))
     }
@@ -376,23 +382,23 @@ impl<'a> RemoteBackups<'a> {
     /// When it is damaged, or could not be examined.
     pub(crate) fn verify(
         &self,
-        backup: &RemoteInfo,
+        backup: &RemoteBackupInfo,
         to: &Path,
         tool: &ServerTool,
         deadline: Deadline,
-    ) -> Result<Meta, MaintenanceError> {
-        let looked = self.fetch(backup, to, deadline).and_then(|meta| {
-            look_inside(to, meta, tool, deadline)?.map_err(|damage| MaintenanceError::Damaged {
-                backup: format!("{}{}/{}", self.shown(), backup.directory, backup.name),
+    ) -> Result<BackupMeta, MaintenanceError> {
+        let result = self.fetch(backup, to, deadline).and_then(|meta| {
+            verify_snapshot(to, meta, tool, deadline)?.map_err(|damage| MaintenanceError::Damaged {
+                backup: format!("{}{}/{}", self.display_url(), backup.directory, backup.name),
                 damage,
             })
         });
         self.bar.clear();
-        if let Err(MaintenanceError::Damaged { damage, .. }) = &looked {
+        if let Err(MaintenanceError::Damaged { damage, .. }) = &result {
             let key = self.key(&backup.directory, &backup.name, DAMAGED);
             self.store.put(&key, Bytes::from(format!("{damage}\n")))?;
         }
-        looked
+        result
     }
 
     /// Removes the backups of `cluster` that `retention` does not keep, oldest first; never the last verified one, nor
@@ -402,7 +408,7 @@ impl<'a> RemoteBackups<'a> {
         cluster: &str,
         retention: Retention,
         needed: &BTreeSet<String>,
-        only_named: bool,
+        dry_run: bool,
     ) -> Result<Vec<String>, MaintenanceError> {
         let backups: BTreeMap<BackupName, bool> = self
             .list(Some(cluster))?
@@ -414,7 +420,7 @@ impl<'a> RemoteBackups<'a> {
             if needed.contains(&name.to_string()) {
                 continue;
             }
-            if !only_named {
+            if !dry_run {
                 self.remove(cluster, &name.to_string())?;
             }
             removed.push(name.to_string());
@@ -432,7 +438,7 @@ impl<'a> RemoteBackups<'a> {
 }
 
 /// Groups the objects by backup, with the size of each file. Objects with other names are ignored.
-fn grouped(
+fn group_by_backup(
     objects: &[Object],
     prefix: &str,
 ) -> BTreeMap<(BackupName, String), BTreeMap<String, u64>> {
@@ -458,52 +464,54 @@ fn copy(
     mut from: impl Read,
     mut to: impl Write,
     deadline: Deadline,
-    told: impl Fn(u64),
+    on_progress: impl Fn(u64),
 ) -> std::io::Result<()> {
-    let mut piece = vec![0; READ_BYTES];
+    let mut chunk = vec![0; READ_BYTES];
     let mut done = 0;
     loop {
-        match from.read(&mut piece)? {
+        match from.read(&mut chunk)? {
             0 => return to.flush(),
             read => {
-                to.write_all(&piece[..read])?;
+                to.write_all(&chunk[..read])?;
                 done += read as u64;
-                told(done);
+                on_progress(done);
             }
         }
-        in_time(deadline)?;
+        check_deadline(deadline)?;
     }
 }
 
-fn in_time(deadline: Deadline) -> std::io::Result<()> {
+fn check_deadline(deadline: Deadline) -> std::io::Result<()> {
     match deadline.remaining().is_zero() {
         true => Err(std::io::ErrorKind::TimedOut.into()),
         false => Ok(()),
     }
 }
 
-fn too_slow(what: &str) -> MaintenanceError {
-    MaintenanceError::TooSlow {
+fn timeout_error(what: &str) -> MaintenanceError {
+    MaintenanceError::TimedOut {
         what: what.to_owned(),
         key: "backup.timeout",
     }
 }
 
-fn slow(what: &str, error: StoreError) -> MaintenanceError {
+fn map_store_error(what: &str, error: StoreError) -> MaintenanceError {
     match error {
-        StoreError::Sink(error) if error.kind() == std::io::ErrorKind::TimedOut => too_slow(what),
+        StoreError::Sink(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            timeout_error(what)
+        }
         other => other.into(),
     }
 }
 
 fn decrypt(
-    sealed: &Path,
+    encrypted_path: &Path,
     to: &Path,
     identity: &str,
     is_compressed: bool,
     deadline: Deadline,
 ) -> Result<(), MaintenanceError> {
-    let input = File::open(sealed).map_err(file_error("read", sealed.display()))?;
+    let input = File::open(encrypted_path).map_err(file_error("read", encrypted_path.display()))?;
     let reader = encryption::decrypt(std::io::BufReader::new(input), identity)?;
     let mut output = new_file(to)?;
     let copied = match is_compressed {
@@ -511,7 +519,9 @@ fn decrypt(
         false => copy(reader, &mut output, deadline, |_| {}),
     };
     match copied {
-        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => Err(too_slow("decrypting")),
+        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            Err(timeout_error("decrypting"))
+        }
         other => Ok(other.map_err(file_error("decrypt to", to.display()))?),
     }
 }
@@ -521,7 +531,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_grouped_by_backup_and_strangers_left_alone() {
+    fn objects_are_grouped_by_backup_ignoring_others() {
         let object = |key: &str| Object {
             key: key.to_owned(),
             size: 1,
@@ -534,7 +544,7 @@ mod tests {
             object("p/c1/notes/snapshot.db"),
             object("p2/c1/holdfast-20260131T020000Z-r1/snapshot.db"),
         ];
-        let groups = grouped(&objects, "p/");
+        let groups = group_by_backup(&objects, "p/");
         let counts: Vec<(&str, usize)> = groups
             .iter()
             .map(|((_, cluster), files)| (&**cluster, files.len()))

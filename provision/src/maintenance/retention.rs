@@ -27,15 +27,15 @@ pub(super) fn to_prune(
 ) -> BTreeSet<BackupName> {
     let mut backups = backups.clone();
     backups.retain(|name, _| name.unix_seconds <= now);
-    let counting: BTreeSet<BackupName> = backups
+    let valid: BTreeSet<BackupName> = backups
         .iter()
-        .filter_map(|(name, counts)| counts.then_some(*name))
+        .filter_map(|(name, is_valid)| is_valid.then_some(*name))
         .collect();
-    let mut kept: BTreeSet<BackupName> = counting.last().copied().into_iter().collect();
-    keep_class(&counting, retention.hourly, |time| time / HOUR, &mut kept);
-    keep_class(&counting, retention.daily, |time| time / DAY, &mut kept);
-    keep_class(
-        &counting,
+    let mut kept: BTreeSet<BackupName> = valid.last().copied().into_iter().collect();
+    keep_newest_per_period(&valid, retention.hourly, |time| time / HOUR, &mut kept);
+    keep_newest_per_period(&valid, retention.daily, |time| time / DAY, &mut kept);
+    keep_newest_per_period(
+        &valid,
         retention.weekly,
         |time| (time + MONDAY_SHIFT) / WEEK,
         &mut kept,
@@ -43,17 +43,17 @@ pub(super) fn to_prune(
     let Some(oldest) = kept.first() else {
         return BTreeSet::new();
     };
-    let goes = |name: &BackupName, counts: bool| match counts {
+    let should_prune = |name: &BackupName, is_valid: bool| match is_valid {
         true => !kept.contains(name),
         false => name < oldest,
     };
     backups
         .iter()
-        .filter_map(|(name, counts)| goes(name, *counts).then_some(*name))
+        .filter_map(|(name, is_valid)| should_prune(name, *is_valid).then_some(*name))
         .collect()
 }
 
-fn keep_class(
+fn keep_newest_per_period(
     backups: &BTreeSet<BackupName>,
     count: u32,
     period: impl Fn(u64) -> u64,
@@ -110,7 +110,9 @@ mod tests {
     #[track_caller]
     fn check_some(backups: &[(u64, bool)], retention: (u32, u32, u32), kept: &[u64]) {
         let (hourly, daily, weekly) = retention;
-        let backups = backups.iter().map(|(time, counts)| (at(*time), *counts));
+        let backups = backups
+            .iter()
+            .map(|(time, is_valid)| (at(*time), *is_valid));
         let retention = Retention {
             hourly,
             daily,
@@ -122,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_verified_or_is_damaged_keeps_nobodys_place() {
+    fn invalid_backups_use_no_retention_slot() {
         // The newest is damaged: the one before it is kept.
         check_some(&[(1, true), (2, false)], (1, 0, 0), &[1, 2]);
         // Older than all that are kept: removed.
@@ -133,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_each_period_stays() {
+    fn newest_backup_of_each_period_is_kept() {
         let day = |day: u64, hour: u64| day * DAY + hour * HOUR;
         check(
             &[day(0, 1), day(0, 2), day(1, 1), day(1, 2)],
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_put_back_costs_neither_the_new_backup_nor_the_old_ones() {
+    fn clock_rollback_keeps_new_and_future_dated_backups() {
         let daily = |daily| Retention {
             hourly: 0,
             daily,
@@ -175,25 +177,25 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_months_costs_no_old_backup() {
+    fn long_gap_does_not_expire_old_backups() {
         check(&[0, DAY, 90 * DAY], (0, 3, 0), &[0, DAY, 90 * DAY]);
     }
 
     proptest! {
         #[test]
-        fn the_newest_that_counts_always_stays_and_pruning_twice_is_pruning_once(
+        fn pruning_keeps_newest_valid_and_is_idempotent(
             backups in proptest::collection::btree_map(0..100 * DAY, proptest::bool::ANY, 0..60),
             hourly in 0..30u32, daily in 0..10u32, weekly in 0..6u32,
         ) {
             let retention = Retention { hourly, daily, weekly };
-            let backups = backups.into_iter().map(|(time, counts)| (at(time), counts)).collect();
+            let backups = backups.into_iter().map(|(time, is_valid)| (at(time), is_valid)).collect();
             let left = left(&backups, retention);
             let newest = |backups: &BTreeMap<BackupName, bool>| {
-                backups.iter().rfind(|(_, counts)| **counts).map(|(name, _)| *name)
+                backups.iter().rfind(|(_, is_valid)| **is_valid).map(|(name, _)| *name)
             };
             prop_assert_eq!(newest(&left), newest(&backups));
             let bound = usize::try_from((hourly + daily + weekly).max(1)).expect("small");
-            prop_assert!(left.values().filter(|counts| **counts).count() <= bound);
+            prop_assert!(left.values().filter(|is_valid| **is_valid).count() <= bound);
             prop_assert_eq!(to_prune(&left, retention, NOW), BTreeSet::new());
         }
     }

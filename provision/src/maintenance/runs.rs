@@ -10,7 +10,7 @@ use crate::host::{Ownership, file_error, replace_file};
 
 /// Results of the last runs of one command. Times are in seconds since 1970.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Runs {
+pub(crate) struct RunHistory {
     pub(crate) last_run: u64,
     /// Exit code of the last run that was not deferred.
     pub(crate) result: Option<u8>,
@@ -19,17 +19,17 @@ pub(crate) struct Runs {
     pub(crate) deferred: u32,
 }
 
-impl Runs {
+impl RunHistory {
     /// Adds a run that ended at `now` with `exit`.
-    fn and(self, exit: Exit, now: u64) -> Runs {
+    fn with_run(self, exit: Exit, now: u64) -> RunHistory {
         if exit == Exit::Deferred {
-            return Runs {
+            return RunHistory {
                 last_run: now,
                 deferred: self.deferred.saturating_add(1),
                 ..self
             };
         }
-        Runs {
+        RunHistory {
             last_run: now,
             result: Some(exit.code()),
             last_success: match exit {
@@ -42,17 +42,17 @@ impl Runs {
 }
 
 /// The last runs; `None` before the first.
-pub(crate) fn last_runs(path: &Path) -> Result<Option<Runs>, MaintenanceError> {
+pub(crate) fn last_runs(path: &Path) -> Result<Option<RunHistory>, MaintenanceError> {
     read_history(path)
 }
 
 /// Adds a run to the file at `path`. A damaged file is replaced, as its content is not essential.
-pub(crate) fn remember_run(path: &Path, exit: Exit, now: u64) -> Result<(), MaintenanceError> {
+pub(crate) fn record_run(path: &Path, exit: Exit, now: u64) -> Result<(), MaintenanceError> {
     let before = last_runs(path).ok().flatten().unwrap_or_default();
-    let runs = before.and(exit, now);
+    let runs = before.with_run(exit, now);
     let mut bytes = serde_json::to_vec_pretty(&runs).expect("numbers always serialize");
     bytes.push(b'\n');
-    let ownership = Ownership::of_the_folder(path, 0o640)?;
+    let ownership = Ownership::from_parent_dir(path, 0o640)?;
     Ok(replace_file(path, &bytes, ownership)?)
 }
 
@@ -80,28 +80,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_put_off_counts_and_changes_no_result() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("runs.json");
+    fn deferred_run_is_counted_and_keeps_last_result() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path().join("runs.json");
         assert_eq!(last_runs(&path).expect("none yet"), None);
-        let ended = |exit, now| {
-            remember_run(&path, exit, now).expect("written");
+        let record = |exit, now| {
+            record_run(&path, exit, now).expect("written");
             last_runs(&path).expect("read").expect("a run")
         };
-        let runs = |last_run, result, last_success, deferred| Runs {
+        let runs = |last_run, result, last_success, deferred| RunHistory {
             last_run,
             result,
             last_success,
             deferred,
         };
-        assert_eq!(ended(Exit::Deferred, 1), runs(1, None, None, 1));
-        assert_eq!(ended(Exit::Done, 2), runs(2, Some(0), Some(2), 0));
-        assert_eq!(ended(Exit::Failed, 3), runs(3, Some(1), Some(2), 0));
-        assert_eq!(ended(Exit::Deferred, 4), runs(4, Some(1), Some(2), 1));
-        assert_eq!(ended(Exit::Deferred, 5), runs(5, Some(1), Some(2), 2));
+        assert_eq!(record(Exit::Deferred, 1), runs(1, None, None, 1));
+        assert_eq!(record(Exit::Done, 2), runs(2, Some(0), Some(2), 0));
+        assert_eq!(record(Exit::Failed, 3), runs(3, Some(1), Some(2), 0));
+        assert_eq!(record(Exit::Deferred, 4), runs(4, Some(1), Some(2), 1));
+        assert_eq!(record(Exit::Deferred, 5), runs(5, Some(1), Some(2), 2));
         std::fs::write(&path, "{").expect("damage");
         assert!(last_runs(&path).is_err());
-        remember_run(&path, Exit::Done, 6).expect("replaced");
+        record_run(&path, Exit::Done, 6).expect("replaced");
         assert_eq!(
             last_runs(&path).expect("read"),
             Some(runs(6, Some(0), Some(6), 0))

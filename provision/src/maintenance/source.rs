@@ -3,42 +3,42 @@
 
 use std::time::Duration;
 
-use crate::member::{Address, Client, MemberError, MemberStatus};
+use crate::member::{MemberAddress, MemberClient, MemberError, MemberStatus};
 use crate::spec::Spec;
 
 /// Longer than a TLS handshake takes on a host without a free processor.
-const CONNECT_LIMIT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A follower that is more entries behind than this is not used for backups.
 const LAG_MAX: u64 = 10_000;
 
 #[derive(Debug)]
-pub(crate) struct Source {
-    pub(crate) client: Client,
-    pub(crate) address: Address,
+pub(crate) struct SnapshotSource {
+    pub(crate) client: MemberClient,
+    pub(crate) address: MemberAddress,
     pub(crate) why: &'static str,
 }
 
 /// Whether to use the first member or to look for a better one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum First {
+enum SourceChoice {
     /// Use it.
-    Take(&'static str),
+    Accept(&'static str),
     /// Another member may be better.
-    LookFurther,
+    TryOthers,
 }
 
-fn judge_first(status: &MemberStatus) -> First {
+fn evaluate_first(status: &MemberStatus) -> SourceChoice {
     match status.leader_id {
         // Without a quorum, this may be the only data left.
-        None => First::Take("the cluster has no leader, so this member's own data"),
-        Some(leader) if leader == status.member_id => First::LookFurther,
-        Some(_) if status.is_learner => First::LookFurther,
-        Some(_) => First::Take("a follower"),
+        None => SourceChoice::Accept("the cluster has no leader, so this member's own data"),
+        Some(leader) if leader == status.member_id => SourceChoice::TryOthers,
+        Some(_) if status.is_learner => SourceChoice::TryOthers,
+        Some(_) => SourceChoice::Accept("a follower"),
     }
 }
 
 /// Whether `other` is an up-to-date follower.
-fn is_fit(other: &MemberStatus, first: &MemberStatus) -> bool {
+fn is_suitable(other: &MemberStatus, first: &MemberStatus) -> bool {
     let lag = first.applied_index.saturating_sub(other.applied_index);
     other.cluster_id == first.cluster_id
         && !other.is_learner
@@ -54,17 +54,20 @@ fn is_fit(other: &MemberStatus, first: &MemberStatus) -> bool {
 ///
 /// # Errors
 /// When the member at `endpoint` does not respond.
-pub(crate) fn choose(spec: &Spec, door: &Address) -> Result<Source, MemberError> {
-    let mut client = connect(door)?;
+pub(crate) fn choose_source(
+    spec: &Spec,
+    endpoint: &MemberAddress,
+) -> Result<SnapshotSource, MemberError> {
+    let mut client = connect(endpoint)?;
     let first = client.status()?;
     let here = |client, why| {
-        Ok(Source {
+        Ok(SnapshotSource {
             client,
-            address: door.clone(),
+            address: endpoint.clone(),
             why,
         })
     };
-    if let First::Take(why) = judge_first(&first) {
+    if let SourceChoice::Accept(why) = evaluate_first(&first) {
         return here(client, why);
     }
     let members = client.members()?;
@@ -76,14 +79,14 @@ pub(crate) fn choose(spec: &Spec, door: &Address) -> Result<Source, MemberError>
             continue;
         }
         for url in member.client_urls.iter().filter_map(|url| url.parse().ok()) {
-            let other = Address::of(spec, url);
+            let other = MemberAddress::new(spec, url);
             // If this member is down, try the next.
-            let asked = connect(&other).and_then(|mut client| Ok((client.status()?, client)));
-            if let Ok((status, client)) = asked
+            let result = connect(&other).and_then(|mut client| Ok((client.status()?, client)));
+            if let Ok((status, client)) = result
                 && status.member_id == member.id
-                && is_fit(&status, &first)
+                && is_suitable(&status, &first)
             {
-                return Ok(Source {
+                return Ok(SnapshotSource {
                     client,
                     address: other,
                     why: "a follower",
@@ -96,8 +99,8 @@ pub(crate) fn choose(spec: &Spec, door: &Address) -> Result<Source, MemberError>
 
 /// All backup code connects to members through this function. Its timeout is longer than that of interactive commands,
 /// so that a busy host does not miss a backup.
-pub(crate) fn connect(address: &Address) -> Result<Client, MemberError> {
-    Client::connect_within(address, CONNECT_LIMIT)
+pub(crate) fn connect(address: &MemberAddress) -> Result<MemberClient, MemberError> {
+    MemberClient::connect_with_timeout(address, CONNECT_TIMEOUT)
 }
 
 #[cfg(test)]
@@ -123,35 +126,47 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_looks_for_others_and_a_follower_does_not() {
-        assert_eq!(judge_first(&status(1, Some(1), 1)), First::LookFurther);
+    fn leader_and_learner_prefer_another_source() {
         assert_eq!(
-            judge_first(&status(1, Some(2), 1)),
-            First::Take("a follower")
+            evaluate_first(&status(1, Some(1), 1)),
+            SourceChoice::TryOthers
         );
-        assert!(matches!(judge_first(&status(1, None, 1)), First::Take(_)));
+        assert_eq!(
+            evaluate_first(&status(1, Some(2), 1)),
+            SourceChoice::Accept("a follower")
+        );
+        assert!(matches!(
+            evaluate_first(&status(1, None, 1)),
+            SourceChoice::Accept(_)
+        ));
         let learner = MemberStatus {
             is_learner: true,
             ..status(1, Some(2), 1)
         };
-        assert_eq!(judge_first(&learner), First::LookFurther);
+        assert_eq!(evaluate_first(&learner), SourceChoice::TryOthers);
     }
 
     #[test]
-    fn only_a_follower_of_the_same_cluster_that_keeps_up_is_fit() {
+    fn only_current_follower_of_same_cluster_is_suitable() {
         let first = status(1, Some(1), 50_000);
-        assert!(is_fit(&status(2, Some(1), 49_000), &first));
-        assert!(!is_fit(&status(2, Some(1), 39_999), &first), "far behind");
-        assert!(!is_fit(&status(2, Some(2), 50_000), &first), "it leads");
-        assert!(!is_fit(&status(2, None, 50_000), &first), "cut off");
-        for spoil in [
+        assert!(is_suitable(&status(2, Some(1), 49_000), &first));
+        assert!(
+            !is_suitable(&status(2, Some(1), 39_999), &first),
+            "far behind"
+        );
+        assert!(
+            !is_suitable(&status(2, Some(2), 50_000), &first),
+            "it leads"
+        );
+        assert!(!is_suitable(&status(2, None, 50_000), &first), "cut off");
+        for mutate in [
             |status: &mut MemberStatus| status.is_learner = true,
             |status: &mut MemberStatus| status.cluster_id = 8,
             |status: &mut MemberStatus| status.errors.push("NOSPACE".to_owned()),
         ] {
             let mut other = status(2, Some(1), 50_000);
-            spoil(&mut other);
-            assert!(!is_fit(&other, &first), "{other:?}");
+            mutate(&mut other);
+            assert!(!is_suitable(&other, &first), "{other:?}");
         }
     }
 }

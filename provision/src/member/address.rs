@@ -4,14 +4,14 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use certificates::{Authorities, FileError, Verifier};
+use certificates::{CertVerifier, FileError, TrustStore};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 
 use crate::spec::{Host, HttpUrl, LeafRole, Spec};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Address {
+pub(crate) struct MemberAddress {
     pub(crate) url: HttpUrl,
     /// Absent without TLS.
     pub(crate) tls: Option<TlsFiles>,
@@ -21,7 +21,7 @@ pub(crate) struct Address {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TlsFiles {
     /// The trusted CA certificates.
-    pub(crate) authorities: PathBuf,
+    pub(crate) ca_file: PathBuf,
     /// The client certificate and its key, if any.
     pub(crate) pair: Option<(PathBuf, PathBuf)>,
 }
@@ -52,28 +52,32 @@ impl From<FileError> for TlsError {
     }
 }
 
-impl Address {
+impl MemberAddress {
     /// The address of this host's member.
-    pub(crate) fn local(spec: &Spec) -> Address {
-        Address::of(spec, spec.local_client())
+    pub(crate) fn local(spec: &Spec) -> MemberAddress {
+        MemberAddress::new(spec, spec.local_client())
     }
 
     /// The address of a member of this host's cluster.
-    pub(crate) fn of(spec: &Spec, url: HttpUrl) -> Address {
+    pub(crate) fn new(spec: &Spec, url: HttpUrl) -> MemberAddress {
         let tls = (spec.tls.is_on() && url.is_https()).then(|| TlsFiles {
-            authorities: spec.tls.authorities().as_path().to_owned(),
+            ca_file: spec.tls.ca_file().as_path().to_owned(),
             pair: Some((
                 spec.tls.certificate(LeafRole::Client).as_path().to_owned(),
                 spec.tls.key(LeafRole::Client).as_path().to_owned(),
             )),
         });
-        Address { url, tls }
+        MemberAddress { url, tls }
     }
 
     /// The flags for etcdctl to connect to this address.
     pub(crate) fn etcdctl_flags(&self) -> String {
         let mut flags = format!("--endpoints={}", self.url);
-        if let Some(TlsFiles { authorities, pair }) = &self.tls {
+        if let Some(TlsFiles {
+            ca_file: authorities,
+            pair,
+        }) = &self.tls
+        {
             flags.push_str(&format!(" --cacert={}", authorities.display()));
             if let Some((certificate, key)) = pair {
                 let (certificate, key) = (certificate.display(), key.display());
@@ -109,7 +113,7 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for MemberAddress {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.url.fmt(formatter)
     }
@@ -121,10 +125,10 @@ impl TlsFiles {
     /// # Errors
     /// The file that is invalid, and why.
     pub(crate) fn client_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        let authorities = Authorities::of_file(&self.authorities)?;
+        let authorities = TrustStore::from_file(&self.ca_file)?;
         let pair = self.pair.as_ref();
-        let shown = pair.map(|(certificate, key)| (certificate.as_path(), key.as_path()));
-        Ok(certificates::client_config(authorities, shown)?)
+        let identity = pair.map(|(certificate, key)| (certificate.as_path(), key.as_path()));
+        Ok(certificates::client_config(authorities, identity)?)
     }
 
     /// For a server that requires client certificates from the trusted CAs.
@@ -137,12 +141,12 @@ impl TlsFiles {
             .pair
             .as_ref()
             .ok_or_else(|| settings(&"no certificate"))?;
-        let authorities = Authorities::of_file(&self.authorities)?;
-        let pair = certificates::pair(certificate, key)?;
+        let authorities = TrustStore::from_file(&self.ca_file)?;
+        let pair = certificates::load_key_pair(certificate, key)?;
         let config = ServerConfig::builder_with_provider(certificates::provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| settings(&error))?
-            .with_client_cert_verifier(Arc::new(Verifier::new(authorities)))
+            .with_client_cert_verifier(Arc::new(CertVerifier::new(authorities)))
             .with_cert_resolver(pair);
         Ok(Arc::new(config))
     }

@@ -12,7 +12,7 @@ use proto::etcdserverpb::{
 };
 use tonic::transport::{Channel, Endpoint};
 
-use super::{Address, TlsError};
+use super::{MemberAddress, TlsError};
 use crate::net::root_cause;
 use crate::spec::ByteSize;
 
@@ -22,29 +22,29 @@ mod reading;
 pub(crate) use log::LogPosition;
 
 /// A host on the same network accepts a connection quickly or not at all.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for read-only calls; the server responds from memory.
-const LOOK_LIMIT: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to one member.
 #[derive(Debug)]
-pub(crate) struct Client {
-    runtime: Runtime,
+pub(crate) struct MemberClient {
+    runtime: DetachedRuntime,
     channel: Channel,
     maintenance: MaintenanceClient<Channel>,
     url: String,
     /// Timeout for read-only calls.
-    look_limit: Duration,
+    read_timeout: Duration,
 }
 
 /// Does not wait for running tasks when dropped: name resolution may take long, and its result is no longer needed.
 #[derive(Debug)]
-struct Runtime(Option<tokio::runtime::Runtime>);
+struct DetachedRuntime(Option<tokio::runtime::Runtime>);
 
-impl Runtime {
-    fn new() -> std::io::Result<Runtime> {
+impl DetachedRuntime {
+    fn new() -> std::io::Result<DetachedRuntime> {
         let mut builder = tokio::runtime::Builder::new_current_thread();
-        Ok(Runtime(Some(builder.enable_all().build()?)))
+        Ok(DetachedRuntime(Some(builder.enable_all().build()?)))
     }
 
     fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
@@ -53,7 +53,7 @@ impl Runtime {
     }
 }
 
-impl Drop for Runtime {
+impl Drop for DetachedRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
@@ -106,15 +106,15 @@ pub(crate) enum MemberError {
         code: tonic::Code,
         message: String,
     },
-    #[error("{call} at {url} timed out after {} s", .limit.as_secs())]
+    #[error("{call} at {url} timed out after {} s", .timeout.as_secs())]
     TimedOut {
         call: &'static str,
         url: String,
-        limit: Duration,
+        timeout: Duration,
     },
     /// A real member would not send this.
     #[error("{url} reported {what}, which is implausible")]
-    Strange { url: String, what: String },
+    Implausible { url: String, what: String },
     #[error("{0}")]
     Sink(#[from] std::io::Error),
 }
@@ -133,7 +133,7 @@ impl MemberStatus {
 
 impl Alarm {
     /// Converts the number used in the protocol.
-    pub(super) fn of(alarm: i32) -> Alarm {
+    pub(super) fn from_proto(alarm: i32) -> Alarm {
         match AlarmType::try_from(alarm) {
             Ok(AlarmType::Nospace) => Alarm::NoSpace,
             Ok(AlarmType::Corrupt) => Alarm::Corrupt,
@@ -142,23 +142,26 @@ impl Alarm {
     }
 }
 
-impl Client {
+impl MemberClient {
     /// Connects to a member.
     ///
     /// # Errors
     /// When it does not respond, or a certificate file is invalid.
-    pub(crate) fn connect(address: &Address) -> Result<Client, MemberError> {
-        Client::connect_within(address, CONNECT_LIMIT)
+    pub(crate) fn connect(address: &MemberAddress) -> Result<MemberClient, MemberError> {
+        MemberClient::connect_with_timeout(address, CONNECT_TIMEOUT)
     }
 
     /// Connects to a member that may hang: `timeout` applies to the connection and to each read-only call.
     ///
     /// # Errors
     /// When it does not respond, or a certificate file is invalid.
-    pub(crate) fn looking(address: &Address, limit: Duration) -> Result<Client, MemberError> {
-        let client = Client::connect_within(address, limit)?;
-        Ok(Client {
-            look_limit: limit,
+    pub(crate) fn connect_for_probe(
+        address: &MemberAddress,
+        timeout: Duration,
+    ) -> Result<MemberClient, MemberError> {
+        let client = MemberClient::connect_with_timeout(address, timeout)?;
+        Ok(MemberClient {
+            read_timeout: timeout,
             ..client
         })
     }
@@ -167,12 +170,12 @@ impl Client {
     ///
     /// # Errors
     /// When it does not respond, or a certificate file is invalid.
-    pub(crate) fn connect_within(
-        address: &Address,
-        limit: Duration,
-    ) -> Result<Client, MemberError> {
+    pub(crate) fn connect_with_timeout(
+        address: &MemberAddress,
+        timeout: Duration,
+    ) -> Result<MemberClient, MemberError> {
         let url = address.to_string();
-        let runtime = Runtime::new().map_err(MemberError::Runtime)?;
+        let runtime = DetachedRuntime::new().map_err(MemberError::Runtime)?;
         let unreachable = |cause: String| MemberError::Unreachable {
             url: url.clone(),
             cause,
@@ -183,39 +186,39 @@ impl Client {
         // The endpoint's own timeout does not include the TLS handshake.
         let channel = runtime
             .block_on(async {
-                tokio::time::timeout(limit, endpoint.connect_with_connector(connector)).await
+                tokio::time::timeout(timeout, endpoint.connect_with_connector(connector)).await
             })
-            .map_err(|_| unreachable(format!("no connection within {} s", limit.as_secs())))?
+            .map_err(|_| unreachable(format!("no connection within {} s", timeout.as_secs())))?
             .map_err(|error| unreachable(root_cause(&error)))?;
-        Ok(Client {
+        Ok(MemberClient {
             runtime,
             maintenance: MaintenanceClient::new(channel.clone()),
             channel,
             url,
-            look_limit: LOOK_LIMIT,
+            read_timeout: READ_TIMEOUT,
         })
     }
 
     /// Requests the member's status.
     pub(crate) fn status(&mut self) -> Result<MemberStatus, MemberError> {
         let mut maintenance = self.maintenance.clone();
-        let answer = self.call("Maintenance.Status", self.look_limit, async move {
+        let response = self.call("Maintenance.Status", self.read_timeout, async move {
             maintenance.status(StatusRequest {}).await
         })?;
-        let header = answer.header.unwrap_or_default();
+        let header = response.header.unwrap_or_default();
         Ok(MemberStatus {
-            version: answer.version,
+            version: response.version,
             cluster_id: header.cluster_id,
             member_id: header.member_id,
             revision: header.revision,
-            size: size(answer.db_size),
-            in_use: size(answer.db_size_in_use),
-            quota: (answer.db_size_quota > 0).then(|| size(answer.db_size_quota)),
-            leader_id: (answer.leader != 0).then_some(answer.leader),
-            is_learner: answer.is_learner,
-            term: answer.raft_term,
-            applied_index: answer.raft_applied_index,
-            errors: answer.errors,
+            size: size(response.db_size),
+            in_use: size(response.db_size_in_use),
+            quota: (response.db_size_quota > 0).then(|| size(response.db_size_quota)),
+            leader_id: (response.leader != 0).then_some(response.leader),
+            is_learner: response.is_learner,
+            term: response.raft_term,
+            applied_index: response.raft_applied_index,
+            errors: response.errors,
         })
     }
 
@@ -230,13 +233,13 @@ impl Client {
             member_id: 0,
             alarm: AlarmType::None.into(),
         };
-        let answer = self.call("Maintenance.Alarm", self.look_limit, async move {
+        let response = self.call("Maintenance.Alarm", self.read_timeout, async move {
             maintenance.alarm(request).await
         })?;
-        Ok(answer
+        Ok(response
             .alarms
             .iter()
-            .map(|member| Alarm::of(member.alarm))
+            .map(|member| Alarm::from_proto(member.alarm))
             .collect())
     }
 
@@ -247,19 +250,19 @@ impl Client {
     pub(crate) fn hash_kv(
         &mut self,
         revision: i64,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(u32, i64), MemberError> {
         let mut maintenance = self.maintenance.clone();
-        let answer = self.call("Maintenance.HashKV", limit, async move {
+        let response = self.call("Maintenance.HashKV", timeout, async move {
             maintenance.hash_kv(HashKvRequest { revision }).await
         })?;
-        Ok((answer.hash, answer.compact_revision))
+        Ok((response.hash, response.compact_revision))
     }
 
     /// Defragments the member; returns when that is complete.
-    pub(crate) fn defragment(&mut self, limit: Duration) -> Result<(), MemberError> {
+    pub(crate) fn defragment(&mut self, timeout: Duration) -> Result<(), MemberError> {
         let mut maintenance = self.maintenance.clone();
-        self.call("Maintenance.Defragment", limit, async move {
+        self.call("Maintenance.Defragment", timeout, async move {
             maintenance.defragment(DefragmentRequest {}).await
         })?;
         Ok(())
@@ -271,32 +274,32 @@ impl Client {
     /// When the call or the sink fails, or `timeout` elapses.
     pub(crate) fn snapshot(
         &mut self,
-        limit: Duration,
+        timeout: Duration,
         mut sink: impl FnMut(&Bytes, u64) -> std::io::Result<()>,
     ) -> Result<(), MemberError> {
         const CALL: &str = "Maintenance.Snapshot";
         let mut maintenance = self.maintenance.clone();
         let url = self.url.clone();
-        let refused = |status: tonic::Status| refusal(CALL, &url, &status);
+        let refused = |status: tonic::Status| status_error(CALL, &url, &status);
         let streaming = async {
-            let answer = maintenance
+            let response = maintenance
                 .snapshot(SnapshotRequest {})
                 .await
                 .map_err(refused)?;
-            let mut pieces = answer.into_inner();
-            while let Some(piece) = pieces.message().await.map_err(refused)? {
-                sink(&piece.blob, piece.remaining_bytes)?;
+            let mut chunks = response.into_inner();
+            while let Some(chunk) = chunks.message().await.map_err(refused)? {
+                sink(&chunk.blob, chunk.remaining_bytes)?;
             }
             Ok(())
         };
-        let ended = self
+        let result = self
             .runtime
-            .block_on(async { tokio::time::timeout(limit, streaming).await });
-        ended.unwrap_or_else(|_| {
+            .block_on(async { tokio::time::timeout(timeout, streaming).await });
+        result.unwrap_or_else(|_| {
             Err(MemberError::TimedOut {
                 call: CALL,
                 url: self.url.clone(),
-                limit,
+                timeout,
             })
         })
     }
@@ -313,25 +316,25 @@ impl Client {
     pub(super) fn call<T>(
         &mut self,
         call: &'static str,
-        limit: Duration,
+        timeout: Duration,
         future: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, MemberError> {
-        let ended = self
+        let result = self
             .runtime
-            .block_on(async { tokio::time::timeout(limit, future).await });
-        match ended {
-            Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(refusal(call, &self.url, &status)),
+            .block_on(async { tokio::time::timeout(timeout, future).await });
+        match result {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(status_error(call, &self.url, &status)),
             Err(_) => Err(MemberError::TimedOut {
                 call,
                 url: self.url.clone(),
-                limit,
+                timeout,
             }),
         }
     }
 }
 
-fn refusal(call: &'static str, url: &str, status: &tonic::Status) -> MemberError {
+fn status_error(call: &'static str, url: &str, status: &tonic::Status) -> MemberError {
     MemberError::Refused {
         call,
         url: url.to_owned(),

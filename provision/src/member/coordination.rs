@@ -14,34 +14,34 @@ use proto::etcdserverpb::{
 use proto::mvccpb::KeyValue;
 use tonic::codegen::tokio_stream;
 
-use super::{Alarm, Client, MemberError, PeerMember};
+use super::{Alarm, MemberClient, MemberError, PeerMember};
 
 /// Changes wait for a quorum, and possibly for an election.
-const CHANGE_LIMIT: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A compaction returns after the records are deleted.
-const COMPACT_LIMIT: Duration = Duration::from_secs(600);
+const COMPACT_TIMEOUT: Duration = Duration::from_secs(600);
 
-impl Client {
+impl MemberClient {
     /// The list of members, confirmed by a quorum at the time of the call.
     ///
     /// # Errors
     /// When the call fails, as it does without a quorum.
-    pub(crate) fn agreed_members(&mut self) -> Result<Vec<PeerMember>, MemberError> {
+    pub(crate) fn members_linearizable(&mut self) -> Result<Vec<PeerMember>, MemberError> {
         let mut cluster = ClusterClient::new(self.channel());
         let request = MemberListRequest { linearizable: true };
-        let answer = self.call("Cluster.MemberList", CHANGE_LIMIT, async move {
+        let response = self.call("Cluster.MemberList", CHANGE_TIMEOUT, async move {
             cluster.member_list(request).await
         })?;
-        self.known(answer.members)
+        self.convert_members(response.members)
     }
 
     /// The alarms of the cluster, each with its member.
     pub(crate) fn raised_alarms(&mut self) -> Result<Vec<(u64, Alarm)>, MemberError> {
-        let answer = self.alarm_call(alarm_request::AlarmAction::Get, 0, AlarmType::None)?;
-        Ok(answer
+        let response = self.alarm_call(alarm_request::AlarmAction::Get, 0, AlarmType::None)?;
+        Ok(response
             .alarms
             .iter()
-            .map(|raised| (raised.member_id, Alarm::of(raised.alarm)))
+            .map(|raised| (raised.member_id, Alarm::from_proto(raised.alarm)))
             .collect())
     }
 
@@ -56,10 +56,10 @@ impl Client {
     pub(crate) fn get(&mut self, key: &str) -> Result<Option<Bytes>, MemberError> {
         let mut keys = KvClient::new(self.channel());
         let request = range(key);
-        let answer = self.call("KV.Range", CHANGE_LIMIT, async move {
+        let response = self.call("KV.Range", CHANGE_TIMEOUT, async move {
             keys.range(request).await
         })?;
-        Ok(answer.kvs.into_iter().next().map(|found| found.value))
+        Ok(response.kvs.into_iter().next().map(|found| found.value))
     }
 
     /// Sets a key.
@@ -71,7 +71,7 @@ impl Client {
         let request = put(key, value, 0);
         self.call(
             "KV.Put",
-            CHANGE_LIMIT,
+            CHANGE_TIMEOUT,
             async move { keys.put(request).await },
         )?;
         Ok(())
@@ -104,15 +104,15 @@ impl Client {
                 request: Some(request_op::Request::RequestRange(range(key))),
             }],
         };
-        let answer = self.call(
+        let response = self.call(
             "KV.Txn",
-            CHANGE_LIMIT,
+            CHANGE_TIMEOUT,
             async move { keys.txn(request).await },
         )?;
-        if answer.succeeded {
+        if response.succeeded {
             return Ok(Ok(()));
         }
-        let found = answer.responses.into_iter().next();
+        let found = response.responses.into_iter().next();
         Ok(Err(match found.and_then(|found| found.response) {
             Some(response_op::Response::ResponseRange(found)) => found.kvs.into_iter().next(),
             _ => None,
@@ -126,10 +126,10 @@ impl Client {
             key: Bytes::copy_from_slice(key.as_bytes()),
             ..Default::default()
         };
-        let answer = self.call("KV.DeleteRange", CHANGE_LIMIT, async move {
+        let response = self.call("KV.DeleteRange", CHANGE_TIMEOUT, async move {
             keys.delete_range(request).await
         })?;
-        Ok(answer.deleted > 0)
+        Ok(response.deleted > 0)
     }
 
     /// Grants a lease with this time to live.
@@ -142,27 +142,27 @@ impl Client {
             ttl: i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX),
             id: 0,
         };
-        let answer = self.call("Lease.LeaseGrant", CHANGE_LIMIT, async move {
+        let response = self.call("Lease.LeaseGrant", CHANGE_TIMEOUT, async move {
             leases.lease_grant(request).await
         })?;
-        Ok(answer.id)
+        Ok(response.id)
     }
 
     /// Renews a lease; returns false if it no longer exists.
-    pub(crate) fn renew_lease(&mut self, id: i64, limit: Duration) -> Result<bool, MemberError> {
+    pub(crate) fn renew_lease(&mut self, id: i64, timeout: Duration) -> Result<bool, MemberError> {
         let mut leases = LeaseClient::new(self.channel());
-        let answer = self.call("Lease.LeaseKeepAlive", limit, async move {
-            let asked = tokio_stream::once(LeaseKeepAliveRequest { id });
-            let mut answers = leases.lease_keep_alive(asked).await?.into_inner();
-            answers.message().await.map(tonic::Response::new)
+        let response = self.call("Lease.LeaseKeepAlive", timeout, async move {
+            let requests = tokio_stream::once(LeaseKeepAliveRequest { id });
+            let mut responses = leases.lease_keep_alive(requests).await?.into_inner();
+            responses.message().await.map(tonic::Response::new)
         })?;
-        Ok(answer.is_some_and(|answer| answer.ttl > 0))
+        Ok(response.is_some_and(|response| response.ttl > 0))
     }
 
     /// Revokes a lease, which deletes its keys.
     pub(crate) fn revoke_lease(&mut self, id: i64) -> Result<(), MemberError> {
         let mut leases = LeaseClient::new(self.channel());
-        self.call("Lease.LeaseRevoke", CHANGE_LIMIT, async move {
+        self.call("Lease.LeaseRevoke", CHANGE_TIMEOUT, async move {
             leases.lease_revoke(LeaseRevokeRequest { id }).await
         })?;
         Ok(())
@@ -175,7 +175,7 @@ impl Client {
     pub(crate) fn move_leader(&mut self, to: u64) -> Result<(), MemberError> {
         let mut maintenance = self.maintenance();
         let request = MoveLeaderRequest { target_id: to };
-        self.call("Maintenance.MoveLeader", CHANGE_LIMIT, async move {
+        self.call("Maintenance.MoveLeader", CHANGE_TIMEOUT, async move {
             maintenance.move_leader(request).await
         })?;
         Ok(())
@@ -188,7 +188,7 @@ impl Client {
             revision,
             physical: true,
         };
-        self.call("KV.Compact", COMPACT_LIMIT, async move {
+        self.call("KV.Compact", COMPACT_TIMEOUT, async move {
             keys.compact(request).await
         })?;
         Ok(())
@@ -206,7 +206,7 @@ impl Client {
             member_id,
             alarm: alarm.into(),
         };
-        self.call("Maintenance.Alarm", CHANGE_LIMIT, async move {
+        self.call("Maintenance.Alarm", CHANGE_TIMEOUT, async move {
             maintenance.alarm(request).await
         })
     }

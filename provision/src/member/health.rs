@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::page::{PageError, page};
-use super::{Address, TlsError};
-use crate::net::AskError;
+use super::page::{HttpGetError, http_get};
+use super::{MemberAddress, TlsError};
+use crate::net::HttpError;
 
 /// The version is available at once.
-const VERSION_LIMIT: Duration = Duration::from_secs(2);
+const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The server itself gives up after 5 s plus two election timeouts.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The same endpoint, ignoring the NOSPACE alarm.
 const WITHOUT_NO_SPACE: &str = "/health?exclude=NOSPACE";
@@ -40,7 +40,7 @@ pub(crate) enum HealthError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("{url} does not respond: {source}")]
-    NoAnswer { url: String, source: AskError },
+    NoResponse { url: String, source: HttpError },
     #[error("{url} is neither holdfast nor etcd: its response is {got:?}")]
     NotAMember { url: String, got: String },
 }
@@ -62,7 +62,7 @@ impl Health {
     }
 
     /// Why it is unhealthy, and what to do about it.
-    pub(crate) fn trouble(&self) -> String {
+    pub(crate) fn problem(&self) -> String {
         match (self.is_out_of_space(), self.reason.as_str()) {
             (true, _) => format!("{NO_SPACE}: {OUT_OF_SPACE}"),
             (false, "") => "unhealthy".to_owned(),
@@ -72,13 +72,13 @@ impl Health {
 }
 
 /// Whether the member runs holdfast, not etcd.
-pub(crate) fn is_holdfast(client: &Address) -> bool {
+pub(crate) fn is_holdfast(client: &MemberAddress) -> bool {
     runs_holdfast(client) == Some(true)
 }
 
 /// As [`is_holdfast`], but `None` if the member does not respond.
-pub(crate) fn runs_holdfast(client: &Address) -> Option<bool> {
-    let page = page(client, "/version", VERSION_LIMIT).ok()?;
+pub(crate) fn runs_holdfast(client: &MemberAddress) -> Option<bool> {
+    let page = http_get(client, "/version", VERSION_TIMEOUT).ok()?;
     let program = page.header("server");
     Some(program.is_some_and(|program| program.starts_with("holdfast/")))
 }
@@ -87,13 +87,13 @@ pub(crate) fn runs_holdfast(client: &Address) -> Option<bool> {
 ///
 /// # Errors
 /// When there is no response, the response does not come from a member, or a certificate file is invalid.
-pub(crate) fn health(client: &Address) -> Result<Health, HealthError> {
-    let health = ask(client, "/health")?;
+pub(crate) fn health(client: &MemberAddress) -> Result<Health, HealthError> {
+    let health = request_health(client, "/health")?;
     if !health.is_out_of_space() {
         return Ok(health);
     }
     // The NOSPACE alarm is reported first and hides all other problems.
-    let other = ask(client, WITHOUT_NO_SPACE)?;
+    let other = request_health(client, WITHOUT_NO_SPACE)?;
     Ok(match other.is_healthy() || other.is_out_of_space() {
         true => Health {
             only_no_space: true,
@@ -103,15 +103,17 @@ pub(crate) fn health(client: &Address) -> Result<Health, HealthError> {
     })
 }
 
-fn ask(client: &Address, path: &str) -> Result<Health, HealthError> {
+fn request_health(client: &MemberAddress, path: &str) -> Result<Health, HealthError> {
     let url = format!("{client}/health");
-    let answer = match page(client, path, ANSWER_LIMIT) {
-        Ok(answer) => answer,
-        Err(PageError::Tls(error)) => return Err(error.into()),
-        Err(PageError::NoAnswer(source)) => return Err(HealthError::NoAnswer { url, source }),
+    let response = match http_get(client, path, HEALTH_TIMEOUT) {
+        Ok(response) => response,
+        Err(HttpGetError::Tls(error)) => return Err(error.into()),
+        Err(HttpGetError::NoResponse(source)) => {
+            return Err(HealthError::NoResponse { url, source });
+        }
     };
-    serde_json::from_str(&answer.body).map_err(|_| HealthError::NotAMember {
+    serde_json::from_str(&response.body).map_err(|_| HealthError::NotAMember {
         url,
-        got: answer.body.lines().next().unwrap_or_default().to_owned(),
+        got: response.body.lines().next().unwrap_or_default().to_owned(),
     })
 }

@@ -4,22 +4,27 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-use super::{Address, Client, Heard, TlsFiles, health, hear};
-use crate::pki::{self, Folder, Keeper};
+use super::{MemberAddress, MemberClient, ProbeResult, TlsFiles, health, probe_peer};
+use crate::pki::{self, CertDir, FileOwner};
 use crate::spec::HttpUrl;
 
-const LIMIT: Duration = Duration::from_millis(300);
-const DRIP: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_millis(300);
+const BYTE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How a server handles a connection.
-type Manner = fn(TcpStream) -> std::io::Result<()>;
+type Behaviour = fn(TcpStream) -> std::io::Result<()>;
 
 /// Sends `chunk` until the client disconnects.
-fn pour(mut socket: TcpStream, first: &str, piece: &[u8], pause: Duration) -> std::io::Result<()> {
+fn send_forever(
+    mut socket: TcpStream,
+    first: &str,
+    chunk: &[u8],
+    pause: Duration,
+) -> std::io::Result<()> {
     let _ = socket.read(&mut [0; 1024])?;
     socket.write_all(first.as_bytes())?;
     loop {
-        socket.write_all(piece)?;
+        socket.write_all(chunk)?;
         std::thread::sleep(pause);
     }
 }
@@ -27,7 +32,7 @@ fn pour(mut socket: TcpStream, first: &str, piece: &[u8], pause: Duration) -> st
 const OK: &str = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-Id: 2a\r\n";
 
 /// Each continues until the client disconnects.
-const MANNERS: [(&str, Manner); 9] = [
+const BEHAVIOURS: [(&str, Behaviour); 9] = [
     ("says nothing", |mut socket| {
         while socket.read(&mut [0; 1024])? > 0 {}
         Ok(())
@@ -38,13 +43,13 @@ const MANNERS: [(&str, Manner); 9] = [
         socket.write_all(b"\x00\xffSSH-2.0-OpenSSH\r\n\r\n} {")
     }),
     ("sends a byte at a time", |socket| {
-        pour(socket, "HTTP/1.1 200 OK\r\nX: ", b"x", DRIP)
+        send_forever(socket, "HTTP/1.1 200 OK\r\nX: ", b"x", BYTE_INTERVAL)
     }),
     ("sends endless headers", |socket| {
-        pour(socket, OK, b"X: x\r\n", Duration::ZERO)
+        send_forever(socket, OK, b"X: x\r\n", Duration::ZERO)
     }),
     ("sends an endless page", |socket| {
-        pour(
+        send_forever(
             socket,
             &format!("{OK}\r\n["),
             &[b' '; 65536],
@@ -68,55 +73,58 @@ const MANNERS: [(&str, Manner); 9] = [
 ];
 
 /// Listens until the test ends.
-fn listen(manner: Manner) -> HttpUrl {
+fn listen(behaviour: Behaviour) -> HttpUrl {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("address").port();
     std::thread::spawn(move || {
         for socket in listener.incoming().flatten() {
             // The client may already have disconnected.
-            std::thread::spawn(move || drop(manner(socket)));
+            std::thread::spawn(move || drop(behaviour(socket)));
         }
     });
     HttpUrl::on_loopback(port)
 }
 
 #[test]
-fn whoever_answers_strangely_is_unclear_and_keeps_nobody() {
-    let folder = tempfile::tempdir().expect("temporary folder");
+fn misbehaving_servers_fail_without_blocking_client() {
+    let dir = tempfile::tempdir().expect("temporary folder");
     let spec = crate::spec::parse(
         "[node]\nname = \"n1\"\n[listen]\nclient = [\"https://127.0.0.1:1\"]\npeer = [\"https://127.0.0.1:2\"]\n[tls]\nmode = \"cluster-ca\"\n",
         None,
     )
     .expect("good");
-    let pki = Folder::new(folder.path(), Keeper::of_caller());
-    pki::make_missing(&pki, &spec, "n1", crate::clock::unix_seconds()).expect("made");
+    let pki = CertDir::new(dir.path(), FileOwner::current_user());
+    pki::issue_missing(&pki, &spec, "n1", crate::clock::unix_seconds()).expect("made");
     let tls = TlsFiles {
-        authorities: folder.path().join("ca.crt"),
+        ca_file: dir.path().join("ca.crt"),
         pair: None,
     };
-    for (manner, act) in MANNERS {
-        let url = listen(act);
+    for (behaviour, handler) in BEHAVIOURS {
+        let url = listen(handler);
         for tls in [None, Some(tls.clone())] {
-            let address = Address {
+            let address = MemberAddress {
                 url: url.clone().with_tls(tls.is_some()),
                 tls,
             };
-            let heard = hear(&address, LIMIT);
-            assert!(matches!(heard, Heard::Unclear(_)), "{manner}: {heard:?}");
+            let result = probe_peer(&address, TIMEOUT);
             assert!(
-                Client::connect_within(&address, LIMIT)
+                matches!(result, ProbeResult::Unrecognized(_)),
+                "{behaviour}: {result:?}"
+            );
+            assert!(
+                MemberClient::connect_with_timeout(&address, TIMEOUT)
                     .and_then(|mut client| client.status())
                     .is_err(),
-                "{manner}"
+                "{behaviour}"
             );
         }
     }
     // `health` has its own timeout of ten seconds.
-    for (manner, act) in &MANNERS[1..3] {
-        let address = Address {
-            url: listen(*act),
+    for (behaviour, handler) in &BEHAVIOURS[1..3] {
+        let address = MemberAddress {
+            url: listen(*handler),
             tls: None,
         };
-        assert!(health(&address).is_err(), "{manner}");
+        assert!(health(&address).is_err(), "{behaviour}");
     }
 }

@@ -9,23 +9,23 @@ use proto::etcdserverpb::{
     MemberUpdateRequest,
 };
 
-use super::{Address, Client, MemberError, PeerMember};
+use super::{MemberAddress, MemberClient, MemberError, PeerMember};
 
 /// Short, as callers can try another member.
-const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A change waits for a quorum, and possibly for an election.
-const CHANGE_LIMIT: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// etcd adds and removes members only after all have been connected for five seconds.
-const SETTLING: Duration = Duration::from_secs(10);
-const SETTLING_PAUSE: Duration = Duration::from_millis(500);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+const SETTLE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The error until then.
 const NOT_SETTLED: &str = "etcdserver: unhealthy cluster";
 
 /// A connection to one member.
 #[derive(Debug)]
-pub(crate) struct Membership {
-    client: Client,
+pub(crate) struct MembershipClient {
+    client: MemberClient,
 }
 
 /// The members of a cluster.
@@ -37,11 +37,11 @@ pub(crate) struct MemberList {
     pub(crate) members: Vec<PeerMember>,
 }
 
-impl Membership {
+impl MembershipClient {
     /// Connects to a member.
-    pub(crate) fn connect(address: &Address) -> Result<Membership, MemberError> {
-        Ok(Membership {
-            client: Client::connect_within(address, CONNECT_LIMIT)?,
+    pub(crate) fn connect(address: &MemberAddress) -> Result<MembershipClient, MemberError> {
+        Ok(MembershipClient {
+            client: MemberClient::connect_with_timeout(address, CONNECT_TIMEOUT)?,
         })
     }
 
@@ -52,14 +52,14 @@ impl Membership {
     pub(crate) fn list(&mut self) -> Result<MemberList, MemberError> {
         let mut cluster = ClusterClient::new(self.client.channel());
         let request = MemberListRequest { linearizable: true };
-        let answer = self.call("Cluster.MemberList", async move {
+        let response = self.call("Cluster.MemberList", async move {
             cluster.member_list(request).await
         })?;
-        let header = answer.header.unwrap_or_default();
+        let header = response.header.unwrap_or_default();
         Ok(MemberList {
             cluster_id: header.cluster_id,
             member_id: header.member_id,
-            members: self.client.known(answer.members)?,
+            members: self.client.convert_members(response.members)?,
         })
     }
 
@@ -71,8 +71,8 @@ impl Membership {
             is_learner: true,
         };
         let add = async || cluster.clone().member_add(request.clone()).await;
-        let answer = self.call("Cluster.MemberAdd", once_settled(add))?;
-        Ok(answer.member.map_or(0, |member| member.id))
+        let response = self.call("Cluster.MemberAdd", retry_until_settled(add))?;
+        Ok(response.member.map_or(0, |member| member.id))
     }
 
     /// Promotes a learner to a voting member.
@@ -102,7 +102,7 @@ impl Membership {
         let cluster = ClusterClient::new(self.client.channel());
         let request = MemberRemoveRequest { id };
         let remove = async || cluster.clone().member_remove(request).await;
-        self.call("Cluster.MemberRemove", once_settled(remove))?;
+        self.call("Cluster.MemberRemove", retry_until_settled(remove))?;
         Ok(())
     }
 
@@ -111,21 +111,21 @@ impl Membership {
         call: &'static str,
         future: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Result<T, MemberError> {
-        self.client.call(call, CHANGE_LIMIT, future)
+        self.client.call(call, CHANGE_TIMEOUT, future)
     }
 }
 
 /// Retries while the members are still connecting to each other, for example after a start or a new leader.
-async fn once_settled<T>(
-    ask: impl AsyncFn() -> Result<tonic::Response<T>, tonic::Status>,
+async fn retry_until_settled<T>(
+    send: impl AsyncFn() -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<tonic::Response<T>, tonic::Status> {
-    let end = tokio::time::Instant::now() + SETTLING;
+    let end = tokio::time::Instant::now() + SETTLE_TIMEOUT;
     loop {
-        match ask().await {
+        match send().await {
             Err(status) if status.message() == NOT_SETTLED && tokio::time::Instant::now() < end => {
-                tokio::time::sleep(SETTLING_PAUSE).await;
+                tokio::time::sleep(SETTLE_RETRY_DELAY).await;
             }
-            answer => return answer,
+            response => return response,
         }
     }
 }

@@ -15,8 +15,10 @@ pub(crate) mod started;
 #[cfg(test)]
 mod tls_tests;
 
-pub(crate) use address::{Address, TlsError, TlsFiles};
-pub(crate) use client::{Alarm, Client, LogPosition, MemberError, MemberStatus};
+pub(crate) use address::{MemberAddress, TlsError, TlsFiles};
+pub(crate) use client::{Alarm, LogPosition, MemberClient, MemberError, MemberStatus};
 pub(crate) use health::{OUT_OF_SPACE, health, is_holdfast, runs_holdfast};
-pub(crate) use membership::{MemberList, Membership};
-pub(crate) use peers::{Heard, PeerMember, READY_PATH, Ready, hear, peer_address, told_date};
+pub(crate) use membership::{MemberList, MembershipClient};
+pub(crate) use peers::{
+    BootstrapReady, PeerMember, ProbeResult, READY_PATH, peer_address, probe_peer, reported_date,
+};

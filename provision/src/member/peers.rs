@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::page::{PageError, page};
-use super::{Address, TlsFiles};
-use crate::net::AskError;
+use super::page::{HttpGetError, http_get};
+use super::{MemberAddress, TlsFiles};
+use crate::net::HttpError;
 use crate::spec::{HttpUrl, LeafRole, MEMBERS_MAX, Spec};
 
 /// Served by a host that is ready to start.
@@ -35,7 +35,7 @@ pub(crate) struct PeerMember {
 
 /// Sent by a host without data on which a bootstrap is running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ready {
+pub(crate) struct BootstrapReady {
     pub(crate) name: String,
     /// The id of the cluster that it is about to create, in hexadecimal digits.
     pub(crate) founds: String,
@@ -43,13 +43,13 @@ pub(crate) struct Ready {
 
 /// The result of a request to a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum ProbeResult {
     /// No response, and why.
-    Nothing(String),
+    Unreachable(String),
     /// A server responds, but its response could not be read, and why: for example, a certificate has expired.
-    Unclear(String),
+    Unrecognized(String),
     /// No server is running, and there is no data that it could start with.
-    Ready(Ready),
+    Ready(BootstrapReady),
     /// A server is running. It lists no members until it has applied the start of its log.
     Member {
         cluster_id: u64,
@@ -58,64 +58,69 @@ pub(crate) enum Heard {
 }
 
 /// The peer URL of another member, with the certificates that members use among each other.
-pub(crate) fn peer_address(spec: &Spec, url: HttpUrl) -> Address {
+pub(crate) fn peer_address(spec: &Spec, url: HttpUrl) -> MemberAddress {
     let tls = (spec.tls.is_on() && url.is_https()).then(|| TlsFiles {
-        authorities: spec.tls.peer_authorities().as_path().to_owned(),
+        ca_file: spec.tls.peer_authorities().as_path().to_owned(),
         pair: Some((
             spec.tls.certificate(LeafRole::Peer).as_path().to_owned(),
             spec.tls.key(LeafRole::Peer).as_path().to_owned(),
         )),
     });
-    Address { url, tls }
+    MemberAddress { url, tls }
 }
 
 /// The time that the member at a peer URL reports, in the format of HTTP.
-pub(crate) fn told_date(peer: &Address, limit: Duration) -> Option<String> {
-    let answer = page(peer, VERSION_PATH, limit).ok()?;
-    answer.header("date").map(str::to_owned)
+pub(crate) fn reported_date(peer: &MemberAddress, timeout: Duration) -> Option<String> {
+    let response = http_get(peer, VERSION_PATH, timeout).ok()?;
+    response.header("date").map(str::to_owned)
 }
 
 /// Requests the state of the host at a peer URL.
-pub(crate) fn hear(peer: &Address, limit: Duration) -> Heard {
-    let heard = hear_members(peer, limit).and_then(|members| match members {
+pub(crate) fn probe_peer(peer: &MemberAddress, timeout: Duration) -> ProbeResult {
+    let result = probe_members(peer, timeout).and_then(|members| match members {
         Some(members) => Ok(members),
         // Before its server runs, a host serves only this path.
-        None => hear_ready(peer, limit),
+        None => probe_ready(peer, timeout),
     });
-    heard.unwrap_or_else(|silence| silence)
+    result.unwrap_or_else(|failure| failure)
 }
 
-fn hear_members(peer: &Address, limit: Duration) -> Result<Option<Heard>, Heard> {
-    let answer = page(peer, MEMBERS_PATH, limit).map_err(unheard)?;
-    if answer.status != 200 {
+fn probe_members(
+    peer: &MemberAddress,
+    timeout: Duration,
+) -> Result<Option<ProbeResult>, ProbeResult> {
+    let response = http_get(peer, MEMBERS_PATH, timeout).map_err(probe_failure)?;
+    if response.status != 200 {
         return Ok(None);
     }
-    let odd = || Heard::Unclear("the server there is neither holdfast nor etcd".to_owned());
-    let id = answer.header(CLUSTER_ID).ok_or_else(odd)?;
-    let cluster_id = u64::from_str_radix(id, 16).map_err(|_| odd())?;
+    let unrecognized =
+        || ProbeResult::Unrecognized("the server there is neither holdfast nor etcd".to_owned());
+    let id = response.header(CLUSTER_ID).ok_or_else(unrecognized)?;
+    let cluster_id = u64::from_str_radix(id, 16).map_err(|_| unrecognized())?;
     // A server that has not read its log yet sends `null`.
-    let members: Option<Vec<PeerMember>> = serde_json::from_str(&answer.body).map_err(|_| odd())?;
+    let members: Option<Vec<PeerMember>> =
+        serde_json::from_str(&response.body).map_err(|_| unrecognized())?;
     let members = members.unwrap_or_default();
     if members.len() > MEMBERS_MAX {
-        return Err(odd());
+        return Err(unrecognized());
     }
-    Ok(Some(Heard::Member {
+    Ok(Some(ProbeResult::Member {
         cluster_id,
         members,
     }))
 }
 
-fn hear_ready(peer: &Address, limit: Duration) -> Result<Heard, Heard> {
-    let answer = page(peer, READY_PATH, limit).map_err(unheard)?;
-    let ready = (answer.status == 200).then(|| serde_json::from_str(&answer.body).ok());
-    ready.flatten().map(Heard::Ready).ok_or_else(|| {
-        Heard::Unclear("the server there is neither holdfast nor provision".to_owned())
+fn probe_ready(peer: &MemberAddress, timeout: Duration) -> Result<ProbeResult, ProbeResult> {
+    let response = http_get(peer, READY_PATH, timeout).map_err(probe_failure)?;
+    let ready = (response.status == 200).then(|| serde_json::from_str(&response.body).ok());
+    ready.flatten().map(ProbeResult::Ready).ok_or_else(|| {
+        ProbeResult::Unrecognized("the server there is neither holdfast nor provision".to_owned())
     })
 }
 
-fn unheard(error: PageError) -> Heard {
+fn probe_failure(error: HttpGetError) -> ProbeResult {
     match error {
-        PageError::NoAnswer(AskError::Absent(why)) => Heard::Nothing(why),
-        other => Heard::Unclear(other.to_string()),
+        HttpGetError::NoResponse(HttpError::Unreachable(why)) => ProbeResult::Unreachable(why),
+        other => ProbeResult::Unrecognized(other.to_string()),
     }
 }

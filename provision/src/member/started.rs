@@ -9,55 +9,55 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{Address, health};
+use super::{MemberAddress, health};
 use crate::clock;
 use crate::spec::{self, Spec};
 
 /// A running member.
-pub(crate) struct Started {
+pub(crate) struct TestServer {
     name: String,
     child: Child,
     log: PathBuf,
 }
 
-impl Started {
-    /// Starts the server with the given environment variables (`ETCD_X`) and its files in `folder`.
+impl TestServer {
+    /// Starts the server with the given environment variables (`ETCD_X`) and its files in `dir`.
     pub(crate) fn start<N: AsRef<OsStr>>(
         name: &str,
-        folder: &Path,
+        dir: &Path,
         environment: &[(N, String)],
-    ) -> Started {
-        Started::start_program(&program(), name, folder, environment)
+    ) -> TestServer {
+        TestServer::start_program(&server_binary(), name, dir, environment)
     }
 
     /// The same with etcd 3.5.
     pub(crate) fn start_etcd<N: AsRef<OsStr>>(
         name: &str,
-        folder: &Path,
+        dir: &Path,
         environment: &[(N, String)],
-    ) -> Started {
-        Started::start_program(&etcd(), name, folder, environment)
+    ) -> TestServer {
+        TestServer::start_program(&etcd(), name, dir, environment)
     }
 
     fn start_program<N: AsRef<OsStr>>(
         program: &Path,
         name: &str,
-        folder: &Path,
+        dir: &Path,
         environment: &[(N, String)],
-    ) -> Started {
-        let log = folder.join(format!("{name}.log"));
+    ) -> TestServer {
+        let log = dir.join(format!("{name}.log"));
         let file = std::fs::File::create(&log).expect("log");
         let child = Command::new(program)
             .env_clear()
             .env("ETCD_NAME", name)
-            .env("ETCD_DATA_DIR", folder.join(format!("{name}.etcd")))
+            .env("ETCD_DATA_DIR", dir.join(format!("{name}.etcd")))
             .envs(environment.iter().map(|(key, value)| (key, value)))
             .stdin(Stdio::null())
             .stdout(file.try_clone().expect("log"))
             .stderr(file)
             .spawn()
             .expect("the server starts");
-        Started {
+        TestServer {
             name: name.to_owned(),
             child,
             log,
@@ -65,10 +65,15 @@ impl Started {
     }
 
     /// Waits until the member reports that it is healthy.
-    pub(crate) fn wait(&mut self, address: &Address) {
+    pub(crate) fn wait_until_healthy(&mut self, address: &MemberAddress) {
         let healthy = clock::wait_for(Duration::from_secs(60), || {
-            let ended = self.child.try_wait().expect("a child");
-            assert!(ended.is_none(), "{} ended: {}", self.name, self.said());
+            let exit_status = self.child.try_wait().expect("a child");
+            assert!(
+                exit_status.is_none(),
+                "{} ended: {}",
+                self.name,
+                self.log_text()
+            );
             health(address)
                 .ok()
                 .filter(super::health::Health::is_healthy)
@@ -78,7 +83,7 @@ impl Started {
             "{} is not healthy: {:?}\n{}",
             self.name,
             health(address),
-            self.said()
+            self.log_text()
         );
     }
 
@@ -89,12 +94,12 @@ impl Started {
     }
 
     /// The log of the server.
-    pub(crate) fn said(&self) -> String {
+    pub(crate) fn log_text(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
 
-impl Drop for Started {
+impl Drop for TestServer {
     fn drop(&mut self) {
         // The server may have exited already.
         let _ = self.child.kill();
@@ -114,7 +119,7 @@ pub(crate) fn path(path: &Path) -> spec::AbsolutePath {
 }
 
 /// The variables in the rendered environment file, so that the server gets the same ones as on a host.
-pub(crate) fn variables(spec: &Spec) -> Vec<(String, String)> {
+pub(crate) fn rendered_env(spec: &Spec) -> Vec<(String, String)> {
     let desired = crate::render::desired(spec, "").expect("rendered");
     let file = desired
         .files
@@ -133,7 +138,7 @@ pub(crate) fn variables(spec: &Spec) -> Vec<(String, String)> {
 }
 
 /// The server binary: `HOLDFAST_BIN`, or the one built next to this test.
-fn program() -> PathBuf {
+fn server_binary() -> PathBuf {
     if let Some(program) = std::env::var_os("HOLDFAST_BIN") {
         return program.into();
     }
@@ -142,7 +147,7 @@ fn program() -> PathBuf {
         .ancestors()
         .skip(1)
         .take(2)
-        .map(|folder| folder.join("holdfast"))
+        .map(|dir| dir.join("holdfast"))
         .find(|program| program.is_file());
     found.expect("the server is missing: run `cargo build -p holdfast` first, or set HOLDFAST_BIN")
 }

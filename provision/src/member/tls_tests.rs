@@ -1,21 +1,21 @@
 //! The provisioner's client with a real server that uses TLS.
 
-use super::started::{Started, free_ports, path, variables};
-use super::{Address, Client, TlsFiles, health};
-use crate::pki::{self, Folder, Keeper};
+use super::started::{TestServer, free_ports, path, rendered_env};
+use super::{MemberAddress, MemberClient, TlsFiles, health};
+use crate::pki::{self, CertDir, FileOwner};
 use crate::spec::{self, HttpUrl, Spec};
 
 const NOW: fn() -> u64 = crate::clock::unix_seconds;
 
-struct Ground {
-    folder: tempfile::TempDir,
+struct Fixture {
+    dir: tempfile::TempDir,
     spec: Spec,
-    _server: Started,
+    _server: TestServer,
 }
 
 /// A member with certificates of its own CA; `settings` is added to `[tls]`.
-fn ground(settings: &str) -> Ground {
-    let folder = tempfile::Builder::new()
+fn fixture(settings: &str) -> Fixture {
+    let dir = tempfile::Builder::new()
         .prefix("holdfast-test-")
         .tempdir()
         .expect("temporary folder");
@@ -27,30 +27,30 @@ fn ground(settings: &str) -> Ground {
         None,
     )
     .expect("good");
-    spec.tls.dir = path(&folder.path().join("pki"));
-    let pki = Folder::new(spec.tls.dir.as_path(), Keeper::of_caller());
-    pki::make_missing(&pki, &spec, "n1", NOW()).expect("certificates");
-    spec.data_dir = path(&folder.path().join("data"));
-    let environment = variables(&spec);
-    let mut server = Started::start("n1", folder.path(), &environment);
-    server.wait(&Address::local(&spec));
-    Ground {
-        folder,
+    spec.tls.dir = path(&dir.path().join("pki"));
+    let pki = CertDir::new(spec.tls.dir.as_path(), FileOwner::current_user());
+    pki::issue_missing(&pki, &spec, "n1", NOW()).expect("certificates");
+    spec.data_dir = path(&dir.path().join("data"));
+    let environment = rendered_env(&spec);
+    let mut server = TestServer::start("n1", dir.path(), &environment);
+    server.wait_until_healthy(&MemberAddress::local(&spec));
+    Fixture {
+        dir,
         spec,
         _server: server,
     }
 }
 
-fn local(ground: &Ground) -> Address {
-    Address::local(&ground.spec)
+fn local(fixture: &Fixture) -> MemberAddress {
+    MemberAddress::local(&fixture.spec)
 }
 
 #[test]
-fn health_and_status_come_through_tls() {
-    let ground = ground("");
-    let address = local(&ground);
+fn health_and_status_work_over_tls() {
+    let fixture = fixture("");
+    let address = local(&fixture);
     assert!(health(&address).expect("an answer").is_healthy());
-    let mut client = Client::connect(&address).expect("connected");
+    let mut client = MemberClient::connect(&address).expect("connected");
     assert_ne!(client.status().expect("status").member_id, 0);
     // The certificate is also valid for the name.
     let by_name: HttpUrl = address
@@ -58,78 +58,82 @@ fn health_and_status_come_through_tls() {
         .replace("127.0.0.1", "localhost")
         .parse()
         .expect("url");
-    let by_name = Address::of(&ground.spec, by_name);
+    let by_name = MemberAddress::new(&fixture.spec, by_name);
     assert!(health(&by_name).expect("an answer").is_healthy());
-    Client::connect(&by_name).expect("connected");
+    MemberClient::connect(&by_name).expect("connected");
 }
 
 #[test]
-fn whoever_shows_no_certificate_or_trusts_another_authority_is_told_why() {
-    let ground = ground("");
-    let address = local(&ground);
+fn tls_failures_report_their_cause() {
+    let fixture = fixture("");
+    let address = local(&fixture);
     let files = address.tls.clone().expect("files");
-    let nothing_shown = Address {
+    let no_client_cert = MemberAddress {
         tls: Some(TlsFiles {
             pair: None,
             ..files.clone()
         }),
         ..address.clone()
     };
-    let error = health(&nothing_shown).expect_err("refused").to_string();
+    let error = health(&no_client_cert).expect_err("refused").to_string();
     assert!(error.contains("CertificateRequired"), "{error}");
 
-    let other = Folder::new(&ground.folder.path().join("other"), Keeper::of_caller());
-    pki::make_missing(&other, &ground.spec, "n1", NOW()).expect("certificates");
-    let stranger = Address {
+    let other = CertDir::new(&fixture.dir.path().join("other"), FileOwner::current_user());
+    pki::issue_missing(&other, &fixture.spec, "n1", NOW()).expect("certificates");
+    let wrong_ca = MemberAddress {
         tls: Some(TlsFiles {
-            authorities: other.bundle_path(),
+            ca_file: other.bundle_path(),
             ..files.clone()
         }),
         ..address.clone()
     };
-    let error = health(&stranger).expect_err("refused").to_string();
+    let error = health(&wrong_ca).expect_err("refused").to_string();
     assert!(
         error.contains("UnknownIssuer") || error.contains("BadSignature"),
         "{error}"
     );
-    let error = Client::connect(&stranger).expect_err("refused").to_string();
+    let error = MemberClient::connect(&wrong_ca)
+        .expect_err("refused")
+        .to_string();
     assert!(error.contains("no member responds"), "{error}");
 
-    let missing = ground.folder.path().join("missing.crt");
-    let unread = Address {
+    let missing = fixture.dir.path().join("missing.crt");
+    let missing_ca = MemberAddress {
         tls: Some(TlsFiles {
-            authorities: missing.clone(),
+            ca_file: missing.clone(),
             ..files
         }),
         ..address.clone()
     };
     for error in [
-        health(&unread).expect_err("no file").to_string(),
-        Client::connect(&unread).expect_err("no file").to_string(),
+        health(&missing_ca).expect_err("no file").to_string(),
+        MemberClient::connect(&missing_ca)
+            .expect_err("no file")
+            .to_string(),
     ] {
         assert!(error.contains(&missing.display().to_string()), "{error}");
     }
 
-    let off = Address {
+    let off = MemberAddress {
         tls: None,
         ..address
     };
-    let error = Client::connect(&off).expect_err("off").to_string();
+    let error = MemberClient::connect(&off).expect_err("off").to_string();
     assert!(error.contains("set tls.mode"), "{error}");
 }
 
 #[test]
-fn without_client_auth_nothing_needs_to_be_shown() {
-    let ground = ground("client_auth = false");
-    let address = local(&ground);
+fn client_certificate_is_optional_without_client_auth() {
+    let fixture = fixture("client_auth = false");
+    let address = local(&fixture);
     let mut files = address.tls.clone().expect("files");
     files.pair = None;
-    let nothing_shown = Address {
+    let no_client_cert = MemberAddress {
         tls: Some(files),
         ..address
     };
-    assert!(health(&nothing_shown).expect("an answer").is_healthy());
-    Client::connect(&nothing_shown)
+    assert!(health(&no_client_cert).expect("an answer").is_healthy());
+    MemberClient::connect(&no_client_cert)
         .and_then(|mut client| client.status())
         .expect("status");
 }

@@ -22,7 +22,7 @@ pub(crate) struct Validity {
 ///
 /// # Errors
 /// The reason, if the file has no certificate or a damaged one.
-pub(crate) fn first_to_end(path: &Path) -> Result<Validity, String> {
+pub(crate) fn first_to_expire(path: &Path) -> Result<Validity, String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
@@ -55,9 +55,9 @@ mod tests {
     use crate::monitoring::collect::tests::certificate;
 
     #[test]
-    fn the_first_to_end_of_a_bundle_counts_and_keys_are_passed_over() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("bundle.pem");
+    fn bundle_reports_earliest_expiry_and_skips_keys() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path().join("bundle.pem");
         let key = "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n";
         let bundle = [
             certificate(2030, true),
@@ -71,14 +71,14 @@ mod tests {
             not_after: 1_830_297_600,
             is_authority: false,
         };
-        assert_eq!(first_to_end(&path), Ok(expected));
+        assert_eq!(first_to_expire(&path), Ok(expected));
     }
 
     #[test]
-    fn what_is_no_certificate_is_told_in_words() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("x.pem");
-        let missing = first_to_end(&path).expect_err("missing");
+    fn invalid_certificate_files_give_clear_errors() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let path = dir.path().join("x.pem");
+        let missing = first_to_expire(&path).expect_err("missing");
         assert!(missing.contains("No such file"), "{missing}");
         for (text, words) in [
             ("", "it contains no certificate"),
@@ -93,7 +93,7 @@ mod tests {
             ("-----BEGIN CERTIFICATE-----\nAAAA", "not PEM"),
         ] {
             std::fs::write(&path, text).expect("file");
-            let error = first_to_end(&path).expect_err("no certificate");
+            let error = first_to_expire(&path).expect_err("no certificate");
             assert!(error.contains(words), "{text:?}: {error}");
         }
     }

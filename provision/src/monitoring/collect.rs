@@ -2,17 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use super::certificates::first_to_end;
-use super::exposition::Page;
+use super::certificates::first_to_expire;
+use super::exposition::MetricsPage;
 use crate::check::{self, ClockSync};
-use crate::maintenance::{self, Runs};
+use crate::maintenance::{self, RunHistory};
 use crate::member::Alarm;
 use crate::paths;
 use crate::spec::Spec;
 
 /// Where to read from.
 #[derive(Debug)]
-pub(crate) struct Sources<'a> {
+pub(crate) struct MetricSources<'a> {
     pub(crate) spec: &'a Spec,
     /// Folder of the state that maintenance commands record.
     pub(crate) maintenance: &'a Path,
@@ -24,7 +24,7 @@ pub(crate) struct Sources<'a> {
 
 /// Live state that had to be queried; each error holds the reason.
 #[derive(Debug)]
-pub(crate) struct Observed {
+pub(crate) struct ObservedState {
     pub(crate) drift: Result<Drift, String>,
     pub(crate) alarms: Result<Vec<Alarm>, String>,
     pub(crate) clock: ClockSync,
@@ -43,23 +43,23 @@ pub(crate) struct Drift {
 
 /// The metrics, and the parts that could not be collected.
 #[derive(Debug)]
-pub(crate) struct Collected {
+pub(crate) struct CollectedMetrics {
     pub(crate) text: String,
     pub(crate) samples: usize,
-    pub(crate) troubles: Vec<Trouble>,
+    pub(crate) errors: Vec<CollectorError>,
 }
 
 /// A part that could not be collected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Trouble {
+pub(crate) struct CollectorError {
     pub(crate) part: &'static str,
     pub(crate) why: String,
 }
 
 /// Collects all metrics of the host.
-pub(crate) fn collect(sources: &Sources<'_>, observed: &Observed) -> Collected {
-    let mut page = Page::default();
-    let mut troubles = certificates(sources, &mut page);
+pub(crate) fn collect(sources: &MetricSources<'_>, observed: &ObservedState) -> CollectedMetrics {
+    let mut page = MetricsPage::default();
+    let mut errors = certificates(sources, &mut page);
     let parts = [
         ("backup", backups(sources, &mut page)),
         ("archive", archive(sources, &mut page)),
@@ -74,22 +74,22 @@ pub(crate) fn collect(sources: &Sources<'_>, observed: &Observed) -> Collected {
     for (part, read) in parts {
         let labels = [("collector", part)];
         page.set_labelled("holdfast_metrics_collected", &labels, flag(read.is_ok()));
-        troubles.extend(read.err().map(|why| Trouble { part, why }));
+        errors.extend(read.err().map(|why| CollectorError { part, why }));
     }
     page.set("holdfast_metrics_written_seconds", number(sources.now));
-    Collected {
+    CollectedMetrics {
         text: page.text(),
         samples: page.samples(),
-        troubles,
+        errors,
     }
 }
 
 /// An unreadable file is reported by a metric of its own.
-fn certificates(sources: &Sources<'_>, page: &mut Page) -> Vec<Trouble> {
-    let mut troubles = Vec::new();
+fn certificates(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Vec<CollectorError> {
+    let mut errors = Vec::new();
     for (role, path) in &sources.spec.alerts.certificates {
         let labels = [("file", path.as_str()), ("role", role)];
-        let read = first_to_end(path.as_path());
+        let read = first_to_expire(path.as_path());
         page.set_labelled("holdfast_cert_readable", &labels, flag(read.is_ok()));
         match read {
             Ok(validity) => {
@@ -103,20 +103,20 @@ fn certificates(sources: &Sources<'_>, page: &mut Page) -> Vec<Trouble> {
                 page.set_labelled("holdfast_cert_not_before_seconds", &labels, begins as f64);
                 page.set_labelled("holdfast_cert_not_after_seconds", &labels, ends as f64);
             }
-            Err(why) => troubles.push(Trouble {
+            Err(why) => errors.push(CollectorError {
                 part: "certificates",
                 why: format!("{path}: {why}"),
             }),
         }
     }
-    troubles
+    errors
 }
 
-fn backups(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
+fn backups(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
     if !sources.spec.backup.enabled {
         return Ok(());
     }
-    let names = RunNames {
+    let names = RunMetricNames {
         last_run: "holdfast_backup_last_run_seconds",
         result: "holdfast_backup_result",
         deferred: "holdfast_backup_deferred_runs",
@@ -137,11 +137,11 @@ fn backups(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
     Ok(())
 }
 
-fn defrag(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
+fn defrag(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
     if !sources.spec.defrag.enabled {
         return Ok(());
     }
-    let names = RunNames {
+    let names = RunMetricNames {
         last_run: "holdfast_defrag_last_run_seconds",
         result: "holdfast_defrag_result",
         deferred: "holdfast_defrag_deferred_runs",
@@ -150,7 +150,7 @@ fn defrag(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
     if let Some(success) = runs.and_then(|runs| runs.last_success) {
         page.set("holdfast_defrag_last_success_seconds", number(success));
     }
-    let last = maintenance::last_defrag(&below(sources.maintenance, paths::DEFRAG_HISTORY))
+    let last = maintenance::last_defrag(&relocate(sources.maintenance, paths::DEFRAG_HISTORY))
         .map_err(|error| error.to_string())?;
     if let Some(last) = last {
         let freed = last.size_before.saturating_sub(last.size_after);
@@ -162,19 +162,19 @@ fn defrag(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
 }
 
 /// The metric names for the runs of one command.
-struct RunNames {
+struct RunMetricNames {
     last_run: &'static str,
     result: &'static str,
     deferred: &'static str,
 }
 
 fn runs(
-    sources: &Sources<'_>,
+    sources: &MetricSources<'_>,
     path: &str,
-    names: &RunNames,
-    page: &mut Page,
-) -> Result<Option<Runs>, String> {
-    let runs = maintenance::last_runs(&below(sources.maintenance, path))
+    names: &RunMetricNames,
+    page: &mut MetricsPage,
+) -> Result<Option<RunHistory>, String> {
+    let runs = maintenance::last_runs(&relocate(sources.maintenance, path))
         .map_err(|error| error.to_string())?;
     if let Some(runs) = runs {
         page.set(names.last_run, number(runs.last_run));
@@ -186,11 +186,11 @@ fn runs(
     Ok(runs)
 }
 
-fn archive(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
+fn archive(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
     if !sources.spec.backup.archive.enabled {
         return Ok(());
     }
-    let state = maintenance::archive_state(&below(sources.maintenance, paths::ARCHIVE_STATE));
+    let state = maintenance::archive_state(&relocate(sources.maintenance, paths::ARCHIVE_STATE));
     // An archiver that has never run has the time 0, which raises the alert.
     let found = state.as_ref().ok().cloned().flatten().unwrap_or_default();
     page.set(
@@ -205,8 +205,8 @@ fn archive(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
     Ok(())
 }
 
-fn drill(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
-    let last = maintenance::last_drill(&below(sources.maintenance, paths::DRILL_VERDICT))
+fn drill(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+    let last = maintenance::last_drill(&relocate(sources.maintenance, paths::DRILL_VERDICT))
         .map_err(|error| error.to_string())?;
     let found = match &last {
         None => "unknown",
@@ -226,15 +226,15 @@ fn drill(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
     Ok(())
 }
 
-fn config(observed: &Observed, page: &mut Page) -> Result<(), String> {
+fn config(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
     let drift = observed.drift.clone()?;
     page.set("holdfast_config_drifted_files", drift.files as f64);
     page.set("holdfast_config_pending_steps", drift.pending as f64);
     Ok(())
 }
 
-fn checks(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
-    let report = check::newest(sources.preflight).map_err(|error| error.to_string())?;
+fn checks(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
+    let report = check::newest_report(sources.preflight).map_err(|error| error.to_string())?;
     if let Some(report) = report {
         page.set(
             "holdfast_check_last_run_seconds",
@@ -248,7 +248,7 @@ fn checks(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
     Ok(())
 }
 
-fn alarms(observed: &Observed, page: &mut Page) -> Result<(), String> {
+fn alarms(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
     let raised = observed.alarms.as_ref().map_err(String::clone)?;
     for (alarm, name) in [(Alarm::NoSpace, "NOSPACE"), (Alarm::Corrupt, "CORRUPT")] {
         let labels = [("alarm", name)];
@@ -261,7 +261,7 @@ fn alarms(observed: &Observed, page: &mut Page) -> Result<(), String> {
     Ok(())
 }
 
-fn disk(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
+fn disk(sources: &MetricSources<'_>, page: &mut MetricsPage) -> Result<(), String> {
     let data_dir = sources.spec.data_dir.as_path();
     let database = data_dir.join("member/snap/db");
     if let Ok(metadata) = std::fs::metadata(database) {
@@ -276,7 +276,7 @@ fn disk(sources: &Sources<'_>, page: &mut Page) -> Result<(), String> {
     Ok(())
 }
 
-fn clock(observed: &Observed, page: &mut Page) -> Result<(), String> {
+fn clock(observed: &ObservedState, page: &mut MetricsPage) -> Result<(), String> {
     if let Some(offset) = observed.clock_offset {
         page.set("holdfast_clock_offset_seconds", offset);
     }
@@ -289,9 +289,9 @@ fn clock(observed: &Observed, page: &mut Page) -> Result<(), String> {
     Ok(())
 }
 
-/// The file in `folder` that corresponds to `path` on a host.
-fn below(folder: &Path, path: &str) -> PathBuf {
-    folder.join(Path::new(path).file_name().unwrap_or_default())
+/// The file in `dir` that corresponds to `path` on a host.
+fn relocate(dir: &Path, path: &str) -> PathBuf {
+    dir.join(Path::new(path).file_name().unwrap_or_default())
 }
 
 fn flag(is: bool) -> f64 {
@@ -328,21 +328,21 @@ pub(super) mod tests {
     }
 
     /// A host in a folder, on which every command has run once.
-    struct Ground {
-        folder: tempfile::TempDir,
+    struct Fixture {
+        dir: tempfile::TempDir,
         spec: Spec,
-        observed: Observed,
+        observed: ObservedState,
     }
 
-    impl Ground {
-        fn empty() -> Ground {
-            let folder = tempfile::tempdir().expect("temporary folder");
+    impl Fixture {
+        fn empty() -> Fixture {
+            let dir = tempfile::tempdir().expect("temporary folder");
             for name in ["maintenance", "backups"] {
-                std::fs::create_dir(folder.path().join(name)).expect("folder");
+                std::fs::create_dir(dir.path().join(name)).expect("folder");
             }
             let mut spec = spec::parse("", None).expect("defaults");
             let path = |name: &str| {
-                let path = folder.path().join(name).display().to_string();
+                let path = dir.path().join(name).display().to_string();
                 spec::AbsolutePath::try_from(path).expect("path")
             };
             spec.backup.dir = path("backups");
@@ -350,10 +350,10 @@ pub(super) mod tests {
             spec.alerts.certificates = [("ca", "ca.crt"), ("server", "server.crt")]
                 .map(|(role, name)| (role.to_owned(), path(name)))
                 .into();
-            Ground {
-                folder,
+            Fixture {
+                dir,
                 spec,
-                observed: Observed {
+                observed: ObservedState {
                     drift: Ok(Drift {
                         files: 0,
                         pending: 0,
@@ -365,10 +365,10 @@ pub(super) mod tests {
             }
         }
 
-        fn full() -> Ground {
-            let ground = Ground::empty();
+        fn full() -> Fixture {
+            let fixture = Fixture::empty();
             let write = |name: &str, text: &str| {
-                let path = ground.folder.path().join(name);
+                let path = fixture.dir.path().join(name);
                 std::fs::create_dir_all(path.parent().expect("a folder")).expect("folder");
                 std::fs::write(path, text).expect("file");
             };
@@ -404,24 +404,24 @@ pub(super) mod tests {
                 (paths::DEFRAG_RUNS, Exit::Done),
                 (paths::BACKUP_RUNS, Exit::Failed),
             ] {
-                let path = below(&ground.folder.path().join("maintenance"), path);
-                maintenance::remember_run(&path, exit, 11).expect("recorded");
+                let path = relocate(&fixture.dir.path().join("maintenance"), path);
+                maintenance::record_run(&path, exit, 11).expect("recorded");
             }
-            ground
+            fixture
         }
 
-        fn collect(&self) -> Collected {
-            let sources = Sources {
+        fn collect(&self) -> CollectedMetrics {
+            let sources = MetricSources {
                 spec: &self.spec,
-                maintenance: &self.folder.path().join("maintenance"),
-                preflight: &self.folder.path().join("preflight"),
+                maintenance: &self.dir.path().join("maintenance"),
+                preflight: &self.dir.path().join("preflight"),
                 now: 1_769_824_800,
             };
             collect(&sources, &self.observed)
         }
     }
 
-    fn has(collected: &Collected, line: &str) {
+    fn assert_has_line(collected: &CollectedMetrics, line: &str) {
         assert!(
             collected.text.lines().any(|other| other == line),
             "{line} in:\n{}",
@@ -430,16 +430,16 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn everything_that_is_known_is_told() {
-        let mut ground = Ground::full();
-        ground.observed.drift = Ok(Drift {
+    fn all_metrics_are_exported() {
+        let mut fixture = Fixture::full();
+        fixture.observed.drift = Ok(Drift {
             files: 1,
             pending: 3,
         });
-        ground.observed.alarms = Ok(vec![Alarm::NoSpace]);
-        ground.spec.backup.archive.enabled = true;
-        let collected = ground.collect();
-        assert_eq!(collected.troubles, []);
+        fixture.observed.alarms = Ok(vec![Alarm::NoSpace]);
+        fixture.spec.backup.archive.enabled = true;
+        let collected = fixture.collect();
+        assert_eq!(collected.errors, []);
         for line in [
             "holdfast_alarm_active{alarm=\"NOSPACE\"} 1",
             "holdfast_alarm_active{alarm=\"CORRUPT\"} 0",
@@ -472,37 +472,37 @@ pub(super) mod tests {
             "holdfast_metrics_collected{collector=\"backup\"} 1",
             "holdfast_metrics_written_seconds 1769824800",
         ] {
-            has(&collected, line);
+            assert_has_line(&collected, line);
         }
-        let file = |name: &str| ground.folder.path().join(name).display().to_string();
+        let file = |name: &str| fixture.dir.path().join(name).display().to_string();
         let ca = format!(
             "{{file=\"{}\",role=\"ca\",authority=\"true\"}}",
             file("ca.crt")
         );
-        has(
+        assert_has_line(
             &collected,
             &format!("holdfast_cert_not_after_seconds{ca} 1893456000"),
         );
-        has(
+        assert_has_line(
             &collected,
             &format!("holdfast_cert_not_before_seconds{ca} 1577836800"),
         );
         let server = format!("{{file=\"{}\",role=\"server\"}}", file("server.crt"));
-        has(&collected, &format!("holdfast_cert_readable{server} 1"));
-        let told = METRICS
+        assert_has_line(&collected, &format!("holdfast_cert_readable{server} 1"));
+        let exported = METRICS
             .iter()
             .filter(|(name, _)| collected.text.contains(&format!("# TYPE {name} gauge\n")));
-        assert_eq!(told.count(), METRICS.len(), "{}", collected.text);
+        assert_eq!(exported.count(), METRICS.len(), "{}", collected.text);
     }
 
     #[test]
-    fn a_fresh_host_has_no_past_and_no_verdict() {
-        let mut ground = Ground::empty();
-        ground.spec.alerts.certificates.clear();
-        let collected = ground.collect();
-        assert_eq!(collected.troubles, []);
-        has(&collected, "holdfast_backups 0");
-        has(&collected, "holdfast_drill_verdict{verdict=\"unknown\"} 1");
+    fn fresh_host_exports_no_run_history() {
+        let mut fixture = Fixture::empty();
+        fixture.spec.alerts.certificates.clear();
+        let collected = fixture.collect();
+        assert_eq!(collected.errors, []);
+        assert_has_line(&collected, "holdfast_backups 0");
+        assert_has_line(&collected, "holdfast_drill_verdict{verdict=\"unknown\"} 1");
         for absent in [
             "_last_run_seconds",
             "_last_success_seconds",
@@ -519,37 +519,33 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_switched_off_is_not_told() {
-        let mut ground = Ground::full();
-        ground.spec.backup.enabled = false;
-        ground.spec.defrag.enabled = false;
-        let text = ground.collect().text;
+    fn disabled_features_export_no_metrics() {
+        let mut fixture = Fixture::full();
+        fixture.spec.backup.enabled = false;
+        fixture.spec.defrag.enabled = false;
+        let text = fixture.collect().text;
         assert!(!text.contains("holdfast_backup"), "{text}");
         assert!(!text.contains("holdfast_defrag"), "{text}");
     }
 
     #[test]
-    fn one_part_that_cannot_be_read_takes_nothing_else_with_it() {
-        let mut ground = Ground::full();
-        let folder = ground.folder.path();
+    fn failing_collector_does_not_affect_others() {
+        let mut fixture = Fixture::full();
+        let dir = fixture.dir.path();
         for damaged in [
             "maintenance/defrag-runs.json",
             "maintenance/last_drill.json",
             "preflight/000000000009.json",
             "server.crt",
         ] {
-            std::fs::write(folder.join(damaged), "{").expect("damage");
+            std::fs::write(dir.join(damaged), "{").expect("damage");
         }
-        std::fs::remove_dir_all(folder.join("backups")).expect("removed");
-        ground.observed.drift = Err("state.json is damaged".to_owned());
-        ground.observed.alarms = Err("no member responds".to_owned());
-        ground.observed.clock = ClockSync::Unknown;
-        let collected = ground.collect();
-        let parts: Vec<&str> = collected
-            .troubles
-            .iter()
-            .map(|trouble| trouble.part)
-            .collect();
+        std::fs::remove_dir_all(dir.join("backups")).expect("removed");
+        fixture.observed.drift = Err("state.json is damaged".to_owned());
+        fixture.observed.alarms = Err("no member responds".to_owned());
+        fixture.observed.clock = ClockSync::Unknown;
+        let collected = fixture.collect();
+        let parts: Vec<&str> = collected.errors.iter().map(|error| error.part).collect();
         let all = [
             "certificates",
             "backup",
@@ -562,48 +558,48 @@ pub(super) mod tests {
         ];
         assert_eq!(parts, all);
         for part in &all[1..] {
-            has(
+            assert_has_line(
                 &collected,
                 &format!("holdfast_metrics_collected{{collector=\"{part}\"}} 0"),
             );
         }
-        has(
+        assert_has_line(
             &collected,
             "holdfast_metrics_collected{collector=\"disk\"} 1",
         );
-        let server = ground.folder.path().join("server.crt");
-        has(
+        let server = fixture.dir.path().join("server.crt");
+        assert_has_line(
             &collected,
             &format!(
                 "holdfast_cert_readable{{file=\"{}\",role=\"server\"}} 0",
                 server.display()
             ),
         );
-        has(&collected, "holdfast_database_bytes 10");
+        assert_has_line(&collected, "holdfast_database_bytes 10");
     }
 
     /// A backup that was truncated after its verification.
     #[test]
-    fn a_backup_of_another_size_than_noted_is_not_verified() {
-        let ground = Ground::full();
-        let path = ground.folder.path().join(backup("snapshot.db"));
+    fn backup_with_wrong_size_is_not_verified() {
+        let fixture = Fixture::full();
+        let path = fixture.dir.path().join(backup("snapshot.db"));
         std::fs::write(path, "1234").expect("cut");
-        has(&ground.collect(), "holdfast_backup_verified 0");
+        assert_has_line(&fixture.collect(), "holdfast_backup_verified 0");
     }
 
     #[test]
-    fn promtool_is_content_with_the_page() {
-        let mut ground = Ground::full();
-        ground.observed.alarms = Ok(vec![Alarm::Corrupt]);
-        let path = ground.folder.path().join("holdfast.prom");
-        std::fs::write(&path, ground.collect().text).expect("page");
+    fn promtool_accepts_metrics() {
+        let mut fixture = Fixture::full();
+        fixture.observed.alarms = Ok(vec![Alarm::Corrupt]);
+        let path = fixture.dir.path().join("holdfast.prom");
+        std::fs::write(&path, fixture.collect().text).expect("page");
         let page = std::fs::File::open(&path).expect("page");
-        let ended = std::process::Command::new("promtool")
+        let output = std::process::Command::new("promtool")
             .args(["check", "metrics"])
             .stdin(page)
             .output()
             .expect("promtool can be run: `make deps` installs it");
-        let said = String::from_utf8_lossy(&ended.stderr);
-        assert_eq!((ended.status.code(), &*said), (Some(0), ""));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!((output.status.code(), &*stderr), (Some(0), ""));
     }
 }

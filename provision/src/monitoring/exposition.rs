@@ -128,11 +128,11 @@ pub(crate) const METRICS: &[(&str, &str)] = &[
 
 /// Samples of the metrics in [`METRICS`].
 #[derive(Debug, Default)]
-pub(super) struct Page {
+pub(super) struct MetricsPage {
     families: BTreeMap<&'static str, Vec<String>>,
 }
 
-impl Page {
+impl MetricsPage {
     /// Adds a sample without labels.
     pub(super) fn set(&mut self, name: &'static str, value: f64) {
         self.set_labelled(name, &[], value);
@@ -146,7 +146,7 @@ impl Page {
         );
         let labels = labels
             .iter()
-            .map(|(label, value)| format!("{label}=\"{}\"", escaped(value)))
+            .map(|(label, value)| format!("{label}=\"{}\"", escape_label(value)))
             .collect::<Vec<_>>()
             .join(",");
         let labels = if labels.is_empty() {
@@ -181,7 +181,7 @@ impl Page {
     }
 }
 
-fn escaped(value: &str) -> String {
+fn escape_label(value: &str) -> String {
     value
         .replace('\\', "\\\\")
         .replace('"', "\\\"")
@@ -193,8 +193,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_numbers_and_odd_labels_are_written_as_prometheus_reads_them() {
-        let mut page = Page::default();
+    fn values_and_escaped_labels_use_prometheus_format() {
+        let mut page = MetricsPage::default();
         page.set("holdfast_metrics_written_seconds", 1_769_824_800.0);
         page.set("holdfast_clock_offset_seconds", -0.000_25);
         page.set_labelled("holdfast_cert_readable", &[("file", "/a \"b\\c\nd")], 0.0);

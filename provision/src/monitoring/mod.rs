@@ -7,7 +7,7 @@ mod certificates;
 mod collect;
 mod exposition;
 
-pub(crate) use certificates::first_to_end;
-pub(crate) use collect::{Collected, Drift, Observed, Sources, collect};
+pub(crate) use certificates::first_to_expire;
+pub(crate) use collect::{CollectedMetrics, Drift, MetricSources, ObservedState, collect};
 #[cfg(test)]
 pub(crate) use exposition::METRICS;

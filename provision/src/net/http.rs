@@ -24,7 +24,7 @@ use crate::spec::{Host, HttpUrl};
 
 /// A server's address and its expected identity.
 #[derive(Clone)]
-pub(crate) struct Listener {
+pub(crate) struct HttpEndpoint {
     host: String,
     port: u16,
     /// The value of the `Host` header.
@@ -36,7 +36,7 @@ pub(crate) struct Listener {
 
 /// A request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Question<'a> {
+pub(crate) struct HttpRequest<'a> {
     pub(crate) method: &'a Method,
     pub(crate) path: &'a str,
     /// Name and value of an extra header.
@@ -44,14 +44,14 @@ pub(crate) struct Question<'a> {
     /// JSON, or empty.
     pub(crate) body: &'a str,
     /// Timeout for the whole exchange, from name resolution to the last byte of the response.
-    pub(crate) limit: Duration,
+    pub(crate) timeout: Duration,
     /// Size limit of the response body.
     pub(crate) bytes_max: usize,
 }
 
 /// A response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: String,
@@ -59,13 +59,13 @@ pub(crate) struct Answer {
 
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AskError {
+pub(crate) enum HttpError {
     /// No server accepted the connection.
     #[error("{0}")]
-    Absent(String),
+    Unreachable(String),
     /// A server accepted the connection, but the exchange failed, so its identity is unknown.
     #[error("{why}")]
-    Unclear {
+    Exchange {
         why: String,
         /// The TLS error, for example a rejected certificate.
         tls: Option<rustls::Error>,
@@ -79,43 +79,43 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-impl fmt::Debug for Listener {
+impl fmt::Debug for HttpEndpoint {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.authority)
     }
 }
 
-impl Answer {
+impl HttpResponse {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }
 
-impl AskError {
-    fn unclear(error: &(dyn Error + 'static)) -> AskError {
-        AskError::Unclear {
+impl HttpError {
+    fn exchange_failed(error: &(dyn Error + 'static)) -> HttpError {
+        HttpError::Exchange {
             why: root_cause(error),
             tls: tls_error(error),
         }
     }
 
-    fn silent(limit: Duration) -> AskError {
-        AskError::Unclear {
+    fn timed_out(limit: Duration) -> HttpError {
+        HttpError::Exchange {
             why: format!("no complete response within {} s", limit.as_secs_f32()),
             tls: None,
         }
     }
 }
 
-impl Listener {
+impl HttpEndpoint {
     /// `host` is a name, or an address without brackets. With TLS, the certificate must be valid for the name in
     /// `tls`.
     pub(crate) fn new(
         (host, port): (&str, u16),
         authority: String,
         tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
-    ) -> Listener {
-        Listener {
+    ) -> HttpEndpoint {
+        HttpEndpoint {
             host: host.to_owned(),
             port,
             authority,
@@ -125,7 +125,7 @@ impl Listener {
     }
 
     /// Connects through an HTTP proxy.
-    pub(crate) fn through(mut self, proxy: &Url) -> Listener {
+    pub(crate) fn with_proxy(mut self, proxy: &Url) -> HttpEndpoint {
         let host = proxy.host_str().unwrap_or_default();
         let host = host.trim_matches(['[', ']']).to_owned();
         self.proxy = Some((host, proxy.port_or_known_default().unwrap_or(80)));
@@ -133,63 +133,63 @@ impl Listener {
     }
 
     /// The server at `url`.
-    pub(crate) fn at(
+    pub(crate) fn from_url(
         url: &HttpUrl,
         tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
-    ) -> Listener {
+    ) -> HttpEndpoint {
         let host = match url.host() {
             Host::Ip(ip) => ip.to_string(),
             Host::Name(name) => name.clone(),
         };
-        Listener::new((&host, url.port()), url.authority(), tls)
+        HttpEndpoint::new((&host, url.port()), url.authority(), tls)
     }
 
     /// Sends a request and reads the complete response.
     ///
     /// # Errors
     /// When there is no complete response in time; the error tells whether a server accepted the connection.
-    pub(crate) fn ask(&self, question: &Question<'_>) -> Result<Answer, AskError> {
+    pub(crate) fn execute(&self, outgoing: &HttpRequest<'_>) -> Result<HttpResponse, HttpError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| AskError::unclear(&error))?;
-        let answer = runtime.block_on(self.converse(question));
+            .map_err(|error| HttpError::exchange_failed(&error))?;
+        let response = runtime.block_on(self.round_trip(outgoing));
         // Name resolution cannot be cancelled; let it finish in the background.
         runtime.shutdown_background();
-        answer
+        response
     }
 
-    async fn converse(&self, question: &Question<'_>) -> Result<Answer, AskError> {
-        let deadline = Deadline::within(question.limit);
-        let socket = timeout(deadline.remaining(), self.reach())
+    async fn round_trip(&self, outgoing: &HttpRequest<'_>) -> Result<HttpResponse, HttpError> {
+        let deadline = Deadline::within(outgoing.timeout);
+        let socket = timeout(deadline.remaining(), self.connect_tcp())
             .await
-            .map_err(|_| AskError::Absent("the connection timed out".to_owned()))?
-            .map_err(|error| AskError::Absent(error.to_string()))?;
-        let talk = async {
-            let stream = self.shake_hands(socket).await;
-            let stream = stream.map_err(|error| AskError::unclear(&error))?;
-            let mut request = self.request(question.method, question.path);
-            if let Some((name, value)) = question.header {
+            .map_err(|_| HttpError::Unreachable("the connection timed out".to_owned()))?
+            .map_err(|error| HttpError::Unreachable(error.to_string()))?;
+        let exchange = async {
+            let stream = self.tls_handshake(socket).await;
+            let stream = stream.map_err(|error| HttpError::exchange_failed(&error))?;
+            let mut request = self.request(outgoing.method, outgoing.path);
+            if let Some((name, value)) = outgoing.header {
                 request = request.header(name, value);
             }
-            if !question.body.is_empty() {
+            if !outgoing.body.is_empty() {
                 request = request.header(header::CONTENT_TYPE, "application/json");
             }
-            let answer = send(stream, request, question.body.to_owned().into());
-            let (head, body) = answer
+            let response = send(stream, request, outgoing.body.to_owned().into());
+            let (head, body) = response
                 .await
-                .map_err(|error| AskError::unclear(&*error))?
+                .map_err(|error| HttpError::exchange_failed(&*error))?
                 .into_parts();
-            let body = Limited::new(body, question.bytes_max).collect().await;
-            let body = body.map_err(|error| AskError::unclear(&*error))?;
-            Ok(Answer {
+            let body = Limited::new(body, outgoing.bytes_max).collect().await;
+            let body = body.map_err(|error| HttpError::exchange_failed(&*error))?;
+            Ok(HttpResponse {
                 status: head.status.as_u16(),
                 headers: head.headers,
                 body: String::from_utf8_lossy(&body.to_bytes()).into_owned(),
             })
         };
-        let ended = timeout(deadline.remaining(), talk).await;
-        ended.unwrap_or_else(|_| Err(AskError::silent(question.limit)))
+        let result = timeout(deadline.remaining(), exchange).await;
+        result.unwrap_or_else(|_| Err(HttpError::timed_out(outgoing.timeout)))
     }
 
     /// Connects, with a TLS handshake if configured.
@@ -197,10 +197,10 @@ impl Listener {
     /// # Errors
     /// When the connection is not accepted, or the handshake fails.
     pub(crate) async fn connect(&self) -> std::io::Result<BoxedStream> {
-        self.shake_hands(self.reach().await?).await
+        self.tls_handshake(self.connect_tcp().await?).await
     }
 
-    async fn reach(&self) -> std::io::Result<BoxedStream> {
+    async fn connect_tcp(&self) -> std::io::Result<BoxedStream> {
         let (host, port) = match &self.proxy {
             Some((host, port)) => (&**host, *port),
             None => (&*self.host, self.port),
@@ -231,15 +231,15 @@ impl Listener {
             .header(header::HOST, &server)
             .body(Full::<Bytes>::default())
             .map_err(std::io::Error::other)?;
-        let answer = sender.send_request(request).await.map_err(broken)?;
-        if !answer.status().is_success() {
-            return Err(failed(format!("refuses {server}: {}", answer.status())));
+        let response = sender.send_request(request).await.map_err(broken)?;
+        if !response.status().is_success() {
+            return Err(failed(format!("refuses {server}: {}", response.status())));
         }
-        let tunnel = hyper::upgrade::on(answer).await.map_err(broken)?;
+        let tunnel = hyper::upgrade::on(response).await.map_err(broken)?;
         Ok(Box::new(TokioIo::new(tunnel)))
     }
 
-    async fn shake_hands(&self, socket: BoxedStream) -> std::io::Result<BoxedStream> {
+    async fn tls_handshake(&self, socket: BoxedStream) -> std::io::Result<BoxedStream> {
         Ok(match &self.tls {
             Some((connector, name)) => Box::new(connector.connect(name.clone(), socket).await?),
             None => socket,
@@ -275,7 +275,7 @@ pub(crate) async fn send(
 /// The innermost error: "connection refused" says more than "transport error".
 pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut deepest = error;
-    while let Some(source) = inner(deepest) {
+    while let Some(source) = error_source(deepest) {
         deepest = source;
     }
     deepest.to_string()
@@ -287,13 +287,13 @@ fn tls_error(error: &(dyn Error + 'static)) -> Option<rustls::Error> {
         if let Some(found) = here.downcast_ref::<rustls::Error>() {
             return Some(found.clone());
         }
-        error = inner(here);
+        error = error_source(here);
     }
     None
 }
 
 /// `std::io::Error` leaves the error that it wraps out of its sources.
-fn inner<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
+fn error_source<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
     match error.downcast_ref::<std::io::Error>() {
         Some(outer) => outer.get_ref().map(|inner| inner as &(dyn Error + 'static)),
         None => error.source(),

@@ -4,8 +4,8 @@
 mod http;
 mod timed;
 
-pub(crate) use http::{Answer, AskError, Listener, Question, root_cause, send};
-pub(crate) use timed::TimedSocket;
+pub(crate) use http::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, root_cause, send};
+pub(crate) use timed::DeadlineSocket;
 
 /// A port of this host that refuses connections as long as the socket lives: nobody else can listen on it.
 #[cfg(test)]

@@ -8,40 +8,40 @@ use crate::clock::Deadline;
 
 /// All reads and writes of this socket fail after the same deadline.
 #[derive(Debug)]
-pub(crate) struct TimedSocket {
+pub(crate) struct DeadlineSocket {
     socket: TcpStream,
     deadline: Deadline,
 }
 
-impl TimedSocket {
-    pub(crate) fn new(socket: TcpStream, limit: Duration) -> std::io::Result<TimedSocket> {
+impl DeadlineSocket {
+    pub(crate) fn new(socket: TcpStream, timeout: Duration) -> std::io::Result<DeadlineSocket> {
         // On some systems the socket inherits the listener's non-blocking mode.
         socket.set_nonblocking(false)?;
         socket.set_nodelay(true)?;
-        Ok(TimedSocket {
+        Ok(DeadlineSocket {
             socket,
-            deadline: Deadline::within(limit),
+            deadline: Deadline::within(timeout),
         })
     }
 
-    fn left(&self) -> std::io::Result<Option<Duration>> {
+    fn remaining(&self) -> std::io::Result<Option<Duration>> {
         match self.deadline.remaining() {
             Duration::ZERO => Err(ErrorKind::TimedOut.into()),
-            left => Ok(Some(left)),
+            remaining => Ok(Some(remaining)),
         }
     }
 }
 
-impl Read for TimedSocket {
+impl Read for DeadlineSocket {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        self.socket.set_read_timeout(self.left()?)?;
+        self.socket.set_read_timeout(self.remaining()?)?;
         self.socket.read(buffer)
     }
 }
 
-impl Write for TimedSocket {
+impl Write for DeadlineSocket {
     fn write(&mut self, buffer: &[u8]) -> std::io::Result<usize> {
-        self.socket.set_write_timeout(self.left()?)?;
+        self.socket.set_write_timeout(self.remaining()?)?;
         self.socket.write(buffer)
     }
 

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use ground::{builder, elf};
 
-use super::control::{self, Facts};
+use super::control::{self, ControlFields};
 use super::tree::{self, PackagedFile};
-use crate::host::{Child, ChildError, HostError, file_error};
+use crate::host::{ChildCommand, ChildError, HostError, file_error};
 use crate::render::RenderError;
 
 /// The maintainer scripts of the package for hosts, by the names that dpkg expects.
@@ -22,7 +22,7 @@ const SCRIPTS: [(&str, &str); 3] = [
 
 /// The inputs of the packages.
 #[derive(Clone, Debug)]
-pub(crate) struct Sources {
+pub(crate) struct PackageInputs {
     pub(crate) holdfast: PathBuf,
     pub(crate) provision: PathBuf,
     /// The image builder, which has a package of its own.
@@ -47,7 +47,7 @@ pub(crate) enum PackageError {
     #[error(
         "{left} is for {left_architecture}, {right} for {right_architecture}; build all for the same architecture"
     )]
-    TwoArchitectures {
+    ArchitectureMismatch {
         left: String,
         left_architecture: &'static str,
         right: String,
@@ -66,8 +66,11 @@ pub(crate) struct Packages {
 ///
 /// # Errors
 /// When a program is missing or of another architecture, or a file cannot be written.
-pub(crate) fn build(sources: &Sources, program: &clap::Command) -> Result<Packages, PackageError> {
-    let of_hosts = vec![
+pub(crate) fn build(
+    sources: &PackageInputs,
+    program: &clap::Command,
+) -> Result<Packages, PackageError> {
+    let host_programs = vec![
         Program::read("usr/bin/holdfast", &sources.holdfast)?,
         Program::read("usr/bin/provision", &sources.provision)?,
     ];
@@ -75,21 +78,21 @@ pub(crate) fn build(sources: &Sources, program: &clap::Command) -> Result<Packag
         Some(path) => Some(Program::read("usr/bin/provision-image", path)?),
         None => None,
     };
-    let architecture = common_architecture(of_hosts.iter().chain(&builder))?;
+    let architecture = common_architecture(host_programs.iter().chain(&builder))?;
     let changelog = control::changelog();
     let hosts = Package {
         name: "holdfast",
-        programs: of_hosts,
+        programs: host_programs,
         files: tree::files(program, &changelog)?,
         scripts: &SCRIPTS,
-        control: control::of_hosts,
+        control: control::host_control,
     };
     let builder = builder.map(|builder| Package {
         name: builder::PACKAGE,
         programs: vec![builder],
-        files: tree::files_of_builder(program, &changelog),
+        files: tree::builder_files(program, &changelog),
         scripts: &[],
-        control: control::of_builder,
+        control: control::builder_control,
     });
     Ok(Packages {
         hosts: hosts.build(architecture, &sources.out)?,
@@ -128,7 +131,7 @@ struct Package<'a> {
     programs: Vec<Program<'a>>,
     files: Vec<PackagedFile>,
     scripts: &'static [(&'static str, &'static str)],
-    control: fn(&Facts<'_>) -> String,
+    control: fn(&ControlFields<'_>) -> String,
 }
 
 impl Package<'_> {
@@ -140,34 +143,34 @@ impl Package<'_> {
         remove_staging(&staging)?;
         let root = staging.join("root");
         for program in &self.programs {
-            put_program(&root, program)?;
+            install_program(&root, program)?;
         }
         for file in self.files {
             let path = file.path.trim_start_matches('/');
-            let path = put(&root, path, file.content.as_bytes(), 0o644)?;
+            let path = write_file(&root, path, file.content.as_bytes(), 0o644)?;
             if file.is_compressed {
-                let gzip = Child::new("gzip").arg("-9n");
-                gzip.arg(path).succeed()?;
+                let gzip = ChildCommand::new("gzip").arg("-9n");
+                gzip.arg(path).run_checked()?;
             }
         }
-        let sums = Sums::of(&root)?;
-        put(&root, "DEBIAN/md5sums", sums.md5sums.as_bytes(), 0o644)?;
+        let sums = Checksums::compute(&root)?;
+        write_file(&root, "DEBIAN/md5sums", sums.md5sums.as_bytes(), 0o644)?;
         let contents = self.programs.iter().map(|program| &program.content[..]);
-        let control = (self.control)(&Facts {
+        let control = (self.control)(&ControlFields {
             architecture,
             libraries: control::libraries(&contents.collect::<Vec<_>>()),
             kibibytes: sums.kibibytes,
         });
-        put(&root, "DEBIAN/control", control.as_bytes(), 0o644)?;
+        write_file(&root, "DEBIAN/control", control.as_bytes(), 0o644)?;
         for (name, text) in self.scripts {
-            put(&root, &format!("DEBIAN/{name}"), text.as_bytes(), 0o755)?;
+            write_file(&root, &format!("DEBIAN/{name}"), text.as_bytes(), 0o755)?;
         }
         let package = out.join(format!("{name}.deb"));
-        Child::new("dpkg-deb")
+        ChildCommand::new("dpkg-deb")
             .args(["--root-owner-group", "--build"])
             .arg(&root)
             .arg(&package)
-            .succeed()?;
+            .run_checked()?;
         remove_staging(&staging)?;
         Ok(package)
     }
@@ -181,7 +184,7 @@ fn common_architecture<'a>(
     let first = *programs.peek().expect("a package has programs");
     match programs.find(|program| program.architecture != first.architecture) {
         None => Ok(first.architecture),
-        Some(other) => Err(PackageError::TwoArchitectures {
+        Some(other) => Err(PackageError::ArchitectureMismatch {
             left: first.source.display().to_string(),
             left_architecture: first.architecture,
             right: other.source.display().to_string(),
@@ -200,19 +203,19 @@ fn remove_staging(staging: &Path) -> Result<(), HostError> {
 }
 
 /// Copies a program without its debug information.
-fn put_program(root: &Path, program: &Program<'_>) -> Result<(), PackageError> {
+fn install_program(root: &Path, program: &Program<'_>) -> Result<(), PackageError> {
     let target = root.join(program.path);
     make_parent(&target)?;
-    Child::new("strip")
+    ChildCommand::new("strip")
         .args(["--strip-unneeded", "--remove-section=.comment", "-o"])
         .arg(&target)
         .arg(program.source)
-        .succeed()?;
+        .run_checked()?;
     set_mode(&target, 0o755)?;
     Ok(())
 }
 
-fn put(root: &Path, path: &str, content: &[u8], mode: u32) -> Result<PathBuf, HostError> {
+fn write_file(root: &Path, path: &str, content: &[u8], mode: u32) -> Result<PathBuf, HostError> {
     let target = root.join(path);
     make_parent(&target)?;
     std::fs::write(&target, content).map_err(file_error("write", target.display()))?;
@@ -237,35 +240,35 @@ fn set_mode(path: &Path, mode: u32) -> Result<(), HostError> {
 }
 
 /// The checksums for `dpkg --verify`, and the installed size.
-struct Sums {
+struct Checksums {
     md5sums: String,
     kibibytes: u64,
 }
 
-impl Sums {
-    fn of(root: &Path) -> Result<Sums, PackageError> {
+impl Checksums {
+    fn compute(root: &Path) -> Result<Checksums, PackageError> {
         let mut files = Vec::new();
         walk(root, &mut files)?;
         files.sort();
         let mut bytes = 0;
-        let mut sum = Child::new("md5sum").arg("--");
+        let mut sum = ChildCommand::new("md5sum").arg("--");
         for file in &files {
             let found = std::fs::metadata(file).map_err(file_error("access", file.display()))?;
             bytes += found.len().next_multiple_of(1024);
             sum = sum.arg(file);
         }
         let prefix = format!("{}/", root.display());
-        Ok(Sums {
-            md5sums: sum.succeed()?.output.replace(&prefix, ""),
+        Ok(Checksums {
+            md5sums: sum.run_checked()?.stdout.replace(&prefix, ""),
             kibibytes: bytes / 1024,
         })
     }
 }
 
-fn walk(folder: &Path, files: &mut Vec<PathBuf>) -> Result<(), HostError> {
-    let entries = std::fs::read_dir(folder).map_err(file_error("read", folder.display()))?;
+fn walk(dir: &Path, files: &mut Vec<PathBuf>) -> Result<(), HostError> {
+    let entries = std::fs::read_dir(dir).map_err(file_error("read", dir.display()))?;
     for entry in entries {
-        let path = entry.map_err(file_error("read", folder.display()))?.path();
+        let path = entry.map_err(file_error("read", dir.display()))?.path();
         if path.is_dir() {
             walk(&path, files)?;
         } else {
@@ -280,22 +283,22 @@ mod tests {
     use super::*;
 
     /// The output of `dpkg-deb` for a package.
-    fn ask(package: &Path, what: &str) -> String {
-        let asked = Child::new("dpkg-deb").arg(what).arg(package);
-        asked.succeed().expect("a package").output
+    fn dpkg_deb(package: &Path, what: &str) -> String {
+        let command = ChildCommand::new("dpkg-deb").arg(what).arg(package);
+        command.run_checked().expect("a package").stdout
     }
 
     #[track_caller]
-    fn has(text: &str, parts: &[&str]) {
+    fn assert_contains(text: &str, parts: &[&str]) {
         for part in parts {
             assert!(text.contains(part), "{part} is not in {text}");
         }
     }
 
     /// Packages of small programs, so that the test is fast.
-    fn built(builder: bool, out: &Path) -> Packages {
+    fn build_test_packages(builder: bool, out: &Path) -> Packages {
         let program = |path: &str| Path::new(path).canonicalize().expect("a program");
-        let sources = Sources {
+        let sources = PackageInputs {
             holdfast: program("/bin/true"),
             provision: program("/bin/false"),
             builder: builder.then(|| program("/bin/echo")),
@@ -305,12 +308,12 @@ mod tests {
     }
 
     #[test]
-    fn a_package_is_made_of_two_programs_and_says_what_it_needs() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let packages = built(false, folder.path());
+    fn host_package_has_binaries_and_dependencies() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let packages = build_test_packages(false, dir.path());
         assert_eq!(packages.builder, None);
-        let control = ask(&packages.hosts, "--field");
-        has(
+        let control = dpkg_deb(&packages.hosts, "--field");
+        assert_contains(
             &control,
             &[
                 "Package: holdfast\n",
@@ -319,8 +322,8 @@ mod tests {
                 "holdfast-image,",
             ],
         );
-        let contents = ask(&packages.hosts, "--contents");
-        has(
+        let contents = dpkg_deb(&packages.hosts, "--contents");
+        assert_contains(
             &contents,
             &[
                 "-rwxr-xr-x root/root",
@@ -333,14 +336,14 @@ mod tests {
             contents.lines().all(|line| line.contains(" root/root ")),
             "{contents}"
         );
-        let left: Vec<_> = std::fs::read_dir(folder.path()).expect("folder").collect();
+        let left: Vec<_> = std::fs::read_dir(dir.path()).expect("folder").collect();
         assert_eq!(left.len(), 1, "{left:?}");
     }
 
     #[test]
-    fn the_image_builder_has_a_package_of_its_own_that_shares_no_file() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let packages = built(true, folder.path());
+    fn builder_package_shares_no_file_with_host_package() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let packages = build_test_packages(true, dir.path());
         let builder = packages.builder.expect("a second package");
         let name = builder.file_name().and_then(|name| name.to_str());
         assert!(
@@ -348,8 +351,8 @@ mod tests {
             "{name:?}"
         );
         let version = env!("CARGO_PKG_VERSION");
-        has(
-            &ask(&builder, "--field"),
+        assert_contains(
+            &dpkg_deb(&builder, "--field"),
             &[
                 "Package: holdfast-image\n",
                 &format!("Depends: holdfast (= {version}), libc6 (>= 2."),
@@ -357,39 +360,39 @@ mod tests {
             ],
         );
         let files = |package: &Path| -> Vec<String> {
-            let contents = ask(package, "--contents");
+            let contents = dpkg_deb(package, "--contents");
             let paths = contents
                 .lines()
                 .filter_map(|line| line.split(' ').next_back());
             let files = paths.filter(|path| !path.ends_with('/'));
             files.map(str::to_owned).collect()
         };
-        let of_builder = files(&builder);
+        let builder_files = files(&builder);
         for file in [
             "./usr/bin/provision-image",
             "./usr/share/man/man8/provision-image.8.gz",
             "./usr/share/man/man8/provision-image-build.8.gz",
         ] {
             assert!(
-                of_builder.iter().any(|found| found == file),
-                "{of_builder:?}"
+                builder_files.iter().any(|found| found == file),
+                "{builder_files:?}"
             );
         }
         for file in files(&packages.hosts) {
-            assert!(!of_builder.contains(&file), "{file} is in both packages");
+            assert!(!builder_files.contains(&file), "{file} is in both packages");
         }
     }
 
     #[test]
-    fn what_is_no_program_is_refused() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let text = folder.path().join("text");
+    fn non_elf_input_is_rejected() {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let text = dir.path().join("text");
         std::fs::write(&text, "#!/bin/sh\n").expect("file");
-        let sources = Sources {
+        let sources = PackageInputs {
             holdfast: text,
             provision: PathBuf::from("/proc/self/exe"),
             builder: None,
-            out: folder.path().to_owned(),
+            out: dir.path().to_owned(),
         };
         let error = build(&sources, &crate::cli::definition())
             .expect_err("refused")

@@ -9,7 +9,7 @@ const MAINTAINER: &str = "Holdfast <holdfast@localhost>";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// What images are baked with; `packaging/tools/install-packages` explains each. Signing and comparing images need less.
-const BAKED_WITH: [&str; 13] = [
+const BAKE_DEPS: [&str; 13] = [
     "binutils",
     "debian-archive-keyring",
     "dosfstools",
@@ -24,11 +24,11 @@ const BAKED_WITH: [&str; 13] = [
     "qemu-utils",
     "zstd",
 ];
-const BAKED_WITH_ON_AMD64: [&str; 3] = ["grub-common", "grub-pc-bin", "qemu-system-x86"];
-const BAKED_WITH_ON_ARM64: [&str; 2] = ["qemu-efi-aarch64", "qemu-system-arm"];
+const BAKE_DEPS_AMD64: [&str; 3] = ["grub-common", "grub-pc-bin", "qemu-system-x86"];
+const BAKE_DEPS_ARM64: [&str; 2] = ["qemu-efi-aarch64", "qemu-system-arm"];
 
 /// The control fields that both packages have.
-pub(super) struct Facts<'a> {
+pub(super) struct ControlFields<'a> {
     pub(super) architecture: &'a str,
     /// The packages of the libraries that its programs are linked with.
     pub(super) libraries: Vec<String>,
@@ -37,7 +37,7 @@ pub(super) struct Facts<'a> {
 }
 
 /// The control file of the package for hosts.
-pub(super) fn of_hosts(facts: &Facts<'_>) -> String {
+pub(super) fn host_control(facts: &ControlFields<'_>) -> String {
     let mut depends = facts.libraries.clone();
     depends.push("systemd (>= 249)".to_owned());
     format!(
@@ -63,13 +63,13 @@ Description: drop-in replacement for etcd, and its provisioner
 }
 
 /// The control file of the package with the image builder.
-pub(super) fn of_builder(facts: &Facts<'_>) -> String {
+pub(super) fn builder_control(facts: &ControlFields<'_>) -> String {
     let mut depends = vec![format!("holdfast (= {VERSION})")];
     depends.extend(facts.libraries.iter().cloned());
-    let mut recommends = BAKED_WITH.to_vec();
+    let mut recommends = BAKE_DEPS.to_vec();
     recommends.extend(match facts.architecture {
-        "arm64" => &BAKED_WITH_ON_ARM64[..],
-        _ => &BAKED_WITH_ON_AMD64,
+        "arm64" => &BAKE_DEPS_ARM64[..],
+        _ => &BAKE_DEPS_AMD64,
     });
     // The package for hosts once had the manual pages.
     format!(
@@ -91,9 +91,9 @@ Description: bakes and tests VM images with Holdfast
     )
 }
 
-impl Facts<'_> {
+impl ControlFields<'_> {
     fn lines(&self) -> String {
-        let Facts {
+        let ControlFields {
             architecture,
             kibibytes,
             ..
@@ -129,7 +129,10 @@ pub(super) fn changelog() -> String {
     let date = httpdate::fmt_http_date(moment).replace("GMT", "+0000");
     format!(
         "holdfast ({VERSION}) unstable; urgency=medium\n\n  * Built from the source of {}; see CHANGELOG.md there for the changes.\n\n -- {MAINTAINER}  {date}\n",
-        moment::shown(time).split('T').next().unwrap_or_default(),
+        moment::format_utc(time)
+            .split('T')
+            .next()
+            .unwrap_or_default(),
     )
 }
 
@@ -138,24 +141,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_builder_recommends_what_a_checkout_installs_to_bake() {
+    fn builder_recommends_match_install_script() {
         let script = include_str!("../../../packaging/tools/install-packages");
         let (_, list) = script.split_once("\nbake=(\n").expect("a list");
         let (list, _) = list.split_once("\n)").expect("its end");
         let names = list.lines().filter_map(|line| line.split('#').next());
         for name in names.flat_map(str::split_whitespace) {
             // Every host has it.
-            assert!(BAKED_WITH.contains(&name) || name == "systemd", "{name}");
+            assert!(BAKE_DEPS.contains(&name) || name == "systemd", "{name}");
         }
         let words: Vec<&str> = script.split([' ', '\n', '=', '(', ')', ':']).collect();
-        let all = [&BAKED_WITH[..], &BAKED_WITH_ON_AMD64, &BAKED_WITH_ON_ARM64].concat();
+        let all = [&BAKE_DEPS[..], &BAKE_DEPS_AMD64, &BAKE_DEPS_ARM64].concat();
         for name in all {
             assert!(words.contains(&name), "{name}");
         }
     }
 
     #[test]
-    fn the_changelog_is_in_debian_s_form() {
+    fn changelog_has_debian_format() {
         let text = changelog();
         assert!(text.starts_with("holdfast ("), "{text}");
         assert!(text.trim_end().ends_with(" +0000"), "{text}");

@@ -7,4 +7,4 @@ mod build;
 mod control;
 mod tree;
 
-pub(crate) use build::{PackageError, Packages, Sources, build};
+pub(crate) use build::{PackageError, PackageInputs, Packages, build};

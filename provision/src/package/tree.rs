@@ -12,7 +12,7 @@ const VENDOR_UNIT_DIR: &str = "/usr/lib/systemd/system";
 /// Sorts after the preset that provision writes, so that units enabled there stay enabled.
 const PRESET: &str = "/usr/lib/systemd/system-preset/90-holdfast.preset";
 const DOC_DIR: &str = "/usr/share/doc/holdfast";
-const DOC_DIR_OF_BUILDER: &str = "/usr/share/doc/holdfast-image";
+const BUILDER_DOC_DIR: &str = "/usr/share/doc/holdfast-image";
 const MANUAL_DIR: &str = "/usr/share/man/man8";
 const SERVER_PAGE: &str = include_str!("../../../packaging/holdfast.8");
 const COPYRIGHT: &str = include_str!("../../../packaging/debian/copyright");
@@ -69,7 +69,7 @@ pub(super) fn files(
         add(path.to_owned(), completion_text(program, shell), false);
     }
     let pages = pages(program).into_iter();
-    for (name, text) in pages.filter(|(name, _)| !is_of_builder(name)) {
+    for (name, text) in pages.filter(|(name, _)| !is_builder_page(name)) {
         add(format!("{MANUAL_DIR}/{name}"), text, true);
     }
     add(
@@ -86,9 +86,9 @@ pub(super) fn files(
 }
 
 /// All files of the package with the image builder.
-pub(super) fn files_of_builder(program: &clap::Command, changelog: &str) -> Vec<PackagedFile> {
+pub(super) fn builder_files(program: &clap::Command, changelog: &str) -> Vec<PackagedFile> {
     let pages = pages(program).into_iter();
-    let pages = pages.filter(|(name, _)| is_of_builder(name));
+    let pages = pages.filter(|(name, _)| is_builder_page(name));
     let mut files: Vec<PackagedFile> = pages
         .map(|(name, content)| PackagedFile {
             path: format!("{MANUAL_DIR}/{name}"),
@@ -98,12 +98,12 @@ pub(super) fn files_of_builder(program: &clap::Command, changelog: &str) -> Vec<
         .collect();
     files.extend([
         PackagedFile {
-            path: format!("{DOC_DIR_OF_BUILDER}/copyright"),
+            path: format!("{BUILDER_DOC_DIR}/copyright"),
             content: COPYRIGHT.to_owned(),
             is_compressed: false,
         },
         PackagedFile {
-            path: format!("{DOC_DIR_OF_BUILDER}/changelog"),
+            path: format!("{BUILDER_DOC_DIR}/changelog"),
             content: changelog.to_owned(),
             is_compressed: true,
         },
@@ -112,7 +112,7 @@ pub(super) fn files_of_builder(program: &clap::Command, changelog: &str) -> Vec<
 }
 
 /// Whether a manual page is about `provision image`.
-fn is_of_builder(page: &str) -> bool {
+fn is_builder_page(page: &str) -> bool {
     page.starts_with(builder::PROGRAM)
 }
 
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_package_holds_units_accounts_completions_and_pages_and_no_configuration() {
+    fn package_has_expected_files_and_only_under_usr() {
         let files = files(&crate::cli::definition(), "changes").expect("files");
         let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
         for path in [
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_unit_is_disabled_and_none_is_enabled() {
+    fn preset_disables_every_unit() {
         let files = files(&crate::cli::definition(), "changes").expect("files");
         let preset = files
             .iter()

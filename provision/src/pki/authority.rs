@@ -10,18 +10,18 @@ use rcgen::{
 use sha2::{Digest, Sha256};
 use time::{Duration, OffsetDateTime};
 
-use super::{Leaf, PkiError};
+use super::{LeafCertificate, PkiError};
 use crate::spec::{LeafRole, TimeSpan};
 
-const CERTIFICATE_BEGINS: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_CERTIFICATE_HEADER: &str = "-----BEGIN CERTIFICATE-----";
 /// Validity of a CA certificate.
 const AUTHORITY_DAYS: i64 = 3650;
 /// How far the clocks of other hosts may be behind.
-const CLOCK_GRACE: Duration = Duration::minutes(5);
+const CLOCK_SKEW_ALLOWANCE: Duration = Duration::minutes(5);
 
 /// The content of a certificate to issue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Request {
+pub(crate) struct CertificateSpec {
     pub(crate) role: LeafRole,
     pub(crate) common_name: String,
     pub(crate) names: Vec<String>,
@@ -29,59 +29,60 @@ pub(crate) struct Request {
 }
 
 /// A key of this host, for one of its certificates.
-pub(super) struct Key {
+pub(super) struct PrivateKey {
     pub(super) pem: String,
     pub(super) pair: KeyPair,
 }
 
 /// A CA with its key.
-pub(crate) struct Authority {
+pub(crate) struct CertificateAuthority {
     pem: String,
     der: Vec<u8>,
     key: KeyPair,
 }
 
-impl Key {
-    pub(super) fn make() -> Result<Key, rcgen::Error> {
+impl PrivateKey {
+    pub(super) fn generate() -> Result<PrivateKey, rcgen::Error> {
         let pair = KeyPair::generate()?;
-        Ok(Key {
+        Ok(PrivateKey {
             pem: pair.serialize_pem(),
             pair,
         })
     }
 
     /// `None` if the key is damaged or of an unsupported type.
-    pub(super) fn read(pem: String) -> Option<Key> {
+    pub(super) fn read(pem: String) -> Option<PrivateKey> {
         let pair = KeyPair::from_pem(&pem).ok()?;
-        Some(Key { pem, pair })
+        Some(PrivateKey { pem, pair })
     }
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a CA named after `cluster`. `now` is in seconds since 1970.
     ///
     /// # Errors
     /// When the system provides no random numbers.
-    pub(crate) fn make(cluster: &str, now: u64) -> Result<Authority, PkiError> {
-        let fault = |cause| PkiError::Make {
+    pub(crate) fn generate(cluster: &str, now: u64) -> Result<CertificateAuthority, PkiError> {
+        let creation_error = |cause| PkiError::Generate {
             what: "a CA".to_owned(),
             cause,
         };
-        let key = KeyPair::generate().map_err(fault)?;
+        let key = KeyPair::generate().map_err(creation_error)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         // A unique name, to tell this CA from the next one.
-        let mark = hex(&Sha256::digest(key.der_bytes())[..4]);
+        let suffix = hex(&Sha256::digest(key.der_bytes())[..4]);
         let cluster: String = cluster.chars().take(40).collect();
         params
             .distinguished_name
-            .push(DnType::CommonName, format!("{cluster} CA {mark}"));
+            .push(DnType::CommonName, format!("{cluster} CA {suffix}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.serial_number = Some(serial()?);
-        (params.not_before, params.not_after) = life(now, Duration::days(AUTHORITY_DAYS));
-        let certificate = params.self_signed(&key).map_err(fault)?;
-        Ok(Authority {
+        (params.not_before, params.not_after) =
+            validity_period(now, Duration::days(AUTHORITY_DAYS));
+        let certificate = params.self_signed(&key).map_err(creation_error)?;
+        Ok(CertificateAuthority {
             pem: certificate.pem(),
             der: certificate.der().to_vec(),
             key,
@@ -92,18 +93,21 @@ impl Authority {
     ///
     /// # Errors
     /// What is wrong with the certificate or the key.
-    pub(crate) fn read(certificate: Option<&str>, key: &str) -> Result<Authority, String> {
-        let with_key = key.find(CERTIFICATE_BEGINS).map(|begin| &key[begin..]);
-        let read = certificate.map(|certificate| Authority::of(certificate, key));
+    pub(crate) fn read(
+        certificate: Option<&str>,
+        key: &str,
+    ) -> Result<CertificateAuthority, String> {
+        let with_key = key.find(PEM_CERTIFICATE_HEADER).map(|begin| &key[begin..]);
+        let read = certificate.map(|certificate| CertificateAuthority::from_pem(certificate, key));
         match (read, with_key) {
             (Some(Ok(authority)), _) => Ok(authority),
-            (_, Some(certificate)) => Authority::of(certificate, key),
+            (_, Some(certificate)) => CertificateAuthority::from_pem(certificate, key),
             (Some(Err(why)), None) => Err(why),
             (None, None) => Err("its certificate is missing".to_owned()),
         }
     }
 
-    fn of(certificate: &str, key: &str) -> Result<Authority, String> {
+    fn from_pem(certificate: &str, key: &str) -> Result<CertificateAuthority, String> {
         let key = KeyPair::from_pem(key).map_err(|error| format!("the key: {error}"))?;
         let block = x509_parser::pem::parse_x509_pem(certificate.as_bytes())
             .map_err(|error| format!("the certificate: {error}"))?
@@ -114,7 +118,7 @@ impl Authority {
         if *parsed.public_key().subject_public_key.data != *key.der_bytes() {
             return Err("certificate and key do not match".to_owned());
         }
-        Ok(Authority {
+        Ok(CertificateAuthority {
             pem: certificate.to_owned(),
             der: block.contents.clone(),
             key,
@@ -136,8 +140,9 @@ impl Authority {
     }
 
     /// Start of the validity, in seconds since 1970.
-    fn begins(&self) -> Result<u64, PkiError> {
-        let leaf = Leaf::of(&self.der.as_slice().into()).map_err(PkiError::Refused)?;
+    fn not_before(&self) -> Result<u64, PkiError> {
+        let leaf =
+            LeafCertificate::from_der(&self.der.as_slice().into()).map_err(PkiError::Refused)?;
         Ok(u64::try_from(leaf.not_before).unwrap_or(0))
     }
 
@@ -145,8 +150,12 @@ impl Authority {
     ///
     /// # Errors
     /// When a name is not allowed in a certificate.
-    pub(crate) fn issue(&self, request: &Request, now: u64) -> Result<(String, String), PkiError> {
-        let key = KeyPair::generate().map_err(|cause| fault(request, cause))?;
+    pub(crate) fn issue(
+        &self,
+        request: &CertificateSpec,
+        now: u64,
+    ) -> Result<(String, String), PkiError> {
+        let key = KeyPair::generate().map_err(|cause| creation_error(request, cause))?;
         Ok((self.sign(request, &key, now)?, key.serialize_pem()))
     }
 
@@ -157,26 +166,26 @@ impl Authority {
     /// early.
     pub(crate) fn sign(
         &self,
-        request: &Request,
+        request: &CertificateSpec,
         key: &impl PublicKeyData,
         now: u64,
     ) -> Result<String, PkiError> {
-        let fault = |cause| fault(request, cause);
-        let begins = self.begins()?;
-        if begins > now {
-            return Err(PkiError::ClockBehind(moment::shown(begins)));
+        let creation_error = |cause| creation_error(request, cause);
+        let not_before = self.not_before()?;
+        if not_before > now {
+            return Err(PkiError::ClockBehind(moment::format_utc(not_before)));
         }
         let mut params = params(request, now)?;
         params.serial_number = Some(serial()?);
         params.use_authority_key_identifier_extension = true;
-        let issuer =
-            Issuer::from_ca_cert_der(&self.der.as_slice().into(), &self.key).map_err(fault)?;
-        let certificate = params.signed_by(key, &issuer).map_err(fault)?;
+        let issuer = Issuer::from_ca_cert_der(&self.der.as_slice().into(), &self.key)
+            .map_err(creation_error)?;
+        let certificate = params.signed_by(key, &issuer).map_err(creation_error)?;
         Ok(certificate.pem())
     }
 }
 
-impl std::fmt::Debug for Authority {
+impl std::fmt::Debug for CertificateAuthority {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
             .debug_struct("Authority")
@@ -186,9 +195,9 @@ impl std::fmt::Debug for Authority {
 }
 
 /// The content of the certificate, except for the key and the issuer.
-fn params(request: &Request, now: u64) -> Result<CertificateParams, PkiError> {
-    let mut params =
-        CertificateParams::new(request.names.clone()).map_err(|cause| fault(request, cause))?;
+fn params(request: &CertificateSpec, now: u64) -> Result<CertificateParams, PkiError> {
+    let mut params = CertificateParams::new(request.names.clone())
+        .map_err(|cause| creation_error(request, cause))?;
     params.distinguished_name = DistinguishedName::new();
     params
         .distinguished_name
@@ -203,12 +212,12 @@ fn params(request: &Request, now: u64) -> Result<CertificateParams, PkiError> {
         LeafRole::Client | LeafRole::Metrics => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
     let validity = i64::try_from(request.validity.as_millis()).unwrap_or(i64::MAX);
-    (params.not_before, params.not_after) = life(now, Duration::milliseconds(validity));
+    (params.not_before, params.not_after) = validity_period(now, Duration::milliseconds(validity));
     Ok(params)
 }
 
-fn fault(request: &Request, cause: rcgen::Error) -> PkiError {
-    PkiError::Make {
+fn creation_error(request: &CertificateSpec, cause: rcgen::Error) -> PkiError {
+    PkiError::Generate {
         what: format!(
             "the {} certificate for {}",
             request.role,
@@ -218,26 +227,26 @@ fn fault(request: &Request, cause: rcgen::Error) -> PkiError {
     }
 }
 
-fn life(now: u64, length: Duration) -> (OffsetDateTime, OffsetDateTime) {
+fn validity_period(now: u64, length: Duration) -> (OffsetDateTime, OffsetDateTime) {
     let now = i64::try_from(now)
         .ok()
         .and_then(|now| OffsetDateTime::from_unix_timestamp(now).ok())
         .unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let end = now.checked_add(length).unwrap_or(now);
-    (now.checked_sub(CLOCK_GRACE).unwrap_or(now), end)
+    (now.checked_sub(CLOCK_SKEW_ALLOWANCE).unwrap_or(now), end)
 }
 
 fn serial() -> Result<SerialNumber, PkiError> {
-    let mut bytes = random::<16>()?;
+    let mut bytes = random_bytes::<16>()?;
     // Positive, and never zero.
     bytes[0] = bytes[0] & 0x7f | 0x40;
     Ok(SerialNumber::from_slice(&bytes))
 }
 
 /// Cryptographically secure random bytes.
-pub(super) fn random<const LENGTH: usize>() -> Result<[u8; LENGTH], PkiError> {
+pub(super) fn random_bytes<const LENGTH: usize>() -> Result<[u8; LENGTH], PkiError> {
     let mut bytes = [0; LENGTH];
-    getrandom::fill(&mut bytes).map_err(|_| PkiError::Chance)?;
+    getrandom::fill(&mut bytes).map_err(|_| PkiError::RandomUnavailable)?;
     Ok(bytes)
 }
 

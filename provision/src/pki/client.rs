@@ -17,62 +17,66 @@ use rustls::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::authority::{Key, fingerprint};
-use super::exchange::{Answer, Ask, AskedLeaf, Connection, Envelope, Proof, provider};
-use super::renewal::{Keys, Made, Why, key, put, request};
+use super::authority::{PrivateKey, fingerprint};
+use super::exchange::{
+    Connection, Envelope, LeafCsr, SigningRequest, SigningResponse, TokenProof, provider,
+};
+use super::renewal::{
+    IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key,
+};
 use super::token::Token;
-use super::{Folder, PkiError, Request, Trust, folder};
+use super::{CertDir, CertificateSpec, PkiError, TrustedCas, folder};
 use crate::host::{Ownership, replace_file};
 use crate::member::TlsFiles;
 use crate::spec::{Host, HttpUrl, LeafRole, Spec};
 
 /// A host that is up accepts a connection within this time.
-const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `TOKEN@HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Invitation {
+pub(crate) struct JoinTarget {
     pub(crate) token: Token,
     pub(crate) signer: HttpUrl,
 }
 
 /// The signing host, and the name under which this host joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Signer {
+pub(super) struct SignerRecord {
     /// `HOST:PORT`.
     address: String,
     host: String,
 }
 
-impl FromStr for Invitation {
+impl FromStr for JoinTarget {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Invitation, String> {
+    fn from_str(text: &str) -> Result<JoinTarget, String> {
         let (token, signer) = text.split_once('@').ok_or(
             "expected TOKEN@HOST:PORT: the token, and the host where provision pki serve listens",
         )?;
-        Ok(Invitation {
+        Ok(JoinTarget {
             token: token.parse()?,
             signer: format!("https://{signer}").parse()?,
         })
     }
 }
 
-impl fmt::Display for Signer {
+impl fmt::Display for SignerRecord {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.address)
     }
 }
 
 /// Whether this host can renew its certificates automatically: it has the CA, or has joined the host that has it.
-pub(crate) fn can_renew(folder: &Folder) -> bool {
-    folder.has_authority() || Signer::read(folder).is_ok_and(|signer| signer.is_some())
+pub(crate) fn can_renew(dir: &CertDir) -> bool {
+    dir.has_authority() || SignerRecord::read(dir).is_ok_and(|signer| signer.is_some())
 }
 
-impl Signer {
+impl SignerRecord {
     /// The signing host; `None` if this host has not joined one.
-    pub(super) fn read(folder: &Folder) -> Result<Option<Signer>, PkiError> {
-        let path = folder.path().join("signer.json");
+    pub(super) fn read(dir: &CertDir) -> Result<Option<SignerRecord>, PkiError> {
+        let path = dir.path().join("signer.json");
         let Some(text) = folder::read(&path)? else {
             return Ok(None);
         };
@@ -83,14 +87,14 @@ impl Signer {
         Ok(Some(signer))
     }
 
-    fn write(&self, folder: &Folder) -> Result<(), PkiError> {
+    fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
         let ownership = Ownership {
             ids: None,
             mode: 0o644,
         };
         let bytes = serde_json::to_vec(self).expect("it can be serialized");
         Ok(replace_file(
-            &folder.path().join("signer.json"),
+            &dir.path().join("signer.json"),
             &bytes,
             ownership,
         )?)
@@ -103,59 +107,59 @@ impl Signer {
 /// # Errors
 /// When the request is rejected or fails; the present files stay unchanged.
 pub(crate) fn join(
-    folder: &Folder,
+    dir: &CertDir,
     spec: &Spec,
     host: &str,
-    invitation: &Invitation,
+    target: &JoinTarget,
     now: u64,
-) -> Result<Vec<Made>, PkiError> {
-    let Invitation { token, signer } = invitation;
+) -> Result<Vec<IssuedCertificate>, PkiError> {
+    let JoinTarget { token, signer } = target;
     // 1. Never overwrite the certificates of another cluster.
-    let known = folder.trust()?;
+    let known = dir.trust()?;
     if known.is_some_and(|trust| !trust.fingerprints().contains(&token.pin)) {
         return Err(PkiError::Refused(format!(
             "{} trusts another CA than the token's; if this host is to leave its cluster, move {} away first",
-            folder.bundle_path().display(),
-            folder.path().display()
+            dir.bundle_path().display(),
+            dir.path().display()
         )));
     }
 
     // 2. Create keys, which never leave this host, and signing requests.
-    let requests: Vec<Request> = spec
+    let requests: Vec<CertificateSpec> = spec
         .tls
         .roles()
         .iter()
-        .map(|role| request(spec, *role, host))
+        .map(|role| certificate_spec(spec, *role, host))
         .collect();
-    let (asked, keys) = certificate_requests(folder, &requests, Keys::Stay)?;
+    let (csrs, keys) = certificate_requests(dir, &requests, KeyPolicy::Reuse)?;
     let config = pinned_config(&token.pin)?;
-    let answer = exchange(signer, config, host, asked, Some(token))?;
+    let response = exchange(signer, config, host, csrs, Some(token))?;
 
     // 3. Verify everything before any file is replaced.
-    let trust = Trust::read(&answer.bundle).map_err(|why| refused(signer, &why))?;
+    let trust = TrustedCas::read(&response.bundle).map_err(|why| refused(signer, &why))?;
     if !trust.fingerprints().contains(&token.pin) {
         return Err(refused(signer, "it does not trust the token's CA itself"));
     }
-    folder.make(false)?;
-    folder.write_bundle(&answer.bundle)?;
-    Signer {
+    dir.create(false)?;
+    dir.write_bundle(&response.bundle)?;
+    SignerRecord {
         address: signer.authority(),
         host: host.to_owned(),
     }
-    .write(folder)?;
-    let mut made = Vec::new();
-    for ((request, key), certificate) in requests.iter().zip(&keys).zip(&answer.leaves) {
-        made.push(put(
-            folder,
+    .write(dir)?;
+    let mut issued = Vec::new();
+    for ((request, key), certificate) in requests.iter().zip(&keys).zip(&response.leaves) {
+        issued.push(install_certificate(
+            dir,
             request,
-            Why::Asked,
+            RenewalReason::Requested,
             certificate,
             &key.pem,
             &trust,
             now,
         )?);
     }
-    Ok(made)
+    Ok(issued)
 }
 
 /// The trusted CAs and the CA that issues certificates now.
@@ -165,66 +169,66 @@ pub(super) struct TrustBundle {
 }
 
 /// Requests the trusted CAs.
-pub(super) fn fetch_bundle(folder: &Folder, signer: &Signer) -> Result<TrustBundle, PkiError> {
-    let answer = ask_as_member(folder, signer, Vec::new())?;
+pub(super) fn fetch_bundle(dir: &CertDir, signer: &SignerRecord) -> Result<TrustBundle, PkiError> {
+    let response = request_as_member(dir, signer, Vec::new())?;
     Ok(TrustBundle {
-        bundle: answer.bundle,
-        authority: answer.authority,
+        bundle: response.bundle,
+        authority: response.authority,
     })
 }
 
 /// Requests a certificate for each entry; returns it in PEM with its key.
-pub(super) fn obtain(
-    folder: &Folder,
-    signer: &Signer,
-    requests: &[Request],
-    keys: Keys,
-) -> Result<Vec<(String, Key)>, PkiError> {
-    let (asked, keys) = certificate_requests(folder, requests, keys)?;
-    let answer = ask_as_member(folder, signer, asked)?;
-    Ok(answer.leaves.into_iter().zip(keys).collect())
+pub(super) fn request_certificates(
+    dir: &CertDir,
+    signer: &SignerRecord,
+    requests: &[CertificateSpec],
+    keys: KeyPolicy,
+) -> Result<Vec<(String, PrivateKey)>, PkiError> {
+    let (csrs, keys) = certificate_requests(dir, requests, keys)?;
+    let response = request_as_member(dir, signer, csrs)?;
+    Ok(response.leaves.into_iter().zip(keys).collect())
 }
 
 fn certificate_requests(
-    folder: &Folder,
-    requests: &[Request],
-    which: Keys,
-) -> Result<(Vec<AskedLeaf>, Vec<Key>), PkiError> {
-    let mut asked = Vec::new();
+    dir: &CertDir,
+    requests: &[CertificateSpec],
+    policy: KeyPolicy,
+) -> Result<(Vec<LeafCsr>, Vec<PrivateKey>), PkiError> {
+    let mut csrs = Vec::new();
     let mut keys = Vec::new();
     for request in requests {
-        let fault = |cause| PkiError::Make {
+        let creation_error = |cause| PkiError::Generate {
             what: format!("a signing request for the {} certificate", request.role),
             cause,
         };
-        let key = key(folder, request, which)?;
-        let params = CertificateParams::new(request.names.clone()).map_err(fault)?;
-        asked.push(AskedLeaf {
+        let key = key(dir, request, policy)?;
+        let params = CertificateParams::new(request.names.clone()).map_err(creation_error)?;
+        csrs.push(LeafCsr {
             role: request.role,
             names: request.names.clone(),
             request: params
                 .serialize_request(&key.pair)
                 .and_then(|request| request.pem())
-                .map_err(fault)?,
+                .map_err(creation_error)?,
         });
         keys.push(key);
     }
-    Ok((asked, keys))
+    Ok((csrs, keys))
 }
 
-fn ask_as_member(
-    folder: &Folder,
-    signer: &Signer,
-    leaves: Vec<AskedLeaf>,
-) -> Result<Granted, PkiError> {
+fn request_as_member(
+    dir: &CertDir,
+    signer: &SignerRecord,
+    leaves: Vec<LeafCsr>,
+) -> Result<GrantedCertificates, PkiError> {
     let url: HttpUrl = format!("https://{}", signer.address)
         .parse()
         .map_err(PkiError::Refused)?;
     let files = TlsFiles {
-        authorities: folder.bundle_path(),
+        ca_file: dir.bundle_path(),
         pair: Some((
-            folder.certificate_path(LeafRole::Peer),
-            folder.key_path(LeafRole::Peer),
+            dir.certificate_path(LeafRole::Peer),
+            dir.key_path(LeafRole::Peer),
         )),
     };
     let config = files
@@ -233,7 +237,7 @@ fn ask_as_member(
     exchange(&url, config, &signer.host, leaves, None)
 }
 
-struct Granted {
+struct GrantedCertificates {
     bundle: String,
     authority: String,
     leaves: Vec<String>,
@@ -243,45 +247,47 @@ fn exchange(
     signer: &HttpUrl,
     config: Arc<ClientConfig>,
     host: &str,
-    leaves: Vec<AskedLeaf>,
+    leaves: Vec<LeafCsr>,
     token: Option<&Token>,
-) -> Result<Granted, PkiError> {
-    let wanted = leaves.len();
-    let ask = Ask {
+) -> Result<GrantedCertificates, PkiError> {
+    let expected = leaves.len();
+    let request = SigningRequest {
         host: host.to_owned(),
         leaves,
     };
-    let body = serde_json::to_string(&ask).expect("a request can be serialized");
-    match converse(signer, config, body, token) {
-        Ok(Answer::Granted {
+    let body = serde_json::to_string(&request).expect("a request can be serialized");
+    match round_trip(signer, config, body, token) {
+        Ok(SigningResponse::Granted {
             bundle,
             authority,
             leaves,
-        }) if leaves.len() == wanted => Ok(Granted {
+        }) if leaves.len() == expected => Ok(GrantedCertificates {
             bundle,
             authority,
             leaves,
         }),
-        Ok(Answer::Granted { .. }) => Err(refused(signer, "it returned too few certificates")),
-        Ok(Answer::Refused(why)) => Err(refused(signer, &why)),
-        Err(error) => Err(PkiError::Unreached {
+        Ok(SigningResponse::Granted { .. }) => {
+            Err(refused(signer, "it returned too few certificates"))
+        }
+        Ok(SigningResponse::Refused(why)) => Err(refused(signer, &why)),
+        Err(error) => Err(PkiError::SignerUnreachable {
             signer: signer.authority(),
             cause: error.to_string(),
         }),
     }
 }
 
-fn converse(
+fn round_trip(
     signer: &HttpUrl,
     config: Arc<ClientConfig>,
     body: String,
     token: Option<&Token>,
-) -> std::io::Result<Answer> {
+) -> std::io::Result<SigningResponse> {
     let address = signer.authority().to_socket_addrs()?.next();
     let address = address.ok_or_else(|| {
         std::io::Error::new(std::io::ErrorKind::NotFound, "the host name has no address")
     })?;
-    let socket = TcpStream::connect_timeout(&address, CONNECT_LIMIT)?;
+    let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
     let name = match signer.host() {
         Host::Ip(ip) => ServerName::from(*ip),
         Host::Name(name) => ServerName::try_from(name.clone()).map_err(std::io::Error::other)?,
@@ -289,7 +295,7 @@ fn converse(
     let tls = ClientConnection::new(config, name).map_err(std::io::Error::other)?;
     let mut connection = Connection::open(tls, socket)?;
     let token = match token {
-        Some(token) => Some(Proof {
+        Some(token) => Some(TokenProof {
             id: token.id.clone(),
             proof: token.proof(&connection.binding()?, &body),
         }),
@@ -304,7 +310,7 @@ fn refused(signer: &HttpUrl, why: &str) -> PkiError {
 }
 
 fn pinned_config(pin: &str) -> Result<Arc<ClientConfig>, PkiError> {
-    let verifier = Pinned {
+    let verifier = PinnedCaVerifier {
         pin: pin.to_owned(),
         provider: provider(),
     };
@@ -320,12 +326,12 @@ fn pinned_config(pin: &str) -> Result<Arc<ClientConfig>, PkiError> {
 /// Trusts only the CA with the pinned SHA-256, which the server must send in its certificate chain, and verifies the
 /// server's certificate and name as usual.
 #[derive(Debug)]
-struct Pinned {
+struct PinnedCaVerifier {
     pin: String,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

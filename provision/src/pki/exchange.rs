@@ -9,13 +9,13 @@ use rustls::crypto::CryptoProvider;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::net::TimedSocket;
+use crate::net::DeadlineSocket;
 use crate::spec::LeafRole;
 
 /// Size of a message: a few certificates and requests of less than 2 KiB each.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 /// Timeout on both sides for the whole exchange.
-pub(super) const EXCHANGE_LIMIT: Duration = Duration::from_secs(15);
+pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Label of the key material that binds a proof to its connection.
 const BINDING_LABEL: &[u8] = b"EXPORTER-holdfast-pki";
 
@@ -25,24 +25,24 @@ pub(super) struct Envelope {
     /// A [`SigningRequest`] as JSON; the proof is computed over this text.
     pub(super) body: String,
     /// Absent if the host authenticates with its certificate as a member.
-    pub(super) token: Option<Proof>,
+    pub(super) token: Option<TokenProof>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Proof {
+pub(super) struct TokenProof {
     pub(super) id: String,
     pub(super) proof: String,
 }
 
 /// A request for the trusted CAs, and for certificates for the host's keys.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Ask {
+pub(super) struct SigningRequest {
     pub(super) host: String,
-    pub(super) leaves: Vec<AskedLeaf>,
+    pub(super) leaves: Vec<LeafCsr>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct AskedLeaf {
+pub(super) struct LeafCsr {
     pub(super) role: LeafRole,
     pub(super) names: Vec<String>,
     /// A certificate signing request, which proves that the host has the key.
@@ -50,7 +50,7 @@ pub(super) struct AskedLeaf {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(super) enum SigningResponse {
     Granted {
         /// The trusted CAs.
         bundle: String,
@@ -65,14 +65,14 @@ pub(super) enum Answer {
 /// A connection after its handshake.
 pub(super) struct Connection<C> {
     tls: C,
-    socket: TimedSocket,
+    socket: DeadlineSocket,
 }
 
 /// The client or server side of TLS.
-pub(super) trait Side {
-    fn complete(&mut self, socket: &mut TimedSocket) -> std::io::Result<()>;
+pub(super) trait TlsSide {
+    fn complete(&mut self, socket: &mut DeadlineSocket) -> std::io::Result<()>;
     fn binding(&self) -> Result<[u8; 32], rustls::Error>;
-    fn exchange<'a>(&'a mut self, socket: &'a mut TimedSocket) -> Box<dyn ReadWrite + 'a>;
+    fn exchange<'a>(&'a mut self, socket: &'a mut DeadlineSocket) -> Box<dyn ReadWrite + 'a>;
 }
 
 pub(super) trait ReadWrite: Read + Write {}
@@ -80,8 +80,8 @@ impl<T: Read + Write> ReadWrite for T {}
 
 macro_rules! side {
     ($side:ty) => {
-        impl Side for $side {
-            fn complete(&mut self, socket: &mut TimedSocket) -> std::io::Result<()> {
+        impl TlsSide for $side {
+            fn complete(&mut self, socket: &mut DeadlineSocket) -> std::io::Result<()> {
                 while self.is_handshaking() {
                     self.complete_io(socket)?;
                 }
@@ -92,7 +92,10 @@ macro_rules! side {
                 self.export_keying_material([0; 32], BINDING_LABEL, None)
             }
 
-            fn exchange<'a>(&'a mut self, socket: &'a mut TimedSocket) -> Box<dyn ReadWrite + 'a> {
+            fn exchange<'a>(
+                &'a mut self,
+                socket: &'a mut DeadlineSocket,
+            ) -> Box<dyn ReadWrite + 'a> {
                 Box::new(rustls::Stream::new(self, socket))
             }
         }
@@ -101,13 +104,13 @@ macro_rules! side {
 side!(rustls::ClientConnection);
 side!(rustls::ServerConnection);
 
-impl<C: Side> Connection<C> {
+impl<C: TlsSide> Connection<C> {
     /// Performs the handshake.
     ///
     /// # Errors
     /// When the other side does not respond or is not trusted.
     pub(super) fn open(mut tls: C, socket: TcpStream) -> std::io::Result<Connection<C>> {
-        let mut socket = TimedSocket::new(socket, EXCHANGE_LIMIT)?;
+        let mut socket = DeadlineSocket::new(socket, EXCHANGE_TIMEOUT)?;
         tls.complete(&mut socket)?;
         Ok(Connection { tls, socket })
     }
@@ -135,15 +138,15 @@ impl<C: Side> Connection<C> {
 
     pub(super) fn receive<T: DeserializeOwned>(&mut self) -> std::io::Result<T> {
         let mut line = Vec::new();
-        let mut piece = [0; 4096];
+        let mut chunk = [0; 4096];
         let mut stream = self.tls.exchange(&mut self.socket);
         while line.last() != Some(&b'\n') {
             if line.len() > MESSAGE_BYTES_MAX {
                 return Err(std::io::Error::other("the message is too long"));
             }
-            match stream.read(&mut piece)? {
+            match stream.read(&mut chunk)? {
                 0 => return Err(std::io::ErrorKind::UnexpectedEof.into()),
-                count => line.extend_from_slice(&piece[..count]),
+                count => line.extend_from_slice(&chunk[..count]),
             }
         }
         Ok(serde_json::from_slice(&line)?)

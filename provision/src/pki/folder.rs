@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, Uid};
 
-use super::authority::Key;
-use super::{Authority, Leaf, PkiError, Trust, is_fit};
+use super::authority::PrivateKey;
+use super::{CertificateAuthority, LeafCertificate, PkiError, TrustedCas, verify_key_pair};
 use crate::host::{Ownership, file_error, replace_file, sync_parent};
 use crate::paths;
 use crate::spec::{LeafRole, Tls};
@@ -16,33 +16,33 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The owner of the files: root, with the service's group for those that the server must read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Keeper {
+pub(crate) struct FileOwner {
     /// Absent for the current user (in tests, and in folders for other hosts).
     group: Option<u32>,
 }
 
 /// `tls.dir`.
 #[derive(Clone, Debug)]
-pub(crate) struct Folder {
+pub(crate) struct CertDir {
     path: PathBuf,
-    keeper: Keeper,
+    owner: FileOwner,
 }
 
-impl Keeper {
+impl FileOwner {
     /// The service's group, for the host's own folder.
-    pub(crate) fn of_host() -> Keeper {
+    pub(crate) fn for_host() -> FileOwner {
         if !Uid::effective().is_root() {
-            return Keeper { group: None };
+            return FileOwner { group: None };
         }
         let group = Group::from_name(paths::SERVICE_ACCOUNT).ok().flatten();
-        Keeper {
+        FileOwner {
             group: group.map(|group| group.gid.as_raw()),
         }
     }
 
     /// The current user.
-    pub(crate) fn of_caller() -> Keeper {
-        Keeper { group: None }
+    pub(crate) fn current_user() -> FileOwner {
+        FileOwner { group: None }
     }
 
     fn ownership(self, mode: u32) -> Ownership {
@@ -53,17 +53,17 @@ impl Keeper {
     }
 }
 
-impl Folder {
-    pub(crate) fn new(path: &Path, keeper: Keeper) -> Folder {
-        Folder {
+impl CertDir {
+    pub(crate) fn new(path: &Path, owner: FileOwner) -> CertDir {
+        CertDir {
             path: path.to_owned(),
-            keeper,
+            owner,
         }
     }
 
     /// The host's own folder.
-    pub(crate) fn of_host(tls: &Tls) -> Folder {
-        Folder::new(tls.dir.as_path(), Keeper::of_host())
+    pub(crate) fn for_host(tls: &Tls) -> CertDir {
+        CertDir::new(tls.dir.as_path(), FileOwner::for_host())
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -88,12 +88,12 @@ impl Folder {
     }
 
     /// Creates the folder, and that of the CA if requested.
-    pub(crate) fn make(&self, with_authority: bool) -> Result<(), PkiError> {
-        let mut folders = vec![(self.path.clone(), 0o750)];
+    pub(crate) fn create(&self, with_authority: bool) -> Result<(), PkiError> {
+        let mut dirs = vec![(self.path.clone(), 0o750)];
         if with_authority {
-            folders.push((self.path.join("authority"), 0o700));
+            dirs.push((self.path.join("authority"), 0o700));
         }
-        for (path, mode) in folders {
+        for (path, mode) in dirs {
             if path.is_dir() {
                 continue;
             }
@@ -101,7 +101,7 @@ impl Folder {
             use std::os::unix::fs::PermissionsExt;
             std::fs::set_permissions(&path, PermissionsExt::from_mode(mode))
                 .map_err(file_error("set the mode of", path.display()))?;
-            if let Some(group) = self.keeper.group.filter(|_| mode == 0o750) {
+            if let Some(group) = self.owner.group.filter(|_| mode == 0o750) {
                 std::os::unix::fs::chown(&path, Some(0), Some(group))
                     .map_err(file_error("set the owner of", path.display()))?;
             }
@@ -110,7 +110,7 @@ impl Folder {
     }
 
     /// The service's files that it cannot read, as they were created before its account existed.
-    fn unsettled(&self) -> Vec<PathBuf> {
+    fn files_with_wrong_group(&self) -> Vec<PathBuf> {
         use std::os::unix::fs::MetadataExt;
         if !Uid::effective().is_root() {
             return Vec::new();
@@ -118,22 +118,22 @@ impl Folder {
         let files = LeafRole::ALL.map(|role| [self.certificate_path(role), self.key_path(role)]);
         let is_foreign = |path: &PathBuf| {
             let metadata = std::fs::symlink_metadata(path);
-            metadata.is_ok_and(|metadata| Some(metadata.gid()) != self.keeper.group)
+            metadata.is_ok_and(|metadata| Some(metadata.gid()) != self.owner.group)
         };
         files.into_iter().flatten().filter(is_foreign).collect()
     }
 
     /// Whether [`CertDir::fix_group`] has anything to do.
-    pub(super) fn is_unsettled(&self) -> bool {
-        !self.unsettled().is_empty()
+    pub(super) fn needs_group_fix(&self) -> bool {
+        !self.files_with_wrong_group().is_empty()
     }
 
     /// Gives the service's group access to its files.
-    pub(super) fn settle(&self) -> Result<(), PkiError> {
-        let Some(group) = self.keeper.group else {
+    pub(super) fn fix_group(&self) -> Result<(), PkiError> {
+        let Some(group) = self.owner.group else {
             return Ok(());
         };
-        for path in self.unsettled() {
+        for path in self.files_with_wrong_group() {
             std::os::unix::fs::lchown(&path, Some(0), Some(group))
                 .map_err(file_error("set the owner of", path.display()))?;
         }
@@ -141,28 +141,28 @@ impl Folder {
     }
 
     /// The trusted CAs; `None` if there are none yet.
-    pub(crate) fn trust(&self) -> Result<Option<Trust>, PkiError> {
+    pub(crate) fn trust(&self) -> Result<Option<TrustedCas>, PkiError> {
         let path = self.bundle_path();
         let Some(text) = read(&path)? else {
             return Ok(None);
         };
-        let trust = Trust::read(&text).map_err(|why| PkiError::File { path, why })?;
+        let trust = TrustedCas::read(&text).map_err(|why| PkiError::File { path, why })?;
         Ok(Some(trust))
     }
 
     /// The first of the trusted CA certificates, for display.
-    pub(crate) fn bundle(&self) -> Result<Option<Leaf>, PkiError> {
+    pub(crate) fn bundle(&self) -> Result<Option<LeafCertificate>, PkiError> {
         let path = self.bundle_path();
         let Some(text) = read(&path)? else {
             return Ok(None);
         };
-        let leaf = Leaf::read(&text).map_err(|why| PkiError::File { path, why })?;
+        let leaf = LeafCertificate::read(&text).map_err(|why| PkiError::File { path, why })?;
         Ok(Some(leaf))
     }
 
     /// Replaces the trusted CAs.
     pub(crate) fn write_bundle(&self, pem: &str) -> Result<(), PkiError> {
-        let ownership = self.keeper.ownership(0o644);
+        let ownership = self.owner.ownership(0o644);
         Ok(replace_file(
             &self.bundle_path(),
             pem.as_bytes(),
@@ -179,36 +179,37 @@ impl Folder {
     ///
     /// # Errors
     /// When it is not on this host, or damaged.
-    pub(crate) fn authority(&self) -> Result<Authority, PkiError> {
+    pub(crate) fn authority(&self) -> Result<CertificateAuthority, PkiError> {
         self.authority_named("ca")
     }
 
     /// Reads `ca`, or during a rotation `next` or `old`.
-    pub(crate) fn authority_named(&self, name: &str) -> Result<Authority, PkiError> {
+    pub(crate) fn authority_named(&self, name: &str) -> Result<CertificateAuthority, PkiError> {
         let path = self.authority_path(&format!("{name}.key"));
         let Some(key) = read(&path)? else {
             return Err(PkiError::NoAuthority(path));
         };
         let certificate = read(&self.authority_path(&format!("{name}.crt")))?;
-        Authority::read(certificate.as_deref(), &key).map_err(|why| PkiError::File { path, why })
+        CertificateAuthority::read(certificate.as_deref(), &key)
+            .map_err(|why| PkiError::File { path, why })
     }
 
     /// Writes a CA, readable by root only. The key file alone is enough to read it back.
     pub(crate) fn write_authority(
         &self,
         name: &str,
-        authority: &Authority,
+        authority: &CertificateAuthority,
     ) -> Result<(), PkiError> {
-        self.make(true)?;
+        self.create(true)?;
         self.write_secret(&format!("{name}.key"), authority.key_pem().as_bytes())?;
         self.write_secret(&format!("{name}.crt"), authority.pem().as_bytes())
     }
 
     /// Whether both files of the CA `name` contain `authority`.
-    pub(super) fn is_authority(&self, name: &str, authority: &Authority) -> bool {
+    pub(super) fn is_authority(&self, name: &str, authority: &CertificateAuthority) -> bool {
         let is = |end: &str, text: &str| {
             let path = self.authority_path(&format!("{name}{end}"));
-            read(&path).is_ok_and(|there| there.as_deref() == Some(text))
+            read(&path).is_ok_and(|existing| existing.as_deref() == Some(text))
         };
         is(".key", &authority.key_pem()) && is(".crt", authority.pem())
     }
@@ -216,7 +217,7 @@ impl Folder {
     /// Writes a file next to the CA, readable by root only.
     pub(crate) fn write_secret(&self, name: &str, content: &[u8]) -> Result<(), PkiError> {
         let ownership = Ownership {
-            ids: self.keeper.group.map(|_| (0, 0)),
+            ids: self.owner.group.map(|_| (0, 0)),
             mode: 0o600,
         };
         Ok(replace_file(
@@ -227,12 +228,12 @@ impl Folder {
     }
 
     /// The certificate of a role; `None` if there is none.
-    pub(crate) fn leaf(&self, role: LeafRole) -> Result<Option<Leaf>, PkiError> {
+    pub(crate) fn leaf(&self, role: LeafRole) -> Result<Option<LeafCertificate>, PkiError> {
         let path = self.certificate_path(role);
         let Some(text) = read(&path)? else {
             return Ok(None);
         };
-        let leaf = Leaf::read(&text).map_err(|why| PkiError::File { path, why })?;
+        let leaf = LeafCertificate::read(&text).map_err(|why| PkiError::File { path, why })?;
         Ok(Some(leaf))
     }
 
@@ -242,12 +243,12 @@ impl Folder {
         let [Ok(Some(certificate)), Ok(Some(key))] = paths.map(|path| read(&path)) else {
             return false;
         };
-        is_fit(&certificate, &key).is_ok()
+        verify_key_pair(&certificate, &key).is_ok()
     }
 
     /// The key of a role, if it can be used.
-    pub(super) fn key(&self, role: LeafRole) -> Option<Key> {
-        Key::read(read(&self.key_path(role)).ok()??)
+    pub(super) fn key(&self, role: LeafRole) -> Option<PrivateKey> {
+        PrivateKey::read(read(&self.key_path(role)).ok()??)
     }
 
     /// Replaces a certificate and its key: writes both to temporary files, reads them back, verifies them, and
@@ -263,54 +264,57 @@ impl Folder {
         role: LeafRole,
         certificate: &str,
         key: &str,
-        judge: impl Fn(&Leaf) -> Result<(), String>,
+        validate: impl Fn(&LeafCertificate) -> Result<(), String>,
     ) -> Result<(), PkiError> {
-        let [place, key_place] = [self.certificate_path(role), self.key_path(role)];
-        let (beside, key_beside) = (new(&place), new(&key_place));
-        let is_kept = read(&key_place).is_ok_and(|there| there.as_deref() == Some(key));
+        let [cert_path, key_path] = [self.certificate_path(role), self.key_path(role)];
+        let (cert_temp, key_temp) = (temp_path(&cert_path), temp_path(&key_path));
+        let key_unchanged = read(&key_path).is_ok_and(|existing| existing.as_deref() == Some(key));
         replace_file(
-            &beside,
+            &cert_temp,
             certificate.as_bytes(),
-            self.keeper.ownership(0o644),
+            self.owner.ownership(0o644),
         )?;
-        if !is_kept {
+        if !key_unchanged {
             // The group may read keys: the server and the maintenance commands run with it.
-            replace_file(&key_beside, key.as_bytes(), self.keeper.ownership(0o640))?;
+            replace_file(&key_temp, key.as_bytes(), self.owner.ownership(0o640))?;
         }
-        let written = read(&beside)?.unwrap_or_default();
-        let written_key = read(if is_kept { &key_place } else { &key_beside })?;
-        let judged = is_fit(&written, &written_key.unwrap_or_default())
-            .and_then(|()| Leaf::read(&written))
-            .and_then(|leaf| judge(&leaf));
-        if let Err(why) = judged {
-            for path in [&beside, &key_beside] {
+        let written = read(&cert_temp)?.unwrap_or_default();
+        let written_key = read(if key_unchanged { &key_path } else { &key_temp })?;
+        let validated = verify_key_pair(&written, &written_key.unwrap_or_default())
+            .and_then(|()| LeafCertificate::read(&written))
+            .and_then(|leaf| validate(&leaf));
+        if let Err(why) = validated {
+            for path in [&cert_temp, &key_temp] {
                 // The verification error matters more; a leftover is overwritten next time.
                 let _ = std::fs::remove_file(path);
             }
-            return Err(PkiError::File { path: beside, why });
+            return Err(PkiError::File {
+                path: cert_temp,
+                why,
+            });
         }
-        match is_kept {
-            true => self.put_in_place(role, &place),
+        match key_unchanged {
+            true => self.rename_into_place(role, &cert_path),
             false => self.change_key(role),
         }
     }
 
     /// Installs a new pair. [`CertDir::recover_pair`] completes this after an interruption.
     fn change_key(&self, role: LeafRole) -> Result<(), PkiError> {
-        let [place, key_place] = [self.certificate_path(role), self.key_path(role)];
-        match std::fs::remove_file(&place) {
+        let [cert_path, key_path] = [self.certificate_path(role), self.key_path(role)];
+        match std::fs::remove_file(&cert_path) {
             Err(error) if error.kind() != NotFound => {
-                return Err(file_error("remove", place.display())(error).into());
+                return Err(file_error("remove", cert_path.display())(error).into());
             }
             _ => {}
         }
-        self.put_in_place(role, &key_place)?;
-        self.put_in_place(role, &place)
+        self.rename_into_place(role, &key_path)?;
+        self.rename_into_place(role, &cert_path)
     }
 
     /// Renames the temporary file of `path`.
-    fn put_in_place(&self, role: LeafRole, path: &Path) -> Result<(), PkiError> {
-        match std::fs::rename(new(path), path) {
+    fn rename_into_place(&self, role: LeafRole, path: &Path) -> Result<(), PkiError> {
+        match std::fs::rename(temp_path(path), path) {
             // A starting server has already done it, see `recover_pair`.
             Err(error) if error.kind() == NotFound && self.pair_matches(role) => {}
             renamed => renamed.map_err(file_error("write", path.display()))?,
@@ -323,21 +327,21 @@ impl Folder {
     ///
     /// # Errors
     /// When a file cannot be renamed.
-    pub(crate) fn finish_pair(&self, role: LeafRole) -> Result<bool, PkiError> {
-        let [place, key_place] = [self.certificate_path(role), self.key_path(role)];
-        let Some(certificate) = read(&new(&place))? else {
+    pub(crate) fn recover_pair(&self, role: LeafRole) -> Result<bool, PkiError> {
+        let [cert_path, key_path] = [self.certificate_path(role), self.key_path(role)];
+        let Some(certificate) = read(&temp_path(&cert_path))? else {
             return Ok(false);
         };
         if self.pair_matches(role) {
             return Ok(false);
         }
-        let fits = |path: &Path| {
+        let key_matches = |path: &Path| {
             let key = read(path).ok().flatten();
-            key.is_some_and(|key| is_fit(&certificate, &key).is_ok())
+            key.is_some_and(|key| verify_key_pair(&certificate, &key).is_ok())
         };
-        if fits(&key_place) {
-            self.put_in_place(role, &place)?;
-        } else if fits(&new(&key_place)) {
+        if key_matches(&key_path) {
+            self.rename_into_place(role, &cert_path)?;
+        } else if key_matches(&temp_path(&key_path)) {
             self.change_key(role)?;
         } else {
             return Ok(false);
@@ -347,7 +351,7 @@ impl Folder {
 }
 
 /// The temporary file for the new content of `path`.
-fn new(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     let end = path.extension().unwrap_or_default().to_string_lossy();
     path.with_extension(format!("{end}.new"))
 }

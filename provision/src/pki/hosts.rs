@@ -2,17 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Folder, PkiError, folder};
+use super::{CertDir, PkiError, folder};
 
 /// Certificates to remember for each host: if the response to a renewal is lost, the host still uses the previous
 /// one.
-const SHOWN_MAX: usize = 3;
+const FINGERPRINTS_MAX: usize = 3;
 /// More hosts than a cluster can have, including replaced ones.
 const HOSTS_MAX: usize = 256;
 
 /// A host that has joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Joined {
+pub(crate) struct JoinedHost {
     pub(crate) name: String,
     /// Names that its certificates may contain, as set by its token.
     pub(crate) allowed: Vec<String>,
@@ -23,16 +23,16 @@ pub(crate) struct Joined {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Hosts {
-    pub(crate) hosts: Vec<Joined>,
+pub(crate) struct JoinedHosts {
+    pub(crate) hosts: Vec<JoinedHost>,
 }
 
-impl Hosts {
+impl JoinedHosts {
     /// Reads the recorded hosts.
-    pub(crate) fn read(folder: &Folder) -> Result<Hosts, PkiError> {
-        let path = folder.authority_path("hosts.json");
+    pub(crate) fn read(dir: &CertDir) -> Result<JoinedHosts, PkiError> {
+        let path = dir.authority_path("hosts.json");
         match folder::read(&path)? {
-            None => Ok(Hosts::default()),
+            None => Ok(JoinedHosts::default()),
             Some(text) => serde_json::from_str(&text).map_err(|error| PkiError::File {
                 path,
                 why: format!("it is damaged: {error}"),
@@ -40,13 +40,13 @@ impl Hosts {
         }
     }
 
-    pub(super) fn write(&self, folder: &Folder) -> Result<(), PkiError> {
+    pub(super) fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
         let bytes = serde_json::to_vec_pretty(self).expect("hosts can be serialized");
-        folder.write_secret("hosts.json", &bytes)
+        dir.write_secret("hosts.json", &bytes)
     }
 
     /// The host that authenticates with the certificate of this SHA-256.
-    pub(super) fn showing(&self, fingerprint: &String) -> Option<&Joined> {
+    pub(super) fn find_by_fingerprint(&self, fingerprint: &String) -> Option<&JoinedHost> {
         self.hosts
             .iter()
             .find(|host| host.shown.contains(fingerprint))
@@ -60,21 +60,21 @@ impl Hosts {
     ///
     /// # Errors
     /// When too many hosts have joined.
-    pub(super) fn note(
+    pub(super) fn record(
         &mut self,
         (name, allowed): (&str, &[String]),
-        showing: Option<&String>,
-        got: Option<String>,
+        presented: Option<&String>,
+        issued: Option<String>,
         now: u64,
     ) -> Result<(), String> {
-        let is_it = |host: &Joined| host.name == name && host.allowed == allowed;
-        let at = match self.hosts.iter().position(is_it) {
+        let is_same_host = |host: &JoinedHost| host.name == name && host.allowed == allowed;
+        let at = match self.hosts.iter().position(is_same_host) {
             Some(at) => at,
             None if self.hosts.len() >= HOSTS_MAX => {
                 return Err(format!("{HOSTS_MAX} hosts have joined already"));
             }
             None => {
-                self.hosts.push(Joined {
+                self.hosts.push(JoinedHost {
                     name: name.to_owned(),
                     allowed: allowed.to_vec(),
                     shown: Vec::new(),
@@ -85,10 +85,10 @@ impl Hosts {
         };
         let host = &mut self.hosts[at];
         host.seen = now;
-        host.shown.extend(got);
+        host.shown.extend(issued);
         // Keeps the certificate that the host uses now; any of the others may have been lost on the way.
-        while host.shown.len() > SHOWN_MAX {
-            let oldest = host.shown.iter().position(|shown| Some(shown) != showing);
+        while host.shown.len() > FINGERPRINTS_MAX {
+            let oldest = host.shown.iter().position(|shown| Some(shown) != presented);
             host.shown.remove(oldest.unwrap_or(0));
         }
         Ok(())
@@ -99,45 +99,48 @@ impl Hosts {
 mod tests {
     use super::*;
 
-    fn of(names: &[&str]) -> Vec<String> {
+    fn strings(names: &[&str]) -> Vec<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
     #[test]
-    fn a_host_whose_answers_get_lost_can_still_renew() {
-        let mut hosts = Hosts::default();
-        let (who, first) = (("n1", &*of(&["n1"])), "first".to_owned());
+    fn host_can_renew_after_lost_responses() {
+        let mut hosts = JoinedHosts::default();
+        let (who, first) = (("n1", &*strings(&["n1"])), "first".to_owned());
         hosts
-            .note(who, None, Some(first.clone()), 1)
+            .record(who, None, Some(first.clone()), 1)
             .expect("joined");
         for lost in 0..10 {
-            assert!(hosts.showing(&first).is_some(), "after {lost} lost answers");
+            assert!(
+                hosts.find_by_fingerprint(&first).is_some(),
+                "after {lost} lost answers"
+            );
             hosts
-                .note(who, Some(&first), Some(format!("lost {lost}")), 2)
+                .record(who, Some(&first), Some(format!("lost {lost}")), 2)
                 .expect("renewed");
         }
-        assert_eq!(hosts.hosts[0].shown.len(), SHOWN_MAX);
-        assert!(hosts.showing(&"lost 9".to_owned()).is_some());
+        assert_eq!(hosts.hosts[0].shown.len(), FINGERPRINTS_MAX);
+        assert!(hosts.find_by_fingerprint(&"lost 9".to_owned()).is_some());
     }
 
     #[test]
-    fn whoever_takes_a_host_s_name_gets_nothing_of_what_it_may_have() {
-        let mut hosts = Hosts::default();
-        let mut join = |allowed: &[&str], got: &str| {
-            let got = Some(got.to_owned());
+    fn reusing_a_host_name_does_not_inherit_allowed_names() {
+        let mut hosts = JoinedHosts::default();
+        let mut join = |allowed: &[&str], issued: &str| {
+            let issued = Some(issued.to_owned());
             hosts
-                .note(("n1", &of(allowed)), None, got, 1)
+                .record(("n1", &strings(allowed)), None, issued, 1)
                 .expect("joined");
         };
         join(&["n1", "10.0.0.1"], "right");
         join(&["x"], "wrong");
         join(&["n1", "10.0.0.1"], "right again");
         let allowed = |shown: &str| {
-            let host = hosts.showing(&shown.to_owned()).expect(shown);
+            let host = hosts.find_by_fingerprint(&shown.to_owned()).expect(shown);
             host.allowed.clone()
         };
-        assert_eq!(allowed("wrong"), of(&["x"]));
-        assert_eq!(allowed("right"), of(&["n1", "10.0.0.1"]));
-        assert_eq!(allowed("right again"), of(&["n1", "10.0.0.1"]));
+        assert_eq!(allowed("wrong"), strings(&["x"]));
+        assert_eq!(allowed("right"), strings(&["n1", "10.0.0.1"]));
+        assert_eq!(allowed("right again"), strings(&["n1", "10.0.0.1"]));
     }
 }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use certificates::{Authorities, Usage, Verifier};
+use certificates::{CertUsage, CertVerifier, TrustStore};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use x509_parser::extensions::GeneralName;
@@ -15,7 +15,7 @@ use crate::spec::LeafRole;
 
 /// A parsed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Leaf {
+pub(crate) struct LeafCertificate {
     pub(crate) common_name: String,
     pub(crate) names: Vec<String>,
     /// In seconds since 1970.
@@ -29,24 +29,24 @@ pub(crate) struct Leaf {
 
 /// The trusted CAs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Trust {
+pub(crate) struct TrustedCas {
     authorities: Vec<CertificateDer<'static>>,
 }
 
-impl Leaf {
+impl LeafCertificate {
     /// Parses the certificate chain in `pem`; the first certificate is the host's own.
-    pub(crate) fn read(pem: &str) -> Result<Leaf, String> {
-        let mut certificates = of_pem(pem)?.into_iter();
+    pub(crate) fn read(pem: &str) -> Result<LeafCertificate, String> {
+        let mut certificates = parse_pem(pem)?.into_iter();
         let der = certificates.next().ok_or("it contains no certificate")?;
-        let leaf = Leaf::of(&der)?;
-        Ok(Leaf {
+        let leaf = LeafCertificate::from_der(&der)?;
+        Ok(LeafCertificate {
             intermediates: certificates.collect(),
             ..leaf
         })
     }
 
     /// Parses a single certificate.
-    pub(super) fn of(der: &CertificateDer<'_>) -> Result<Leaf, String> {
+    pub(super) fn from_der(der: &CertificateDer<'_>) -> Result<LeafCertificate, String> {
         let (_, parsed) = X509Certificate::from_der(der)
             .map_err(|error| format!("a damaged certificate: {error}"))?;
         let common_name = parsed.subject().iter_common_name().last();
@@ -55,7 +55,7 @@ impl Leaf {
             .unwrap_or_default()
             .to_owned();
         let validity = parsed.validity();
-        Ok(Leaf {
+        Ok(LeafCertificate {
             common_name,
             names: names(&parsed),
             not_before: validity.not_before.timestamp(),
@@ -71,7 +71,7 @@ impl Leaf {
     }
 
     /// Whether the certificate contains all of `names`.
-    pub(crate) fn bears(&self, names: &[String]) -> bool {
+    pub(crate) fn has_names(&self, names: &[String]) -> bool {
         names.iter().all(|name| {
             let same = |own: &String| own.eq_ignore_ascii_case(name);
             self.names.iter().any(same)
@@ -79,21 +79,26 @@ impl Leaf {
     }
 
     /// Whether a CA in `trust` issued it for the use of `role`, and it is valid at `now`.
-    pub(crate) fn verify(&self, role: LeafRole, trust: &Trust, now: u64) -> Result<(), String> {
-        let mut authorities = Authorities::default();
+    pub(crate) fn verify(
+        &self,
+        role: LeafRole,
+        trust: &TrustedCas,
+        now: u64,
+    ) -> Result<(), String> {
+        let mut authorities = TrustStore::default();
         for authority in &trust.authorities {
             authorities.add(authority)?;
         }
-        let verifier = Verifier::new(authorities);
+        let verifier = CertVerifier::new(authorities);
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
         let usages = match role {
-            LeafRole::Server => vec![Usage::Server],
-            LeafRole::Peer => vec![Usage::Server, Usage::Client],
-            LeafRole::Client | LeafRole::Metrics => vec![Usage::Client],
+            LeafRole::Server => vec![CertUsage::Server],
+            LeafRole::Peer => vec![CertUsage::Server, CertUsage::Client],
+            LeafRole::Client | LeafRole::Metrics => vec![CertUsage::Client],
         };
         for usage in usages {
             verifier
-                .judge(&self.der, &self.intermediates, usage, None, now)
+                .verify(&self.der, &self.intermediates, usage, None, now)
                 .map_err(|error| format!("it was not issued by a trusted CA: {error}"))?;
         }
         Ok(())
@@ -103,10 +108,11 @@ impl Leaf {
     ///
     /// # Errors
     /// The name that is missing.
-    pub(crate) fn serves(&self, names: &[String]) -> Result<(), String> {
-        let leaf = certificates::Leaf::read(&self.der).map_err(|error| error.to_string())?;
+    pub(crate) fn verify_names(&self, names: &[String]) -> Result<(), String> {
+        let leaf =
+            certificates::LeafCertificate::parse(&self.der).map_err(|error| error.to_string())?;
         for name in names.iter().filter(|name| !name.starts_with("*.")) {
-            if !leaf.names(name) {
+            if !leaf.is_valid_for(name) {
                 return Err(format!("it is not valid for the name {name}"));
             }
         }
@@ -114,16 +120,17 @@ impl Leaf {
     }
 
     /// `now`, or the nearest moment at which the certificate is valid.
-    pub(super) fn nearest_moment(&self, now: u64) -> u64 {
+    pub(super) fn clamp_to_validity(&self, now: u64) -> u64 {
         let [from, until] =
             [self.not_before, self.not_after].map(|at| u64::try_from(at).unwrap_or(0));
         now.max(from).min(until)
     }
 
     /// The time at which `fraction` of its validity period has elapsed, in Unix seconds.
-    pub(crate) fn at_share(&self, share: f64) -> i64 {
-        let life = self.not_after.saturating_sub(self.not_before);
-        self.not_before.saturating_add((life as f64 * share) as i64)
+    pub(crate) fn time_at_fraction(&self, fraction: f64) -> i64 {
+        let lifetime = self.not_after.saturating_sub(self.not_before);
+        self.not_before
+            .saturating_add((lifetime as f64 * fraction) as i64)
     }
 
     /// Whole days until it expires; negative afterwards.
@@ -133,18 +140,18 @@ impl Leaf {
     }
 }
 
-impl Trust {
+impl TrustedCas {
     /// Parses a bundle of CA certificates.
-    pub(crate) fn read(pem: &str) -> Result<Trust, String> {
-        let authorities = of_pem(pem)?;
+    pub(crate) fn read(pem: &str) -> Result<TrustedCas, String> {
+        let authorities = parse_pem(pem)?;
         if authorities.is_empty() {
             return Err("it contains no certificate".to_owned());
         }
         for authority in &authorities {
-            let added = Authorities::default().add(authority);
+            let added = TrustStore::default().add(authority);
             added.map_err(|error| format!("a CA certificate: {error}"))?;
         }
-        Ok(Trust { authorities })
+        Ok(TrustedCas { authorities })
     }
 
     /// The SHA-256 of each CA certificate.
@@ -157,19 +164,19 @@ impl Trust {
 }
 
 /// Whether the key matches the certificate and a server can use them.
-pub(crate) fn is_fit(certificate: &str, key: &str) -> Result<(), String> {
-    let chain = of_pem(certificate)?;
+pub(crate) fn verify_key_pair(certificate: &str, key: &str) -> Result<(), String> {
+    let chain = parse_pem(certificate)?;
     if chain.is_empty() {
         return Err("it contains no certificate".to_owned());
     }
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
         .map_err(|error| format!("its key: {error}"))?;
-    certificates::fit(chain, key)
+    certificates::certified_key(chain, key)
         .map(|_| ())
         .map_err(|error| format!("certificate and key cannot be used together: {error}"))
 }
 
-fn of_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn parse_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|error| format!("not PEM: {error}"))

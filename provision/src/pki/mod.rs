@@ -24,24 +24,25 @@ mod status;
 mod token;
 mod wanted;
 
-pub(crate) use authority::{Authority, Request};
-pub(crate) use client::{Invitation, can_renew, join};
-pub(crate) use folder::{Folder, Keeper};
-pub(crate) use leaf::{Leaf, Trust, is_fit};
+pub(crate) use authority::{CertificateAuthority, CertificateSpec};
+pub(crate) use client::{JoinTarget, can_renew, join};
+pub(crate) use folder::{CertDir, FileOwner};
+pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 #[cfg(test)]
 mod cluster_tests;
 
 pub(crate) use names::{common_name, host_name, names};
 pub(crate) use renewal::{
-    Keys, Made, Why, due, found, make_missing, put, renew, renew_all, request,
+    IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, ensure_ca, install_certificate,
+    issue_missing, renew, renew_all, renewal_reason,
 };
-pub(crate) use rotation::{Progress, advance};
-pub(crate) use serve::{Door, Visit, door, serve};
+pub(crate) use rotation::{RotationProgress, advance_rotation};
+pub(crate) use serve::{Admission, ConnectionOutcome, admission, serve};
 #[cfg(test)]
-pub(crate) use status::Trouble;
-pub(crate) use status::{Flaw, Row, rows};
-pub(crate) use token::{Allowance, Kept, Tokens};
-pub(crate) use wanted::{Wanted, wanted};
+pub(crate) use status::CertificateProblem;
+pub(crate) use status::{CertificateStatus, ProblemKind, certificate_statuses};
+pub(crate) use token::{StoredToken, TokenPolicy, TokenStore};
+pub(crate) use wanted::{MissingCertificates, missing_certificates};
 
 use std::path::PathBuf;
 
@@ -53,9 +54,9 @@ pub(crate) enum PkiError {
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: String },
     #[error("cannot create {what}: {cause}")]
-    Make { what: String, cause: rcgen::Error },
+    Generate { what: String, cause: rcgen::Error },
     #[error("cannot get random numbers from the kernel")]
-    Chance,
+    RandomUnavailable,
     #[error(
         "this host's clock is behind {0}, when existing certificates became valid; no certificate was created. Correct the clock first: timedatectl"
     )]
@@ -67,7 +68,7 @@ pub(crate) enum PkiError {
     #[error(
         "{signer} does not respond: {cause}; provision pki serve listens there while a token is valid, or once hosts have joined"
     )]
-    Unreached { signer: String, cause: String },
+    SignerUnreachable { signer: String, cause: String },
     #[error(
         "the CA key is not on this host ({}); run the command on the host where provision pki init was run", .0.display()
     )]

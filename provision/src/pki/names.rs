@@ -9,12 +9,12 @@ const CLIENT_COMMON_NAME: &str = "root";
 /// Names and addresses for a role's certificate on the host named `host`, without duplicates.
 pub(crate) fn names(spec: &Spec, role: LeafRole, host: &str) -> Vec<String> {
     let listen = &spec.listen;
-    let mut names = Names(Vec::new());
+    let mut names = NameList(Vec::new());
     match role {
         LeafRole::Server => {
-            names.told(&listen.advertise_client, host);
-            names.listened(&listen.client);
-            names.listened(&listen.metrics);
+            names.add_advertised(&listen.advertise_client, host);
+            names.add_listen_urls(&listen.client);
+            names.add_listen_urls(&listen.metrics);
             for name in &spec.tls.names {
                 names.add(name);
             }
@@ -23,8 +23,8 @@ pub(crate) fn names(spec: &Spec, role: LeafRole, host: &str) -> Vec<String> {
             }
         }
         LeafRole::Peer => {
-            names.told(&listen.advertise_peer, host);
-            names.listened(&listen.peer);
+            names.add_advertised(&listen.advertise_peer, host);
+            names.add_listen_urls(&listen.peer);
         }
         // Nobody connects to these roles.
         LeafRole::Client | LeafRole::Metrics => {}
@@ -33,11 +33,11 @@ pub(crate) fn names(spec: &Spec, role: LeafRole, host: &str) -> Vec<String> {
 }
 
 /// The names that are advertised for the host named `host`.
-pub(super) fn told_names(spec: &Spec, role: LeafRole, host: &str) -> Vec<String> {
-    let mut names = Names(Vec::new());
+pub(super) fn advertised_names(spec: &Spec, role: LeafRole, host: &str) -> Vec<String> {
+    let mut names = NameList(Vec::new());
     match role {
-        LeafRole::Server => names.told(&spec.listen.advertise_client, host),
-        LeafRole::Peer => names.told(&spec.listen.advertise_peer, host),
+        LeafRole::Server => names.add_advertised(&spec.listen.advertise_client, host),
+        LeafRole::Peer => names.add_advertised(&spec.listen.advertise_peer, host),
         LeafRole::Client | LeafRole::Metrics => {}
     }
     names.0
@@ -64,33 +64,33 @@ pub(crate) fn host_name() -> String {
         .unwrap_or_default()
 }
 
-struct Names(Vec<String>);
+struct NameList(Vec<String>);
 
-impl Names {
+impl NameList {
     fn add(&mut self, name: &str) {
         if !name.is_empty() && !self.0.iter().any(|known| known == name) {
             self.0.push(name.to_owned());
         }
     }
 
-    fn told(&mut self, urls: &[AdvertisedUrl], host: &str) {
+    fn add_advertised(&mut self, urls: &[AdvertisedUrl], host: &str) {
         for url in urls {
             match url {
                 AdvertisedUrl::HostName { .. } => self.add(host),
-                AdvertisedUrl::Fixed(url) => self.add(&bare(url)),
+                AdvertisedUrl::Fixed(url) => self.add(&bare_host(url)),
             }
         }
     }
 
-    fn listened(&mut self, urls: &[HttpUrl]) {
+    fn add_listen_urls(&mut self, urls: &[HttpUrl]) {
         for url in urls.iter().filter(|url| !url.is_wildcard()) {
-            self.add(&bare(url));
+            self.add(&bare_host(url));
         }
     }
 }
 
 /// The host, for IPv6 without brackets.
-fn bare(url: &HttpUrl) -> String {
+fn bare_host(url: &HttpUrl) -> String {
     match url.host() {
         Host::Ip(ip) => ip.to_string(),
         Host::Name(name) => name.clone(),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_names_what_is_listened_on_and_told() {
+    fn certificate_covers_listen_and_advertised_names() {
         let all = "client = [\"https://0.0.0.0:2379\"]\npeer = [\"https://[::]:2380\"]";
         check(
             all,
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_bear_the_name_of_members() {
+    fn only_peer_certificates_use_peer_common_name() {
         let named = |role| common_name(role, &["n1".to_owned()]);
         assert_eq!(named(LeafRole::Server), "n1");
         assert_eq!(named(LeafRole::Peer), "holdfast-peer");

@@ -12,14 +12,14 @@ const ADDRESSES_MAX: usize = 4096;
 
 /// The remaining connections of each address.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct RateLimiter {
     /// Remaining connections, and the second at which that was computed.
     left: HashMap<IpAddr, (f64, u64)>,
 }
 
-impl Pace {
+impl RateLimiter {
     /// Whether `from` may connect now; `now` is in seconds since 1970.
-    pub(super) fn admits(&mut self, from: IpAddr, now: u64) -> bool {
+    pub(super) fn try_acquire(&mut self, from: IpAddr, now: u64) -> bool {
         if self.left.len() >= ADDRESSES_MAX {
             self.left
                 .retain(|_, (left, at)| refilled(*left, *at, now) < BURST);
@@ -47,24 +47,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_comes_too_often_waits_and_keeps_nobody_else_out() {
-        let mut pace = Pace::default();
+    fn rate_limit_applies_per_address() {
+        let mut limiter = RateLimiter::default();
         let [one, other] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().expect("address"));
-        let admitted = (0..100).filter(|_| pace.admits(one, 5)).count();
+        let admitted = (0..100).filter(|_| limiter.try_acquire(one, 5)).count();
         assert_eq!(admitted, 20);
-        assert!(pace.admits(other, 5));
-        assert!(!pace.admits(one, 5));
-        assert!(pace.admits(one, 6) && !pace.admits(one, 6));
-        assert_eq!((0..100).filter(|_| pace.admits(one, 1000)).count(), 20);
+        assert!(limiter.try_acquire(other, 5));
+        assert!(!limiter.try_acquire(one, 5));
+        assert!(limiter.try_acquire(one, 6) && !limiter.try_acquire(one, 6));
+        assert_eq!(
+            (0..100).filter(|_| limiter.try_acquire(one, 1000)).count(),
+            20
+        );
     }
 
     #[test]
-    fn a_crowd_is_not_remembered_for_ever() {
-        let mut pace = Pace::default();
+    fn tracked_addresses_are_bounded_and_expire() {
+        let mut limiter = RateLimiter::default();
         for number in 0..10_000_u32 {
-            pace.admits(IpAddr::V4(number.into()), 5);
+            limiter.try_acquire(IpAddr::V4(number.into()), 5);
         }
-        assert!(pace.left.len() <= ADDRESSES_MAX);
-        assert!(pace.admits("192.0.2.1".parse().expect("address"), 100));
+        assert!(limiter.left.len() <= ADDRESSES_MAX);
+        assert!(limiter.try_acquire("192.0.2.1".parse().expect("address"), 100));
     }
 }

@@ -10,16 +10,16 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::exchange::provider;
-use crate::net::{AskError, Listener, Question};
+use crate::net::{HttpEndpoint, HttpError, HttpRequest};
 use crate::spec::{Host, HttpUrl};
 
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A list of members has a few KiB.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Why a member did not respond.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum NoAnswer {
+pub(super) enum ProbeError {
     /// The member rejects our certificate.
     Refused(String),
     /// We do not trust the member's certificate.
@@ -27,9 +27,9 @@ pub(super) enum NoAnswer {
     Unreachable(String),
 }
 
-impl std::fmt::Display for NoAnswer {
+impl std::fmt::Display for ProbeError {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (NoAnswer::Refused(why) | NoAnswer::NotTrusted(why) | NoAnswer::Unreachable(why)) =
+        let (ProbeError::Refused(why) | ProbeError::NotTrusted(why) | ProbeError::Unreachable(why)) =
             self;
         formatter.write_str(why)
     }
@@ -61,38 +61,38 @@ pub(super) fn config(
 }
 
 /// Sends a request to the member and returns the body of the response.
-pub(super) fn ask(
+pub(super) fn send_request(
     url: &HttpUrl,
     config: Arc<ClientConfig>,
     (method, path, body): (&Method, &str, &str),
-) -> Result<String, NoAnswer> {
+) -> Result<String, ProbeError> {
     let name = match url.host() {
         Host::Ip(ip) => ServerName::from(*ip),
         Host::Name(name) => ServerName::try_from(name.clone())
-            .map_err(|error| NoAnswer::Unreachable(error.to_string()))?,
+            .map_err(|error| ProbeError::Unreachable(error.to_string()))?,
     };
-    let question = Question {
+    let request = HttpRequest {
         method,
         path,
         header: None,
         body,
-        limit: ANSWER_LIMIT,
-        bytes_max: ANSWER_BYTES_MAX,
+        timeout: RESPONSE_TIMEOUT,
+        bytes_max: RESPONSE_BYTES_MAX,
     };
-    let answer = Listener::at(url, Some((config, name))).ask(&question);
-    Ok(answer.map_err(no_answer)?.body)
+    let response = HttpEndpoint::from_url(url, Some((config, name))).execute(&request);
+    Ok(response.map_err(classify_error)?.body)
 }
 
-fn no_answer(error: AskError) -> NoAnswer {
+fn classify_error(error: HttpError) -> ProbeError {
     match error {
-        AskError::Unclear {
+        HttpError::Exchange {
             tls: Some(rustls::Error::AlertReceived(alert)),
             ..
-        } => NoAnswer::Refused(format!("it rejects the certificate ({alert:?})")),
-        AskError::Unclear {
+        } => ProbeError::Refused(format!("it rejects the certificate ({alert:?})")),
+        HttpError::Exchange {
             tls: Some(rustls::Error::InvalidCertificate(why)),
             ..
-        } => NoAnswer::NotTrusted(format!("its certificate is not trusted ({why:?})")),
-        other => NoAnswer::Unreachable(other.to_string()),
+        } => ProbeError::NotTrusted(format!("its certificate is not trusted ({why:?})")),
+        other => ProbeError::Unreachable(other.to_string()),
     }
 }

@@ -2,19 +2,22 @@
 
 use std::fmt;
 
-use super::authority::Key;
-use super::client::{Signer, TrustBundle, fetch_bundle, obtain};
-use super::{Authority, Folder, Leaf, PkiError, Request, Trust, common_name, names};
+use super::authority::PrivateKey;
+use super::client::{SignerRecord, TrustBundle, fetch_bundle, request_certificates};
+use super::{
+    CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, TrustedCas,
+    common_name, names,
+};
 use crate::spec::{Cluster, LeafRole, Spec};
 
 /// Why a certificate is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Why {
+pub(crate) enum RenewalReason {
     Missing,
     /// The certificate or its key cannot be used.
     Damaged(String),
     /// The configuration requires names that it does not contain.
-    Names(Vec<String>),
+    MissingNames(Vec<String>),
     /// It was not issued by a CA that is trusted now.
     NotTrusted(String),
     /// The configured share of its validity is over.
@@ -22,57 +25,62 @@ pub(crate) enum Why {
         days_left: i64,
     },
     /// Another CA issues certificates now.
-    Authority,
+    CaChanged,
     /// Requested by the operator.
-    Asked,
+    Requested,
 }
 
 /// Whether a renewal keeps the existing keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Keys {
+pub(crate) enum KeyPolicy {
     /// New certificates are issued for the same keys, so a client that reads the two files during a renewal, or
     /// copied one of them before, still has a matching pair.
-    Stay,
+    Reuse,
     /// The old keys may have been exposed.
-    Change,
+    Regenerate,
 }
 
 /// A new certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Made {
+pub(crate) struct IssuedCertificate {
     pub(crate) role: LeafRole,
-    pub(crate) why: Why,
+    pub(crate) why: RenewalReason,
     /// In seconds since 1970.
     pub(crate) not_after: i64,
 }
 
-impl Why {
+impl RenewalReason {
     /// Whether the certificate cannot be used; an old one still can.
     pub(crate) fn is_broken(&self) -> bool {
-        !matches!(self, Why::Age { .. } | Why::Authority | Why::Asked)
+        !matches!(
+            self,
+            RenewalReason::Age { .. } | RenewalReason::CaChanged | RenewalReason::Requested
+        )
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for RenewalReason {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Why::Missing => formatter.write_str("it was missing"),
-            Why::Damaged(what) => write!(formatter, "the old one cannot be used: {what}"),
-            Why::Names(names) => write!(formatter, "it did not contain {}", names.join(", ")),
-            Why::NotTrusted(what) => formatter.write_str(what),
-            Why::Age { days_left } => {
+            RenewalReason::Missing => formatter.write_str("it was missing"),
+            RenewalReason::Damaged(what) => write!(formatter, "the old one cannot be used: {what}"),
+            RenewalReason::MissingNames(names) => {
+                write!(formatter, "it did not contain {}", names.join(", "))
+            }
+            RenewalReason::NotTrusted(what) => formatter.write_str(what),
+            RenewalReason::Age { days_left } => {
                 write!(formatter, "it would have expired in {days_left} days")
             }
-            Why::Authority => formatter.write_str("issued by another CA"),
-            Why::Asked => formatter.write_str("requested"),
+            RenewalReason::CaChanged => formatter.write_str("issued by another CA"),
+            RenewalReason::Requested => formatter.write_str("requested"),
         }
     }
 }
 
 /// The content of a role's certificate on the host named `host`.
-pub(crate) fn request(spec: &Spec, role: LeafRole, host: &str) -> Request {
+pub(crate) fn certificate_spec(spec: &Spec, role: LeafRole, host: &str) -> CertificateSpec {
     let names = names(spec, role, host);
-    Request {
+    CertificateSpec {
         role,
         common_name: common_name(role, &names),
         names,
@@ -80,54 +88,54 @@ pub(crate) fn request(spec: &Spec, role: LeafRole, host: &str) -> Request {
     }
 }
 
-/// Whether the certificate of `request` must be replaced, and why. `issuer` is the CA that would issue it, if known.
-pub(crate) fn due(
-    folder: &Folder,
+/// Whether the certificate of `certificate_spec` must be replaced, and why. `issuer` is the CA that would issue it, if known.
+pub(crate) fn renewal_reason(
+    dir: &CertDir,
     spec: &Spec,
-    request: &Request,
-    trust: &Trust,
-    signs: Option<&Trust>,
+    request: &CertificateSpec,
+    trust: &TrustedCas,
+    issuer: Option<&TrustedCas>,
     now: u64,
-) -> Option<Why> {
+) -> Option<RenewalReason> {
     let role = request.role;
-    let leaf = match folder.leaf(role) {
+    let leaf = match dir.leaf(role) {
         Ok(Some(leaf)) => leaf,
-        Ok(None) => return Some(Why::Missing),
-        Err(error) => return Some(Why::Damaged(error.to_string())),
+        Ok(None) => return Some(RenewalReason::Missing),
+        Err(error) => return Some(RenewalReason::Damaged(error.to_string())),
     };
-    if !folder.pair_matches(role) {
-        let what = format!("{} does not match it", folder.key_path(role).display());
-        return Some(Why::Damaged(what));
+    if !dir.pair_matches(role) {
+        let what = format!("{} does not match it", dir.key_path(role).display());
+        return Some(RenewalReason::Damaged(what));
     }
     // If it is not valid yet, the clock is behind, and a new certificate would expire too early.
     let now = now.max(u64::try_from(leaf.not_before).unwrap_or(0));
     if let Err(what) = leaf.verify(role, trust, now) {
-        return Some(Why::NotTrusted(what));
+        return Some(RenewalReason::NotTrusted(what));
     }
-    let missing = |name: &&String| !leaf.bears(std::slice::from_ref(*name));
+    let missing = |name: &&String| !leaf.has_names(std::slice::from_ref(*name));
     let missing: Vec<String> = request.names.iter().filter(missing).cloned().collect();
     if !missing.is_empty() {
-        return Some(Why::Names(missing));
+        return Some(RenewalReason::MissingNames(missing));
     }
-    if signs.is_some_and(|signs| leaf.verify(role, signs, now).is_err()) {
-        return Some(Why::Authority);
+    if issuer.is_some_and(|issuer| leaf.verify(role, issuer, now).is_err()) {
+        return Some(RenewalReason::CaChanged);
     }
     let now = i64::try_from(now).unwrap_or(i64::MAX);
-    (leaf.at_share(spec.tls.renew_at) <= now).then(|| Why::Age {
+    (leaf.time_at_fraction(spec.tls.renew_at) <= now).then(|| RenewalReason::Age {
         days_left: leaf.not_after.saturating_sub(now).div_euclid(86_400),
     })
 }
 
 /// Creates the cluster's CA, unless this host already knows one.
-pub(crate) fn found(folder: &Folder, spec: &Spec, now: u64) -> Result<(), PkiError> {
-    folder.make(false)?;
-    if folder.trust()?.is_some() {
+pub(crate) fn ensure_ca(dir: &CertDir, spec: &Spec, now: u64) -> Result<(), PkiError> {
+    dir.create(false)?;
+    if dir.trust()?.is_some() {
         return Ok(());
     }
-    match folder.has_authority() {
+    match dir.has_authority() {
         // The CA was copied here, or created by an interrupted run.
-        true => folder.write_bundle(folder.authority()?.pem()),
-        false => init(folder, spec.token.as_str(), now).map(drop),
+        true => dir.write_bundle(dir.authority()?.pem()),
+        false => init(dir, spec.token.as_str(), now).map(drop),
     }
 }
 
@@ -137,25 +145,25 @@ pub(crate) fn found(folder: &Folder, spec: &Spec, now: u64) -> Result<(), PkiErr
 ///
 /// # Errors
 /// When something cannot be created or written, or the signing host is unknown.
-pub(crate) fn make_missing(
-    folder: &Folder,
+pub(crate) fn issue_missing(
+    dir: &CertDir,
     spec: &Spec,
     host: &str,
     now: u64,
-) -> Result<Vec<Made>, PkiError> {
-    if folder.trust()?.is_none() {
+) -> Result<Vec<IssuedCertificate>, PkiError> {
+    if dir.trust()?.is_none() {
         // Otherwise each host would create its own CA, and the members would not trust each other.
-        if !folder.has_authority() && spec.cluster != Cluster::Single {
+        if !dir.has_authority() && spec.cluster != Cluster::Single {
             return Err(PkiError::Refused(format!(
                 "this host knows no CA, and a cluster has only one: on one of its hosts run provision pki init and provision token create, on the others provision pki join TOKEN@HOST:PORT; or set tls.mode = \"files\" and put your own certificates into {}",
-                folder.path().display()
+                dir.path().display()
             )));
         }
-        found(folder, spec, now)?;
+        ensure_ca(dir, spec, now)?;
     }
-    folder.make(false)?;
-    make(folder, spec, host, now, Keys::Stay, |why| {
-        why.filter(Why::is_broken)
+    dir.create(false)?;
+    issue_certificates(dir, spec, host, now, KeyPolicy::Reuse, |why| {
+        why.filter(RenewalReason::is_broken)
     })
 }
 
@@ -164,12 +172,12 @@ pub(crate) fn make_missing(
 /// # Errors
 /// When something cannot be created or written; the present files stay unchanged.
 pub(crate) fn renew(
-    folder: &Folder,
+    dir: &CertDir,
     spec: &Spec,
     host: &str,
     now: u64,
-) -> Result<Vec<Made>, PkiError> {
-    make(folder, spec, host, now, Keys::Stay, |why| why)
+) -> Result<Vec<IssuedCertificate>, PkiError> {
+    issue_certificates(dir, spec, host, now, KeyPolicy::Reuse, |why| why)
 }
 
 /// Renews all certificates, even if not due.
@@ -177,60 +185,66 @@ pub(crate) fn renew(
 /// # Errors
 /// When something cannot be created or written; the present files stay unchanged.
 pub(crate) fn renew_all(
-    folder: &Folder,
+    dir: &CertDir,
     spec: &Spec,
     host: &str,
     now: u64,
-    keys: Keys,
-) -> Result<Vec<Made>, PkiError> {
-    make(folder, spec, host, now, keys, |why| {
-        why.or(Some(Why::Asked))
+    keys: KeyPolicy,
+) -> Result<Vec<IssuedCertificate>, PkiError> {
+    issue_certificates(dir, spec, host, now, keys, |why| {
+        why.or(Some(RenewalReason::Requested))
     })
 }
 
 /// Creates a CA, and trusts it.
-pub(crate) fn init(folder: &Folder, cluster: &str, now: u64) -> Result<Authority, PkiError> {
-    let authority = Authority::make(cluster, now)?;
-    folder.write_authority("ca", &authority)?;
+pub(crate) fn init(
+    dir: &CertDir,
+    cluster: &str,
+    now: u64,
+) -> Result<CertificateAuthority, PkiError> {
+    let authority = CertificateAuthority::generate(cluster, now)?;
+    dir.write_authority("ca", &authority)?;
     // Last, so that an interrupted run starts over.
-    folder.write_bundle(authority.pem())?;
+    dir.write_bundle(authority.pem())?;
     Ok(authority)
 }
 
-fn make(
-    folder: &Folder,
+fn issue_certificates(
+    dir: &CertDir,
     spec: &Spec,
     host: &str,
     now: u64,
-    keys: Keys,
-    counts: impl Fn(Option<Why>) -> Option<Why>,
-) -> Result<Vec<Made>, PkiError> {
+    keys: KeyPolicy,
+    select: impl Fn(Option<RenewalReason>) -> Option<RenewalReason>,
+) -> Result<Vec<IssuedCertificate>, PkiError> {
     for role in spec.tls.roles() {
-        folder.finish_pair(*role)?;
+        dir.recover_pair(*role)?;
     }
-    folder.settle()?;
-    let wanted = |trust: &Trust, signs: Option<&Trust>| -> Vec<(Request, Why)> {
+    dir.fix_group()?;
+    let wanted = |trust: &TrustedCas,
+                  issuer: Option<&TrustedCas>|
+     -> Vec<(CertificateSpec, RenewalReason)> {
         // The server and peer certificates come last, as other hosts use them to track progress.
         let roles = spec.tls.roles().iter().rev();
-        let request = roles.map(|role| request(spec, *role, host));
+        let request = roles.map(|role| certificate_spec(spec, *role, host));
         request
             .filter_map(|request| {
-                let why = counts(due(folder, spec, &request, trust, signs, now))?;
+                let why = select(renewal_reason(dir, spec, &request, trust, issuer, now))?;
                 Some((request, why))
             })
             .collect()
     };
-    let unsigned = || PkiError::NoAuthority(folder.authority_path("ca.key"));
-    let trust = folder.trust()?.ok_or_else(unsigned)?;
-    let mut made = Vec::new();
-    if folder.has_authority() {
-        let authority = folder.authority()?;
-        let signs = Trust::read(authority.pem()).map_err(PkiError::Refused)?;
-        for (request, why) in wanted(&trust, Some(&signs)) {
-            let key = key(folder, &request, keys)?;
+    let no_ca_error = || PkiError::NoAuthority(dir.authority_path("ca.key"));
+    let trust = dir.trust()?.ok_or_else(no_ca_error)?;
+    let mut issued = Vec::new();
+    if dir.has_authority() {
+        let authority = dir.authority()?;
+        let issuer = TrustedCas::read(authority.pem()).map_err(PkiError::Refused)?;
+        for (request, why) in wanted(&trust, Some(&issuer)) {
+            let key = key(dir, &request, keys)?;
             let certificate = authority.sign(&request, &key.pair, now)?;
-            made.push(put(
-                folder,
+            issued.push(install_certificate(
+                dir,
                 &request,
                 why,
                 &certificate,
@@ -239,29 +253,32 @@ fn make(
                 now,
             )?);
         }
-        return Ok(made);
+        return Ok(issued);
     }
-    let Some(signer) = Signer::read(folder)? else {
+    let Some(signer) = SignerRecord::read(dir)? else {
         return match wanted(&trust, None).is_empty() {
-            true => Ok(made),
-            false => Err(unsigned()),
+            true => Ok(issued),
+            false => Err(no_ca_error()),
         };
     };
-    let (trust, signs) = match fetch_bundle(folder, &signer) {
-        Ok(told) => take_over(folder, spec, &told, now)?,
+    let (trust, issuer) = match fetch_bundle(dir, &signer) {
+        Ok(received) => adopt_bundle(dir, spec, &received, now)?,
         // Certificates that are not due can wait until that host is up.
-        Err(PkiError::Unreached { .. }) if wanted(&trust, None).is_empty() => return Ok(made),
+        Err(PkiError::SignerUnreachable { .. }) if wanted(&trust, None).is_empty() => {
+            return Ok(issued);
+        }
         Err(error) => return Err(error),
     };
-    let wanted = wanted(&trust, Some(&signs));
+    let wanted = wanted(&trust, Some(&issuer));
     if wanted.is_empty() {
-        return Ok(made);
+        return Ok(issued);
     }
-    let requests: Vec<Request> = wanted.iter().map(|(request, _)| request.clone()).collect();
-    let pairs = obtain(folder, &signer, &requests, keys)?;
+    let requests: Vec<CertificateSpec> =
+        wanted.iter().map(|(request, _)| request.clone()).collect();
+    let pairs = request_certificates(dir, &signer, &requests, keys)?;
     for ((request, why), (certificate, key)) in wanted.into_iter().zip(&pairs) {
-        made.push(put(
-            folder,
+        issued.push(install_certificate(
+            dir,
             &request,
             why,
             certificate,
@@ -270,71 +287,78 @@ fn make(
             now,
         )?);
     }
-    Ok(made)
+    Ok(issued)
 }
 
 /// The key for the next certificate of `request`.
-pub(super) fn key(folder: &Folder, request: &Request, keys: Keys) -> Result<Key, PkiError> {
+pub(super) fn key(
+    dir: &CertDir,
+    request: &CertificateSpec,
+    keys: KeyPolicy,
+) -> Result<PrivateKey, PkiError> {
     let known = match keys {
-        Keys::Stay => folder.key(request.role),
-        Keys::Change => None,
+        KeyPolicy::Reuse => dir.key(request.role),
+        KeyPolicy::Regenerate => None,
     };
     known
-        .map_or_else(Key::make, Ok)
-        .map_err(|cause| PkiError::Make {
+        .map_or_else(PrivateKey::generate, Ok)
+        .map_err(|cause| PkiError::Generate {
             what: format!("a key for the {} certificate", request.role),
             cause,
         })
 }
 
 /// Adopts the trusted CAs from the signing host, unless that would make this host's certificates invalid.
-fn take_over(
-    folder: &Folder,
+fn adopt_bundle(
+    dir: &CertDir,
     spec: &Spec,
-    told: &TrustBundle,
+    received: &TrustBundle,
     now: u64,
-) -> Result<(Trust, Trust), PkiError> {
+) -> Result<(TrustedCas, TrustedCas), PkiError> {
     let read = |pem: &str| {
-        Trust::read(pem).map_err(|why| {
+        TrustedCas::read(pem).map_err(|why| {
             PkiError::Refused(format!("the CAs received from the host that signs: {why}"))
         })
     };
-    let (trust, signs) = (read(&told.bundle)?, read(&told.authority)?);
-    let before = folder.trust()?;
+    let (trust, issuer) = (read(&received.bundle)?, read(&received.authority)?);
+    let before = dir.trust()?;
     if before.as_ref() == Some(&trust) {
-        return Ok((trust, signs));
+        return Ok((trust, issuer));
     }
     for role in spec.tls.roles() {
-        let held = |trust: &Trust, leaf: &Leaf| leaf.verify(*role, trust, now).is_ok();
-        let Ok(Some(leaf)) = folder.leaf(*role) else {
+        let is_trusted =
+            |trust: &TrustedCas, leaf: &LeafCertificate| leaf.verify(*role, trust, now).is_ok();
+        let Ok(Some(leaf)) = dir.leaf(*role) else {
             continue;
         };
-        let was_held = before.as_ref().is_some_and(|before| held(before, &leaf));
-        if was_held && !held(&trust, &leaf) {
+        let was_trusted = before
+            .as_ref()
+            .is_some_and(|before| is_trusted(before, &leaf));
+        if was_trusted && !is_trusted(&trust, &leaf) {
             return Err(PkiError::Refused(format!(
                 "the host that signs no longer trusts the CA that issued {}; nothing was changed",
-                folder.certificate_path(*role).display()
+                dir.certificate_path(*role).display()
             )));
         }
     }
-    folder.write_bundle(&told.bundle)?;
-    Ok((trust, signs))
+    dir.write_bundle(&received.bundle)?;
+    Ok((trust, issuer))
 }
 
 /// Verifies a new certificate and installs it with its key.
-pub(crate) fn put(
-    folder: &Folder,
-    request: &Request,
-    why: Why,
+pub(crate) fn install_certificate(
+    dir: &CertDir,
+    request: &CertificateSpec,
+    why: RenewalReason,
     certificate: &str,
     key: &str,
-    trust: &Trust,
+    trust: &TrustedCas,
     now: u64,
-) -> Result<Made, PkiError> {
+) -> Result<IssuedCertificate, PkiError> {
     let role = request.role;
-    let judge = |leaf: &Leaf| {
+    let validate = |leaf: &LeafCertificate| {
         leaf.verify(role, trust, now)?;
-        leaf.serves(&request.names)?;
+        leaf.verify_names(&request.names)?;
         match leaf.common_name == request.common_name {
             true => Ok(()),
             false => Err(format!(
@@ -343,9 +367,9 @@ pub(crate) fn put(
             )),
         }
     };
-    folder.write_pair(role, certificate, key, judge)?;
-    let leaf = folder.leaf(role)?;
-    Ok(Made {
+    dir.write_pair(role, certificate, key, validate)?;
+    let leaf = dir.leaf(role)?;
+    Ok(IssuedCertificate {
         role,
         why,
         not_after: leaf.map_or(0, |leaf| leaf.not_after),
@@ -360,7 +384,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::time::Duration;
 
-    use super::super::{Keeper, is_fit};
+    use super::super::{FileOwner, verify_key_pair};
     use super::*;
     use crate::spec;
 
@@ -368,55 +392,62 @@ mod tests {
     const DAY: u64 = 86_400;
     const CONFIG: &str = "[tls]\nmode = \"cluster-ca\"\n";
 
-    struct Ground {
+    struct Fixture {
         _temporary: tempfile::TempDir,
-        folder: Folder,
+        dir: CertDir,
         spec: Spec,
     }
 
-    fn ground() -> Ground {
+    fn fixture() -> Fixture {
         let temporary = tempfile::tempdir().expect("temporary folder");
-        Ground {
-            folder: Folder::new(&temporary.path().join("pki"), Keeper::of_caller()),
+        Fixture {
+            dir: CertDir::new(&temporary.path().join("pki"), FileOwner::current_user()),
             _temporary: temporary,
             spec: spec::parse(CONFIG, None).expect("good"),
         }
     }
 
-    impl Ground {
-        fn make(&self, now: u64) -> Vec<Made> {
-            make_missing(&self.folder, &self.spec, "n1", now).expect("made")
+    impl Fixture {
+        fn issue_missing(&self, now: u64) -> Vec<IssuedCertificate> {
+            issue_missing(&self.dir, &self.spec, "n1", now).expect("made")
         }
 
-        fn renew(&self, now: u64) -> Vec<(LeafRole, Why)> {
-            let made = renew(&self.folder, &self.spec, "n1", now).expect("renewed");
-            made.into_iter().map(|made| (made.role, made.why)).collect()
+        fn renew(&self, now: u64) -> Vec<(LeafRole, RenewalReason)> {
+            let issued = renew(&self.dir, &self.spec, "n1", now).expect("renewed");
+            issued
+                .into_iter()
+                .map(|issued| (issued.role, issued.why))
+                .collect()
         }
 
         fn mode(&self, name: &str) -> u32 {
-            let path = self.folder.path().join(name);
+            let path = self.dir.path().join(name);
             let metadata = std::fs::metadata(&path).expect(name);
             metadata.permissions().mode() & 0o777
         }
 
         fn content(&self, name: &str) -> String {
-            std::fs::read_to_string(self.folder.path().join(name)).expect(name)
+            std::fs::read_to_string(self.dir.path().join(name)).expect(name)
         }
 
         fn write(&self, name: &str, text: &str) {
-            std::fs::write(self.folder.path().join(name), text).expect(name);
+            std::fs::write(self.dir.path().join(name), text).expect(name);
         }
     }
 
     #[test]
-    fn a_first_run_makes_everything_and_a_second_nothing() {
-        let ground = ground();
-        let made: Vec<LeafRole> = ground.make(NOW).iter().map(|made| made.role).collect();
+    fn first_run_issues_all_and_second_is_noop() {
+        let fixture = fixture();
+        let issued: Vec<LeafRole> = fixture
+            .issue_missing(NOW)
+            .iter()
+            .map(|issued| issued.role)
+            .collect();
         let mut expected = LeafRole::ALL;
         expected.reverse();
-        assert_eq!(made, expected);
-        assert_eq!(ground.make(NOW), []);
-        assert_eq!(ground.renew(NOW), []);
+        assert_eq!(issued, expected);
+        assert_eq!(fixture.issue_missing(NOW), []);
+        assert_eq!(fixture.renew(NOW), []);
         for (name, mode) in [
             (".", 0o750),
             ("authority", 0o700),
@@ -425,82 +456,103 @@ mod tests {
             ("server.crt", 0o644),
             ("server.key", 0o640),
         ] {
-            assert_eq!(ground.mode(name), mode, "{name}");
+            assert_eq!(fixture.mode(name), mode, "{name}");
         }
     }
 
     #[test]
-    fn what_is_old_is_renewed_at_its_share_of_life_and_no_earlier() {
-        let ground = ground();
-        ground.make(NOW);
-        assert_eq!(ground.renew(NOW + 59 * DAY), []);
-        let renewed = ground.renew(NOW + 60 * DAY);
+    fn renewal_happens_at_configured_lifetime_fraction() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        assert_eq!(fixture.renew(NOW + 59 * DAY), []);
+        let renewed = fixture.renew(NOW + 60 * DAY);
         assert_eq!(renewed.len(), 4);
-        assert_eq!(renewed[0], (LeafRole::Metrics, Why::Age { days_left: 30 }));
-        assert_eq!(ground.renew(NOW + 61 * DAY), []);
+        assert_eq!(
+            renewed[0],
+            (LeafRole::Metrics, RenewalReason::Age { days_left: 30 })
+        );
+        assert_eq!(fixture.renew(NOW + 61 * DAY), []);
         // A start replaces only unusable certificates.
-        assert_eq!(ground.make(NOW + 140 * DAY), []);
+        assert_eq!(fixture.issue_missing(NOW + 140 * DAY), []);
     }
 
     #[test]
-    fn what_is_of_no_use_is_made_anew() {
-        let mut ground = ground();
-        ground.make(NOW);
-        let peer_key = ground.content("peer.key");
-        ground.write("server.crt", "no certificate");
-        ground.write("client.key", &peer_key);
-        ground.spec = spec::parse(
+    fn unusable_certificates_are_reissued() {
+        let mut fixture = fixture();
+        fixture.issue_missing(NOW);
+        let peer_key = fixture.content("peer.key");
+        fixture.write("server.crt", "no certificate");
+        fixture.write("client.key", &peer_key);
+        fixture.spec = spec::parse(
             &format!("{CONFIG}[listen]\nadvertise_peer = [\"https://10.0.0.9:2380\"]\n"),
             None,
         )
         .expect("good");
-        let made = ground.make(NOW);
-        let whys: Vec<&Why> = made.iter().map(|made| &made.why).collect();
-        assert!(matches!(whys[0], Why::Damaged(_)), "{whys:?}");
-        assert_eq!(*whys[1], Why::Names(vec!["10.0.0.9".to_owned()]));
-        assert!(matches!(whys[2], Why::Damaged(_)), "{whys:?}");
-        assert_eq!(whys.len(), 3);
-        assert_eq!(ground.make(NOW), []);
+        let issued = fixture.issue_missing(NOW);
+        let reasons: Vec<&RenewalReason> = issued.iter().map(|issued| &issued.why).collect();
+        assert!(
+            matches!(reasons[0], RenewalReason::Damaged(_)),
+            "{reasons:?}"
+        );
+        assert_eq!(
+            *reasons[1],
+            RenewalReason::MissingNames(vec!["10.0.0.9".to_owned()])
+        );
+        assert!(
+            matches!(reasons[2], RenewalReason::Damaged(_)),
+            "{reasons:?}"
+        );
+        assert_eq!(reasons.len(), 3);
+        assert_eq!(fixture.issue_missing(NOW), []);
     }
 
     #[test]
-    fn certificates_that_have_ended_are_made_at_a_start() {
-        let ground = ground();
-        ground.make(NOW);
-        let made = ground.make(NOW + 91 * DAY);
-        assert_eq!(made.len(), 4);
-        assert!(matches!(made[0].why, Why::NotTrusted(_)), "{made:?}");
+    fn expired_certificates_are_reissued_at_startup() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        let issued = fixture.issue_missing(NOW + 91 * DAY);
+        assert_eq!(issued.len(), 4);
+        assert!(
+            matches!(issued[0].why, RenewalReason::NotTrusted(_)),
+            "{issued:?}"
+        );
     }
 
     #[test]
-    fn a_clock_that_is_behind_renews_nothing_and_signs_nothing() {
-        let ground = ground();
-        ground.make(NOW);
-        let before = LeafRole::ALL.map(|role| ground.content(&format!("{role}.crt")));
+    fn lagging_clock_prevents_renewal_and_signing() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        let before = LeafRole::ALL.map(|role| fixture.content(&format!("{role}.crt")));
         for behind in [DAY, 400 * DAY, NOW] {
-            assert_eq!(ground.renew(NOW - behind), []);
-            assert_eq!(ground.make(NOW - behind), []);
-            let asked = renew_all(&ground.folder, &ground.spec, "n1", NOW - behind, Keys::Stay);
-            let error = asked.expect_err("it would end too early").to_string();
+            assert_eq!(fixture.renew(NOW - behind), []);
+            assert_eq!(fixture.issue_missing(NOW - behind), []);
+            let result = renew_all(
+                &fixture.dir,
+                &fixture.spec,
+                "n1",
+                NOW - behind,
+                KeyPolicy::Reuse,
+            );
+            let error = result.expect_err("it would end too early").to_string();
             assert!(error.contains("clock is behind 2027-01-15"), "{error}");
         }
-        let after = LeafRole::ALL.map(|role| ground.content(&format!("{role}.crt")));
+        let after = LeafRole::ALL.map(|role| fixture.content(&format!("{role}.crt")));
         assert_eq!(before, after);
     }
 
     #[test]
-    fn a_pair_that_is_no_good_leaves_the_old_one_in_place() {
-        let ground = ground();
-        ground.make(NOW);
-        let before = ["server.crt", "server.key"].map(|name| ground.content(name));
-        let stranger = Authority::make("other", NOW).expect("authority");
-        let request = request(&ground.spec, LeafRole::Server, "n1");
-        let (certificate, key) = stranger.issue(&request, NOW).expect("issued");
-        let trust = ground.folder.trust().expect("bundle").expect("trust");
-        let refused = put(
-            &ground.folder,
+    fn invalid_new_pair_keeps_old_pair() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        let before = ["server.crt", "server.key"].map(|name| fixture.content(name));
+        let other_ca = CertificateAuthority::generate("other", NOW).expect("authority");
+        let request = certificate_spec(&fixture.spec, LeafRole::Server, "n1");
+        let (certificate, key) = other_ca.issue(&request, NOW).expect("issued");
+        let trust = fixture.dir.trust().expect("bundle").expect("trust");
+        let refused = install_certificate(
+            &fixture.dir,
             &request,
-            Why::Asked,
+            RenewalReason::Requested,
             &certificate,
             &key,
             &trust,
@@ -508,92 +560,91 @@ mod tests {
         );
         let error = refused.expect_err("a stranger signed").to_string();
         assert!(error.contains("not issued by a trusted CA"), "{error}");
-        let after = ["server.crt", "server.key"].map(|name| ground.content(name));
+        let after = ["server.crt", "server.key"].map(|name| fixture.content(name));
         assert_eq!(before, after);
-        assert!(!ground.folder.path().join("server.crt.new").exists());
+        assert!(!fixture.dir.path().join("server.crt.new").exists());
     }
 
     #[test]
-    fn a_change_that_was_cut_off_between_its_renames_is_ended() {
-        let ground = ground();
-        ground.make(NOW);
-        let folder = &ground.folder;
-        let request = request(&ground.spec, LeafRole::Server, "n1");
-        let signer = folder.authority().expect("authority");
+    fn replacement_interrupted_between_renames_is_completed() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        let dir = &fixture.dir;
+        let request = certificate_spec(&fixture.spec, LeafRole::Server, "n1");
+        let signer = dir.authority().expect("authority");
         let (certificate, key) = signer.issue(&request, NOW).expect("issued");
-        ground.write("server.crt.new", &certificate);
-        ground.write("server.key", &key);
-        assert!(!folder.pair_matches(LeafRole::Server));
-        assert_eq!(ground.make(NOW), []);
-        assert_eq!(ground.content("server.crt"), certificate);
+        fixture.write("server.crt.new", &certificate);
+        fixture.write("server.key", &key);
+        assert!(!dir.pair_matches(LeafRole::Server));
+        assert_eq!(fixture.issue_missing(NOW), []);
+        assert_eq!(fixture.content("server.crt"), certificate);
     }
 
     /// Reads a pair as a client does: two files, in either order, with a pause in between.
-    fn read_pairs(folder: &Folder, over: &AtomicBool) -> usize {
+    fn read_pairs(dir: &CertDir, stopped: &AtomicBool) -> usize {
         let paths = [
-            folder.certificate_path(LeafRole::Client),
-            folder.key_path(LeafRole::Client),
+            dir.certificate_path(LeafRole::Client),
+            dir.key_path(LeafRole::Client),
         ];
         let text = |path: &Path| std::fs::read_to_string(path).expect("it is never missing");
         let mut count = 0;
-        while !over.load(Ordering::SeqCst) {
+        while !stopped.load(Ordering::SeqCst) {
             let first = count % 2;
             let mut texts = [String::new(), String::new()];
             texts[first] = text(&paths[first]);
             std::thread::sleep(Duration::from_millis(count as u64 % 3));
             texts[1 - first] = text(&paths[1 - first]);
-            is_fit(&texts[0], &texts[1]).expect("a pair");
+            verify_key_pair(&texts[0], &texts[1]).expect("a pair");
             count += 1;
         }
         count
     }
 
     #[test]
-    fn whoever_reads_a_pair_while_it_is_renewed_finds_both_fitting() {
-        let ground = ground();
-        ground.make(NOW);
-        let folder = &ground.folder;
-        let over = AtomicBool::new(false);
-        let renewed = |keys| renew_all(folder, &ground.spec, "n1", NOW, keys).expect("renewed");
+    fn readers_see_matching_pair_during_renewal() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        let dir = &fixture.dir;
+        let stopped = AtomicBool::new(false);
+        let renewed = |keys| renew_all(dir, &fixture.spec, "n1", NOW, keys).expect("renewed");
         let read = std::thread::scope(|scope| {
-            let readers = [(); 2].map(|()| scope.spawn(|| read_pairs(folder, &over)));
-            let ended = std::panic::catch_unwind(AssertUnwindSafe(|| {
+            let readers = [(); 2].map(|()| scope.spawn(|| read_pairs(dir, &stopped)));
+            let result = std::panic::catch_unwind(AssertUnwindSafe(|| {
                 for _ in 0..50 {
-                    assert_eq!(renewed(Keys::Stay).len(), 4);
+                    assert_eq!(renewed(KeyPolicy::Reuse).len(), 4);
                 }
             }));
-            over.store(true, Ordering::SeqCst);
-            ended.expect("renewals go on");
+            stopped.store(true, Ordering::SeqCst);
+            result.expect("renewals go on");
             readers.map(|reader| reader.join().expect("every pair fits"))
         });
         assert!(read.iter().all(|count| *count > 10), "{read:?}");
 
         // The key changes only on request.
-        let key = ground.content("client.key");
-        renewed(Keys::Stay);
-        assert_eq!(ground.content("client.key"), key);
-        renewed(Keys::Change);
-        assert_ne!(ground.content("client.key"), key);
-        assert!(folder.pair_matches(LeafRole::Client));
-        assert_eq!(ground.mode("client.key"), 0o640);
+        let key = fixture.content("client.key");
+        renewed(KeyPolicy::Reuse);
+        assert_eq!(fixture.content("client.key"), key);
+        renewed(KeyPolicy::Regenerate);
+        assert_ne!(fixture.content("client.key"), key);
+        assert!(dir.pair_matches(LeafRole::Client));
+        assert_eq!(fixture.mode("client.key"), 0o640);
     }
 
     #[test]
-    fn whoever_reads_the_authority_while_it_is_replaced_finds_one_of_the_two() {
-        let ground = ground();
-        ground.make(NOW);
-        let folder = &ground.folder;
-        let authorities = [(); 2].map(|()| Authority::make("x", NOW).expect("authority"));
-        folder
-            .write_authority("ca", &authorities[0])
-            .expect("written");
+    fn ca_replacement_is_atomic_for_readers() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        let dir = &fixture.dir;
+        let authorities =
+            [(); 2].map(|()| CertificateAuthority::generate("x", NOW).expect("authority"));
+        dir.write_authority("ca", &authorities[0]).expect("written");
         let known = [0, 1].map(|which: usize| authorities[which].fingerprint());
-        let over = AtomicBool::new(false);
+        let stopped = AtomicBool::new(false);
         let read = std::thread::scope(|scope| {
             let reader = scope.spawn(|| {
                 let mut count = 0;
-                while !over.load(Ordering::SeqCst) {
-                    let read = folder.authority().expect("a whole authority");
+                while !stopped.load(Ordering::SeqCst) {
+                    let read = dir.authority().expect("a whole authority");
                     assert!(known.contains(&read.fingerprint()));
                     count += 1;
                 }
@@ -601,47 +652,47 @@ mod tests {
             });
             for authority in authorities.iter().cycle().take(100) {
                 // No assertion here: after a panic the reader would never stop.
-                let _ = folder.write_authority("ca", authority);
+                let _ = dir.write_authority("ca", authority);
             }
-            over.store(true, Ordering::SeqCst);
+            stopped.store(true, Ordering::SeqCst);
             reader.join().expect("each is whole")
         });
         assert!(read > 10, "{read}");
-        assert!(folder.is_authority("ca", &authorities[1]));
+        assert!(dir.is_authority("ca", &authorities[1]));
     }
 
     #[test]
-    fn an_authority_of_two_files_is_read_as_earlier_versions_wrote_it() {
-        let ground = ground();
-        ground.make(NOW);
-        let authority = ground.folder.authority().expect("authority");
-        let both = ground.content("authority/ca.key");
+    fn legacy_two_file_ca_is_readable() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        let authority = fixture.dir.authority().expect("authority");
+        let both = fixture.content("authority/ca.key");
         let end = both.find("-----BEGIN CERTIFICATE").expect("both are in it");
-        ground.write("authority/ca.key", &both[..end]);
-        let read = ground.folder.authority().expect("of two files");
+        fixture.write("authority/ca.key", &both[..end]);
+        let read = fixture.dir.authority().expect("of two files");
         assert_eq!(read.fingerprint(), authority.fingerprint());
-        ground.write("authority/ca.key", &both);
-        std::fs::remove_file(ground.folder.authority_path("ca.crt")).expect("removed");
-        let read = ground.folder.authority().expect("of one file");
+        fixture.write("authority/ca.key", &both);
+        std::fs::remove_file(fixture.dir.authority_path("ca.crt")).expect("removed");
+        let read = fixture.dir.authority().expect("of one file");
         assert_eq!(read.fingerprint(), authority.fingerprint());
     }
 
     /// Interrupts a key replacement after each file operation, and checks the recovery.
     #[test]
-    fn a_change_of_the_key_that_was_cut_off_leaves_a_whole_pair() {
-        let ground = ground();
-        ground.make(NOW);
-        let folder = &ground.folder;
-        let request = request(&ground.spec, LeafRole::Server, "n1");
-        let signer = folder.authority().expect("authority");
-        let old = ["server.crt", "server.key"].map(|name| ground.content(name));
+    fn interrupted_key_change_recovers_matching_pair() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
+        let dir = &fixture.dir;
+        let request = certificate_spec(&fixture.spec, LeafRole::Server, "n1");
+        let signer = dir.authority().expect("authority");
+        let old = ["server.crt", "server.key"].map(|name| fixture.content(name));
         let next = signer.issue(&request, NOW).expect("issued");
         for calls in 0..=3 {
-            ground.write("server.crt", &old[0]);
-            ground.write("server.key", &old[1]);
-            ground.write("server.crt.new", &next.0);
-            ground.write("server.key.new", &next.1);
-            let path = |name: &str| folder.path().join(name);
+            fixture.write("server.crt", &old[0]);
+            fixture.write("server.key", &old[1]);
+            fixture.write("server.crt.new", &next.0);
+            fixture.write("server.key.new", &next.1);
+            let path = |name: &str| dir.path().join(name);
             let steps: [&dyn Fn() -> std::io::Result<()>; 3] = [
                 &|| std::fs::remove_file(path("server.crt")),
                 &|| std::fs::rename(path("server.key.new"), path("server.key")),
@@ -650,52 +701,55 @@ mod tests {
             for step in &steps[..calls] {
                 step().expect("done");
             }
-            let finished = folder.finish_pair(LeafRole::Server).expect("ended");
+            let finished = dir.recover_pair(LeafRole::Server).expect("ended");
             assert_eq!(finished, calls == 1 || calls == 2, "after {calls} calls");
             let expected = if calls == 0 { &old[0] } else { &next.0 };
-            assert_eq!(&ground.content("server.crt"), expected, "after {calls}");
-            assert!(folder.pair_matches(LeafRole::Server), "after {calls} calls");
+            assert_eq!(&fixture.content("server.crt"), expected, "after {calls}");
+            assert!(dir.pair_matches(LeafRole::Server), "after {calls} calls");
         }
     }
 
     #[test]
-    fn a_member_of_a_cluster_founds_an_authority_only_when_asked() {
-        let mut ground = ground();
-        ground.spec.cluster = Cluster::Join { known: Vec::new() };
-        let error = make_missing(&ground.folder, &ground.spec, "n1", NOW).expect_err("whose?");
+    fn cluster_member_creates_ca_only_on_request() {
+        let mut fixture = fixture();
+        fixture.spec.cluster = Cluster::Join { known: Vec::new() };
+        let error = issue_missing(&fixture.dir, &fixture.spec, "n1", NOW).expect_err("whose?");
         assert!(error.to_string().contains("provision pki join"), "{error}");
-        assert!(!ground.folder.has_authority());
-        found(&ground.folder, &ground.spec, NOW).expect("founded");
-        assert_eq!(ground.make(NOW).len(), ground.spec.tls.roles().len());
+        assert!(!fixture.dir.has_authority());
+        ensure_ca(&fixture.dir, &fixture.spec, NOW).expect("founded");
+        assert_eq!(
+            fixture.issue_missing(NOW).len(),
+            fixture.spec.tls.roles().len()
+        );
     }
 
     #[test]
-    fn a_host_that_trusts_another_authority_founds_none() {
-        let ground = ground();
-        let elsewhere = Authority::make("x", NOW).expect("authority");
-        ground.folder.make(false).expect("folder");
-        ground.folder.write_bundle(elsewhere.pem()).expect("bundle");
-        let error = make_missing(&ground.folder, &ground.spec, "n1", NOW).expect_err("no key");
+    fn host_trusting_another_ca_creates_none() {
+        let fixture = fixture();
+        let elsewhere = CertificateAuthority::generate("x", NOW).expect("authority");
+        fixture.dir.create(false).expect("folder");
+        fixture.dir.write_bundle(elsewhere.pem()).expect("bundle");
+        let error = issue_missing(&fixture.dir, &fixture.spec, "n1", NOW).expect_err("no key");
         assert!(matches!(error, PkiError::NoAuthority(_)), "{error}");
     }
 
     #[test]
-    fn openssl_is_content_with_chain_names_and_usage() {
-        let ground = ground();
-        ground.make(NOW);
+    fn openssl_accepts_chain_names_and_usage() {
+        let fixture = fixture();
+        fixture.issue_missing(NOW);
         let run = |arguments: &[&str]| {
-            let ended = std::process::Command::new("openssl")
+            let result = std::process::Command::new("openssl")
                 .args(arguments)
-                .current_dir(ground.folder.path())
+                .current_dir(fixture.dir.path())
                 .output()
                 .expect("openssl must be installed");
-            let said = String::from_utf8_lossy(&ended.stdout).into_owned();
+            let stdout = String::from_utf8_lossy(&result.stdout).into_owned();
             assert!(
-                ended.status.success(),
-                "{arguments:?}: {said}{}",
-                String::from_utf8_lossy(&ended.stderr)
+                result.status.success(),
+                "{arguments:?}: {stdout}{}",
+                String::from_utf8_lossy(&result.stderr)
             );
-            said
+            stdout
         };
         let at = NOW.to_string();
         for (role, purpose) in [

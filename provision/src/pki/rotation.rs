@@ -7,16 +7,16 @@ use std::fmt;
 use hyper::Method;
 use serde::{Deserialize, Serialize};
 
-use super::probe::{self, NoAnswer};
+use super::probe::{self, ProbeError};
 use super::renewal::renew;
-use super::{Authority, Folder, PkiError, Request, common_name, folder};
+use super::{CertDir, CertificateAuthority, CertificateSpec, PkiError, common_name, folder};
 use crate::host::file_error;
 use crate::spec::{HttpUrl, LeafRole, Spec, TimeSpan};
 
 /// Validity of a certificate that is only used to test a member.
 const PROBE_VALIDITY: TimeSpan = TimeSpan::from_hours(1);
 /// Files of a rotation, removed at its end.
-const LEFTOVERS: [&str; 5] = [
+const ROTATION_FILES: [&str; 5] = [
     "next.key",
     "next.crt",
     "old.key",
@@ -27,7 +27,7 @@ const LEFTOVERS: [&str; 5] = [
 /// The stage of a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Phase {
+pub(crate) enum RotationPhase {
     /// Both CAs are distributed; lasts until every member trusts both.
     BundleHasBoth,
     /// The new CA issues certificates; lasts until every member uses one of these.
@@ -39,7 +39,7 @@ pub(crate) enum Phase {
 /// A rotation in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rotation {
-    pub(crate) phase: Phase,
+    pub(crate) phase: RotationPhase,
     /// SHA-256 of both CA certificates.
     pub(crate) old: String,
     pub(crate) new: String,
@@ -47,23 +47,23 @@ pub(crate) struct Rotation {
 
 /// The result of one call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum RotationProgress {
     /// Some members have not completed the step yet: their names, with the reason.
     Waiting {
-        phase: Phase,
-        who: Vec<String>,
+        phase: RotationPhase,
+        pending: Vec<String>,
     },
     /// The next step has started.
-    Reached(Phase),
+    Reached(RotationPhase),
     Done,
 }
 
-impl fmt::Display for Phase {
+impl fmt::Display for RotationPhase {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            Phase::BundleHasBoth => "both CAs are distributed",
-            Phase::LeavesReissued => "the new CA issues certificates",
-            Phase::OldRemoved => "only the new CA is distributed",
+            RotationPhase::BundleHasBoth => "both CAs are distributed",
+            RotationPhase::LeavesReissued => "the new CA issues certificates",
+            RotationPhase::OldRemoved => "only the new CA is distributed",
         })
     }
 }
@@ -73,8 +73,8 @@ impl Rotation {
     ///
     /// # Errors
     /// What is wrong with the file.
-    pub(crate) fn read(folder: &Folder) -> Result<Option<Rotation>, PkiError> {
-        let path = folder.authority_path("rotation.json");
+    pub(crate) fn read(dir: &CertDir) -> Result<Option<Rotation>, PkiError> {
+        let path = dir.authority_path("rotation.json");
         let Some(text) = folder::read(&path)? else {
             return Ok(None);
         };
@@ -85,9 +85,9 @@ impl Rotation {
         Ok(Some(rotation))
     }
 
-    fn write(&self, folder: &Folder) -> Result<(), PkiError> {
+    fn write(&self, dir: &CertDir) -> Result<(), PkiError> {
         let bytes = serde_json::to_vec_pretty(self).expect("it can be serialized");
-        folder.write_secret("rotation.json", &bytes)
+        dir.write_secret("rotation.json", &bytes)
     }
 }
 
@@ -96,66 +96,66 @@ impl Rotation {
 ///
 /// # Errors
 /// When the CA is not on this host, or a file cannot be read or written.
-pub(crate) fn advance(
-    folder: &Folder,
+pub(crate) fn advance_rotation(
+    dir: &CertDir,
     spec: &Spec,
     host: &str,
     now: u64,
-) -> Result<Progress, PkiError> {
-    let Some(mut rotation) = Rotation::read(folder)? else {
-        return begin(folder, spec, now);
+) -> Result<RotationProgress, PkiError> {
+    let Some(mut rotation) = Rotation::read(dir)? else {
+        return start_rotation(dir, spec, now);
     };
     match rotation.phase {
-        Phase::BundleHasBoth => {
-            let (old, new) = (folder.authority()?, folder.authority_named("next")?);
+        RotationPhase::BundleHasBoth => {
+            let (old, new) = (dir.authority()?, dir.authority_named("next")?);
             let both = format!("{}{}", new.pem(), old.pem());
-            hand_out(folder, &both)?;
-            let who = lacking(folder, spec, now, |url, role| {
-                let config = shown(&new, role, &both, now)?;
-                answered(url, config).map_err(|error| error.to_string())
+            publish_bundle(dir, &both)?;
+            let pending = failing_members(dir, spec, now, |url, role| {
+                let config = probe_config(&new, role, &both, now)?;
+                probe_version(url, config).map_err(|error| error.to_string())
             })?;
-            if !who.is_empty() {
-                return Ok(waiting(&rotation, who));
+            if !pending.is_empty() {
+                return Ok(waiting(&rotation, pending));
             }
-            folder.write_authority("old", &old)?;
-            rotation.phase = Phase::LeavesReissued;
-            rotation.write(folder)?;
-            reissue(folder, spec, host, now)?;
+            dir.write_authority("old", &old)?;
+            rotation.phase = RotationPhase::LeavesReissued;
+            rotation.write(dir)?;
+            reissue(dir, spec, host, now)?;
         }
-        Phase::LeavesReissued => {
-            reissue(folder, spec, host, now)?;
-            let new = folder.authority()?;
-            let who = lacking(folder, spec, now, |url, role| {
-                let config = shown(&new, role, new.pem(), now)?;
-                answered(url, config).map_err(|error| error.to_string())
+        RotationPhase::LeavesReissued => {
+            reissue(dir, spec, host, now)?;
+            let new = dir.authority()?;
+            let pending = failing_members(dir, spec, now, |url, role| {
+                let config = probe_config(&new, role, new.pem(), now)?;
+                probe_version(url, config).map_err(|error| error.to_string())
             })?;
-            if !who.is_empty() {
-                return Ok(waiting(&rotation, who));
+            if !pending.is_empty() {
+                return Ok(waiting(&rotation, pending));
             }
-            rotation.phase = Phase::OldRemoved;
-            rotation.write(folder)?;
-            hand_out(folder, new.pem())?;
+            rotation.phase = RotationPhase::OldRemoved;
+            rotation.write(dir)?;
+            publish_bundle(dir, new.pem())?;
         }
-        Phase::OldRemoved => {
-            let new = folder.authority()?;
-            hand_out(folder, new.pem())?;
+        RotationPhase::OldRemoved => {
+            let new = dir.authority()?;
+            publish_bundle(dir, new.pem())?;
             // If this key is gone, all members were already seen to reject it, and the clean-up was interrupted.
-            if folder.authority_path("old.key").exists() {
-                let old = folder.authority_named("old")?;
-                let who = lacking(folder, spec, now, |url, role| {
-                    let config = shown(&old, role, new.pem(), now)?;
-                    match answered(url, config) {
-                        Err(NoAnswer::Refused(_)) => Ok(()),
+            if dir.authority_path("old.key").exists() {
+                let old = dir.authority_named("old")?;
+                let pending = failing_members(dir, spec, now, |url, role| {
+                    let config = probe_config(&old, role, new.pem(), now)?;
+                    match probe_version(url, config) {
+                        Err(ProbeError::Refused(_)) => Ok(()),
                         Err(error) => Err(error.to_string()),
                         Ok(()) => Err("it still trusts the old CA".to_owned()),
                     }
                 })?;
-                if !who.is_empty() {
-                    return Ok(waiting(&rotation, who));
+                if !pending.is_empty() {
+                    return Ok(waiting(&rotation, pending));
                 }
             }
-            for name in LEFTOVERS {
-                let path = folder.authority_path(name);
+            for name in ROTATION_FILES {
+                let path = dir.authority_path(name);
                 match std::fs::remove_file(&path) {
                     Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                         return Err(file_error("remove", path.display())(error).into());
@@ -163,63 +163,63 @@ pub(crate) fn advance(
                     _ => {}
                 }
             }
-            return Ok(Progress::Done);
+            return Ok(RotationProgress::Done);
         }
     }
-    Ok(Progress::Reached(rotation.phase))
+    Ok(RotationProgress::Reached(rotation.phase))
 }
 
-fn begin(folder: &Folder, spec: &Spec, now: u64) -> Result<Progress, PkiError> {
-    let old = folder.authority()?;
+fn start_rotation(dir: &CertDir, spec: &Spec, now: u64) -> Result<RotationProgress, PkiError> {
+    let old = dir.authority()?;
     // Earlier versions used two files, which could not be replaced in one step.
-    if !folder.is_authority("ca", &old) {
-        folder.write_authority("ca", &old)?;
+    if !dir.is_authority("ca", &old) {
+        dir.write_authority("ca", &old)?;
     }
-    let new = Authority::make(spec.token.as_str(), now)?;
-    folder.write_authority("next", &new)?;
+    let new = CertificateAuthority::generate(spec.token.as_str(), now)?;
+    dir.write_authority("next", &new)?;
     let rotation = Rotation {
-        phase: Phase::BundleHasBoth,
+        phase: RotationPhase::BundleHasBoth,
         old: old.fingerprint(),
         new: new.fingerprint(),
     };
-    rotation.write(folder)?;
-    hand_out(folder, &format!("{}{}", new.pem(), old.pem()))?;
-    Ok(Progress::Reached(Phase::BundleHasBoth))
+    rotation.write(dir)?;
+    publish_bundle(dir, &format!("{}{}", new.pem(), old.pem()))?;
+    Ok(RotationProgress::Reached(RotationPhase::BundleHasBoth))
 }
 
-fn waiting(rotation: &Rotation, who: Vec<String>) -> Progress {
-    Progress::Waiting {
+fn waiting(rotation: &Rotation, pending: Vec<String>) -> RotationProgress {
+    RotationProgress::Waiting {
         phase: rotation.phase,
-        who,
+        pending,
     }
 }
 
 /// Makes the next CA the one that issues certificates, and renews this host's certificates.
-fn reissue(folder: &Folder, spec: &Spec, host: &str, now: u64) -> Result<(), PkiError> {
-    let next = folder.authority_named("next")?;
-    if !folder.is_authority("ca", &next) {
-        folder.write_authority("ca", &next)?;
+fn reissue(dir: &CertDir, spec: &Spec, host: &str, now: u64) -> Result<(), PkiError> {
+    let next = dir.authority_named("next")?;
+    if !dir.is_authority("ca", &next) {
+        dir.write_authority("ca", &next)?;
     }
-    renew(folder, spec, host, now).map(|_| ())
+    renew(dir, spec, host, now).map(|_| ())
 }
 
-fn hand_out(folder: &Folder, bundle: &str) -> Result<(), PkiError> {
-    match folder::read(&folder.bundle_path())? {
+fn publish_bundle(dir: &CertDir, bundle: &str) -> Result<(), PkiError> {
+    match folder::read(&dir.bundle_path())? {
         Some(text) if text == bundle => Ok(()),
-        _ => folder.write_bundle(bundle),
+        _ => dir.write_bundle(bundle),
     }
 }
 
 /// A client configuration with a certificate that `authority` issued for `role`, and with `bundle` as the trusted
 /// CAs.
-fn shown(
-    authority: &Authority,
+fn probe_config(
+    authority: &CertificateAuthority,
     role: LeafRole,
     bundle: &str,
     now: u64,
 ) -> Result<std::sync::Arc<rustls::ClientConfig>, String> {
     // Without names: members would compare them with the address of the connection.
-    let request = Request {
+    let request = CertificateSpec {
         role,
         common_name: common_name(role, &[]),
         names: Vec::new(),
@@ -231,43 +231,46 @@ fn shown(
     probe::config(bundle, &certificate, &key)
 }
 
-fn answered(url: &HttpUrl, config: std::sync::Arc<rustls::ClientConfig>) -> Result<(), NoAnswer> {
-    probe::ask(url, config, (&Method::GET, "/version", "")).map(|_| ())
+fn probe_version(
+    url: &HttpUrl,
+    config: std::sync::Arc<rustls::ClientConfig>,
+) -> Result<(), ProbeError> {
+    probe::send_request(url, config, (&Method::GET, "/version", "")).map(|_| ())
 }
 
 /// The members that fail `check` at one of their addresses, with the reason.
-fn lacking(
-    folder: &Folder,
+fn failing_members(
+    dir: &CertDir,
     spec: &Spec,
     now: u64,
-    look: impl Fn(&HttpUrl, LeafRole) -> Result<(), String>,
+    check: impl Fn(&HttpUrl, LeafRole) -> Result<(), String>,
 ) -> Result<Vec<String>, PkiError> {
-    let mut lacking = Vec::new();
-    for member in members(folder, spec, now)? {
+    let mut failing = Vec::new();
+    for member in members(dir, spec, now)? {
         let urls = [
             (LeafRole::Client, &member.client_urls),
             (LeafRole::Peer, &member.peer_urls),
         ];
-        let seen = urls.iter().flat_map(|(role, urls)| {
+        let results = urls.iter().flat_map(|(role, urls)| {
             urls.iter().map(|url| {
                 let parsed: HttpUrl = url.parse()?;
-                look(&parsed, *role).map_err(|why| format!("{url}: {why}"))
+                check(&parsed, *role).map_err(|why| format!("{url}: {why}"))
             })
         });
         let name = match member.name.as_str() {
             "" => "a member that never started",
             name => name,
         };
-        let found: Result<Vec<()>, String> = seen.collect();
+        let found: Result<Vec<()>, String> = results.collect();
         match found {
-            Err(why) => lacking.push(format!("{name} ({why})")),
+            Err(why) => failing.push(format!("{name} ({why})")),
             Ok(_) if member.client_urls.is_empty() => {
-                lacking.push(format!("{name} (it has no client URL)"));
+                failing.push(format!("{name} (it has no client URL)"));
             }
             Ok(_) => {}
         }
     }
-    Ok(lacking)
+    Ok(failing)
 }
 
 /// A member in the response of the JSON gateway.
@@ -287,22 +290,23 @@ struct Members {
 }
 
 /// Requests the list of members from this host's member.
-fn members(folder: &Folder, spec: &Spec, now: u64) -> Result<Vec<Member>, PkiError> {
-    let fault = |why: String| {
+fn members(dir: &CertDir, spec: &Spec, now: u64) -> Result<Vec<Member>, PkiError> {
+    let list_error = |why: String| {
         PkiError::Refused(format!(
             "this host's member did not return the list of members: {why}"
         ))
     };
-    let bundle = folder::read(&folder.bundle_path())?.unwrap_or_default();
-    let config = shown(&folder.authority()?, LeafRole::Client, &bundle, now).map_err(fault)?;
+    let bundle = folder::read(&dir.bundle_path())?.unwrap_or_default();
+    let config =
+        probe_config(&dir.authority()?, LeafRole::Client, &bundle, now).map_err(list_error)?;
     let url = spec.local_client();
-    let answer = probe::ask(
+    let response = probe::send_request(
         &url,
         config,
         (&Method::POST, "/v3/cluster/member/list", "{}"),
     )
-    .map_err(|error| fault(format!("{url}: {error}")))?;
+    .map_err(|error| list_error(format!("{url}: {error}")))?;
     let members: Members =
-        serde_json::from_str(&answer).map_err(|error| fault(format!("{url}: {error}")))?;
+        serde_json::from_str(&response).map_err(|error| list_error(format!("{url}: {error}")))?;
     Ok(members.members)
 }

@@ -14,11 +14,11 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
 use super::authority::fingerprint;
-use super::exchange::{Answer, Ask, Connection, Envelope, provider};
-use super::hosts::Hosts;
-use super::pace::Pace;
-use super::token::{Claim, Tokens, allows};
-use super::{Folder, Leaf, PkiError, Request, common_name, folder};
+use super::exchange::{Connection, Envelope, SigningRequest, SigningResponse, provider};
+use super::hosts::JoinedHosts;
+use super::pace::RateLimiter;
+use super::token::{TokenClaim, TokenStore, allows};
+use super::{CertDir, CertificateSpec, LeafCertificate, PkiError, common_name, folder};
 use crate::clock;
 use crate::host::file_error;
 use crate::render::PEER_COMMON_NAME;
@@ -31,34 +31,34 @@ const NAMES_MAX: usize = 64;
 
 /// Which hosts may connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Door {
+pub(crate) enum Admission {
     /// None: there is no valid token, and no host has joined.
     Closed,
     /// Only hosts that have joined.
-    Joined,
+    JoinedOnly,
     /// Hosts with a token, too.
-    Everybody,
+    TokenHolders,
 }
 
 /// The result of a connection, for the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Visit {
+pub(crate) struct ConnectionOutcome {
     pub(crate) from: String,
     /// What was signed for which host, or why nothing was.
-    pub(crate) ended: Result<String, String>,
+    pub(crate) result: Result<String, String>,
 }
 
 /// Which hosts may connect now.
 ///
 /// # Errors
 /// When the recorded tokens or hosts cannot be read.
-pub(crate) fn door(folder: &Folder, now: u64) -> Result<Door, PkiError> {
-    if Tokens::read(folder)?.any_lives(now) {
-        return Ok(Door::Everybody);
+pub(crate) fn admission(dir: &CertDir, now: u64) -> Result<Admission, PkiError> {
+    if TokenStore::read(dir)?.any_valid(now) {
+        return Ok(Admission::TokenHolders);
     }
-    match Hosts::read(folder)?.hosts.is_empty() {
-        true => Ok(Door::Closed),
-        false => Ok(Door::Joined),
+    match JoinedHosts::read(dir)?.hosts.is_empty() {
+        true => Ok(Admission::Closed),
+        false => Ok(Admission::JoinedOnly),
     }
 }
 
@@ -67,25 +67,25 @@ pub(crate) fn door(folder: &Folder, now: u64) -> Result<Door, PkiError> {
 /// # Errors
 /// When the CA is not on this host, or the recorded tokens or hosts cannot be read.
 pub(crate) fn serve(
-    folder: &Folder,
+    dir: &CertDir,
     spec: &Spec,
     listener: &TcpListener,
     stop: impl Fn() -> bool,
-    tell: impl Fn(&Visit) + Sync,
+    report: impl Fn(&ConnectionOutcome) + Sync,
 ) -> Result<(), PkiError> {
-    folder.authority()?;
+    dir.authority()?;
     listener
         .set_nonblocking(true)
         .map_err(file_error("listen on", "the port"))?;
     let busy = AtomicUsize::new(0);
     // Held while tokens and hosts are read and changed.
-    let desk = Mutex::new(());
-    let mut pace = Pace::default();
+    let state_lock = Mutex::new(());
+    let mut limiter = RateLimiter::default();
     std::thread::scope(|scope| {
         while !stop() {
             let now = clock::unix_seconds();
-            let door = door(folder, now)?;
-            if door == Door::Closed {
+            let admission = admission(dir, now)?;
+            if admission == Admission::Closed {
                 break;
             }
             let Ok((socket, from)) = listener.accept() else {
@@ -93,17 +93,19 @@ pub(crate) fn serve(
                 continue;
             };
             // Drops connections from addresses that connect too often, and those above the limit.
-            if !pace.admits(from.ip(), now) || busy.load(Ordering::SeqCst) >= CONNECTIONS_MAX {
+            if !limiter.try_acquire(from.ip(), now)
+                || busy.load(Ordering::SeqCst) >= CONNECTIONS_MAX
+            {
                 continue;
             }
             busy.fetch_add(1, Ordering::SeqCst);
-            let (busy, desk, tell) = (&busy, &desk, &tell);
+            let (busy, state_lock, report) = (&busy, &state_lock, &report);
             scope.spawn(move || {
-                let ended = visit(folder, spec, door, socket, desk);
+                let result = handle_connection(dir, spec, admission, socket, state_lock);
                 busy.fetch_sub(1, Ordering::SeqCst);
-                tell(&Visit {
+                report(&ConnectionOutcome {
                     from: from.to_string(),
-                    ended,
+                    result,
                 });
             });
         }
@@ -111,39 +113,39 @@ pub(crate) fn serve(
     })
 }
 
-fn visit(
-    folder: &Folder,
+fn handle_connection(
+    dir: &CertDir,
     spec: &Spec,
-    door: Door,
+    admission: Admission,
     socket: TcpStream,
-    desk: &Mutex<()>,
+    state_lock: &Mutex<()>,
 ) -> Result<String, String> {
-    let words = |error: std::io::Error| error.to_string();
-    let config = server_config(folder, door)?;
+    let to_message = |error: std::io::Error| error.to_string();
+    let config = server_config(dir, admission)?;
     let tls = ServerConnection::new(config).map_err(|error| error.to_string())?;
-    let mut connection = Connection::open(tls, socket).map_err(words)?;
-    let envelope: Envelope = connection.receive().map_err(words)?;
-    let decided = {
+    let mut connection = Connection::open(tls, socket).map_err(to_message)?;
+    let envelope: Envelope = connection.receive().map_err(to_message)?;
+    let result = {
         // A panic in another thread cannot leave incomplete files.
-        let _desk = desk.lock().unwrap_or_else(PoisonError::into_inner);
-        decide(folder, spec, &connection, &envelope)
+        let _guard = state_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        handle_request(dir, spec, &connection, &envelope)
     };
-    match decided {
-        Ok((answer, what)) => {
-            connection.send(&answer).map_err(words)?;
+    match result {
+        Ok((response, what)) => {
+            connection.send(&response).map_err(to_message)?;
             Ok(what)
         }
         Err(why) => {
             connection
-                .send(&Answer::Refused(why.clone()))
-                .map_err(words)?;
+                .send(&SigningResponse::Refused(why.clone()))
+                .map_err(to_message)?;
             Err(why)
         }
     }
 }
 
 /// Reads all files for each connection, as they change during a rotation.
-fn server_config(folder: &Folder, door: Door) -> Result<Arc<ServerConfig>, String> {
+fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig>, String> {
     let text = |path: std::path::PathBuf| {
         folder::read(&path)
             .map_err(|error| error.to_string())?
@@ -155,11 +157,11 @@ fn server_config(folder: &Folder, door: Door) -> Result<Arc<ServerConfig>, Strin
             .map_err(|error| error.to_string())
     };
     // 1. Our own certificate, and the CA certificate that a token pins.
-    let mut chain = certificates(&text(folder.certificate_path(LeafRole::Server))?)?;
-    for authority in certificates(&text(folder.bundle_path())?)? {
+    let mut chain = certificates(&text(dir.certificate_path(LeafRole::Server))?)?;
+    for authority in certificates(&text(dir.bundle_path())?)? {
         chain.push(authority);
     }
-    let key = text(folder.key_path(LeafRole::Server))?;
+    let key = text(dir.key_path(LeafRole::Server))?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| error.to_string())?;
 
     // 2. The CAs that client certificates must come from.
@@ -171,9 +173,9 @@ fn server_config(folder: &Folder, door: Door) -> Result<Arc<ServerConfig>, Strin
             .map_err(|error| error.to_string())?;
     }
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider());
-    let verifier = match door {
-        Door::Everybody => verifier.allow_unauthenticated(),
-        Door::Joined | Door::Closed => verifier,
+    let verifier = match admission {
+        Admission::TokenHolders => verifier.allow_unauthenticated(),
+        Admission::JoinedOnly | Admission::Closed => verifier,
     };
     let verifier = verifier.build().map_err(|error| error.to_string())?;
     let config = ServerConfig::builder_with_provider(provider())
@@ -186,52 +188,59 @@ fn server_config(folder: &Folder, door: Door) -> Result<Arc<ServerConfig>, Strin
 }
 
 /// Signs the requested certificates if the host is allowed to have them.
-fn decide(
-    folder: &Folder,
+fn handle_request(
+    dir: &CertDir,
     spec: &Spec,
     connection: &Connection<ServerConnection>,
     envelope: &Envelope,
-) -> Result<(Answer, String), String> {
-    let words = |error: PkiError| error.to_string();
+) -> Result<(SigningResponse, String), String> {
+    let to_message = |error: PkiError| error.to_string();
     let now = clock::unix_seconds();
-    let ask: Ask = serde_json::from_str(&envelope.body).map_err(|error| error.to_string())?;
-    let names: Vec<String> = ask
+    let signing_request: SigningRequest =
+        serde_json::from_str(&envelope.body).map_err(|error| error.to_string())?;
+    let names: Vec<String> = signing_request
         .leaves
         .iter()
         .flat_map(|leaf| leaf.names.clone())
         .collect();
-    if names.len() > NAMES_MAX * LeafRole::ALL.len() || ask.leaves.len() > LeafRole::ALL.len() {
+    if names.len() > NAMES_MAX * LeafRole::ALL.len()
+        || signing_request.leaves.len() > LeafRole::ALL.len()
+    {
         return Err("the request has more certificates or names than a host needs".to_owned());
     }
-    if ask.host.is_empty() || !is_certificate_name(&ask.host) {
-        return Err(format!("{:?} is not a valid host name", ask.host));
+    if signing_request.host.is_empty() || !is_certificate_name(&signing_request.host) {
+        return Err(format!(
+            "{:?} is not a valid host name",
+            signing_request.host
+        ));
     }
     if let Some(bad) = names.iter().find(|name| !is_certificate_name(name)) {
         return Err(format!("{bad:?} is not a valid name for a certificate"));
     }
 
     // 1. Check the permission.
-    let mut hosts = Hosts::read(folder).map_err(words)?;
+    let mut hosts = JoinedHosts::read(dir).map_err(to_message)?;
     let allowed = match &envelope.token {
         Some(proof) => {
             let binding = connection.binding().map_err(|error| error.to_string())?;
-            let claim = Claim {
+            let claim = TokenClaim {
                 id: &proof.id,
-                host: &ask.host,
+                host: &signing_request.host,
                 binding: &binding,
                 message: &envelope.body,
                 proof: &proof.proof,
             };
-            Tokens::change(folder, |tokens| tokens.spend(&claim, &names, now)).map_err(words)??
+            TokenStore::update(dir, |tokens| tokens.redeem(&claim, &names, now))
+                .map_err(to_message)??
         }
-        None => joined(&hosts, connection, &ask, &names)?,
+        None => authorize_joined_host(&hosts, connection, &signing_request, &names)?,
     };
 
     // 2. Sign.
-    let authority = folder.authority().map_err(words)?;
+    let authority = dir.authority().map_err(to_message)?;
     let mut leaves = Vec::new();
-    let mut got = None;
-    for leaf in &ask.leaves {
+    let mut issued = None;
+    for leaf in &signing_request.leaves {
         let request = CertificateSigningRequestParams::from_pem(&leaf.request)
             .map_err(|error| format!("the request for {}: {error}", leaf.role))?;
         let listens = matches!(leaf.role, LeafRole::Server | LeafRole::Peer);
@@ -241,7 +250,7 @@ fn decide(
                 leaf.role
             ));
         }
-        let what = Request {
+        let what = CertificateSpec {
             role: leaf.role,
             common_name: common_name(leaf.role, &leaf.names),
             names: leaf.names.clone(),
@@ -249,28 +258,37 @@ fn decide(
         };
         let pem = authority
             .sign(&what, &request.public_key, now)
-            .map_err(words)?;
+            .map_err(to_message)?;
         if leaf.role == LeafRole::Peer {
-            got = Some(Leaf::read(&pem)?.fingerprint());
+            issued = Some(LeafCertificate::read(&pem)?.fingerprint());
         }
         leaves.push(pem);
     }
 
     // 3. Record the host before responding: an unrecorded host could not renew later.
-    let shown = connection.tls().peer_certificates().and_then(<[_]>::first);
-    let shown = shown.map(|shown| fingerprint(shown));
-    hosts.note((&ask.host, &allowed), shown.as_ref(), got, now)?;
-    hosts.write(folder).map_err(words)?;
-    let bundle = folder::read(&folder.bundle_path())
-        .map_err(words)?
+    let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
+    let presented = presented.map(|presented| fingerprint(presented));
+    hosts.record(
+        (&signing_request.host, &allowed),
+        presented.as_ref(),
+        issued,
+        now,
+    )?;
+    hosts.write(dir).map_err(to_message)?;
+    let bundle = folder::read(&dir.bundle_path())
+        .map_err(to_message)?
         .unwrap_or_default();
-    let roles: Vec<&str> = ask.leaves.iter().map(|leaf| leaf.role.name()).collect();
+    let roles: Vec<&str> = signing_request
+        .leaves
+        .iter()
+        .map(|leaf| leaf.role.name())
+        .collect();
     let what = match roles.is_empty() {
-        true => format!("sent the trusted CAs to {}", ask.host),
-        false => format!("signed {} for {}", roles.join(", "), ask.host),
+        true => format!("sent the trusted CAs to {}", signing_request.host),
+        false => format!("signed {} for {}", roles.join(", "), signing_request.host),
     };
     Ok((
-        Answer::Granted {
+        SigningResponse::Granted {
             bundle,
             authority: authority.pem().to_owned(),
             leaves,
@@ -280,17 +298,18 @@ fn decide(
 }
 
 /// The names allowed for a host that authenticates with a peer certificate issued here.
-fn joined(
-    hosts: &Hosts,
+fn authorize_joined_host(
+    hosts: &JoinedHosts,
     connection: &Connection<ServerConnection>,
-    ask: &Ask,
+    signing_request: &SigningRequest,
     names: &[String],
 ) -> Result<Vec<String>, String> {
-    let shown = connection.tls().peer_certificates().and_then(<[_]>::first);
-    let shown = shown.ok_or("the host sent neither a token nor a certificate")?;
-    let leaf = Leaf::of(shown)?;
-    let host = hosts.showing(&fingerprint(shown));
-    let host = host.filter(|host| host.name == ask.host && leaf.common_name == PEER_COMMON_NAME);
+    let presented = connection.tls().peer_certificates().and_then(<[_]>::first);
+    let presented = presented.ok_or("the host sent neither a token nor a certificate")?;
+    let leaf = LeafCertificate::from_der(presented)?;
+    let host = hosts.find_by_fingerprint(&fingerprint(presented));
+    let host = host
+        .filter(|host| host.name == signing_request.host && leaf.common_name == PEER_COMMON_NAME);
     let host = host.ok_or("no host has joined with this certificate; join again with a token")?;
     match names.iter().find(|name| !allows(&host.allowed, name)) {
         None => Ok(host.allowed.clone()),

@@ -2,208 +2,224 @@
 
 use std::path::{Path, PathBuf};
 
-use super::names::told_names;
-use super::{Folder, Leaf, kubeadm, request};
+use super::names::advertised_names;
+use super::{CertDir, LeafCertificate, certificate_spec, kubeadm};
 use crate::spec::{LeafRole, Spec, TlsMode};
 
 /// With fewer days left, a certificate needs attention.
 const DAYS_LEFT_MIN: i64 = 7;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Row {
+pub(crate) struct CertificateStatus {
     pub(crate) path: PathBuf,
     pub(crate) role: &'static str,
     /// Absent if the file cannot be read; `problems` has the reason.
-    pub(crate) leaf: Option<Leaf>,
+    pub(crate) leaf: Option<LeafCertificate>,
     pub(crate) days_left: Option<i64>,
     /// How and when it will be renewed.
     pub(crate) renewal: String,
     /// The problems, the most severe first.
-    pub(crate) troubles: Vec<Trouble>,
+    pub(crate) problems: Vec<CertificateProblem>,
 }
 
 /// A problem with a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Trouble {
-    pub(crate) flaw: Flaw,
+pub(crate) struct CertificateProblem {
+    pub(crate) kind: ProblemKind,
     pub(crate) why: String,
 }
 
 /// The kind of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Flaw {
+pub(crate) enum ProblemKind {
     /// The certificate does not exist.
     Missing,
     /// The file or its key is damaged, or they do not match.
     File,
     /// The key is readable by all users.
-    Exposed,
+    KeyExposed,
     /// No trusted CA issued it for this use.
     Chain,
     /// It has expired.
-    Ended,
+    Expired,
     /// It is not valid yet.
-    Early,
+    NotYetValid,
     /// A name that clients or members use is missing.
     Name,
 }
 
-impl Flaw {
+impl ProblemKind {
     /// Whether a new certificate from the cluster's CA solves the problem.
-    pub(crate) fn is_mended_by_renewal(self) -> bool {
-        !matches!(self, Flaw::Exposed | Flaw::Early)
+    pub(crate) fn is_fixed_by_renewal(self) -> bool {
+        !matches!(self, ProblemKind::KeyExposed | ProblemKind::NotYetValid)
     }
 
-    fn of(self, why: impl Into<String>) -> Trouble {
-        Trouble {
-            flaw: self,
+    fn with_reason(self, why: impl Into<String>) -> CertificateProblem {
+        CertificateProblem {
+            kind: self,
             why: why.into(),
         }
     }
 }
 
-impl Row {
+impl CertificateStatus {
     /// The most severe problem.
-    pub(crate) fn trouble(&self) -> Option<&str> {
-        self.troubles.first().map(|trouble| trouble.why.as_str())
+    pub(crate) fn problem(&self) -> Option<&str> {
+        self.problems.first().map(|problem| problem.why.as_str())
     }
 
     /// Whether the certificate needs attention.
     pub(crate) fn is_urgent(&self) -> bool {
-        !self.troubles.is_empty() || self.days_left.is_some_and(|days| days < DAYS_LEFT_MIN)
+        !self.problems.is_empty() || self.days_left.is_some_and(|days| days < DAYS_LEFT_MIN)
     }
 }
 
 /// A row for each certificate that the host should have.
-pub(crate) fn rows(folder: &Folder, spec: &Spec, host: &str, now: u64) -> Vec<Row> {
-    let mut rows = vec![bundle(folder, now)];
-    rows.extend(
+pub(crate) fn certificate_statuses(
+    dir: &CertDir,
+    spec: &Spec,
+    host: &str,
+    now: u64,
+) -> Vec<CertificateStatus> {
+    let mut certificate_statuses = vec![bundle(dir, now)];
+    certificate_statuses.extend(
         spec.tls
             .roles()
             .iter()
-            .map(|role| row(folder, spec, *role, host, now)),
+            .map(|role| row(dir, spec, *role, host, now)),
     );
     let of_api_server = spec.tls.api_server_certificate();
-    rows.extend(of_api_server.map(|path| api_server(path.as_path(), spec, now)));
-    rows
+    certificate_statuses.extend(of_api_server.map(|path| api_server(path.as_path(), spec, now)));
+    certificate_statuses
 }
 
-fn bundle(folder: &Folder, now: u64) -> Row {
-    let (leaf, troubles) = match folder.bundle() {
+fn bundle(dir: &CertDir, now: u64) -> CertificateStatus {
+    let (leaf, problems) = match dir.bundle() {
         Ok(Some(leaf)) => {
-            let troubles = time_trouble(&leaf, now).into_iter().collect();
-            (Some(leaf), troubles)
+            let problems = validity_problem(&leaf, now).into_iter().collect();
+            (Some(leaf), problems)
         }
-        Ok(None) => (None, vec![Flaw::Missing.of("the file is missing")]),
-        Err(error) => (None, vec![Flaw::File.of(error.to_string())]),
+        Ok(None) => (
+            None,
+            vec![ProblemKind::Missing.with_reason("the file is missing")],
+        ),
+        Err(error) => (None, vec![ProblemKind::File.with_reason(error.to_string())]),
     };
-    Row {
-        path: folder.bundle_path(),
+    CertificateStatus {
+        path: dir.bundle_path(),
         role: "ca",
         days_left: leaf.as_ref().map(|leaf| leaf.days_left(now)),
         leaf,
         renewal: "provision pki rotate-ca".to_owned(),
-        troubles,
+        problems,
     }
 }
 
-fn row(folder: &Folder, spec: &Spec, role: LeafRole, host: &str, now: u64) -> Row {
-    let (leaf, troubles) = match folder.leaf(role) {
+fn row(dir: &CertDir, spec: &Spec, role: LeafRole, host: &str, now: u64) -> CertificateStatus {
+    let (leaf, problems) = match dir.leaf(role) {
         Ok(Some(leaf)) => {
-            let troubles = troubles(folder, spec, role, host, &leaf, now);
-            (Some(leaf), troubles)
+            let problems = find_problems(dir, spec, role, host, &leaf, now);
+            (Some(leaf), problems)
         }
-        Ok(None) => (None, vec![Flaw::Missing.of("the file is missing")]),
-        Err(error) => (None, vec![Flaw::File.of(error.to_string())]),
+        Ok(None) => (
+            None,
+            vec![ProblemKind::Missing.with_reason("the file is missing")],
+        ),
+        Err(error) => (None, vec![ProblemKind::File.with_reason(error.to_string())]),
     };
-    Row {
-        path: folder.certificate_path(role),
+    CertificateStatus {
+        path: dir.certificate_path(role),
         role: role.name(),
         days_left: leaf.as_ref().map(|leaf| leaf.days_left(now)),
         renewal: renewal(spec, leaf.as_ref()),
         leaf,
-        troubles,
+        problems,
     }
 }
 
-fn renewal(spec: &Spec, leaf: Option<&Leaf>) -> String {
+fn renewal(spec: &Spec, leaf: Option<&LeafCertificate>) -> String {
     match leaf {
         _ if !spec.tls.is_renewed() => "you".to_owned(),
         Some(leaf) => {
-            let at = u64::try_from(leaf.at_share(spec.tls.renew_at)).unwrap_or(0);
-            format!("holdfast-cert-renew.timer from {}", moment::shown(at))
+            let at = u64::try_from(leaf.time_at_fraction(spec.tls.renew_at)).unwrap_or(0);
+            format!("holdfast-cert-renew.timer from {}", moment::format_utc(at))
         }
         None => "provision pki renew".to_owned(),
     }
 }
 
 /// The client certificate of the Kubernetes API server, which has no copy in `tls.dir`.
-fn api_server(path: &Path, spec: &Spec, now: u64) -> Row {
-    let (leaf, troubles) = match kubeadm::read_leaf(path) {
+fn api_server(path: &Path, spec: &Spec, now: u64) -> CertificateStatus {
+    let (leaf, problems) = match kubeadm::read_leaf(path) {
         Ok(leaf) => {
-            let troubles = time_trouble(&leaf, now).into_iter().collect();
-            (Some(leaf), troubles)
+            let problems = validity_problem(&leaf, now).into_iter().collect();
+            (Some(leaf), problems)
         }
-        Err(error) => (None, vec![Flaw::File.of(error.to_string())]),
+        Err(error) => (None, vec![ProblemKind::File.with_reason(error.to_string())]),
     };
-    Row {
+    CertificateStatus {
         path: path.to_owned(),
         role: "apiserver",
         days_left: leaf.as_ref().map(|leaf| leaf.days_left(now)),
         renewal: renewal(spec, leaf.as_ref()),
         leaf,
-        troubles,
+        problems,
     }
 }
 
-fn troubles(
-    folder: &Folder,
+fn find_problems(
+    dir: &CertDir,
     spec: &Spec,
     role: LeafRole,
     host: &str,
-    leaf: &Leaf,
+    leaf: &LeafCertificate,
     now: u64,
-) -> Vec<Trouble> {
-    let mut troubles = Vec::new();
-    if !folder.pair_matches(role) {
-        let key = folder.key_path(role);
-        troubles.push(Flaw::File.of(format!("{} does not match it", key.display())));
-    } else if let Err(why) = readable_by_others(folder, role, leaf) {
-        troubles.push(Flaw::Exposed.of(why));
+) -> Vec<CertificateProblem> {
+    let mut problems = Vec::new();
+    if !dir.pair_matches(role) {
+        let key = dir.key_path(role);
+        problems
+            .push(ProblemKind::File.with_reason(format!("{} does not match it", key.display())));
+    } else if let Err(why) = check_key_mode(dir, role, leaf) {
+        problems.push(ProblemKind::KeyExposed.with_reason(why));
     }
     // An invalid bundle has its own row, and expiry is checked separately.
-    if let Ok(Some(trust)) = folder.trust()
-        && let Err(why) = leaf.verify(role, &trust, leaf.nearest_moment(now))
+    if let Ok(Some(trust)) = dir.trust()
+        && let Err(why) = leaf.verify(role, &trust, leaf.clamp_to_validity(now))
     {
-        troubles.push(Flaw::Chain.of(why));
+        problems.push(ProblemKind::Chain.with_reason(why));
     }
-    troubles.extend(time_trouble(leaf, now));
+    problems.extend(validity_problem(leaf, now));
     let names = match spec.tls.mode {
-        TlsMode::ClusterCa => request(spec, role, host).names,
+        TlsMode::ClusterCa => certificate_spec(spec, role, host).names,
         // Certificates from other CAs usually do not contain loopback addresses.
-        TlsMode::Files | TlsMode::Off => told_names(spec, role, host),
+        TlsMode::Files | TlsMode::Off => advertised_names(spec, role, host),
     };
-    troubles.extend(leaf.serves(&names).err().map(|why| Flaw::Name.of(why)));
-    troubles
+    problems.extend(
+        leaf.verify_names(&names)
+            .err()
+            .map(|why| ProblemKind::Name.with_reason(why)),
+    );
+    problems
 }
 
-fn time_trouble(leaf: &Leaf, now: u64) -> Option<Trouble> {
-    let moment = leaf.nearest_moment(now);
+fn validity_problem(leaf: &LeafCertificate, now: u64) -> Option<CertificateProblem> {
+    let moment = leaf.clamp_to_validity(now);
     if moment == now {
         return None;
     }
-    let at = moment::shown(moment);
+    let at = moment::format_utc(moment);
     Some(match moment > now {
-        true => Flaw::Early.of(format!(
+        true => ProblemKind::NotYetValid.with_reason(format!(
             "it is valid only from {at}; is this host's clock behind?"
         )),
-        false => Flaw::Ended.of(format!("it expired at {at}")),
+        false => ProblemKind::Expired.with_reason(format!("it expired at {at}")),
     })
 }
 
-fn readable_by_others(folder: &Folder, role: LeafRole, leaf: &Leaf) -> Result<(), String> {
+fn check_key_mode(dir: &CertDir, role: LeafRole, leaf: &LeafCertificate) -> Result<(), String> {
     use std::os::unix::fs::PermissionsExt;
-    let path = folder.key_path(role);
+    let path = dir.key_path(role);
     let mode = std::fs::metadata(&path)
         .map_err(|error| format!("{}: {error}", path.display()))?
         .permissions()
@@ -220,7 +236,7 @@ fn readable_by_others(folder: &Folder, role: LeafRole, leaf: &Leaf) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Keeper, make_missing};
+    use super::super::{FileOwner, issue_missing};
     use super::*;
     use crate::spec;
 
@@ -228,13 +244,13 @@ mod tests {
     const DAY: u64 = 86_400;
 
     #[test]
-    fn a_row_says_what_is_left_who_renews_and_what_is_wrong() {
+    fn status_shows_days_left_renewal_and_problems() {
         let temporary = tempfile::tempdir().expect("temporary folder");
-        let folder = Folder::new(&temporary.path().join("pki"), Keeper::of_caller());
+        let dir = CertDir::new(&temporary.path().join("pki"), FileOwner::current_user());
         let spec = spec::parse("[tls]\nmode = \"cluster-ca\"\n", None).expect("good");
-        make_missing(&folder, &spec, "n1", NOW).expect("made");
-        let look = |days: u64| rows(&folder, &spec, "n1", NOW + days * DAY);
-        let fresh = look(0);
+        issue_missing(&dir, &spec, "n1", NOW).expect("made");
+        let statuses_after = |days: u64| certificate_statuses(&dir, &spec, "n1", NOW + days * DAY);
+        let fresh = statuses_after(0);
         assert_eq!(fresh.len(), 5);
         assert!(fresh.iter().all(|row| !row.is_urgent()), "{fresh:?}");
         let server = &fresh[1];
@@ -243,77 +259,84 @@ mod tests {
             server.renewal,
             "holdfast-cert-renew.timer from 2027-03-15T17:34:18Z"
         );
-        assert!(look(83).iter().all(|row| !row.is_urgent()));
-        assert!(look(84)[1].is_urgent());
-        let ended = look(91);
+        assert!(statuses_after(83).iter().all(|row| !row.is_urgent()));
+        assert!(statuses_after(84)[1].is_urgent());
+        let expired = statuses_after(91);
         assert!(
-            ended[1].trouble().is_some() && ended[0].trouble().is_none(),
-            "{ended:?}"
+            expired[1].problem().is_some() && expired[0].problem().is_none(),
+            "{expired:?}"
         );
 
         use std::os::unix::fs::PermissionsExt;
         let open = PermissionsExt::from_mode(0o644);
-        std::fs::set_permissions(folder.key_path(LeafRole::Client), open).expect("mode");
-        std::fs::remove_file(folder.certificate_path(LeafRole::Peer)).expect("removed");
-        let damaged = look(0);
+        std::fs::set_permissions(dir.key_path(LeafRole::Client), open).expect("mode");
+        std::fs::remove_file(dir.certificate_path(LeafRole::Peer)).expect("removed");
+        let damaged = statuses_after(0);
         assert!(
             damaged[3]
-                .trouble()
+                .problem()
                 .is_some_and(|why| why.contains("the P-256 key")),
             "{damaged:?}"
         );
-        let troubles: Vec<&str> = damaged
+        let roles: Vec<&str> = damaged
             .iter()
-            .filter(|row| row.trouble().is_some())
+            .filter(|row| row.problem().is_some())
             .map(|row| row.role)
             .collect();
-        assert_eq!(troubles, ["peer", "client"]);
+        assert_eq!(roles, ["peer", "client"]);
     }
     #[test]
-    fn each_thing_that_is_wrong_with_a_certificate_is_told() {
+    fn every_certificate_problem_is_reported() {
         let temporary = tempfile::tempdir().expect("temporary folder");
-        let folder = Folder::new(&temporary.path().join("pki"), Keeper::of_caller());
+        let dir = CertDir::new(&temporary.path().join("pki"), FileOwner::current_user());
         let text = "[tls]\nmode = \"cluster-ca\"\n[listen]\nclient = [\"https://0.0.0.0:2379\"]\n";
         let spec = spec::parse(text, None).expect("good");
-        make_missing(&folder, &spec, "n1", NOW).expect("made");
-        let flaws = |host: &str, now: u64| -> Vec<Flaw> {
-            let server = rows(&folder, &spec, host, now).remove(1);
-            let flaw = |trouble: &Trouble| trouble.flaw;
-            server.troubles.iter().map(flaw).collect()
+        issue_missing(&dir, &spec, "n1", NOW).expect("made");
+        let kinds = |host: &str, now: u64| -> Vec<ProblemKind> {
+            let server = certificate_statuses(&dir, &spec, host, now).remove(1);
+            let kind = |problem: &CertificateProblem| problem.kind;
+            server.problems.iter().map(kind).collect()
         };
-        assert_eq!(flaws("n1", NOW), []);
-        assert_eq!(flaws("n2", NOW), [Flaw::Name]);
-        assert_eq!(flaws("n2", NOW + 91 * DAY), [Flaw::Ended, Flaw::Name]);
-        assert_eq!(flaws("n1", NOW - DAY), [Flaw::Early]);
-        let stranger = super::super::Authority::make("other", NOW).expect("authority");
-        folder.write_bundle(stranger.pem()).expect("bundle");
-        assert_eq!(flaws("n1", NOW), [Flaw::Chain]);
-        assert_eq!(flaws("n1", NOW + 91 * DAY), [Flaw::Chain, Flaw::Ended]);
-        std::fs::write(folder.key_path(LeafRole::Server), "no key").expect("key");
-        assert_eq!(flaws("n1", NOW), [Flaw::File, Flaw::Chain]);
+        assert_eq!(kinds("n1", NOW), []);
+        assert_eq!(kinds("n2", NOW), [ProblemKind::Name]);
+        assert_eq!(
+            kinds("n2", NOW + 91 * DAY),
+            [ProblemKind::Expired, ProblemKind::Name]
+        );
+        assert_eq!(kinds("n1", NOW - DAY), [ProblemKind::NotYetValid]);
+        let other_ca =
+            super::super::CertificateAuthority::generate("other", NOW).expect("authority");
+        dir.write_bundle(other_ca.pem()).expect("bundle");
+        assert_eq!(kinds("n1", NOW), [ProblemKind::Chain]);
+        assert_eq!(
+            kinds("n1", NOW + 91 * DAY),
+            [ProblemKind::Chain, ProblemKind::Expired]
+        );
+        std::fs::write(dir.key_path(LeafRole::Server), "no key").expect("key");
+        assert_eq!(kinds("n1", NOW), [ProblemKind::File, ProblemKind::Chain]);
     }
 
     #[test]
-    fn a_certificate_from_elsewhere_needs_only_the_names_that_others_dial() {
+    fn external_certificate_needs_only_advertised_names() {
         let temporary = tempfile::tempdir().expect("temporary folder");
-        let folder = Folder::new(temporary.path(), Keeper::of_caller());
+        let dir = CertDir::new(temporary.path(), FileOwner::current_user());
         let spec = |mode: &str, address: &str| {
             let text = format!(
                 "[tls]\nmode = \"{mode}\"\n[listen]\nadvertise_client = [\"https://{address}:2379\"]\n"
             );
             spec::parse(&text, None).expect("good")
         };
-        let authority = super::super::Authority::make("elsewhere", NOW).expect("authority");
-        folder.write_bundle(authority.pem()).expect("bundle");
-        let mut asked = request(&spec("cluster-ca", "a.example"), LeafRole::Server, "n1");
-        asked.names = vec!["a.example".to_owned()];
-        let (certificate, key) = authority.issue(&asked, NOW).expect("issued");
-        folder
-            .write_pair(LeafRole::Server, &certificate, &key, |_| Ok(()))
+        let authority =
+            super::super::CertificateAuthority::generate("elsewhere", NOW).expect("authority");
+        dir.write_bundle(authority.pem()).expect("bundle");
+        let mut wanted = certificate_spec(&spec("cluster-ca", "a.example"), LeafRole::Server, "n1");
+        wanted.names = vec!["a.example".to_owned()];
+        let (certificate, key) = authority.issue(&wanted, NOW).expect("issued");
+        dir.write_pair(LeafRole::Server, &certificate, &key, |_| Ok(()))
             .expect("written");
-        let server = |spec: &Spec| rows(&folder, spec, "n1", NOW).remove(1);
-        assert_eq!(server(&spec("files", "a.example")).trouble(), None);
-        assert!(server(&spec("files", "b.example")).trouble().is_some());
-        assert!(server(&spec("cluster-ca", "a.example")).trouble().is_some());
+        let server = |spec: &Spec| certificate_statuses(&dir, spec, "n1", NOW).remove(1);
+        assert_eq!(server(&spec("files", "a.example")).problem(), None);
+        assert!(server(&spec("files", "b.example")).problem().is_some());
+        assert!(server(&spec("cluster-ca", "a.example")).problem().is_some());
     }
 }

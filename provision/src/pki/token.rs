@@ -10,19 +10,19 @@ use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::authority::{hex, random};
-use super::{Folder, PkiError, folder};
+use super::authority::{hex, random_bytes};
+use super::{CertDir, PkiError, folder};
 use crate::clock;
 use crate::host::lock;
 use crate::spec::is_certificate_name;
 
-const FORM: &str = "NT1";
+const TOKEN_PREFIX: &str = "NT1";
 /// Limit of valid tokens; more are probably a mistake.
 const TOKENS_MAX: usize = 64;
 /// After this many wrong proofs a token becomes invalid, to prevent guessing.
 const FAILURES_MAX: u32 = 10;
 /// How long a command waits for another that has locked the file.
-const LOCK_LIMIT: std::time::Duration = std::time::Duration::from_secs(5);
+const LOCK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// A token as given to a host.
 #[derive(Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(crate) struct Token {
 
 /// The stored part of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct StoredToken {
     pub(crate) id: String,
     /// A hash of the secret.
     key: String,
@@ -52,22 +52,22 @@ pub(crate) struct Kept {
 
 /// The stored tokens.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Tokens {
-    pub(crate) tokens: Vec<Kept>,
+pub(crate) struct TokenStore {
+    pub(crate) tokens: Vec<StoredToken>,
 }
 
 /// The permissions of a new token.
 #[derive(Clone, Debug)]
-pub(crate) struct Allowance {
+pub(crate) struct TokenPolicy {
     pub(crate) allowed: Vec<String>,
     pub(crate) hosts_max: u32,
-    pub(crate) ends: u64,
+    pub(crate) expires_at: u64,
 }
 
 impl fmt::Display for Token {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Token { pin, id, secret } = self;
-        write!(formatter, "{FORM}.{pin}.{id}.{secret}")
+        write!(formatter, "{TOKEN_PREFIX}.{pin}.{id}.{secret}")
     }
 }
 
@@ -86,13 +86,13 @@ impl FromStr for Token {
             "this is not a token; it looks like NT1.<64 hex digits>.<id>.<secret>, as provision token create prints it".to_owned()
         };
         let parts: Vec<&str> = text.split('.').collect();
-        let [form, pin, id, secret] = parts.as_slice() else {
+        let [prefix, pin, id, secret] = parts.as_slice() else {
             return Err(refuse());
         };
         let is_hex = |text: &str, length| {
             text.len() == length && text.bytes().all(|byte| b"0123456789abcdef".contains(&byte))
         };
-        if *form != FORM || !is_hex(pin, 64) || !is_hex(id, 12) || !is_hex(secret, 64) {
+        if *prefix != TOKEN_PREFIX || !is_hex(pin, 64) || !is_hex(id, 12) || !is_hex(secret, 64) {
             return Err(refuse());
         }
         Ok(Token {
@@ -106,48 +106,56 @@ impl FromStr for Token {
 impl Token {
     /// Proves that the sender of `message` on the connection `binding` has the token.
     pub(super) fn proof(&self, binding: &[u8], message: &str) -> String {
-        let tag = hmac::sign(&proof_key(&key(&self.secret)), &proven(binding, message));
+        let tag = hmac::sign(
+            &proof_key(&key(&self.secret)),
+            &proof_input(binding, message),
+        );
         hex(tag.as_ref())
     }
 }
 
-impl Kept {
+impl StoredToken {
     /// Whether `proof` was made with this token for `message` on the connection `binding`.
-    fn proves(&self, binding: &[u8], message: &str, proof: &str) -> bool {
-        let Some(proof) = unhex(proof) else {
+    fn verify_proof(&self, binding: &[u8], message: &str, proof: &str) -> bool {
+        let Some(proof) = decode_hex(proof) else {
             return false;
         };
-        hmac::verify(&proof_key(&self.key), &proven(binding, message), &proof).is_ok()
+        hmac::verify(
+            &proof_key(&self.key),
+            &proof_input(binding, message),
+            &proof,
+        )
+        .is_ok()
     }
 
-    pub(crate) fn lives(&self, now: u64) -> bool {
+    pub(crate) fn is_valid(&self, now: u64) -> bool {
         now < self.ends && self.failures < FAILURES_MAX
     }
 }
 
-impl Tokens {
+impl TokenStore {
     /// Reads, changes and writes the tokens under a lock.
     ///
     /// # Errors
     /// When the file cannot be read, locked or written.
-    pub(crate) fn change<T>(
-        folder: &Folder,
-        change: impl FnOnce(&mut Tokens) -> T,
+    pub(crate) fn update<T>(
+        dir: &CertDir,
+        change: impl FnOnce(&mut TokenStore) -> T,
     ) -> Result<T, PkiError> {
-        folder.make(true)?;
-        let _lock = hold(folder)?;
-        let mut tokens = Tokens::read(folder)?;
+        dir.create(true)?;
+        let _lock = lock_tokens(dir)?;
+        let mut tokens = TokenStore::read(dir)?;
         let changed = change(&mut tokens);
         let bytes = serde_json::to_vec_pretty(&tokens).expect("tokens can be serialized");
-        folder.write_secret("tokens.json", &bytes)?;
+        dir.write_secret("tokens.json", &bytes)?;
         Ok(changed)
     }
 
     /// Reads the stored tokens.
-    pub(crate) fn read(folder: &Folder) -> Result<Tokens, PkiError> {
-        let path = folder.authority_path("tokens.json");
+    pub(crate) fn read(dir: &CertDir) -> Result<TokenStore, PkiError> {
+        let path = dir.authority_path("tokens.json");
         match folder::read(&path)? {
-            None => Ok(Tokens::default()),
+            None => Ok(TokenStore::default()),
             Some(text) => serde_json::from_str(&text).map_err(|error| PkiError::File {
                 path,
                 why: format!("it is damaged: {error}"),
@@ -162,40 +170,40 @@ impl Tokens {
     pub(crate) fn create(
         &mut self,
         pin: String,
-        allowance: Allowance,
+        policy: TokenPolicy,
         now: u64,
     ) -> Result<Token, PkiError> {
-        self.tokens.retain(|token| token.lives(now));
+        self.tokens.retain(|token| token.is_valid(now));
         if self.tokens.len() >= TOKENS_MAX {
             return Err(PkiError::Refused(format!(
                 "there are already {TOKENS_MAX} valid tokens; see: provision token list, provision token revoke"
             )));
         }
-        if let Some(bad) = allowance.allowed.iter().find(|name| !is_allowance(name)) {
+        if let Some(bad) = policy.allowed.iter().find(|name| !is_allow_pattern(name)) {
             return Err(PkiError::Refused(format!(
                 "{bad:?} is not a valid value for --allow; use a host name, \"*.example.org\", an IP address, a network such as 10.0.0.0/24, or * for everything"
             )));
         }
         let token = Token {
             pin,
-            id: hex(&random::<6>()?),
-            secret: hex(&random::<32>()?),
+            id: hex(&random_bytes::<6>()?),
+            secret: hex(&random_bytes::<32>()?),
         };
-        self.tokens.push(Kept {
+        self.tokens.push(StoredToken {
             id: token.id.clone(),
             key: key(&token.secret),
-            allowed: allowance.allowed,
-            hosts_max: allowance.hosts_max,
+            allowed: policy.allowed,
+            hosts_max: policy.hosts_max,
             hosts: BTreeSet::new(),
-            ends: allowance.ends,
+            ends: policy.expires_at,
             failures: 0,
         });
         Ok(token)
     }
 
     /// Whether any token is still valid.
-    pub(crate) fn any_lives(&self, now: u64) -> bool {
-        self.tokens.iter().any(|token| token.lives(now))
+    pub(crate) fn any_valid(&self, now: u64) -> bool {
+        self.tokens.iter().any(|token| token.is_valid(now))
     }
 
     /// Checks the proof and counts `host` as one of the hosts that used the token; the same host may use it again.
@@ -203,16 +211,18 @@ impl Tokens {
     ///
     /// # Errors
     /// The reason for the other side, without details that would help an attacker.
-    pub(super) fn spend(
+    pub(super) fn redeem(
         &mut self,
-        claim: &Claim<'_>,
+        claim: &TokenClaim<'_>,
         names: &[String],
         now: u64,
     ) -> Result<Vec<String>, String> {
         let unknown = || "the token is unknown or expired, or its proof is wrong".to_owned();
         let token = self.tokens.iter_mut().find(|token| token.id == claim.id);
-        let token = token.filter(|token| token.lives(now)).ok_or_else(unknown)?;
-        if !token.proves(claim.binding, claim.message, claim.proof) {
+        let token = token
+            .filter(|token| token.is_valid(now))
+            .ok_or_else(unknown)?;
+        if !token.verify_proof(claim.binding, claim.message, claim.proof) {
             token.failures += 1;
             return Err(unknown());
         }
@@ -232,7 +242,7 @@ impl Tokens {
 }
 
 /// A host's claim to have a token.
-pub(super) struct Claim<'a> {
+pub(super) struct TokenClaim<'a> {
     pub(super) id: &'a str,
     pub(super) host: &'a str,
     pub(super) binding: &'a [u8],
@@ -240,17 +250,17 @@ pub(super) struct Claim<'a> {
     pub(super) proof: &'a str,
 }
 
-fn hold(folder: &Folder) -> Result<lock::Lock, PkiError> {
-    let path = folder.authority_path("lock");
-    let mut fault = None;
-    let held = clock::wait_for(LOCK_LIMIT, || match lock::try_lock(&path) {
+fn lock_tokens(dir: &CertDir) -> Result<lock::FileLock, PkiError> {
+    let path = dir.authority_path("lock");
+    let mut lock_error = None;
+    let held = clock::wait_for(LOCK_TIMEOUT, || match lock::try_lock(&path) {
         Ok(held) => held.map(Some),
         Err(error) => {
-            fault = Some(error);
+            lock_error = Some(error);
             Some(None)
         }
     });
-    match (held.flatten(), fault) {
+    match (held.flatten(), lock_error) {
         (Some(held), _) => Ok(held),
         (None, Some(error)) => Err(error.into()),
         (None, None) => Err(PkiError::Refused(format!(
@@ -268,11 +278,11 @@ fn proof_key(key: &str) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes())
 }
 
-fn proven(binding: &[u8], message: &str) -> Vec<u8> {
+fn proof_input(binding: &[u8], message: &str) -> Vec<u8> {
     [binding, message.as_bytes()].concat()
 }
 
-fn unhex(text: &str) -> Option<Vec<u8>> {
+fn decode_hex(text: &str) -> Option<Vec<u8>> {
     if !text.len().is_multiple_of(2) || !text.is_ascii() {
         return None;
     }
@@ -282,7 +292,7 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
         .collect()
 }
 
-fn is_allowance(text: &str) -> bool {
+fn is_allow_pattern(text: &str) -> bool {
     text == "*" || is_certificate_name(text) || network(text).is_some()
 }
 
@@ -330,44 +340,42 @@ mod tests {
 
     const PIN: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-    fn created(allowed: &[&str], hosts_max: u32) -> (Tokens, Token) {
-        let mut tokens = Tokens::default();
-        let allowance = Allowance {
+    fn created(allowed: &[&str], hosts_max: u32) -> (TokenStore, Token) {
+        let mut tokens = TokenStore::default();
+        let policy = TokenPolicy {
             allowed: allowed.iter().map(|name| (*name).to_owned()).collect(),
             hosts_max,
-            ends: 100,
+            expires_at: 100,
         };
-        let token = tokens
-            .create(PIN.to_owned(), allowance, 0)
-            .expect("created");
+        let token = tokens.create(PIN.to_owned(), policy, 0).expect("created");
         (tokens, token)
     }
 
-    fn spend(
-        tokens: &mut Tokens,
+    fn redeem(
+        tokens: &mut TokenStore,
         token: &Token,
         host: &str,
         name: &str,
         now: u64,
     ) -> Result<(), String> {
         let proof = token.proof(b"binding", "message");
-        let claim = Claim {
+        let claim = TokenClaim {
             id: &token.id,
             host,
             binding: b"binding",
             message: "message",
             proof: &proof,
         };
-        tokens.spend(&claim, &[name.to_owned()], now).map(|_| ())
+        tokens.redeem(&claim, &[name.to_owned()], now).map(|_| ())
     }
 
     #[test]
-    fn a_token_is_read_as_it_was_written_and_kept_without_its_secret() {
+    fn token_round_trips_and_secret_is_not_stored() {
         let (tokens, token) = created(&["n2"], 1);
         let text = token.to_string();
         assert_eq!(text.parse(), Ok(token.clone()));
-        let kept = serde_json::to_string(&tokens).expect("json");
-        assert!(!kept.contains(&token.secret), "{kept}");
+        let stored = serde_json::to_string(&tokens).expect("json");
+        assert!(!stored.contains(&token.secret), "{stored}");
         assert!(!format!("{token:?}").contains(&token.secret));
         for bad in [
             "",
@@ -382,16 +390,16 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lets_so_many_hosts_in_and_each_of_them_again() {
+    fn token_enforces_host_limit_and_allows_rejoin() {
         let (mut tokens, token) = created(&["*"], 2);
         for host in ["n2", "n3", "n2"] {
-            assert_eq!(spend(&mut tokens, &token, host, "x", 99), Ok(()));
+            assert_eq!(redeem(&mut tokens, &token, host, "x", 99), Ok(()));
         }
-        let error = spend(&mut tokens, &token, "n4", "x", 99).expect_err("a third");
+        let error = redeem(&mut tokens, &token, "n4", "x", 99).expect_err("a third");
         assert!(error.contains("as many hosts"), "{error}");
-        let error = spend(&mut tokens, &token, "n2", "x", 100).expect_err("too late");
+        let error = redeem(&mut tokens, &token, "n2", "x", 100).expect_err("too late");
         assert!(error.contains("expired"), "{error}");
-        assert!(tokens.any_lives(99) && !tokens.any_lives(100));
+        assert!(tokens.any_valid(99) && !tokens.any_valid(100));
     }
 
     #[test]
@@ -409,28 +417,28 @@ mod tests {
             String::new(),
         ];
         for proof in &wrong {
-            let claim = Claim {
+            let claim = TokenClaim {
                 id: &token.id,
                 host: "n2",
                 binding: b"binding",
                 message: "message",
                 proof,
             };
-            assert!(tokens.spend(&claim, &[], 0).is_err(), "{proof}");
+            assert!(tokens.redeem(&claim, &[], 0).is_err(), "{proof}");
         }
-        assert_eq!(spend(&mut tokens, &token, "n2", "x", 0), Ok(()));
+        assert_eq!(redeem(&mut tokens, &token, "n2", "x", 0), Ok(()));
         // Repeated guessing invalidates the token.
         for proof in &wrong[..3] {
-            let claim = Claim {
+            let claim = TokenClaim {
                 id: &token.id,
                 host: "n2",
                 binding: b"binding",
                 message: "message",
                 proof,
             };
-            assert!(tokens.spend(&claim, &[], 0).is_err());
+            assert!(tokens.redeem(&claim, &[], 0).is_err());
         }
-        assert!(spend(&mut tokens, &token, "n2", "x", 0).is_err());
+        assert!(redeem(&mut tokens, &token, "n2", "x", 0).is_err());
     }
 
     #[test]
@@ -468,12 +476,12 @@ mod tests {
         }
         assert!(allows(&["0.0.0.0/0".to_owned()], "203.0.113.1"));
         assert!(!allows(&["0.0.0.0/0".to_owned()], "::2"));
-        let mut tokens = Tokens::default();
-        let allowance = Allowance {
+        let mut tokens = TokenStore::default();
+        let policy = TokenPolicy {
             allowed: vec!["10.0.0.0/33".to_owned()],
             hosts_max: 1,
-            ends: 1,
+            expires_at: 1,
         };
-        assert!(tokens.create(PIN.to_owned(), allowance, 0).is_err());
+        assert!(tokens.create(PIN.to_owned(), policy, 0).is_err());
     }
 }

@@ -1,64 +1,78 @@
 //! The certificates that a plan has to create.
 
-use super::{Folder, PkiError, Trust, Why, due, make_missing, request};
+use super::{
+    CertDir, PkiError, RenewalReason, TrustedCas, certificate_spec, issue_missing, renewal_reason,
+};
 use crate::clock;
 use crate::spec::{Cluster, LeafRole, Spec, TlsMode};
 
 /// The certificates that a host lacks.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Wanted {
+pub(crate) struct MissingCertificates {
     pub(crate) spec: Box<Spec>,
     /// The host's name.
     pub(crate) host: String,
     /// No CA is known on this host yet, so one is created.
-    pub(crate) founds: bool,
+    pub(crate) creates_ca: bool,
     pub(crate) roles: Vec<LeafRole>,
     /// Some keys were created before the service's account existed.
-    pub(crate) settles: bool,
+    pub(crate) needs_group_fix: bool,
 }
 
-impl Wanted {
+impl MissingCertificates {
     /// Issues them.
     ///
     /// # Errors
     /// When no authority can sign them, or a file cannot be written.
-    pub(crate) fn make(&self) -> Result<(), PkiError> {
-        let folder = Folder::of_host(&self.spec.tls);
-        make_missing(&folder, &self.spec, &self.host, clock::unix_seconds()).map(drop)
+    pub(crate) fn issue(&self) -> Result<(), PkiError> {
+        let dir = CertDir::for_host(&self.spec.tls);
+        issue_missing(&dir, &self.spec, &self.host, clock::unix_seconds()).map(drop)
     }
 }
 
 /// The certificates that this host needs before its server can start; `None` if they are managed externally.
-pub(crate) fn wanted(spec: &Spec, folder: &Folder, host: &str, now: u64) -> Option<Wanted> {
+pub(crate) fn missing_certificates(
+    spec: &Spec,
+    dir: &CertDir,
+    host: &str,
+    now: u64,
+) -> Option<MissingCertificates> {
     if spec.tls.mode != TlsMode::ClusterCa || spec.cluster == Cluster::Unset {
         return None;
     }
     // A damaged bundle is reported when the step is executed.
-    let trust = folder.trust().ok().flatten();
-    let is_due = |role: &&LeafRole| is_wanted(folder, spec, **role, host, trust.as_ref(), now);
+    let trust = dir.trust().ok().flatten();
+    let is_due = |role: &&LeafRole| needs_issuing(dir, spec, **role, host, trust.as_ref(), now);
     let roles: Vec<LeafRole> = spec.tls.roles().iter().filter(is_due).copied().collect();
-    let settles = folder.is_unsettled();
-    if roles.is_empty() && !settles {
+    let needs_group_fix = dir.needs_group_fix();
+    if roles.is_empty() && !needs_group_fix {
         return None;
     }
-    Some(Wanted {
+    Some(MissingCertificates {
         spec: Box::new(spec.clone()),
         host: host.to_owned(),
-        founds: trust.is_none() && !folder.has_authority(),
+        creates_ca: trust.is_none() && !dir.has_authority(),
         roles,
-        settles,
+        needs_group_fix,
     })
 }
 
-fn is_wanted(
-    folder: &Folder,
+fn needs_issuing(
+    dir: &CertDir,
     spec: &Spec,
     role: LeafRole,
     host: &str,
-    trust: Option<&Trust>,
+    trust: Option<&TrustedCas>,
     now: u64,
 ) -> bool {
     let Some(trust) = trust else { return true };
-    due(folder, spec, &request(spec, role, host), trust, None, now)
-        .is_some_and(|why: Why| why.is_broken())
+    renewal_reason(
+        dir,
+        spec,
+        &certificate_spec(spec, role, host),
+        trust,
+        None,
+        now,
+    )
+    .is_some_and(|why: RenewalReason| why.is_broken())
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
 /// Words in the names of secret values.
-const SECRET: [&str; 7] = [
+const SECRET_WORDS: [&str; 7] = [
     "password",
     "passwd",
     "secret",
@@ -16,29 +16,29 @@ const SECRET: [&str; 7] = [
     "token",
 ];
 /// Names that contain such a word, but are not secret.
-const OPEN: [&str; 2] = ["cluster_token", "auth_token"];
-const HIDDEN: &str = "(not shown)";
+const NOT_SECRET: [&str; 2] = ["cluster_token", "auth_token"];
+const REDACTED: &str = "(not shown)";
 
 /// The difference between the existing and the new content of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Changes {
-    lines: Vec<Line>,
+pub(crate) struct FileDiff {
+    lines: Vec<DiffLine>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Line {
+struct DiffLine {
     /// Counted from 1, in the text that contains the line.
     number: usize,
     is_new: bool,
     text: String,
 }
 
-impl Changes {
+impl FileDiff {
     /// Compares the existing content with the new one.
-    pub(super) fn between(before: &[u8], after: &str) -> Changes {
+    pub(super) fn between(before: &[u8], after: &str) -> FileDiff {
         let before = String::from_utf8_lossy(before);
         let difference = TextDiff::from_lines(&*before, after);
-        let (old_keys, new_keys) = (lines_of_keys(&before), lines_of_keys(after));
+        let (old_keys, new_keys) = (pem_lines(&before), pem_lines(after));
         let line = |change: similar::Change<&str>| {
             let (is_new, index) = match change.tag() {
                 ChangeTag::Equal => return None,
@@ -47,16 +47,16 @@ impl Changes {
             };
             let keys = if is_new { &new_keys } else { &old_keys };
             let text = change.value().trim_end_matches(['\r', '\n']);
-            Some(Line {
+            Some(DiffLine {
                 number: index + 1,
                 is_new,
                 text: match keys.contains(&index) {
-                    true => HIDDEN.to_owned(),
-                    false => without_secrets(text),
+                    true => REDACTED.to_owned(),
+                    false => redact(text),
                 },
             })
         };
-        Changes {
+        FileDiff {
             lines: difference.iter_all_changes().filter_map(line).collect(),
         }
     }
@@ -70,7 +70,7 @@ impl Changes {
     }
 
     /// The changes as JSON.
-    pub(crate) fn facts(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let texts = |is_new: bool| {
             let lines = self.lines.iter().filter(|line| line.is_new == is_new);
             lines.map(|line| &*line.text).collect::<Vec<_>>()
@@ -80,7 +80,7 @@ impl Changes {
 }
 
 /// The lines of all PEM blocks, counted from 0.
-fn lines_of_keys(text: &str) -> BTreeSet<usize> {
+fn pem_lines(text: &str) -> BTreeSet<usize> {
     let mut is_within = false;
     let mut found = BTreeSet::new();
     for (index, line) in text.split('\n').enumerate() {
@@ -93,16 +93,16 @@ fn lines_of_keys(text: &str) -> BTreeSet<usize> {
     found
 }
 
-fn without_secrets(line: &str) -> String {
+fn redact(line: &str) -> String {
     if line.contains("SECRET-KEY-") {
-        return HIDDEN.to_owned();
+        return REDACTED.to_owned();
     }
     let Some((name, value)) = line.split_once('=') else {
         return line.to_owned();
     };
     let lower = name.to_ascii_lowercase().replace('-', "_");
     let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
-    let is_secret = has(&SECRET) && !has(&OPEN);
+    let is_secret = has(&SECRET_WORDS) && !has(&NOT_SECRET);
     // User name and password in a URL.
     let has_login = value.split_once("://").is_some_and(|(_, rest)| {
         rest.split(['/', ' ', '"'])
@@ -110,7 +110,7 @@ fn without_secrets(line: &str) -> String {
             .is_some_and(|it| it.contains('@'))
     });
     match is_secret || has_login {
-        true => format!("{name}={HIDDEN}"),
+        true => format!("{name}={REDACTED}"),
         false => line.to_owned(),
     }
 }
@@ -120,10 +120,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_changed_lines_are_told_and_never_a_secret() {
+    fn diff_shows_changed_lines_and_redacts_secrets() {
         let before = b"a=1\nb=2\nc=3\nMY_PASSWORD=x1\nproxy=http://me:x2@host/\n";
         let after = "a=1\nb=3\nc=3\nETCD_INITIAL_CLUSTER_TOKEN=x\nS3_SECRET_KEY=\"x3\"\n";
-        let changes = Changes::between(before, after);
+        let changes = FileDiff::between(before, after);
         let lines: Vec<String> = changes.lines().map(|(_, line)| line).collect();
         assert_eq!(
             lines,
@@ -136,19 +136,19 @@ mod tests {
                 "    5 + S3_SECRET_KEY=(not shown)",
             ]
         );
-        let facts = changes.facts();
-        assert_eq!(facts["removed"][0], "b=2");
-        assert_eq!(facts["added"][0], "b=3");
-        assert!(!facts.to_string().contains("x1"), "{facts}");
+        let json = changes.to_json();
+        assert_eq!(json["removed"][0], "b=2");
+        assert_eq!(json["added"][0], "b=3");
+        assert!(!json.to_string().contains("x1"), "{json}");
     }
 
     #[test]
-    fn keys_in_a_file_of_any_kind_are_left_out() {
+    fn private_keys_are_redacted() {
         let text = "-----BEGIN PRIVATE KEY-----\nMIGHAgEA\n-----END PRIVATE KEY-----\nAGE-SECRET-KEY-1QQ\n";
-        let added = Changes::between(b"", text);
-        let removed = Changes::between(text.as_bytes(), "");
+        let added = FileDiff::between(b"", text);
+        let removed = FileDiff::between(text.as_bytes(), "");
         for (_, line) in added.lines().chain(removed.lines()) {
-            assert!(line.ends_with(HIDDEN), "{line}");
+            assert!(line.ends_with(REDACTED), "{line}");
         }
         assert_eq!(added.lines().count(), 4);
     }

@@ -3,13 +3,13 @@
 use std::fmt;
 
 use crate::facts::Facts;
-use crate::host::{Entry, Held};
-use crate::render::{Access, Account, DesiredFile, as_packaged};
+use crate::host::{Entry, FileAttributes};
+use crate::render::{Access, Account, DesiredFile, is_packaged_content};
 use crate::state::Sha256Hex;
 
 /// The state of a desired file on the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum FileState {
     InSync,
     /// The content is correct, but the owner or the mode is not.
     WrongAccess,
@@ -73,34 +73,37 @@ impl fmt::Display for Conflict {
     }
 }
 
-pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> Standing {
+pub(super) fn compare(file: &DesiredFile, facts: &Facts) -> FileState {
     match facts.entries.get(&file.path).unwrap_or(&Entry::Missing) {
-        Entry::Missing => Standing::Missing,
-        Entry::Folder { .. } => Standing::Conflict(ConflictKind::NotAFile("a folder".to_owned())),
-        Entry::Other { kind } => Standing::Conflict(ConflictKind::NotAFile(kind.clone())),
-        Entry::File { content, held } if content == file.content.as_bytes() => {
-            if fits(*held, file.access, facts) {
-                Standing::InSync
+        Entry::Missing => FileState::Missing,
+        Entry::Dir { .. } => FileState::Conflict(ConflictKind::NotAFile("a folder".to_owned())),
+        Entry::Other { kind } => FileState::Conflict(ConflictKind::NotAFile(kind.clone())),
+        Entry::File {
+            content,
+            attributes: held,
+        } if content == file.content.as_bytes() => {
+            if access_matches(*held, file.access, facts) {
+                FileState::InSync
             } else {
-                Standing::WrongAccess
+                FileState::WrongAccess
             }
         }
         Entry::File { content, .. } => {
             if facts.state.wrote(&file.path, &Sha256Hex::of(content))
-                || as_packaged(&file.path, content)
+                || is_packaged_content(&file.path, content)
             {
-                Standing::Pending
-            } else if facts.state.knows(&file.path) {
-                Standing::Conflict(ConflictKind::Drifted)
+                FileState::Pending
+            } else if facts.state.manages(&file.path) {
+                FileState::Conflict(ConflictKind::Drifted)
             } else {
-                Standing::Conflict(ConflictKind::Foreign)
+                FileState::Conflict(ConflictKind::Foreign)
             }
         }
     }
 }
 
 /// Whether owner, group and mode are correct.
-pub(super) fn fits(held: Held, access: Access, facts: &Facts) -> bool {
+pub(super) fn access_matches(held: FileAttributes, access: Access, facts: &Facts) -> bool {
     if held.mode != access.mode {
         return false;
     }

@@ -3,38 +3,38 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::changes::Changes;
-use super::compare::{Conflict, ConflictKind, Standing, compare, fits};
-use super::step::{Phase, Reason, Step};
+use super::changes::FileDiff;
+use super::compare::{Conflict, ConflictKind, FileState, access_matches, compare};
+use super::step::{Phase, Step, WriteReason};
 use crate::facts::{Facts, unit_name};
 use crate::host::{Entry, UnitAction};
-use crate::member::Address;
+use crate::member::MemberAddress;
 use crate::paths::SERVER_UNIT;
-use crate::pki::Wanted;
-use crate::render::{Desired, DesiredFile, DesiredUnit, FileRole};
+use crate::pki::MissingCertificates;
+use crate::render::{DesiredFile, DesiredState, DesiredUnit, FileRole};
 use crate::state::Sha256Hex;
 
 /// Timeout for a started server to respond. Replaying a long log takes minutes on a slow disk.
-const SERVING_LIMIT: Duration = Duration::from_secs(300);
+const SERVING_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The goal of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
     /// All files are in place. A running server is restarted if necessary; a stopped one stays stopped.
-    InPlace,
+    Configured,
     /// In addition the server responds, and the timers are active.
     Serving,
 }
 
 /// Options of a run.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Options {
+pub(crate) struct PlanOptions {
     pub(crate) goal: Goal,
     pub(crate) overwrite_drift: bool,
     /// The client URL at which a started server must respond.
-    pub(crate) client: Address,
+    pub(crate) client: MemberAddress,
     /// Certificates that the server needs and the host lacks.
-    pub(crate) certificates: Option<Wanted>,
+    pub(crate) certificates: Option<MissingCertificates>,
 }
 
 /// The steps of a run.
@@ -44,7 +44,7 @@ pub(crate) struct Plan {
     /// Files in conflict; while there are any, no step is executed.
     pub(crate) conflicts: Vec<Conflict>,
     /// The changes of existing files, by path.
-    pub(crate) changes: BTreeMap<String, Changes>,
+    pub(crate) changes: BTreeMap<String, FileDiff>,
     /// The hash of all files that the server reads at startup.
     pub(crate) server_inputs: Sha256Hex,
     /// An earlier run was interrupted; these steps complete its work.
@@ -54,64 +54,64 @@ pub(crate) struct Plan {
 impl Plan {
     /// Whether the plan starts the stopped server.
     pub(crate) fn starts_server(&self) -> bool {
-        self.does_to_server(UnitAction::Start)
+        self.has_server_action(UnitAction::Start)
     }
 
     /// Whether the plan restarts the running server.
     pub(crate) fn restarts_server(&self) -> bool {
-        self.does_to_server(UnitAction::Restart)
+        self.has_server_action(UnitAction::Restart)
     }
 
-    fn does_to_server(&self, wanted: UnitAction) -> bool {
+    fn has_server_action(&self, wanted: UnitAction) -> bool {
         self.steps.iter().any(|step| {
-            matches!(step, Step::ActOnUnit { unit, action, .. } if unit == SERVER_UNIT && *action == wanted)
+            matches!(step, Step::UnitCommand { unit, action, .. } if unit == SERVER_UNIT && *action == wanted)
         })
     }
 
     /// Whether there is nothing to do.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.steps.is_empty() && self.conflicts.is_empty()
     }
 }
 
 /// The steps from the current to the desired state of the target, in the order of execution.
-pub(crate) fn plan(desired: &Desired, facts: &Facts, options: &Options) -> Plan {
-    let mut making = Making {
+pub(crate) fn plan(desired: &DesiredState, facts: &Facts, options: &PlanOptions) -> Plan {
+    let mut builder = PlanBuilder {
         facts,
         options,
         steps: Vec::new(),
         conflicts: Vec::new(),
         changes: BTreeMap::new(),
     };
-    making.accounts(desired);
-    making.folders(desired);
-    making.data(desired);
-    making.files(desired);
-    making.pieces(desired);
-    making.certificates();
-    making.unit_files(desired);
-    making.start_server(desired);
-    making.timers(desired);
-    making.verification();
+    builder.accounts(desired);
+    builder.dirs(desired);
+    builder.data(desired);
+    builder.files(desired);
+    builder.drop_ins(desired);
+    builder.certificates();
+    builder.unit_files(desired);
+    builder.start_server(desired);
+    builder.timers(desired);
+    builder.verification();
     Plan {
-        steps: making.steps,
-        conflicts: making.conflicts,
-        changes: making.changes,
+        steps: builder.steps,
+        conflicts: builder.conflicts,
+        changes: builder.changes,
         server_inputs: server_inputs(desired),
         resumes: facts.state.unfinished.is_some(),
     }
 }
 
-struct Making<'a> {
+struct PlanBuilder<'a> {
     facts: &'a Facts,
-    options: &'a Options,
+    options: &'a PlanOptions,
     steps: Vec<Step>,
     conflicts: Vec<Conflict>,
-    changes: BTreeMap<String, Changes>,
+    changes: BTreeMap<String, FileDiff>,
 }
 
-impl Making<'_> {
-    fn accounts(&mut self, desired: &Desired) {
+impl PlanBuilder<'_> {
+    fn accounts(&mut self, desired: &DesiredState) {
         for file in desired
             .files
             .iter()
@@ -124,35 +124,30 @@ impl Making<'_> {
         }
     }
 
-    fn folders(&mut self, desired: &Desired) {
-        for folder in &desired.folders {
-            match self
-                .facts
-                .entries
-                .get(&folder.path)
-                .unwrap_or(&Entry::Missing)
-            {
-                Entry::Missing => self.steps.push(Step::MakeFolder {
-                    path: folder.path.clone(),
-                    access: folder.access,
+    fn dirs(&mut self, desired: &DesiredState) {
+        for dir in &desired.folders {
+            match self.facts.entries.get(&dir.path).unwrap_or(&Entry::Missing) {
+                Entry::Missing => self.steps.push(Step::MakeDir {
+                    path: dir.path.clone(),
+                    access: dir.access,
                 }),
-                Entry::Folder { held } => {
-                    if !fits(*held, folder.access, self.facts) {
+                Entry::Dir { attributes: held } => {
+                    if !access_matches(*held, dir.access, self.facts) {
                         self.steps.push(Step::SetAccess {
-                            phase: Phase::Folders,
-                            path: folder.path.clone(),
-                            access: folder.access,
+                            phase: Phase::Dirs,
+                            path: dir.path.clone(),
+                            access: dir.access,
                         });
                     }
                 }
-                Entry::File { .. } => self.not_a_folder(&folder.path, "a file"),
-                Entry::Other { kind } => self.not_a_folder(&folder.path, kind),
+                Entry::File { .. } => self.not_a_dir(&dir.path, "a file"),
+                Entry::Other { kind } => self.not_a_dir(&dir.path, kind),
             }
         }
     }
 
-    fn data(&mut self, desired: &Desired) {
-        if let Some(old) = &self.facts.data_left_in {
+    fn data(&mut self, desired: &DesiredState) {
+        if let Some(old) = &self.facts.abandoned_data_dir {
             self.conflicts.push(Conflict {
                 path: desired.data_dir.clone(),
                 kind: ConflictKind::WithoutData(old.clone()),
@@ -160,7 +155,7 @@ impl Making<'_> {
         }
     }
 
-    fn not_a_folder(&mut self, path: &str, kind: &str) {
+    fn not_a_dir(&mut self, path: &str, kind: &str) {
         let kind = ConflictKind::NotAFile(format!("{kind}, but a folder is needed"));
         self.conflicts.push(Conflict {
             path: path.to_owned(),
@@ -168,17 +163,17 @@ impl Making<'_> {
         });
     }
 
-    fn files(&mut self, desired: &Desired) {
+    fn files(&mut self, desired: &DesiredState) {
         for file in &desired.files {
             match file.role {
                 FileRole::Accounts | FileRole::Unit { .. } => {}
                 FileRole::KernelSettings => {
                     self.file(file);
                     let unfinished = self.facts.state.unfinished.as_ref();
-                    let is_cut_off =
+                    let was_interrupted =
                         unfinished.is_some_and(|run| run.files.contains_key(&file.path));
                     let writes = self.writes(|role| role == FileRole::KernelSettings);
-                    if self.facts.is_live() && (writes || is_cut_off) {
+                    if self.facts.is_live() && (writes || was_interrupted) {
                         self.steps.push(Step::SetKernelSettings);
                     }
                 }
@@ -186,25 +181,30 @@ impl Making<'_> {
                 | FileRole::ServerInput
                 | FileRole::FirstStart
                 | FileRole::NextBoot
-                | FileRole::HandedOut => {
+                | FileRole::Exported => {
                     self.file(file);
                 }
             }
         }
     }
 
-    fn pieces(&mut self, desired: &Desired) {
-        for piece in &desired.pieces {
-            let held = match self.facts.entries.get(&piece.path) {
-                Some(Entry::File { held, .. } | Entry::Folder { held }) => *held,
+    fn drop_ins(&mut self, desired: &DesiredState) {
+        for drop_in in &desired.drop_ins {
+            let held = match self.facts.entries.get(&drop_in.path) {
+                Some(
+                    Entry::File {
+                        attributes: held, ..
+                    }
+                    | Entry::Dir { attributes: held },
+                ) => *held,
                 // The target of a link is not ours.
                 _ => continue,
             };
-            if !fits(held, piece.access, self.facts) {
+            if !access_matches(held, drop_in.access, self.facts) {
                 self.steps.push(Step::SetAccess {
                     phase: Phase::Files,
-                    path: piece.path.clone(),
-                    access: piece.access,
+                    path: drop_in.path.clone(),
+                    access: drop_in.access,
                 });
             }
         }
@@ -219,7 +219,7 @@ impl Making<'_> {
         }
     }
 
-    fn unit_files(&mut self, desired: &Desired) {
+    fn unit_files(&mut self, desired: &DesiredState) {
         let mut removed = self.removals(desired);
         let is_unit = |role| matches!(role, FileRole::Unit { .. });
         for file in desired.files.iter().filter(|file| is_unit(file.role)) {
@@ -232,7 +232,7 @@ impl Making<'_> {
         let changed = self.writes(is_unit)
             || self.steps.iter().any(|step| match step {
                 Step::RemoveFile { .. } => true,
-                Step::ActOnUnit { action, .. } => action.is_enablement(),
+                Step::UnitCommand { action, .. } => action.is_enablement(),
                 _ => false,
             });
         let stale = self.facts.units.values().any(|unit| unit.needs_reload);
@@ -242,7 +242,7 @@ impl Making<'_> {
     }
 
     /// Removes files of an earlier version or configuration that are no longer needed.
-    fn removals(&mut self, desired: &Desired) -> Vec<Step> {
+    fn removals(&mut self, desired: &DesiredState) -> Vec<Step> {
         let mut steps = Vec::new();
         for path in self.facts.state.files.keys() {
             if desired.files.iter().any(|file| file.path == *path) {
@@ -266,7 +266,7 @@ impl Making<'_> {
                 let unit = self.facts.unit(name);
                 let mut act = |action| {
                     let unit = name.to_owned();
-                    steps.push(Step::ActOnUnit {
+                    steps.push(Step::UnitCommand {
                         phase: Phase::Units,
                         unit,
                         action,
@@ -284,7 +284,7 @@ impl Making<'_> {
         steps
     }
 
-    fn start_server(&mut self, desired: &Desired) {
+    fn start_server(&mut self, desired: &DesiredState) {
         if !self.facts.is_live() {
             return;
         }
@@ -299,21 +299,21 @@ impl Making<'_> {
             _ => return,
         };
         let unit = SERVER_UNIT.to_owned();
-        self.steps.push(Step::ActOnUnit {
+        self.steps.push(Step::UnitCommand {
             phase: Phase::Start,
             unit,
             action,
         });
         self.steps.push(Step::WaitUntilServing {
             client: self.options.client.clone(),
-            limit: SERVING_LIMIT,
+            timeout: SERVING_TIMEOUT,
         });
     }
 
-    fn timers(&mut self, desired: &Desired) {
+    fn timers(&mut self, desired: &DesiredState) {
         let running = self.facts.unit(SERVER_UNIT).active || self.options.goal == Goal::Serving;
         for unit in desired.units.iter().filter(|unit| unit.name != SERVER_UNIT) {
-            if !unit.stays() {
+            if !unit.is_long_running() {
                 continue;
             }
             let active = self.facts.unit(unit.name).active;
@@ -325,7 +325,7 @@ impl Making<'_> {
                 _ => continue,
             };
             let unit = unit.name.to_owned();
-            self.steps.push(Step::ActOnUnit {
+            self.steps.push(Step::UnitCommand {
                 phase: Phase::Timers,
                 unit,
                 action,
@@ -339,7 +339,7 @@ impl Making<'_> {
             (false, true) => UnitAction::Disable,
             _ => return,
         };
-        self.steps.push(Step::ActOnUnit {
+        self.steps.push(Step::UnitCommand {
             phase: Phase::Units,
             unit: unit.name.to_owned(),
             action,
@@ -362,31 +362,31 @@ impl Making<'_> {
     }
 
     fn file(&mut self, file: &DesiredFile) {
-        let standing = compare(file, self.facts);
+        let state = compare(file, self.facts);
         if let Some(Entry::File { content, .. }) = self.facts.entries.get(&file.path)
-            && !matches!(standing, Standing::InSync | Standing::WrongAccess)
+            && !matches!(state, FileState::InSync | FileState::WrongAccess)
         {
-            let changes = Changes::between(content, &file.content);
+            let changes = FileDiff::between(content, &file.content);
             self.changes.insert(file.path.clone(), changes);
         }
-        let reason = match standing {
-            Standing::InSync => return,
-            Standing::WrongAccess => {
+        let reason = match state {
+            FileState::InSync => return,
+            FileState::WrongAccess => {
                 self.steps.push(Step::SetAccess {
-                    phase: Phase::of_file(file.role),
+                    phase: Phase::for_file(file.role),
                     path: file.path.clone(),
                     access: file.access,
                 });
                 return;
             }
-            Standing::Missing => Reason::Missing,
-            Standing::Pending => Reason::Changed,
-            Standing::Conflict(ConflictKind::Drifted | ConflictKind::Foreign)
+            FileState::Missing => WriteReason::Missing,
+            FileState::Pending => WriteReason::Changed,
+            FileState::Conflict(ConflictKind::Drifted | ConflictKind::Foreign)
                 if self.options.overwrite_drift =>
             {
-                Reason::Overwrite
+                WriteReason::Overwrite
             }
-            Standing::Conflict(kind) => {
+            FileState::Conflict(kind) => {
                 self.conflicts.push(Conflict {
                     path: file.path.clone(),
                     kind,
@@ -421,7 +421,7 @@ fn is_server_input(role: FileRole) -> bool {
     )
 }
 
-fn server_inputs(desired: &Desired) -> Sha256Hex {
+fn server_inputs(desired: &DesiredState) -> Sha256Hex {
     let mut bytes = Vec::new();
     for file in desired
         .files

@@ -7,9 +7,9 @@ mod step;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use changes::Changes;
+pub(crate) use changes::FileDiff;
 pub(crate) use compare::Conflict;
 #[cfg(test)]
 pub(crate) use compare::ConflictKind;
-pub(crate) use make::{Goal, Options, Plan, plan};
-pub(crate) use step::{Phase, Reason, Step};
+pub(crate) use make::{Goal, Plan, PlanOptions, plan};
+pub(crate) use step::{Phase, Step, WriteReason};

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::host::UnitAction;
-use crate::member::Address;
+use crate::member::MemberAddress;
 use crate::paths;
-use crate::pki::Wanted;
+use crate::pki::MissingCertificates;
 use crate::render::{Access, DesiredFile, FileRole};
 
 /// The phases of a run, in order.
@@ -18,7 +18,7 @@ pub(crate) enum Phase {
     Verify,
     /// The service user.
     User,
-    Folders,
+    Dirs,
     Files,
     /// Certificates that the server needs.
     Pki,
@@ -30,7 +30,7 @@ pub(crate) enum Phase {
 
 /// Why a file is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum WriteReason {
     /// It does not exist.
     Missing,
     /// The configuration has changed since we wrote it.
@@ -46,13 +46,13 @@ pub(crate) enum Step {
         units: Vec<(String, String)>,
     },
     CreateAccounts,
-    MakeFolder {
+    MakeDir {
         path: String,
         access: Access,
     },
     WriteFile {
         file: DesiredFile,
-        reason: Reason,
+        reason: WriteReason,
     },
     SetAccess {
         phase: Phase,
@@ -60,25 +60,25 @@ pub(crate) enum Step {
         access: Access,
     },
     SetKernelSettings,
-    MakeCertificates(Wanted),
+    MakeCertificates(MissingCertificates),
     RemoveFile {
         path: String,
     },
     ReloadManager,
-    ActOnUnit {
+    UnitCommand {
         phase: Phase,
         unit: String,
         action: UnitAction,
     },
     WaitUntilServing {
-        client: Address,
-        limit: Duration,
+        client: MemberAddress,
+        timeout: Duration,
     },
 }
 
 impl Phase {
     /// The phase that writes a file.
-    pub(super) fn of_file(role: FileRole) -> Phase {
+    pub(super) fn for_file(role: FileRole) -> Phase {
         match role {
             FileRole::Accounts => Phase::User,
             FileRole::Unit { .. } => Phase::Units,
@@ -87,7 +87,7 @@ impl Phase {
             | FileRole::FirstStart
             | FileRole::KernelSettings
             | FileRole::NextBoot
-            | FileRole::HandedOut => Phase::Files,
+            | FileRole::Exported => Phase::Files,
         }
     }
 
@@ -95,7 +95,7 @@ impl Phase {
         match self {
             Phase::Verify => "verify",
             Phase::User => "user",
-            Phase::Folders => "folders",
+            Phase::Dirs => "folders",
             Phase::Files => "files",
             Phase::Pki => "pki",
             Phase::Units => "units",
@@ -111,9 +111,9 @@ impl Step {
         match self {
             Step::VerifyUnits { .. } => Phase::Verify,
             Step::CreateAccounts => Phase::User,
-            Step::MakeFolder { .. } => Phase::Folders,
-            Step::WriteFile { file, .. } => Phase::of_file(file.role),
-            Step::SetAccess { phase, .. } | Step::ActOnUnit { phase, .. } => *phase,
+            Step::MakeDir { .. } => Phase::Dirs,
+            Step::WriteFile { file, .. } => Phase::for_file(file.role),
+            Step::SetAccess { phase, .. } | Step::UnitCommand { phase, .. } => *phase,
             Step::SetKernelSettings => Phase::Files,
             Step::MakeCertificates(_) => Phase::Pki,
             Step::RemoveFile { .. } | Step::ReloadManager => Phase::Units,
@@ -122,25 +122,25 @@ impl Step {
     }
 
     /// The step as JSON.
-    pub(crate) fn facts(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         match self {
             Step::VerifyUnits { .. } => json!({"action": "verify-units"}),
             Step::CreateAccounts => {
                 json!({"action": "create-user", "user": paths::SERVICE_ACCOUNT})
             }
-            Step::MakeFolder { path, .. } => json!({"action": "make-folder", "path": path}),
+            Step::MakeDir { path, .. } => json!({"action": "make-folder", "path": path}),
             Step::WriteFile { file, reason } => {
-                json!({"action": "write-file", "path": file.path, "reason": reason.word()})
+                json!({"action": "write-file", "path": file.path, "reason": reason.name()})
             }
             Step::SetAccess { path, .. } => json!({"action": "set-access", "path": path}),
             Step::SetKernelSettings => json!({"action": "set-kernel-settings"}),
             Step::MakeCertificates(wanted) => {
                 let roles: Vec<&str> = wanted.roles.iter().map(|role| role.name()).collect();
-                json!({"action": "make-certificates", "founds": wanted.founds, "roles": roles})
+                json!({"action": "make-certificates", "founds": wanted.creates_ca, "roles": roles})
             }
             Step::RemoveFile { path } => json!({"action": "remove-file", "path": path}),
             Step::ReloadManager => json!({"action": "daemon-reload"}),
-            Step::ActOnUnit { unit, action, .. } => {
+            Step::UnitCommand { unit, action, .. } => {
                 json!({"action": action.verb(), "unit": unit})
             }
             Step::WaitUntilServing { client, .. } => {
@@ -150,12 +150,12 @@ impl Step {
     }
 }
 
-impl Reason {
-    fn word(self) -> &'static str {
+impl WriteReason {
+    fn name(self) -> &'static str {
         match self {
-            Reason::Missing => "missing",
-            Reason::Changed => "changed",
-            Reason::Overwrite => "overwrite-drift",
+            WriteReason::Missing => "missing",
+            WriteReason::Changed => "changed",
+            WriteReason::Overwrite => "overwrite-drift",
         }
     }
 }
@@ -189,15 +189,15 @@ impl fmt::Display for Step {
                     paths::SERVICE_ACCOUNT
                 )
             }
-            Step::MakeFolder { path, access } => write!(formatter, "create {path} ({access})"),
+            Step::MakeDir { path, access } => write!(formatter, "create {path} ({access})"),
             Step::WriteFile { file, reason } => {
                 let DesiredFile { path, access, .. } = file;
                 match reason {
-                    Reason::Missing => write!(formatter, "write {path} ({access})"),
-                    Reason::Changed => {
+                    WriteReason::Missing => write!(formatter, "write {path} ({access})"),
+                    WriteReason::Changed => {
                         write!(formatter, "replace {path} (the configuration changed)")
                     }
-                    Reason::Overwrite => {
+                    WriteReason::Overwrite => {
                         write!(
                             formatter,
                             "overwrite {path} (edited by hand; a copy is kept as .orig-TIME)"
@@ -217,7 +217,7 @@ impl fmt::Display for Step {
             }
             Step::MakeCertificates(wanted) => {
                 let roles: Vec<&str> = wanted.roles.iter().map(|role| role.name()).collect();
-                let founded = match wanted.founds {
+                let ca_prefix = match wanted.creates_ca {
                     true => "create the cluster's CA, and ",
                     false => "",
                 };
@@ -227,19 +227,19 @@ impl fmt::Display for Step {
                 }
                 write!(
                     formatter,
-                    "{founded}issue certificates in {}: {}",
+                    "{ca_prefix}issue certificates in {}: {}",
                     wanted.spec.tls.dir,
                     roles.join(", ")
                 )
             }
             Step::RemoveFile { path } => write!(formatter, "remove {path} (no longer needed)"),
             Step::ReloadManager => formatter.write_str("reload systemd's units"),
-            Step::ActOnUnit { unit, action, .. } => write!(formatter, "{} {unit}", action.verb()),
-            Step::WaitUntilServing { client, limit } => {
+            Step::UnitCommand { unit, action, .. } => write!(formatter, "{} {unit}", action.verb()),
+            Step::WaitUntilServing { client, timeout } => {
                 write!(
                     formatter,
                     "wait until {client} responds (at most {} s)",
-                    limit.as_secs()
+                    timeout.as_secs()
                 )
             }
         }

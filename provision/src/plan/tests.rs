@@ -2,53 +2,53 @@
 
 use std::collections::BTreeSet;
 
-use super::{ConflictKind, Goal, Options, Plan, Step, plan};
-use crate::carry_out::{ApplyError, carry_out};
+use super::{ConflictKind, Goal, Plan, PlanOptions, Step, plan};
+use crate::carry_out::{ApplyError, execute};
 use crate::facts::Facts;
 use crate::host::fake::FakeHost;
-use crate::host::{Entry, Held, Host, Target};
-use crate::member::Address;
+use crate::host::{Entry, FileAttributes, Host, Target};
+use crate::member::MemberAddress;
 use crate::paths;
 use crate::paths::SERVER_UNIT;
 use crate::pki;
 use crate::render::{
-    BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, Desired, PKI_UNIT, desired,
+    BACKUP_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER, DesiredState, PKI_UNIT, desired,
 };
 use crate::spec;
 
-const PLAIN: &str = "";
-const OTHER: &str = "[storage]\nquota = \"4GiB\"\n[defrag]\non_calendar = \"Mon 01:00\"\n";
+const DEFAULT_CONFIG: &str = "";
+const CHANGED_CONFIG: &str = "[storage]\nquota = \"4GiB\"\n[defrag]\non_calendar = \"Mon 01:00\"\n";
 
-fn wanted(config: &str) -> Desired {
+fn desired_for(config: &str) -> DesiredState {
     let spec = spec::parse(config, None).expect("configuration");
     desired(&spec, config).expect("rendered")
 }
 
-fn options(goal: Goal) -> Options {
-    Options {
+fn options(goal: Goal) -> PlanOptions {
+    PlanOptions {
         goal,
         overwrite_drift: false,
-        client: Address::local(&spec::parse("", None).expect("defaults")),
+        client: MemberAddress::local(&spec::parse("", None).expect("defaults")),
         certificates: None,
     }
 }
 
 fn plan_for(host: &FakeHost, config: &str, goal: Goal) -> Plan {
-    let desired = wanted(config);
+    let desired = desired_for(config);
     let facts = Facts::gather(host, &desired).expect("facts");
     plan(&desired, &facts, &options(goal))
 }
 
-fn carry(host: &mut FakeHost, config: &str, goal: Goal) -> Result<Plan, ApplyError> {
+fn apply(host: &mut FakeHost, config: &str, goal: Goal) -> Result<Plan, ApplyError> {
     let plan = plan_for(host, config, goal);
-    carry_out(host, &wanted(config), &plan, &mut |_| {})?;
+    execute(host, &desired_for(config), &plan, &mut |_| {})?;
     Ok(plan)
 }
 
 /// A host that was bootstrapped with `config`.
 fn serving(config: &str) -> FakeHost {
     let mut host = FakeHost::fresh(Target::Live);
-    carry(&mut host, config, Goal::Serving).expect("bootstrap");
+    apply(&mut host, config, Goal::Serving).expect("bootstrap");
     host.calls.clear();
     host
 }
@@ -79,24 +79,24 @@ fn set(names: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn a_fresh_host_ends_with_a_running_server_and_ticking_timers() {
-    let host = serving(PLAIN);
+fn bootstrap_starts_server_and_timers() {
+    let host = serving(DEFAULT_CONFIG);
     let units = set(&UNITS);
     assert_eq!(host.enabled, units);
     assert_eq!(host.active, units);
 }
 
 #[test]
-fn every_change_of_a_run_is_announced_by_its_plan() {
+fn executed_steps_match_plan() {
     let mut host = FakeHost::fresh(Target::Live);
-    let announced = plan_for(&host, PLAIN, Goal::Serving);
-    let mut carried = Vec::new();
-    let desired = wanted(PLAIN);
-    carry_out(&mut host, &desired, &announced, &mut |step| {
-        carried.push(step.step.clone());
+    let announced = plan_for(&host, DEFAULT_CONFIG, Goal::Serving);
+    let mut executed = Vec::new();
+    let desired = desired_for(DEFAULT_CONFIG);
+    execute(&mut host, &desired, &announced, &mut |step| {
+        executed.push(step.step.clone());
     })
     .expect("bootstrap");
-    assert_eq!(carried, announced.steps);
+    assert_eq!(executed, announced.steps);
     let written: BTreeSet<&str> = host
         .calls
         .iter()
@@ -115,145 +115,154 @@ fn every_change_of_a_run_is_announced_by_its_plan() {
 }
 
 #[test]
-fn the_phases_follow_each_other() {
-    let plan = plan_for(&FakeHost::fresh(Target::Live), PLAIN, Goal::Serving);
+fn steps_are_ordered_by_phase() {
+    let plan = plan_for(
+        &FakeHost::fresh(Target::Live),
+        DEFAULT_CONFIG,
+        Goal::Serving,
+    );
     let phases: Vec<_> = plan.steps.iter().map(Step::phase).collect();
     assert!(phases.is_sorted(), "{phases:?}");
 }
 
 #[test]
-fn certificates_are_made_once_accounts_and_folder_are_there_and_before_the_server_starts() {
+fn certificates_are_issued_after_dirs_and_before_start() {
     let config = "[tls]\nmode = \"cluster-ca\"\n";
     let spec = spec::parse(config, None).expect("good");
-    let nowhere = pki::Folder::new(std::path::Path::new("/missing"), pki::Keeper::of_caller());
-    let certificates = pki::wanted(&spec, &nowhere, "n1", 0);
+    let nowhere = pki::CertDir::new(
+        std::path::Path::new("/missing"),
+        pki::FileOwner::current_user(),
+    );
+    let certificates = pki::missing_certificates(&spec, &nowhere, "n1", 0);
     for (target, expected) in [(Target::Live, 1), (Target::Tree("/tree".into()), 0)] {
         let mut host = FakeHost::fresh(target);
-        let desired = wanted(config);
+        let desired = desired_for(config);
         let facts = Facts::gather(&host, &desired).expect("facts");
-        let goal = Goal::InPlace;
-        let options = Options {
+        let goal = Goal::Configured;
+        let options = PlanOptions {
             certificates: certificates.clone(),
             ..options(if expected == 1 { Goal::Serving } else { goal })
         };
         let plan = plan(&desired, &facts, &options);
         let phases: Vec<_> = plan.steps.iter().map(Step::phase).collect();
         assert!(phases.is_sorted(), "{phases:?}");
-        carry_out(&mut host, &desired, &plan, &mut |_| {}).expect("bootstrap");
+        execute(&mut host, &desired, &plan, &mut |_| {}).expect("bootstrap");
         let made = host.calls.iter().filter(|call| *call == "certificates");
         assert_eq!(made.count(), expected);
     }
 }
 
 #[test]
-fn pieces_of_others_are_given_to_the_service_to_read_and_are_otherwise_left_alone() {
-    let mut host = serving(PLAIN);
+fn config_drop_ins_only_get_owner_and_mode_fixed() {
+    let mut host = serving(DEFAULT_CONFIG);
     let path = format!("{}/60-credential.toml", paths::CONFIG_LAYERS);
     // With the modes of root's umask.
-    let held = |mode| Held {
+    let held = |mode| FileAttributes {
         user: 0,
         group: 0,
         mode,
     };
     let content = b"[node]\n".to_vec();
-    let piece = Entry::File {
+    let drop_in = Entry::File {
         content: content.clone(),
-        held: held(0o640),
+        attributes: held(0o640),
     };
-    host.entries.insert(path.clone(), piece);
-    let folder = Entry::Folder { held: held(0o700) };
-    host.entries.insert(paths::CONFIG_LAYERS.to_owned(), folder);
-    let desired = wanted(PLAIN).with_pieces(std::slice::from_ref(&path));
+    host.entries.insert(path.clone(), drop_in);
+    let dir = Entry::Dir {
+        attributes: held(0o700),
+    };
+    host.entries.insert(paths::CONFIG_LAYERS.to_owned(), dir);
+    let desired = desired_for(DEFAULT_CONFIG).with_drop_ins(std::slice::from_ref(&path));
     let make = |host: &FakeHost| {
         let facts = Facts::gather(host, &desired).expect("facts");
-        plan(&desired, &facts, &options(Goal::InPlace))
+        plan(&desired, &facts, &options(Goal::Configured))
     };
     let first = make(&host);
     assert_eq!(first.steps.len(), 2, "{:?}", first.steps);
-    carry_out(&mut host, &desired, &first, &mut |_| {}).expect("applied");
+    execute(&mut host, &desired, &first, &mut |_| {}).expect("applied");
     let ids = host.service_ids().expect("asked").expect("made");
-    let readable = Held {
+    let readable = FileAttributes {
         user: 0,
         group: ids.group,
         mode: 0o640,
     };
     let expected = Entry::File {
         content,
-        held: readable,
+        attributes: readable,
     };
     assert_eq!(host.entries[&path], expected);
-    assert!(make(&host).is_idle());
+    assert!(make(&host).is_empty());
     // After its removal there is nothing to restore or to remove.
     host.entries.remove(&path);
-    assert!(plan_for(&host, PLAIN, Goal::InPlace).is_idle());
+    assert!(plan_for(&host, DEFAULT_CONFIG, Goal::Configured).is_empty());
 }
 
 #[test]
-fn the_unit_that_signs_is_enabled_and_may_end_by_itself() {
+fn pki_unit_is_enabled_and_may_be_inactive() {
     let config = "[tls]\nmode = \"cluster-ca\"\n";
     let mut host = serving(config);
     assert!(host.enabled.contains(PKI_UNIT) && !host.active.contains(PKI_UNIT));
-    assert!(plan_for(&host, config, Goal::Serving).is_idle());
+    assert!(plan_for(&host, config, Goal::Serving).is_empty());
     host.active.insert(PKI_UNIT.to_owned());
-    assert!(plan_for(&host, config, Goal::Serving).is_idle());
+    assert!(plan_for(&host, config, Goal::Serving).is_empty());
 }
 
 #[test]
-fn the_second_run_is_idle_and_touches_nothing() {
-    for goal in [Goal::InPlace, Goal::Serving] {
-        let mut host = serving(PLAIN);
-        let plan = carry(&mut host, PLAIN, goal).expect("second run");
+fn second_run_changes_nothing() {
+    for goal in [Goal::Configured, Goal::Serving] {
+        let mut host = serving(DEFAULT_CONFIG);
+        let plan = apply(&mut host, DEFAULT_CONFIG, goal).expect("second run");
         assert_eq!(plan.steps, []);
         assert_eq!(host.calls, Vec::<String>::new());
     }
     let mut host = tree();
-    carry(&mut host, PLAIN, Goal::InPlace).expect("first");
+    apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("first");
     host.calls.clear();
     assert!(
-        carry(&mut host, PLAIN, Goal::InPlace)
+        apply(&mut host, DEFAULT_CONFIG, Goal::Configured)
             .expect("second")
-            .is_idle()
+            .is_empty()
     );
     assert_eq!(host.calls, Vec::<String>::new());
 }
 
 #[test]
-fn in_a_tree_units_are_enabled_and_nothing_is_started() {
+fn offline_tree_enables_units_without_starting_them() {
     let mut host = tree();
-    carry(&mut host, PLAIN, Goal::InPlace).expect("apply");
+    apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("apply");
     assert_eq!(host.enabled, set(&UNITS));
     assert_eq!(host.active, set(&[]));
 }
 
 #[test]
-fn a_tree_that_boots_is_in_sync() {
+fn booted_tree_needs_no_changes() {
     let mut host = tree();
-    carry(&mut host, PLAIN, Goal::InPlace).expect("apply");
+    apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("apply");
     let mut booted = FakeHost::fresh(Target::Live);
-    carry(&mut booted, PLAIN, Goal::InPlace).expect("the accounts");
+    apply(&mut booted, DEFAULT_CONFIG, Goal::Configured).expect("the accounts");
     booted.entries = host.entries.clone();
     booted.enabled = host.enabled.clone();
     booted.boot();
-    assert_eq!(plan_for(&booted, PLAIN, Goal::Serving).steps, []);
+    assert_eq!(plan_for(&booted, DEFAULT_CONFIG, Goal::Serving).steps, []);
 }
 
 #[test]
-fn apply_leaves_a_stopped_server_stopped_and_restarts_a_running_one_only_for_its_own_files() {
+fn apply_restarts_only_running_server_with_changed_inputs() {
     let mut host = FakeHost::fresh(Target::Live);
-    carry(&mut host, PLAIN, Goal::InPlace).expect("apply");
+    apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("apply");
     assert_eq!(host.active, set(&[]));
 
-    let mut host = serving(PLAIN);
-    carry(&mut host, OTHER, Goal::InPlace).expect("apply");
+    let mut host = serving(DEFAULT_CONFIG);
+    apply(&mut host, CHANGED_CONFIG, Goal::Configured).expect("apply");
     assert!(
         host.calls.contains(&format!("restart {SERVER_UNIT}")),
         "{:?}",
         host.calls
     );
 
-    let mut host = serving(PLAIN);
+    let mut host = serving(DEFAULT_CONFIG);
     let timers_only = "[defrag]\non_calendar = \"Mon 01:00\"\n";
-    carry(&mut host, timers_only, Goal::InPlace).expect("apply");
+    apply(&mut host, timers_only, Goal::Configured).expect("apply");
     assert!(
         !host.calls.contains(&format!("restart {SERVER_UNIT}")),
         "{:?}",
@@ -267,36 +276,39 @@ fn apply_leaves_a_stopped_server_stopped_and_restarts_a_running_one_only_for_its
 }
 
 #[test]
-fn a_member_does_not_begin_in_another_folder_without_its_data() {
-    let mut host = serving(PLAIN);
-    let folder = host.entries["/var/lib/holdfast"].clone();
+fn changing_data_dir_without_moving_data_conflicts() {
+    let mut host = serving(DEFAULT_CONFIG);
+    let dir = host.entries["/var/lib/holdfast"].clone();
     let elsewhere = "[node]\ndata_dir = \"/srv/kv\"\n";
-    let conflicts = |host: &FakeHost| plan_for(host, elsewhere, Goal::InPlace).conflicts;
+    let conflicts = |host: &FakeHost| plan_for(host, elsewhere, Goal::Configured).conflicts;
     assert_eq!(conflicts(&host), [], "nothing is left behind");
-    let member = |folder: &str| format!("{folder}/member");
+    let member = |dir: &str| format!("{dir}/member");
     host.entries
-        .insert(member("/var/lib/holdfast"), folder.clone());
+        .insert(member("/var/lib/holdfast"), dir.clone());
     let left = conflicts(&host).remove(0).to_string();
     assert!(left.contains("data is in /var/lib/holdfast"), "{left}");
-    assert_eq!(plan_for(&host, PLAIN, Goal::InPlace).conflicts, []);
+    assert_eq!(
+        plan_for(&host, DEFAULT_CONFIG, Goal::Configured).conflicts,
+        []
+    );
     // The operator has copied the data.
-    host.entries.insert(member("/srv/kv"), folder);
+    host.entries.insert(member("/srv/kv"), dir);
     assert_eq!(conflicts(&host), []);
 }
 
 #[test]
-fn a_timer_that_is_switched_off_stops() {
-    let mut host = serving(PLAIN);
-    carry(&mut host, "[backup]\nenabled = false\n", Goal::InPlace).expect("apply");
+fn disabled_timer_is_stopped() {
+    let mut host = serving(DEFAULT_CONFIG);
+    apply(&mut host, "[backup]\nenabled = false\n", Goal::Configured).expect("apply");
     assert_eq!(host.enabled, set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER]));
     assert_eq!(host.active, set(&[SERVER_UNIT, DEFRAG_TIMER, CHECK_TIMER]));
 }
 
 #[test]
-fn an_edited_file_is_kept_until_the_operator_says_otherwise() {
-    let mut host = serving(PLAIN);
+fn edited_file_is_kept_without_overwrite_drift() {
+    let mut host = serving(DEFAULT_CONFIG);
     edit(&mut host, paths::ENVIRONMENT_FILE, "ETCD_NAME=mine\n");
-    let plan = plan_for(&host, PLAIN, Goal::InPlace);
+    let plan = plan_for(&host, DEFAULT_CONFIG, Goal::Configured);
     let kinds: Vec<_> = plan
         .conflicts
         .iter()
@@ -304,14 +316,14 @@ fn an_edited_file_is_kept_until_the_operator_says_otherwise() {
         .collect();
     assert_eq!(kinds, [&ConflictKind::Drifted]);
 
-    let desired = wanted(PLAIN);
+    let desired = desired_for(DEFAULT_CONFIG);
     let facts = Facts::gather(&host, &desired).expect("facts");
-    let overwrite = Options {
+    let overwrite = PlanOptions {
         overwrite_drift: true,
-        ..options(Goal::InPlace)
+        ..options(Goal::Configured)
     };
     let plan = super::plan(&desired, &facts, &overwrite);
-    carry_out(&mut host, &desired, &plan, &mut |_| {}).expect("overwrite");
+    execute(&mut host, &desired, &plan, &mut |_| {}).expect("overwrite");
     let kept: Vec<&Entry> = host
         .entries
         .iter()
@@ -319,12 +331,12 @@ fn an_edited_file_is_kept_until_the_operator_says_otherwise() {
         .map(|(_, entry)| entry)
         .collect();
     assert!(matches!(kept[..], [Entry::File { content, .. }] if content == b"ETCD_NAME=mine\n"));
-    assert!(plan_for(&host, PLAIN, Goal::InPlace).is_idle());
+    assert!(plan_for(&host, DEFAULT_CONFIG, Goal::Configured).is_empty());
 }
 
 #[test]
-fn somebody_else_s_file_and_a_masked_unit_are_in_the_way() {
-    let held = Held {
+fn foreign_file_and_masked_unit_conflict() {
+    let held = FileAttributes {
         user: 0,
         group: 0,
         mode: 0o644,
@@ -332,7 +344,7 @@ fn somebody_else_s_file_and_a_masked_unit_are_in_the_way() {
     let mut host = FakeHost::fresh(Target::Live);
     let foreign = Entry::File {
         content: b"theirs".to_vec(),
-        held,
+        attributes: held,
     };
     host.entries.insert(paths::SYSCTL_FILE.to_owned(), foreign);
     let masked = Entry::Other {
@@ -340,7 +352,7 @@ fn somebody_else_s_file_and_a_masked_unit_are_in_the_way() {
     };
     host.entries
         .insert(format!("{}/{DEFRAG_TIMER}", paths::UNIT_DIR), masked);
-    let plan = plan_for(&host, PLAIN, Goal::Serving);
+    let plan = plan_for(&host, DEFAULT_CONFIG, Goal::Serving);
     let texts: Vec<String> = plan.conflicts.iter().map(ToString::to_string).collect();
     assert_eq!(texts.len(), 2, "{texts:?}");
     assert!(
@@ -351,16 +363,22 @@ fn somebody_else_s_file_and_a_masked_unit_are_in_the_way() {
 }
 
 #[test]
-fn a_wrong_mode_is_set_right_and_a_removed_file_comes_back() {
-    let mut host = serving(PLAIN);
-    let Some(Entry::File { held, .. }) = host.entries.get_mut(paths::ENVIRONMENT_FILE) else {
+fn apply_fixes_mode_and_restores_removed_file() {
+    let mut host = serving(DEFAULT_CONFIG);
+    let Some(Entry::File {
+        attributes: held, ..
+    }) = host.entries.get_mut(paths::ENVIRONMENT_FILE)
+    else {
         panic!("the environment file exists")
     };
     held.mode = 0o666;
     host.entries.remove(paths::SYSCTL_FILE);
-    let plan = carry(&mut host, PLAIN, Goal::InPlace).expect("apply");
+    let plan = apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("apply");
     assert_eq!(plan.conflicts, []);
-    let Some(Entry::File { held, .. }) = host.entries.get(paths::ENVIRONMENT_FILE) else {
+    let Some(Entry::File {
+        attributes: held, ..
+    }) = host.entries.get(paths::ENVIRONMENT_FILE)
+    else {
         panic!("the environment file exists")
     };
     assert_eq!(held.mode, 0o640);
@@ -368,14 +386,14 @@ fn a_wrong_mode_is_set_right_and_a_removed_file_comes_back() {
 }
 
 #[test]
-fn what_an_earlier_version_left_is_stopped_and_removed_unless_edited() {
-    let mut host = serving(PLAIN);
+fn obsolete_unit_is_removed_unless_edited() {
+    let mut host = serving(DEFAULT_CONFIG);
     let old = format!("{}/holdfast-old.timer", paths::UNIT_DIR);
-    leave(&mut host, &old, b"old");
+    write_legacy_file(&mut host, &old, b"old");
     host.enabled.insert("holdfast-old.timer".to_owned());
     host.active.insert("holdfast-old.timer".to_owned());
     let mut edited = host.clone();
-    carry(&mut host, PLAIN, Goal::InPlace).expect("apply");
+    apply(&mut host, DEFAULT_CONFIG, Goal::Configured).expect("apply");
     assert_eq!(
         host.calls
             .iter()
@@ -387,15 +405,15 @@ fn what_an_earlier_version_left_is_stopped_and_removed_unless_edited() {
             &format!("remove {old}")
         ]
     );
-    assert!(plan_for(&host, PLAIN, Goal::InPlace).is_idle());
+    assert!(plan_for(&host, DEFAULT_CONFIG, Goal::Configured).is_empty());
 
     edit(&mut edited, &old, "mine");
-    let plan = plan_for(&edited, PLAIN, Goal::InPlace);
+    let plan = plan_for(&edited, DEFAULT_CONFIG, Goal::Configured);
     assert_eq!(plan.conflicts.len(), 1);
 }
 
 /// Writes a file and its entry in the state, as an earlier version would have done.
-fn leave(host: &mut FakeHost, path: &str, content: &[u8]) {
+fn write_legacy_file(host: &mut FakeHost, path: &str, content: &[u8]) {
     let mut state = crate::facts::recorded_state(host).expect("state");
     let hash = crate::state::Sha256Hex::of(content);
     state.files.insert(path.to_owned(), hash);
@@ -404,7 +422,7 @@ fn leave(host: &mut FakeHost, path: &str, content: &[u8]) {
         paths::STATE_FILE,
         &String::from_utf8(state.to_bytes()).expect("JSON"),
     );
-    let held = Held {
+    let held = FileAttributes {
         user: 0,
         group: 0,
         mode: 0o644,
@@ -413,31 +431,38 @@ fn leave(host: &mut FakeHost, path: &str, content: &[u8]) {
         path.to_owned(),
         Entry::File {
             content: content.to_vec(),
-            held,
+            attributes: held,
         },
     );
 }
 
 #[test]
-fn a_power_cut_between_any_two_changes_is_healed_by_the_next_run() {
-    for (from, to) in [(None, PLAIN), (Some(PLAIN), OTHER)] {
+fn next_run_recovers_from_power_cut_at_any_step() {
+    for (from, to) in [
+        (None, DEFAULT_CONFIG),
+        (Some(DEFAULT_CONFIG), CHANGED_CONFIG),
+    ] {
         let start = || from.map_or_else(|| FakeHost::fresh(Target::Live), serving);
-        let mut whole = start();
-        carry(&mut whole, to, Goal::Serving).expect("uncut");
-        let changes = whole.calls.len();
+        let mut uninterrupted = start();
+        apply(&mut uninterrupted, to, Goal::Serving).expect("uncut");
+        let changes = uninterrupted.calls.len();
         assert!(changes > 5, "{changes} changes are no test");
         for cut in 0..changes {
             let mut host = start();
             host.cut_power_after(cut);
-            carry(&mut host, to, Goal::Serving).expect_err("the power was cut");
+            apply(&mut host, to, Goal::Serving).expect_err("the power was cut");
             host.boot();
-            let plan = carry(&mut host, to, Goal::Serving)
+            let plan = apply(&mut host, to, Goal::Serving)
                 .unwrap_or_else(|error| panic!("after {cut} of {changes} changes: {error}"));
             assert_eq!(plan.conflicts, [], "after {cut} changes");
-            assert_eq!(host.durable(), whole.durable(), "after {cut} changes");
-            assert_eq!(host.active, whole.active, "after {cut} changes");
+            assert_eq!(
+                host.durable(),
+                uninterrupted.durable(),
+                "after {cut} changes"
+            );
+            assert_eq!(host.active, uninterrupted.active, "after {cut} changes");
             assert!(
-                plan_for(&host, to, Goal::Serving).is_idle(),
+                plan_for(&host, to, Goal::Serving).is_empty(),
                 "after {cut} changes"
             );
         }
@@ -445,25 +470,29 @@ fn a_power_cut_between_any_two_changes_is_healed_by_the_next_run() {
 }
 
 #[test]
-fn a_power_cut_and_another_configuration_are_healed_by_the_next_run() {
-    let mut whole = serving(PLAIN);
-    carry(&mut whole, OTHER, Goal::Serving).expect("uncut");
+fn next_run_with_new_config_recovers_from_power_cut() {
+    let mut uninterrupted = serving(DEFAULT_CONFIG);
+    apply(&mut uninterrupted, CHANGED_CONFIG, Goal::Serving).expect("uncut");
     let mut first = FakeHost::fresh(Target::Live);
-    let plan = plan_for(&first, PLAIN, Goal::Serving);
-    carry_out(&mut first, &wanted(PLAIN), &plan, &mut |_| {}).expect("uncut");
+    let plan = plan_for(&first, DEFAULT_CONFIG, Goal::Serving);
+    execute(&mut first, &desired_for(DEFAULT_CONFIG), &plan, &mut |_| {}).expect("uncut");
     for cut in 0..first.calls.len() {
         let mut host = FakeHost::fresh(Target::Live);
         host.cut_power_after(cut);
-        carry(&mut host, PLAIN, Goal::Serving).expect_err("the power was cut");
+        apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect_err("the power was cut");
         host.boot();
-        let plan = carry(&mut host, OTHER, Goal::Serving).expect("next run");
+        let plan = apply(&mut host, CHANGED_CONFIG, Goal::Serving).expect("next run");
         assert_eq!(plan.conflicts, [], "after {cut} changes");
-        assert_eq!(host.durable(), whole.durable(), "after {cut} changes");
+        assert_eq!(
+            host.durable(),
+            uninterrupted.durable(),
+            "after {cut} changes"
+        );
     }
 }
 
 #[test]
-fn a_step_that_fails_before_the_start_leaves_the_host_as_it_was() {
+fn failure_before_start_rolls_back() {
     let unit = format!("write {}/holdfast-backup.timer", paths::UNIT_DIR);
     let enable = format!("enable {SERVER_UNIT}");
     for broken in [
@@ -477,8 +506,8 @@ fn a_step_that_fails_before_the_start_leaves_the_host_as_it_was() {
     ] {
         let mut host = FakeHost::fresh(Target::Live);
         let before = host.clone();
-        host.broken = Some(broken.to_owned());
-        let error = carry(&mut host, PLAIN, Goal::Serving).expect_err(broken);
+        host.failing_call = Some(broken.to_owned());
+        let error = apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect_err(broken);
         // A failed reload also fails in the rollback.
         if broken == "reload" {
             assert!(
@@ -487,7 +516,7 @@ fn a_step_that_fails_before_the_start_leaves_the_host_as_it_was() {
             );
         } else {
             assert!(
-                matches!(error, ApplyError::TakenBack { .. }),
+                matches!(error, ApplyError::RolledBack { .. }),
                 "{broken}: {error}"
             );
         }
@@ -496,32 +525,32 @@ fn a_step_that_fails_before_the_start_leaves_the_host_as_it_was() {
 }
 
 #[test]
-fn an_update_that_fails_before_the_restart_gives_the_old_files_back() {
-    let mut host = serving(PLAIN);
+fn failure_before_restart_restores_old_files() {
+    let mut host = serving(DEFAULT_CONFIG);
     let before = host.clone();
-    host.broken = Some(format!("write {}/{DEFRAG_TIMER}", paths::UNIT_DIR));
-    let error = carry(&mut host, OTHER, Goal::InPlace).expect_err("broken");
-    assert!(matches!(error, ApplyError::TakenBack { .. }), "{error}");
+    host.failing_call = Some(format!("write {}/{DEFRAG_TIMER}", paths::UNIT_DIR));
+    let error = apply(&mut host, CHANGED_CONFIG, Goal::Configured).expect_err("broken");
+    assert!(matches!(error, ApplyError::RolledBack { .. }), "{error}");
     assert_eq!(host.durable(), before.durable());
     assert_eq!(host.active, before.active);
-    host.broken = None;
-    assert!(plan_for(&host, PLAIN, Goal::InPlace).is_idle());
+    host.failing_call = None;
+    assert!(plan_for(&host, DEFAULT_CONFIG, Goal::Configured).is_empty());
 }
 
 #[test]
-fn a_server_that_does_not_start_leaves_everything_in_place_and_says_how_to_go_on() {
+fn failed_start_keeps_files_and_explains_how_to_resume() {
     for broken in ["start holdfast.service", "wait"] {
         let mut host = FakeHost::fresh(Target::Live);
-        host.broken = Some(broken.to_owned());
-        let error = carry(&mut host, PLAIN, Goal::Serving).expect_err(broken);
+        host.failing_call = Some(broken.to_owned());
+        let error = apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect_err(broken);
         let text = error.to_string();
         assert!(matches!(error, ApplyError::PartlyDone(_)), "{text}");
         assert!(
             text.contains("Not done:") && text.contains("provision bootstrap"),
             "{text}"
         );
-        host.broken = None;
-        carry(&mut host, PLAIN, Goal::Serving).expect("going on");
+        host.failing_call = None;
+        apply(&mut host, DEFAULT_CONFIG, Goal::Serving).expect("going on");
         assert_eq!(host.active, set(&UNITS), "{broken}");
         let facts = host.service_ids().expect("ids");
         assert!(facts.is_some());

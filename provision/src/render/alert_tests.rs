@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::desired;
-use crate::host::Child;
+use crate::host::ChildCommand;
 use crate::monitoring::METRICS;
 use crate::{paths, spec};
 
@@ -78,19 +78,19 @@ fn rules(config: &str) -> Vec<Rule> {
 }
 
 fn promtool(arguments: &[&str], files: &[std::path::PathBuf]) {
-    let ended = Child::new("promtool")
+    let finished = ChildCommand::new("promtool")
         .args(arguments)
         .args(files)
-        .end()
+        .run()
         .expect("promtool can be run: `make deps` installs it");
-    assert_eq!(ended.code, Some(0), "{}", ended.message());
+    assert_eq!(finished.code, Some(0), "{}", finished.message());
 }
 
 /// Writes a promtool file with all cases of a rule, and one with the rule. JSON is valid YAML.
-fn write_cases(folder: &Path, rule: &Rule, cases: &[&Case]) -> std::path::PathBuf {
+fn write_cases(dir: &Path, rule: &Rule, cases: &[&Case]) -> std::path::PathBuf {
     let (alert, severity) = rule.key();
     let write = |name: String, content: Value| {
-        let path = folder.join(name);
+        let path = dir.join(name);
         std::fs::write(&path, content.to_string()).expect("file");
         path
     };
@@ -157,7 +157,7 @@ fn every_alert_fires_and_stays_silent_where_it_should() {
     let text = include_str!("../../tests/alerts.toml");
     let cases = toml::from_str::<CaseFile>(text).expect("cases").case;
     let rules = rules("");
-    let of = |key: &RuleKey| {
+    let cases_for = |key: &RuleKey| {
         let same = |case: &&Case| (&case.alert, &case.severity) == (&key.0, &key.1);
         cases.iter().filter(same).collect::<Vec<_>>()
     };
@@ -172,16 +172,16 @@ fn every_alert_fires_and_stays_silent_where_it_should() {
         .map(|case| (case.alert.clone(), case.severity.clone()))
         .collect::<BTreeSet<RuleKey>>();
     assert_eq!(known, tried, "left: the rules, right: those with a case");
-    let folder = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary folder");
     let files: Vec<_> = rules
         .iter()
-        .map(|rule| write_cases(folder.path(), rule, &of(&rule.key())))
+        .map(|rule| write_cases(dir.path(), rule, &cases_for(&rule.key())))
         .collect();
     promtool(&["test", "rules"], &files);
 }
 
 #[test]
-fn every_alert_says_what_it_is_and_what_to_do() {
+fn every_alert_has_summary_description_and_runbook() {
     for rule in rules("") {
         let annotations: Vec<&str> = rule.annotations.keys().map(String::as_str).collect();
         assert_eq!(
@@ -241,14 +241,14 @@ fn thresholds_and_the_environment_come_from_the_configuration() {
     );
     let off = self::rules("[storage]\ncompaction = { mode = \"off\" }");
     assert!(!off.iter().any(|rule| rule.alert == "EtcdCompactionStalled"));
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let path = folder.path().join("alerts.yml");
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let path = dir.path().join("alerts.yml");
     std::fs::write(&path, rendered(config, paths::ALERTS_FILE)).expect("file");
     promtool(&["check", "rules"], &[path]);
 }
 
 #[test]
-fn alerts_name_metrics_that_exist() {
+fn alerts_use_existing_metrics() {
     let known = known_metrics();
     for rule in rules("") {
         for metric in metrics_in(&rule.expr) {
@@ -283,7 +283,7 @@ fn dashboard_expressions() -> Vec<String> {
 }
 
 #[test]
-fn the_dashboard_asks_for_metrics_that_exist_in_promql() {
+fn dashboard_uses_valid_promql_and_existing_metrics() {
     let known = known_metrics();
     let expressions = dashboard_expressions();
     assert!(expressions.len() > 40, "{} expressions", expressions.len());
@@ -318,15 +318,15 @@ fn the_dashboard_asks_for_metrics_that_exist_in_promql() {
         .enumerate()
         .map(|(number, expr)| json!({ "record": format!("shown:{number}"), "expr": expr }))
         .collect();
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let path = folder.path().join("dashboard.rules");
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let path = dir.path().join("dashboard.rules");
     let file = json!({ "groups": [{ "name": "dashboard", "rules": rules }] });
     std::fs::write(&path, file.to_string()).expect("file");
     promtool(&["check", "rules"], &[path]);
 }
 
 #[test]
-fn panels_of_the_dashboard_do_not_lie_on_each_other() {
+fn dashboard_panels_do_not_overlap() {
     let text = rendered("", paths::DASHBOARD_FILE);
     let dashboard: Value = serde_json::from_str(&text).expect("JSON");
     let mut ids = BTreeSet::new();
@@ -444,7 +444,7 @@ fn without(text: &str, from: char, to: char) -> String {
 }
 
 #[test]
-fn the_names_in_an_expression_are_found() {
+fn metric_names_are_extracted_from_expression() {
     let found = metrics_in(
         "sum without (op, version) (increase(a_total{op=\"x y\", n!=\"}\"}[2h] offset 1h)) > 0 unless on (job) b:c / time() % 2e3",
     );

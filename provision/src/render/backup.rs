@@ -3,7 +3,7 @@
 use askama::Template;
 
 use super::desired::RenderError;
-use super::templates::{UNIT_GRACE, finish};
+use super::templates::{UNIT_GRACE, render_template};
 use crate::spec::{Remote, Spec};
 
 #[derive(Template)]
@@ -46,7 +46,7 @@ struct DrillTimer<'a> {
 
 pub(super) fn backup_service(spec: &Spec) -> Result<String, RenderError> {
     let remote = spec.backup.remote.as_ref();
-    finish(
+    render_template(
         "holdfast-backup.service",
         &BackupService {
             dir: spec.backup.dir.as_str(),
@@ -57,7 +57,7 @@ pub(super) fn backup_service(spec: &Spec) -> Result<String, RenderError> {
 }
 
 pub(super) fn backup_timer(spec: &Spec) -> Result<String, RenderError> {
-    finish(
+    render_template(
         "holdfast-backup.timer",
         &BackupTimer {
             on_calendar: spec.backup.on_calendar.as_str(),
@@ -68,7 +68,7 @@ pub(super) fn backup_timer(spec: &Spec) -> Result<String, RenderError> {
 
 pub(super) fn archive_service(spec: &Spec) -> Result<String, RenderError> {
     let remote = spec.backup.remote.as_ref();
-    finish(
+    render_template(
         "holdfast-archive.service",
         &ArchiveService {
             dir: spec.backup.dir.as_str(),
@@ -79,7 +79,7 @@ pub(super) fn archive_service(spec: &Spec) -> Result<String, RenderError> {
 
 pub(super) fn drill_service(spec: &Spec) -> Result<String, RenderError> {
     let remote = spec.backup.remote.as_ref();
-    finish(
+    render_template(
         "holdfast-backup-drill.service",
         &DrillService {
             dir: spec.backup.dir.as_str(),
@@ -90,7 +90,7 @@ pub(super) fn drill_service(spec: &Spec) -> Result<String, RenderError> {
 }
 
 pub(super) fn drill_timer(spec: &Spec) -> Result<String, RenderError> {
-    finish(
+    render_template(
         "holdfast-backup-drill.timer",
         &DrillTimer {
             on_calendar: spec.drill.on_calendar.as_str(),

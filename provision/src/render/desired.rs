@@ -7,21 +7,21 @@ use crate::spec::{Cluster, Spec, TlsMode};
 
 /// The desired state of a target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Desired {
+pub(crate) struct DesiredState {
     /// The server's data directory.
     pub(crate) data_dir: String,
     /// In the order of their creation.
-    pub(crate) folders: Vec<DesiredFolder>,
+    pub(crate) folders: Vec<DesiredDir>,
     pub(crate) files: Vec<DesiredFile>,
     pub(crate) units: Vec<DesiredUnit>,
     /// Configuration files that other tools write, and their folder. Only their owner and mode are managed, because the
     /// timers' commands read all of them as the service user.
-    pub(crate) pieces: Vec<DesiredFolder>,
+    pub(crate) drop_ins: Vec<DesiredDir>,
 }
 
 /// A folder, created if missing. Its contents are not managed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DesiredFolder {
+pub(crate) struct DesiredDir {
     pub(crate) path: String,
     pub(crate) access: Access,
 }
@@ -56,7 +56,7 @@ pub(crate) enum FileRole {
     /// Read at the next boot.
     NextBoot,
     /// Not used on this host: the monitoring system fetches it.
-    HandedOut,
+    Exported,
 }
 
 /// A unit, and whether it starts at boot.
@@ -68,7 +68,7 @@ pub(crate) struct DesiredUnit {
 
 impl DesiredUnit {
     /// Whether it runs permanently. The signing service exits when no host can request a certificate.
-    pub(crate) fn stays(&self) -> bool {
+    pub(crate) fn is_long_running(&self) -> bool {
         self.name != PKI_UNIT
     }
 }
@@ -130,29 +130,29 @@ const PUBLIC: Access = Access {
     mode: 0o644,
 };
 /// Readable by the service, writable by root.
-pub(crate) const FOR_SERVICE: Access = Access {
+pub(crate) const SERVICE_READABLE: Access = Access {
     owner: Account::Root,
     group: Account::Service,
     mode: 0o640,
 };
 
-const SHARED_FOLDER: Access = Access {
+const SHARED_DIR: Access = Access {
     mode: 0o750,
-    ..FOR_SERVICE
+    ..SERVICE_READABLE
 };
 
-impl Desired {
+impl DesiredState {
     /// Adds the configuration files that exist in [`paths::CONFIG_LAYERS`] on the target.
-    pub(crate) fn with_pieces(mut self, files: &[String]) -> Desired {
+    pub(crate) fn with_drop_ins(mut self, files: &[String]) -> DesiredState {
         if !files.is_empty() {
-            self.pieces.push(DesiredFolder {
+            self.drop_ins.push(DesiredDir {
                 path: paths::CONFIG_LAYERS.to_owned(),
-                access: SHARED_FOLDER,
+                access: SHARED_DIR,
             });
         }
-        self.pieces.extend(files.iter().map(|path| DesiredFolder {
+        self.drop_ins.extend(files.iter().map(|path| DesiredDir {
             path: path.clone(),
-            access: FOR_SERVICE,
+            access: SERVICE_READABLE,
         }));
         self
     }
@@ -163,8 +163,8 @@ impl Desired {
 ///
 /// # Errors
 /// A value that one of the formats cannot represent.
-pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<Desired, RenderError> {
-    let folders = folders(spec);
+pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<DesiredState, RenderError> {
+    let dirs = folders(spec);
     let units = units(spec);
     let unit = |name: &str, content| DesiredFile {
         path: format!("{}/{name}", paths::UNIT_DIR),
@@ -189,26 +189,26 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<Desired, RenderE
         ),
         file(
             paths::TMPFILES_FILE,
-            templates::tmpfiles(&folders)?,
+            templates::tmpfiles(&dirs)?,
             PUBLIC,
             FileRole::NextBoot,
         ),
         file(
             paths::CONFIG_FILE,
             config_text.to_owned(),
-            FOR_SERVICE,
+            SERVICE_READABLE,
             FileRole::Configuration,
         ),
         file(
             paths::ENVIRONMENT_FILE,
             templates::environment(spec)?,
-            FOR_SERVICE,
+            SERVICE_READABLE,
             FileRole::ServerInput,
         ),
         file(
             paths::CLUSTER_FILE,
             templates::cluster_environment(spec)?,
-            FOR_SERVICE,
+            SERVICE_READABLE,
             FileRole::FirstStart,
         ),
         file(
@@ -227,13 +227,13 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<Desired, RenderE
             paths::ALERTS_FILE,
             monitoring::alert_rules(spec)?,
             PUBLIC,
-            FileRole::HandedOut,
+            FileRole::Exported,
         ),
         file(
             paths::DASHBOARD_FILE,
             monitoring::dashboard(),
             PUBLIC,
-            FileRole::HandedOut,
+            FileRole::Exported,
         ),
         unit(SERVER_UNIT, templates::server_unit(spec)?),
         unit("holdfast-defrag.service", templates::defrag_service(spec)?),
@@ -274,12 +274,12 @@ pub(crate) fn desired(spec: &Spec, config_text: &str) -> Result<Desired, RenderE
     if spec.tls.mode == TlsMode::ClusterCa {
         files.push(unit(PKI_UNIT, templates::pki_service(spec)?));
     }
-    Ok(Desired {
+    Ok(DesiredState {
         data_dir: spec.data_dir.to_string(),
-        folders,
+        folders: dirs,
         files,
         units,
-        pieces: Vec::new(),
+        drop_ins: Vec::new(),
     })
 }
 
@@ -331,18 +331,18 @@ fn units(spec: &Spec) -> Vec<DesiredUnit> {
     units
 }
 
-fn folders(spec: &Spec) -> Vec<DesiredFolder> {
+fn folders(spec: &Spec) -> Vec<DesiredDir> {
     let service = Access {
         owner: Account::Service,
         group: Account::Service,
         mode: 0o700,
     };
-    let shared = SHARED_FOLDER;
-    let folder = |path: &str, access| DesiredFolder {
+    let shared = SHARED_DIR;
+    let folder = |path: &str, access| DesiredDir {
         path: path.to_owned(),
         access,
     };
-    let mut folders = vec![
+    let mut dirs = vec![
         folder(paths::CONFIG_DIR, shared),
         folder(paths::PROVISION_DIR, shared),
         folder(
@@ -355,20 +355,20 @@ fn folders(spec: &Spec) -> Vec<DesiredFolder> {
         folder(spec.data_dir.as_str(), service),
     ];
     if spec.tls.is_on() {
-        folders.insert(1, folder(spec.tls.dir.as_str(), shared));
+        dirs.insert(1, folder(spec.tls.dir.as_str(), shared));
     }
-    folders.extend(
+    dirs.extend(
         spec.wal_dir
             .as_ref()
             .map(|dir| folder(dir.as_str(), service)),
     );
-    folders.push(folder(spec.backup.dir.as_str(), service));
-    folders.push(folder(
+    dirs.push(folder(spec.backup.dir.as_str(), service));
+    dirs.push(folder(
         paths::SHARE_DIR,
         Access {
             mode: 0o755,
             ..PUBLIC
         },
     ));
-    folders
+    dirs
 }

@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::{Desired, FileRole, desired, init_config, outlined_config};
+use super::{DesiredState, FileRole, commented_out_config, desired, init_config};
 use crate::facts::{Facts, unit_name};
 use crate::host::fake::FakeHost;
-use crate::host::{Child, Target};
-use crate::member::Address;
+use crate::host::{ChildCommand, Target};
+use crate::member::MemberAddress;
 use crate::paths;
-use crate::plan::{Goal, Options, plan};
-use crate::spec::{self, Profile, Spec, Start};
+use crate::plan::{Goal, PlanOptions, plan};
+use crate::spec::{self, Profile, Spec, StartMode};
 use crate::state::ClusterRecord;
 
 const CASES: [&str; 5] = ["prod", "dev", "full", "tls", "tls-files"];
@@ -38,10 +38,10 @@ fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
-fn render(case: &str) -> Desired {
+fn render(case: &str) -> DesiredState {
     let text = std::fs::read_to_string(golden().join(case).join("config.toml")).expect("a case");
     let mut spec = spec::parse(&text, None).expect("a good configuration");
-    spec.start = Start::after(record(case).as_ref(), &spec);
+    spec.start = StartMode::from_record(record(case).as_ref(), &spec);
     desired(&spec, &text).expect("rendered")
 }
 
@@ -69,21 +69,17 @@ fn check_golden(path: &Path, text: &str) {
     );
 }
 
-/// The contents of all files below `folder`, by path.
-fn tree(folder: &Path) -> BTreeMap<String, String> {
+/// The contents of all files below `dir`, by path.
+fn tree(dir: &Path) -> BTreeMap<String, String> {
     let mut files = BTreeMap::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(next) = dirs.pop() {
         for entry in std::fs::read_dir(&next).into_iter().flatten() {
             let path = entry.expect("entry").path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else {
-                let name = path
-                    .strip_prefix(folder)
-                    .expect("below")
-                    .display()
-                    .to_string();
+                let name = path.strip_prefix(dir).expect("below").display().to_string();
                 files.insert(
                     format!("/{name}"),
                     std::fs::read_to_string(&path).expect("text"),
@@ -95,8 +91,8 @@ fn tree(folder: &Path) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn golden_trees_are_what_is_rendered() {
-    let usual: BTreeMap<String, String> = render("prod")
+fn rendered_trees_match_golden() {
+    let baseline: BTreeMap<String, String> = render("prod")
         .files
         .into_iter()
         .map(|file| (file.path, file.content))
@@ -109,19 +105,19 @@ fn golden_trees_are_what_is_rendered() {
             // Identical to its template.
             .filter(|file| file.path != paths::DASHBOARD_FILE)
             .map(|file| (file.path, file.content))
-            .filter(|(path, content)| CASES.contains(&case) || usual.get(path) != Some(content))
+            .filter(|(path, content)| CASES.contains(&case) || baseline.get(path) != Some(content))
             .collect();
-        let folder = golden().join(case).join("tree");
+        let dir = golden().join(case).join("tree");
         if std::env::var_os("UPDATE_GOLDEN").is_some() {
             // The folder does not exist before the first update.
-            let _ = std::fs::remove_dir_all(&folder);
+            let _ = std::fs::remove_dir_all(&dir);
             for (path, content) in &rendered {
-                let path = folder.join(path.trim_start_matches('/'));
+                let path = dir.join(path.trim_start_matches('/'));
                 std::fs::create_dir_all(path.parent().expect("a folder")).expect("folder");
                 std::fs::write(path, content).expect("file");
             }
         }
-        let expected = tree(&folder);
+        let expected = tree(&dir);
         let names = |files: &BTreeMap<String, String>| files.keys().cloned().collect::<Vec<_>>();
         assert_eq!(
             names(&rendered),
@@ -138,7 +134,7 @@ fn golden_trees_are_what_is_rendered() {
 }
 
 #[test]
-fn what_the_files_set_is_not_taken_from_the_section_for_more_settings() {
+fn rendered_flags_cannot_be_set_in_server_section() {
     for case in all_cases() {
         let rendered = render(case);
         let files = rendered.files.iter();
@@ -150,22 +146,22 @@ fn what_the_files_set_is_not_taken_from_the_section_for_more_settings() {
             let name = line.split('=').next().unwrap_or_default();
             let flag = name.to_lowercase().replace('_', "-");
             // Allowed in the section if provision does not issue the certificates.
-            let is_known = flag == "peer-cert-allowed-cn" || !spec::is_free_flag(&flag);
+            let is_known = flag == "peer-cert-allowed-cn" || !spec::is_unreserved_flag(&flag);
             assert!(is_known, "{case}: {flag}");
         }
     }
 }
 
 #[test]
-fn golden_plans_are_what_a_fresh_host_would_do() {
+fn fresh_host_plans_match_golden() {
     for case in all_cases() {
         let host = FakeHost::fresh(Target::Live);
         let desired = render(case);
         let facts = Facts::gather(&host, &desired).expect("facts");
-        let options = Options {
+        let options = PlanOptions {
             goal: Goal::Serving,
             overwrite_drift: false,
-            client: Address::local(&spec::parse("", None).expect("defaults")),
+            client: MemberAddress::local(&spec::parse("", None).expect("defaults")),
             certificates: None,
         };
         let plan = plan(&desired, &facts, &options);
@@ -179,21 +175,21 @@ fn golden_plans_are_what_a_fresh_host_would_do() {
 }
 
 #[test]
-fn golden_notes_are_what_an_operator_is_told() {
-    let told: Vec<String> = all_cases()
+fn operator_notes_match_golden() {
+    let notes: Vec<String> = all_cases()
         .map(|case| {
             let text = std::fs::read_to_string(golden().join(case).join("config.toml"));
             let spec = spec::parse(&text.expect("a case"), None).expect("good");
             format!("{case}: {:?}\n", spec.notes)
         })
         .collect();
-    check_golden(&golden().join("../golden-notes"), &told.concat());
+    check_golden(&golden().join("../golden-notes"), &notes.concat());
 }
 
 #[test]
-fn every_case_has_a_folder_and_every_folder_a_case() {
+fn cases_match_golden_dirs() {
     let entries = std::fs::read_dir(golden()).expect("golden trees");
-    let mut folders: Vec<String> = entries
+    let mut dirs: Vec<String> = entries
         .map(|entry| {
             entry
                 .expect("entry")
@@ -202,10 +198,10 @@ fn every_case_has_a_folder_and_every_folder_a_case() {
                 .expect("name")
         })
         .collect();
-    folders.sort();
+    dirs.sort();
     let mut cases: Vec<String> = all_cases().map(str::to_owned).collect();
     cases.sort();
-    assert_eq!(folders, cases);
+    assert_eq!(dirs, cases);
 }
 
 #[test]
@@ -226,7 +222,7 @@ fn every_template_is_rendered() {
 }
 
 #[test]
-fn the_commented_configuration_holds_the_defaults() {
+fn generated_config_equals_defaults() {
     for profile in [Profile::Dev, Profile::Prod] {
         let text = init_config(profile).expect("rendered");
         assert_eq!(
@@ -234,7 +230,7 @@ fn the_commented_configuration_holds_the_defaults() {
             Ok(Spec::defaults(profile)),
             "{text}"
         );
-        let outlined = outlined_config(Some(profile)).expect("rendered");
+        let outlined = commented_out_config(Some(profile)).expect("rendered");
         assert_eq!(spec::parse(&outlined, None), Ok(Spec::defaults(profile)));
         let values = outlined.lines().filter(|line| line.contains(" = "));
         assert_eq!(values.filter(|line| !line.starts_with('#')).count(), 2);
@@ -243,11 +239,11 @@ fn the_commented_configuration_holds_the_defaults() {
 
 /// A folder with all units of a case. Their programs are replaced with existing ones, because systemd checks that.
 fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
-    let folder = tempfile::tempdir().expect("temporary folder");
+    let dir = tempfile::tempdir().expect("temporary folder");
     let mut paths = Vec::new();
     for file in render(case).files {
         if let Some(name) = unit_name(&file.path) {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             let content = file
                 .content
                 .replace(paths::SERVER_BINARY, "/bin/true")
@@ -269,20 +265,20 @@ fn units(case: &str) -> (tempfile::TempDir, Vec<PathBuf>) {
     let archive = usize::from(case == "full");
     let expected = 11 + renewal + data_disk + archive;
     assert_eq!(paths.len(), expected, "server, services, timers");
-    (folder, paths)
+    (dir, paths)
 }
 
 #[test]
-fn systemd_has_nothing_to_say_about_any_unit() {
+fn units_pass_systemd_analyze_verify() {
     for case in all_cases() {
-        let (_folder, paths) = units(case);
-        let ended = Child::new("systemd-analyze")
+        let (_dir, paths) = units(case);
+        let finished = ChildCommand::new("systemd-analyze")
             .args(["verify", "--man=no", "--recursive-errors=no"])
             .args(paths)
-            .end()
+            .run()
             .expect("systemd-analyze must be installed");
         assert_eq!(
-            (ended.code, ended.message().as_str()),
+            (finished.code, finished.message().as_str()),
             (Some(0), ""),
             "{case}"
         );
@@ -290,24 +286,24 @@ fn systemd_has_nothing_to_say_about_any_unit() {
 }
 
 #[test]
-fn the_services_are_hardly_exposed() {
+fn services_meet_exposure_threshold() {
     for case in CASES {
-        let (_folder, paths) = units(case);
+        let (_dir, paths) = units(case);
         for path in paths
             .iter()
             .filter(|path| path.extension().is_some_and(|e| e == "service"))
         {
-            let ended = Child::new("systemd-analyze")
+            let finished = ChildCommand::new("systemd-analyze")
                 .args(["security", "--offline=true", EXPOSURE_MAX, "--no-pager"])
                 .arg(path)
-                .end()
+                .run()
                 .expect("systemd-analyze must be installed");
             assert_eq!(
-                ended.code,
+                finished.code,
                 Some(0),
                 "{case} {}: {}",
                 path.display(),
-                ended.message()
+                finished.message()
             );
         }
     }
@@ -315,26 +311,29 @@ fn the_services_are_hardly_exposed() {
 
 /// If the server of an image started automatically, two hosts would create two clusters.
 #[test]
-fn an_image_whose_hosts_are_not_told_who_they_are_starts_no_server() {
+fn image_without_identity_starts_no_server() {
     let text = std::fs::read_to_string(golden().join("../../../images/cluster/provision.toml"));
     let text = text.expect("the image's configuration");
     let desired = desired(&spec::parse(&text, None).expect("good"), &text).expect("rendered");
     assert!(desired.units.iter().all(|unit| !unit.enabled));
-    let begins = desired
+    let cluster_env = desired
         .files
         .iter()
         .find(|file| file.path == paths::CLUSTER_FILE);
-    let begins = &begins.expect("it is rendered").content;
+    let cluster_env = &cluster_env.expect("it is rendered").content;
     assert!(
-        begins.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
-        "{begins}"
+        cluster_env.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""),
+        "{cluster_env}"
     );
-    assert!(!begins.contains("ETCD_INITIAL_CLUSTER="), "{begins}");
+    assert!(
+        !cluster_env.contains("ETCD_INITIAL_CLUSTER="),
+        "{cluster_env}"
+    );
 }
 
 /// Values that need quoting.
 #[test]
-fn a_blank_and_a_percent_sign_reach_the_server_as_they_were_typed() {
+fn spaces_and_percent_signs_are_quoted() {
     let desired = render("full");
     let content = |path: &str| {
         let file = desired

@@ -9,12 +9,12 @@ use proptest::sample::{Index, select};
 use toml::{Table, Value};
 
 use super::quoting_tests::{content, strings, unit_words, variable};
-use super::{Desired, desired};
+use super::{DesiredState, desired};
 use crate::paths;
 use crate::spec::{self, ConfigSource, Layer};
 
 /// Configurations that together contain every key.
-const GOOD: [&str; 4] = [
+const VALID_CONFIGS: [&str; 4] = [
     include_str!("../../tests/golden/full/config.toml"),
     include_str!("../../tests/golden/tls/config.toml"),
     include_str!("../../tests/golden/static-three/config.toml"),
@@ -23,7 +23,7 @@ const GOOD: [&str; 4] = [
 
 /// One modification of a valid configuration.
 #[derive(Clone, Debug)]
-enum Oddity {
+enum ValueMutation {
     /// Replaces a value.
     Value(Index, Value),
     /// Replaces a value with a valid one of another key.
@@ -34,11 +34,11 @@ enum Oddity {
 
 /// One modification of a file's text.
 #[derive(Clone, Debug)]
-enum Noise {
+enum TextMutation {
     Bytes(Index, Vec<u8>),
     /// A part of the text is duplicated.
-    Twice(Index, Index),
-    CutOff(Index),
+    Duplicate(Index, Index),
+    Truncate(Index),
 }
 
 fn values() -> impl Strategy<Value = Value> {
@@ -69,29 +69,29 @@ fn values() -> impl Strategy<Value = Value> {
     ]
 }
 
-fn oddities() -> impl Strategy<Value = Vec<Oddity>> {
+fn value_mutations() -> impl Strategy<Value = Vec<ValueMutation>> {
     let one = prop_oneof![
-        4 => (any::<Index>(), values()).prop_map(|(at, value)| Oddity::Value(at, value)),
-        2 => any::<(Index, Index)>().prop_map(|(from, to)| Oddity::Moved(from, to)),
-        2 => any::<Index>().prop_map(Oddity::Missing),
-        1 => (any::<Index>(), any::<String>()).prop_map(|(at, key)| Oddity::Unknown(at, key)),
+        4 => (any::<Index>(), values()).prop_map(|(at, value)| ValueMutation::Value(at, value)),
+        2 => any::<(Index, Index)>().prop_map(|(from, to)| ValueMutation::Moved(from, to)),
+        2 => any::<Index>().prop_map(ValueMutation::Missing),
+        1 => (any::<Index>(), any::<String>()).prop_map(|(at, key)| ValueMutation::Unknown(at, key)),
     ];
     proptest::collection::vec(one, 0..4)
 }
 
-fn noise() -> impl Strategy<Value = Vec<Noise>> {
+fn text_mutations() -> impl Strategy<Value = Vec<TextMutation>> {
     let one = prop_oneof![
-        (any::<Index>(), any::<Vec<u8>>()).prop_map(|(at, bytes)| Noise::Bytes(at, bytes)),
-        any::<(Index, Index)>().prop_map(|(from, to)| Noise::Twice(from, to)),
-        any::<Index>().prop_map(Noise::CutOff),
+        (any::<Index>(), any::<Vec<u8>>()).prop_map(|(at, bytes)| TextMutation::Bytes(at, bytes)),
+        any::<(Index, Index)>().prop_map(|(from, to)| TextMutation::Duplicate(from, to)),
+        any::<Index>().prop_map(TextMutation::Truncate),
     ];
     proptest::collection::vec(one, 1..3)
 }
 
 /// The paths of all values: `[["storage", "quota"], …]`.
-fn places(table: &Table) -> Vec<Vec<String>> {
+fn key_paths(table: &Table) -> Vec<Vec<String>> {
     let below = |(key, value): (&String, &Value)| match value {
-        Value::Table(table) => places(table)
+        Value::Table(table) => key_paths(table)
             .into_iter()
             .map(|rest| [vec![key.clone()], rest].concat())
             .collect(),
@@ -100,37 +100,37 @@ fn places(table: &Table) -> Vec<Vec<String>> {
     table.iter().flat_map(below).collect()
 }
 
-fn table_of<'a>(table: &'a mut Table, place: &[String]) -> &'a mut Table {
-    place.iter().fold(table, |table, key| {
+fn table_of<'a>(table: &'a mut Table, key_path: &[String]) -> &'a mut Table {
+    key_path.iter().fold(table, |table, key| {
         let inner = table.get_mut(key).and_then(Value::as_table_mut);
         inner.expect("a path in this table")
     })
 }
 
-impl Oddity {
-    fn befall(&self, table: &mut Table) {
-        let places = places(table);
-        if places.is_empty() {
+impl ValueMutation {
+    fn apply(&self, table: &mut Table) {
+        let key_paths = key_paths(table);
+        if key_paths.is_empty() {
             return;
         }
         let mut at = |index: &Index| {
-            let (key, above) = index.get(&places).split_last().expect("a key");
+            let (key, above) = index.get(&key_paths).split_last().expect("a key");
             (table_of(table, above).clone(), above, key)
         };
-        let (place, value) = match self {
-            Oddity::Value(to, value) => (to, Some(value.clone())),
-            Oddity::Moved(from, to) => {
+        let (key_path, value) = match self {
+            ValueMutation::Value(to, value) => (to, Some(value.clone())),
+            ValueMutation::Moved(from, to) => {
                 let (from, _, key) = at(from);
                 (to, from.get(key).cloned())
             }
-            Oddity::Missing(place) => (place, None),
-            Oddity::Unknown(place, unknown) => {
-                let (_, above, _) = at(place);
+            ValueMutation::Missing(key_path) => (key_path, None),
+            ValueMutation::Unknown(key_path, unknown) => {
+                let (_, above, _) = at(key_path);
                 table_of(table, above).insert(unknown.clone(), Value::Integer(1));
                 return;
             }
         };
-        let (_, above, key) = at(place);
+        let (_, above, key) = at(key_path);
         let table = table_of(table, above);
         match value {
             Some(value) => table.insert(key.clone(), value),
@@ -139,26 +139,26 @@ impl Oddity {
     }
 }
 
-impl Noise {
-    fn befall(&self, text: &mut Vec<u8>) {
+impl TextMutation {
+    fn apply(&self, text: &mut Vec<u8>) {
         let end = text.len() + 1;
         match self {
-            Noise::Bytes(at, bytes) => {
+            TextMutation::Bytes(at, bytes) => {
                 let at = at.index(end);
                 text.splice(at..at, bytes.iter().copied());
             }
-            Noise::Twice(from, to) => {
+            TextMutation::Duplicate(from, to) => {
                 let [from, to] = [from, to].map(|at| at.index(end));
                 let part = text[from.min(to)..from.max(to)].to_vec();
                 text.extend(part);
             }
-            Noise::CutOff(at) => text.truncate(at.index(end)),
+            TextMutation::Truncate(at) => text.truncate(at.index(end)),
         }
     }
 }
 
 /// The structure of an environment file or unit without its values: variable names, sections and keys.
-fn bones(file: &super::DesiredFile) -> BTreeSet<String> {
+fn skeleton(file: &super::DesiredFile) -> BTreeSet<String> {
     let is_unit = matches!(file.role, super::FileRole::Unit { .. });
     if !is_unit && !file.path.ends_with(".env") {
         return BTreeSet::new();
@@ -178,9 +178,10 @@ fn bones(file: &super::DesiredFile) -> BTreeSet<String> {
 }
 
 /// The structures that valid configurations produce, by file.
-static KNOWN_BONES: LazyLock<BTreeMap<String, BTreeSet<String>>> = LazyLock::new(known_bones);
+static KNOWN_SKELETONS: LazyLock<BTreeMap<String, BTreeSet<String>>> =
+    LazyLock::new(known_skeletons);
 
-fn known_bones() -> BTreeMap<String, BTreeSet<String>> {
+fn known_skeletons() -> BTreeMap<String, BTreeSet<String>> {
     let mut known: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let golden = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
     for case in std::fs::read_dir(golden).expect("cases") {
@@ -191,20 +192,24 @@ fn known_bones() -> BTreeMap<String, BTreeSet<String>> {
             known
                 .entry(file.path.clone())
                 .or_default()
-                .extend(bones(&file));
+                .extend(skeleton(&file));
         }
     }
     known
 }
 
 /// The string at `key_path` in the configuration.
-fn given<'a>(table: &'a Table, place: [&str; 2]) -> Option<&'a str> {
-    table.get(place[0])?.as_table()?.get(place[1])?.as_str()
+fn given<'a>(table: &'a Table, key_path: [&str; 2]) -> Option<&'a str> {
+    table
+        .get(key_path[0])?
+        .as_table()?
+        .get(key_path[1])?
+        .as_str()
 }
 
 /// Checks that strings of the configuration arrive unchanged in the files that contain them as separate values.
-fn check_read_back(table: &Table, rendered: &Desired) {
-    for (place, path, name) in [
+fn check_read_back(table: &Table, rendered: &DesiredState) {
+    for (key_path, path, name) in [
         (["node", "name"], paths::ENVIRONMENT_FILE, "ETCD_NAME"),
         (
             ["node", "data_dir"],
@@ -219,7 +224,7 @@ fn check_read_back(table: &Table, rendered: &Desired) {
         ),
     ] {
         let is_there = rendered.files.iter().any(|file| file.path == path);
-        if let Some(given) = given(table, place).filter(|_| is_there) {
+        if let Some(given) = given(table, key_path).filter(|_| is_there) {
             assert_eq!(variable(content(rendered, path), name), given);
         }
     }
@@ -230,13 +235,19 @@ fn check_read_back(table: &Table, rendered: &Desired) {
 }
 
 /// Every line of an error names the file, and an existing line of it.
-fn check_refusal(error: &spec::ConfigError, source: &str, text: &[u8]) {
-    let said = error.to_string();
-    assert!(!error.faults.is_empty(), "{said}");
-    assert!(said.lines().all(|line| line.starts_with(source)), "{said}");
-    assert!(!said.replace('\n', "").contains(char::is_control), "{said}");
+fn check_config_error(error: &spec::ConfigError, source: &str, text: &[u8]) {
+    let message = error.to_string();
+    assert!(!error.issues.is_empty(), "{message}");
+    assert!(
+        message.lines().all(|line| line.starts_with(source)),
+        "{message}"
+    );
+    assert!(
+        !message.replace('\n', "").contains(char::is_control),
+        "{message}"
+    );
     let lines = text.split(|byte| *byte == b'\n').count();
-    for fault in &error.faults {
+    for fault in &error.issues {
         assert!(fault.line.is_none_or(|line| (1..=lines).contains(&line)));
         assert!(!fault.message.is_empty());
     }
@@ -244,13 +255,13 @@ fn check_refusal(error: &spec::ConfigError, source: &str, text: &[u8]) {
 
 proptest! {
     #[test]
-    fn files_with_odd_values_are_refused_or_arrive_with_nothing_added(
-        good in select(GOOD.to_vec()),
-        oddities in oddities(),
+    fn odd_values_are_rejected_or_rendered_without_injection(
+        good in select(VALID_CONFIGS.to_vec()),
+        oddities in value_mutations(),
         cuts in proptest::collection::vec(any::<Index>(), 0..3),
     ) {
         let mut table: Table = good.parse().expect("TOML");
-        oddities.iter().for_each(|oddity| oddity.befall(&mut table));
+        oddities.iter().for_each(|mutation| mutation.apply(&mut table));
         // The first file has all sections, each further file some of them.
         let mut layers = vec![Layer { name: "provision.toml".to_owned(), text: table.to_string() }];
         for (number, cut) in cuts.iter().enumerate() {
@@ -258,18 +269,18 @@ proptest! {
             let some: Table = some.map(|(key, value)| (key.clone(), value.clone())).collect();
             layers.push(Layer { name: format!("provision.d/{number}.toml"), text: some.to_string() });
         }
-        match spec::layered(&layers, None) {
-            Err(error) => check_refusal(&error, "provision", layers[0].text.as_bytes()),
+        match spec::parse_layers(&layers, None) {
+            Err(error) => check_config_error(&error, "provision", layers[0].text.as_bytes()),
             Ok((spec, origins)) => {
-                for place in places(&table) {
-                    let read: Table = format!("x = {}", origins[&place.join(".")].value).parse().expect("TOML");
-                    let (key, above) = place.split_last().expect("a key");
+                for key_path in key_paths(&table) {
+                    let read: Table = format!("x = {}", origins[&key_path.join(".")].value).parse().expect("TOML");
+                    let (key, above) = key_path.split_last().expect("a key");
                     prop_assert_eq!(read["x"].to_string(), table_of(&mut table, above)[key].to_string());
                 }
                 let rendered = desired(&spec, &layers[0].text).expect("accepted values are rendered");
                 for file in &rendered.files {
-                    let bones = bones(file);
-                    prop_assert!(bones.is_subset(&KNOWN_BONES[&file.path]), "{}: {}", file.path, file.content);
+                    let skeleton = skeleton(file);
+                    prop_assert!(skeleton.is_subset(&KNOWN_SKELETONS[&file.path]), "{}: {}", file.path, file.content);
                 }
                 check_read_back(&table, &rendered);
             }
@@ -277,15 +288,15 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_in_words_or_make_a_configuration(
-        good in select(GOOD.to_vec()),
-        noise in noise(),
+    fn corrupted_config_is_rejected_cleanly_or_renders(
+        good in select(VALID_CONFIGS.to_vec()),
+        noise in text_mutations(),
     ) {
         let mut text = good.as_bytes().to_vec();
-        noise.iter().for_each(|noise| noise.befall(&mut text));
+        noise.iter().for_each(|text_mutations| text_mutations.apply(&mut text));
         let source = ConfigSource::File("provision.toml".to_owned());
         match spec::load(&source, &text, None) {
-            Err(error) => check_refusal(&error, "provision.toml:", &text),
+            Err(error) => check_config_error(&error, "provision.toml:", &text),
             Ok(spec) => {
                 let text = std::str::from_utf8(&text).expect("it was parsed");
                 desired(&spec, text).expect("accepted values are rendered");

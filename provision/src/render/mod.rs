@@ -9,11 +9,11 @@ mod templates;
 
 pub(crate) use desired::{
     ARCHIVE_UNIT, Access, Account, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER,
-    DRILL_TIMER, Desired, DesiredFile, DesiredUnit, FileRole, METRICS_TIMER, PKI_UNIT, RenderError,
-    desired,
+    DRILL_TIMER, DesiredFile, DesiredState, DesiredUnit, FileRole, METRICS_TIMER, PKI_UNIT,
+    RenderError, desired,
 };
-pub(crate) use packaged::{PACKAGED, as_packaged};
-pub(crate) use templates::{PEER_COMMON_NAME, data_mount, init_config, outlined_config};
+pub(crate) use packaged::{PACKAGED, is_packaged_content};
+pub(crate) use templates::{PEER_COMMON_NAME, commented_out_config, data_mount, init_config};
 
 #[cfg(test)]
 mod alert_tests;

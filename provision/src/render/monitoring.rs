@@ -3,7 +3,7 @@
 use askama::Template;
 
 use super::desired::RenderError;
-use super::templates::finish;
+use super::templates::render_template;
 use crate::paths;
 use crate::spec::{Compaction, Spec, TimeSpan};
 
@@ -65,7 +65,7 @@ pub(super) fn alert_rules(spec: &Spec) -> Result<String, RenderError> {
         Compaction::Off | Compaction::Revisions(_) => None,
     };
     let period = compaction_period.unwrap_or(TimeSpan::from_hours(1));
-    finish(
+    render_template(
         "alerts.yml",
         &AlertRules {
             job: &alerts.job,
@@ -101,11 +101,11 @@ pub(super) fn dashboard() -> String {
 }
 
 pub(super) fn check_service() -> Result<String, RenderError> {
-    finish("holdfast-check.service", &CheckService)
+    render_template("holdfast-check.service", &CheckService)
 }
 
 pub(super) fn check_timer(spec: &Spec) -> Result<String, RenderError> {
-    finish(
+    render_template(
         "holdfast-check.timer",
         &CheckTimer {
             on_calendar: spec.checks.on_calendar.as_str(),
@@ -114,15 +114,15 @@ pub(super) fn check_timer(spec: &Spec) -> Result<String, RenderError> {
 }
 
 pub(super) fn metrics_service(spec: &Spec) -> Result<String, RenderError> {
-    let folder = spec.alerts.textfile_dir.as_ref();
-    finish(
+    let dir = spec.alerts.textfile_dir.as_ref();
+    render_template(
         "holdfast-metrics.service",
         &MetricsService {
-            folder: folder.map_or(paths::TEXTFILE_DIR, |folder| folder.as_str()),
+            folder: dir.map_or(paths::TEXTFILE_DIR, |dir| dir.as_str()),
         },
     )
 }
 
 pub(super) fn metrics_timer() -> Result<String, RenderError> {
-    finish("holdfast-metrics.timer", &MetricsTimer)
+    render_template("holdfast-metrics.timer", &MetricsTimer)
 }

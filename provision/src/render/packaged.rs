@@ -8,7 +8,7 @@ use crate::spec::{Profile, Spec};
 pub(crate) const PACKAGED: [&str; 2] = [paths::SYSUSERS_FILE, paths::TMPFILES_FILE];
 
 /// Whether this is the unchanged file of the package, which provision can replace.
-pub(crate) fn as_packaged(path: &str, content: &[u8]) -> bool {
+pub(crate) fn is_packaged_content(path: &str, content: &[u8]) -> bool {
     if !PACKAGED.contains(&path) {
         return false;
     }
@@ -26,19 +26,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_package_s_own_content_counts_as_the_package_s() {
+    fn only_unmodified_package_files_are_recognized() {
         let defaults = desired(&Spec::defaults(Profile::Prod), "").expect("defaults");
         for path in PACKAGED {
             let file = defaults.files.iter().find(|file| file.path == path);
             let content = &file.expect("it is rendered").content;
-            assert!(as_packaged(path, content.as_bytes()));
-            assert!(!as_packaged(path, format!("{content}# mine\n").as_bytes()));
+            assert!(is_packaged_content(path, content.as_bytes()));
+            assert!(!is_packaged_content(
+                path,
+                format!("{content}# mine\n").as_bytes()
+            ));
         }
         let unit = "/etc/systemd/system/holdfast.service";
         let file = defaults.files.iter().find(|file| file.path == unit);
         let content = &file.expect("the unit").content;
         assert!(
-            !as_packaged(unit, content.as_bytes()),
+            !is_packaged_content(unit, content.as_bytes()),
             "the units of the package have other paths"
         );
     }

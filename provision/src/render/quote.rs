@@ -73,9 +73,9 @@ impl Escaper for Toml {
 
 impl Escaper for BareWord {
     fn write_escaped_str<W: Write>(&self, mut dest: W, text: &str) -> fmt::Result {
-        let fits =
+        let is_allowed =
             |character: char| character.is_ascii_alphanumeric() || "._-/".contains(character);
-        if !text.chars().all(fits) {
+        if !text.chars().all(is_allowed) {
             return Err(fmt::Error);
         }
         dest.write_str(text)
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_break_is_refused_by_every_format() {
+    fn every_escaper_rejects_line_breaks() {
         for text in ["a\nb", "a\rb", "a\0b", "\u{85}"] {
             assert_eq!(escaped(SystemdUnit, text), None);
             assert_eq!(escaped(EnvironmentFile, text), None);
@@ -193,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn the_host_s_name_stays_a_specifier_and_the_rest_does_not() {
+    fn only_host_name_specifier_is_left_unescaped() {
         let text = HostNamedText::default().host_name().text("=http://%H:1");
         assert_eq!(text.to_string(), "%H=http://%%H:1");
     }
 
     proptest! {
         #[test]
-        fn what_a_unit_takes_reads_back_the_same(text in any::<String>()) {
+        fn unit_escaping_round_trips(text in any::<String>()) {
             if let Some(out) = escaped(SystemdUnit, &text) {
                 prop_assert_eq!(read_unit_word(&format!("\"{out}\"")), Some(text));
             } else {
@@ -209,7 +209,7 @@ mod tests {
         }
 
         #[test]
-        fn what_an_environment_file_takes_reads_back_the_same(text in any::<String>()) {
+        fn environment_file_escaping_round_trips(text in any::<String>()) {
             if let Some(out) = escaped(EnvironmentFile, &text) {
                 prop_assert_eq!(read_environment_word(&format!("\"{out}\"")), Some(text));
             } else {
@@ -218,7 +218,7 @@ mod tests {
         }
 
         #[test]
-        fn what_toml_takes_reads_back_the_same(text in any::<String>()) {
+        fn toml_escaping_round_trips(text in any::<String>()) {
             if let Some(out) = escaped(Toml, &text) {
                 let table: toml::Table = toml::from_str(&format!("key = \"{out}\"")).expect("toml");
                 prop_assert_eq!(table["key"].as_str(), Some(text.as_str()));
@@ -228,7 +228,7 @@ mod tests {
         }
 
         #[test]
-        fn a_bare_word_is_taken_as_it_is_or_not_at_all(text in any::<String>()) {
+        fn bare_word_is_unchanged_or_rejected(text in any::<String>()) {
             if let Some(out) = escaped(BareWord, &text) {
                 prop_assert!(!out.contains(char::is_whitespace));
                 prop_assert_eq!(out, text);

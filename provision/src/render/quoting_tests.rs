@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::{Desired, desired};
+use super::{DesiredState, desired};
 use crate::paths;
 use crate::spec;
 
@@ -63,7 +63,7 @@ pub(super) fn variable(environment: &str, name: &str) -> String {
     out
 }
 
-pub(super) fn content<'a>(desired: &'a Desired, path: &str) -> &'a str {
+pub(super) fn content<'a>(desired: &'a DesiredState, path: &str) -> &'a str {
     let file = desired
         .files
         .iter()
@@ -73,7 +73,7 @@ pub(super) fn content<'a>(desired: &'a Desired, path: &str) -> &'a str {
 }
 
 /// Renders the value; `None` if it is rejected, in which case the error must point to line 2, which has the value.
-fn rendered(table: &str, key: &str, value: &str) -> Option<Desired> {
+fn rendered(table: &str, key: &str, value: &str) -> Option<DesiredState> {
     let config = format!(
         "[{table}]\n{key} = {}\n",
         toml::Value::String(value.to_owned())
@@ -99,7 +99,7 @@ pub(super) fn strings() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn any_data_folder_is_refused_or_arrives(value in strings()) {
+    fn data_dir_is_rejected_or_rendered_intact(value in strings()) {
         if let Some(desired) = rendered("node", "data_dir", &value) {
             let unit = content(&desired, "/etc/systemd/system/holdfast.service");
             prop_assert_eq!(unit_words(unit, "RequiresMountsFor"), [value.clone()]);
@@ -115,7 +115,7 @@ proptest! {
     }
 
     #[test]
-    fn any_backup_folder_is_refused_or_arrives(value in strings()) {
+    fn backup_dir_is_rejected_or_rendered_intact(value in strings()) {
         if let Some(desired) = rendered("backup", "dir", &value) {
             let unit = content(&desired, "/etc/systemd/system/holdfast-backup.service");
             let words = unit_words(unit, "ReadWritePaths");
@@ -124,7 +124,7 @@ proptest! {
     }
 
     #[test]
-    fn any_folder_of_text_files_is_refused_or_arrives(value in strings()) {
+    fn textfile_dir_is_rejected_or_rendered_intact(value in strings()) {
         if let Some(desired) = rendered("alerts", "textfile_dir", &value) {
             let unit = content(&desired, "/etc/systemd/system/holdfast-metrics.service");
             prop_assert_eq!(unit_words(unit, "ReadWritePaths"), [format!("-{value}")]);
@@ -132,7 +132,7 @@ proptest! {
     }
 
     #[test]
-    fn any_environment_and_job_is_refused_or_stands_within_its_quotes(value in strings()) {
+    fn alert_labels_are_rejected_or_stay_quoted(value in strings()) {
         for (key, usual) in [("environment", "prod"), ("job", "etcd")] {
             let Some(desired) = rendered("alerts", key, &value) else { continue };
             let other = rendered("alerts", key, usual).expect("a word");
@@ -143,7 +143,7 @@ proptest! {
     }
 
     #[test]
-    fn any_name_and_token_is_refused_or_arrives(value in strings()) {
+    fn name_and_token_are_rejected_or_rendered_intact(value in strings()) {
         if let Some(desired) = rendered("node", "name", &value) {
             let environment = content(&desired, paths::ENVIRONMENT_FILE);
             prop_assert_eq!(variable(environment, "ETCD_NAME"), value.clone());
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn any_calendar_is_refused_or_stands_alone_on_its_line(value in strings()) {
+    fn calendar_is_rejected_or_stays_on_one_line(value in strings()) {
         if let Some(desired) = rendered("defrag", "on_calendar", &value) {
             let timer = content(&desired, "/etc/systemd/system/holdfast-defrag.timer");
             let line = format!("OnCalendar={value}");

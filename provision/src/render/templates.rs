@@ -2,11 +2,11 @@
 
 use askama::Template;
 
-use super::desired::{DesiredFolder, DesiredUnit, RenderError};
+use super::desired::{DesiredDir, DesiredUnit, RenderError};
 use super::quote::HostNamedText;
 use crate::spec::{
     AdvertisedUrl, Alerts, Backup, Checks, Cluster, Compaction, DataDisk, Defrag, Drill, HttpUrl,
-    NodeName, Profile, Resources, Spec, Start, TimeSpan, Tls, TlsMode,
+    NodeName, Profile, Resources, Spec, StartMode, TimeSpan, Tls, TlsMode,
 };
 
 /// Kernel settings, the same for every configuration. Low: drop page cache rather than swap out processes.
@@ -14,7 +14,7 @@ const SWAPPINESS: u32 = 10;
 /// Amount of dirty pages at which the kernel starts writing: what a slow SSD writes in a second.
 const DIRTY_BACKGROUND_BYTES: u64 = 64 << 20;
 /// Connections that can wait to be accepted: enough for all clients of a large cluster to reconnect at once.
-const CONNECTIONS_WAITING: u32 = 8192;
+const LISTEN_BACKLOG: u32 = 8192;
 /// Extra time that systemd allows a maintenance command beyond the command's own timeout.
 pub(super) const UNIT_GRACE: TimeSpan = TimeSpan::from_secs(60);
 /// Largest cluster size that the defrag timeout allows for.
@@ -203,7 +203,7 @@ struct InitConfig<'a> {
 }
 
 pub(super) fn server_unit(spec: &Spec) -> Result<String, RenderError> {
-    finish(
+    render_template(
         "holdfast.service",
         &ServerUnit {
             data_dir: spec.data_dir.as_str(),
@@ -237,14 +237,14 @@ pub(crate) fn data_mount(spec: &Spec, disk: &DataDisk) -> Result<(String, String
         }
     }
     let label = disk.label.as_str();
-    let text = finish("data.mount", &DataMount { label, data_dir })?;
+    let text = render_template("data.mount", &DataMount { label, data_dir })?;
     Ok((format!("{name}.mount"), text))
 }
 
 /// The unit that grows the data partition and file system to the size of the disk.
 pub(super) fn data_grow_service(spec: &Spec) -> Result<String, RenderError> {
     let data_dir = spec.data_dir.as_str();
-    finish("holdfast-data-grow.service", &DataGrowService { data_dir })
+    render_template("holdfast-data-grow.service", &DataGrowService { data_dir })
 }
 
 /// Variables that depend on the host name are set in the unit, because environment files have no specifiers.
@@ -256,7 +256,7 @@ fn host_named(spec: &Spec) -> Vec<HostNamedVariable> {
         add("ETCD_NAME", HostNamedText::default().host_name());
     }
     if spec.cluster == Cluster::Single && initial_cluster(spec).is_none() {
-        let members = joined(&listen.advertise_peer, |text| match &spec.name {
+        let members = join_advertised_urls(&listen.advertise_peer, |text| match &spec.name {
             NodeName::HostName => text.host_name().text('='),
             NodeName::Fixed(name) => text.text(name).text('='),
         });
@@ -265,19 +265,19 @@ fn host_named(spec: &Spec) -> Vec<HostNamedVariable> {
     if fixed(&listen.advertise_client).is_none() {
         add(
             "ETCD_ADVERTISE_CLIENT_URLS",
-            joined(&listen.advertise_client, |text| text),
+            join_advertised_urls(&listen.advertise_client, |text| text),
         );
     }
     if fixed(&listen.advertise_peer).is_none() {
         add(
             "ETCD_INITIAL_ADVERTISE_PEER_URLS",
-            joined(&listen.advertise_peer, |text| text),
+            join_advertised_urls(&listen.advertise_peer, |text| text),
         );
     }
     variables
 }
 
-fn joined(
+fn join_advertised_urls(
     urls: &[AdvertisedUrl],
     prefix: impl Fn(HostNamedText) -> HostNamedText,
 ) -> HostNamedText {
@@ -298,7 +298,7 @@ fn joined(
 pub(super) fn environment(spec: &Spec) -> Result<String, RenderError> {
     let listen = &spec.listen;
     let (compaction_mode, compaction_retention) = compaction(&spec.compaction);
-    finish(
+    render_template(
         "holdfast.env",
         &Environment {
             name: match &spec.name {
@@ -342,17 +342,19 @@ pub(super) fn environment(spec: &Spec) -> Result<String, RenderError> {
 pub(super) fn cluster_environment(spec: &Spec) -> Result<String, RenderError> {
     let some = |list: &str| (!list.is_empty()).then(|| list.to_owned());
     let (state, list) = match &spec.start {
-        Start::New => ("new", initial_cluster(spec)),
-        Start::Founding { initial_cluster } => ("new", some(initial_cluster)),
-        Start::Joining { initial_cluster } => ("existing", some(initial_cluster)),
-        Start::NotYet { others } | Start::Began { others } => ("existing", some(others)),
+        StartMode::New => ("new", initial_cluster(spec)),
+        StartMode::Bootstrapping { initial_cluster } => ("new", some(initial_cluster)),
+        StartMode::Joining { initial_cluster } => ("existing", some(initial_cluster)),
+        StartMode::AwaitingBootstrap { others } | StartMode::AlreadyMember { others } => {
+            ("existing", some(others))
+        }
     };
-    finish(
+    render_template(
         "cluster.env",
         &ClusterEnvironment {
             token: spec.token.as_str(),
-            began: matches!(spec.start, Start::Began { .. }),
-            not_yet: matches!(spec.start, Start::NotYet { .. }),
+            began: matches!(spec.start, StartMode::AlreadyMember { .. }),
+            not_yet: matches!(spec.start, StartMode::AwaitingBootstrap { .. }),
             is_alone: spec.cluster == Cluster::Single,
             is_unset: spec.cluster == Cluster::Unset,
             initial_cluster: list,
@@ -412,22 +414,22 @@ fn compaction(compaction: &Compaction) -> (&'static str, String) {
 }
 
 pub(super) fn defrag_service(spec: &Spec) -> Result<String, RenderError> {
-    finish(
+    render_template(
         "holdfast-defrag.service",
         &DefragService {
-            timeout: defrag_limit(spec).systemd(),
+            timeout: defrag_timeout(spec).systemd(),
         },
     )
 }
 
 /// The timeout for all members: one host defragments them one after the other.
-fn defrag_limit(spec: &Spec) -> TimeSpan {
+fn defrag_timeout(spec: &Spec) -> TimeSpan {
     let each = spec.defrag.timeout.plus(spec.defrag.settle);
     (0..MEMBERS_MAX).fold(UNIT_GRACE, |limit, _| limit.plus(each))
 }
 
 pub(super) fn defrag_timer(spec: &Spec) -> Result<String, RenderError> {
-    finish(
+    render_template(
         "holdfast-defrag.timer",
         &DefragTimer {
             on_calendar: spec.defrag.on_calendar.as_str(),
@@ -443,7 +445,7 @@ pub(super) fn cert_renew_service(spec: &Spec) -> Result<String, RenderError> {
         .kubeadm_dir
         .as_ref()
         .map(crate::spec::AbsolutePath::as_str);
-    finish(
+    render_template(
         "holdfast-cert-renew.service",
         &CertRenewService { dir, kubeadm_dir },
     )
@@ -451,15 +453,15 @@ pub(super) fn cert_renew_service(spec: &Spec) -> Result<String, RenderError> {
 
 pub(super) fn pki_service(spec: &Spec) -> Result<String, RenderError> {
     let dir = spec.tls.dir.as_str();
-    finish("holdfast-pki.service", &PkiService { dir })
+    render_template("holdfast-pki.service", &PkiService { dir })
 }
 
 pub(super) fn cert_renew_timer() -> Result<String, RenderError> {
-    finish("holdfast-cert-renew.timer", &CertRenewTimer {})
+    render_template("holdfast-cert-renew.timer", &CertRenewTimer {})
 }
 
 pub(super) fn sysusers(spec: &Spec) -> Result<String, RenderError> {
-    finish(
+    render_template(
         "sysusers.d/holdfast.conf",
         &Sysusers {
             home: spec.data_dir.as_str(),
@@ -467,13 +469,13 @@ pub(super) fn sysusers(spec: &Spec) -> Result<String, RenderError> {
     )
 }
 
-pub(super) fn tmpfiles(folders: &[DesiredFolder]) -> Result<String, RenderError> {
-    let folders = folders.iter().map(tmpfiles_line).collect();
-    finish("tmpfiles.d/holdfast.conf", &Tmpfiles { folders })
+pub(super) fn tmpfiles(dirs: &[DesiredDir]) -> Result<String, RenderError> {
+    let dirs = dirs.iter().map(tmpfiles_line).collect();
+    render_template("tmpfiles.d/holdfast.conf", &Tmpfiles { folders: dirs })
 }
 
-fn tmpfiles_line(folder: &DesiredFolder) -> TmpfilesLine<'_> {
-    let DesiredFolder { path, access } = folder;
+fn tmpfiles_line(dir: &DesiredDir) -> TmpfilesLine<'_> {
+    let DesiredDir { path, access } = dir;
     TmpfilesLine {
         path,
         mode: format!("{:04o}", access.mode),
@@ -483,18 +485,18 @@ fn tmpfiles_line(folder: &DesiredFolder) -> TmpfilesLine<'_> {
 }
 
 pub(super) fn sysctl() -> Result<String, RenderError> {
-    finish(
+    render_template(
         "60-holdfast.conf",
         &Sysctl {
             swappiness: SWAPPINESS,
             dirty_background_bytes: DIRTY_BACKGROUND_BYTES,
-            connections_waiting: CONNECTIONS_WAITING,
+            connections_waiting: LISTEN_BACKLOG,
         },
     )
 }
 
 pub(super) fn preset(units: &[DesiredUnit]) -> Result<String, RenderError> {
-    finish("60-holdfast.preset", &Preset { units })
+    render_template("60-holdfast.preset", &Preset { units })
 }
 
 /// The commented configuration with a profile's defaults.
@@ -503,7 +505,7 @@ pub(super) fn preset(units: &[DesiredUnit]) -> Result<String, RenderError> {
 /// A value that TOML cannot represent; the defaults have none.
 pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
     let spec = Spec::defaults(profile);
-    finish(
+    render_template(
         "provision.toml",
         &InitConfig {
             profile,
@@ -541,7 +543,7 @@ pub(crate) fn init_config(profile: Profile) -> Result<String, RenderError> {
 
 /// The same with every value commented out, except `schema` and a given profile, for a host whose values come from
 /// other configuration files.
-pub(crate) fn outlined_config(profile: Option<Profile>) -> Result<String, RenderError> {
+pub(crate) fn commented_out_config(profile: Option<Profile>) -> Result<String, RenderError> {
     let text = init_config(profile.unwrap_or(Profile::Prod))?;
     let stays = |line: &str| {
         line.is_empty()
@@ -565,7 +567,10 @@ fn toml_list(urls: &[HttpUrl]) -> String {
 }
 
 /// Renders a template, with a single line break at the end. `name` identifies it in errors.
-pub(super) fn finish(name: &'static str, template: &impl Template) -> Result<String, RenderError> {
+pub(super) fn render_template(
+    name: &'static str,
+    template: &impl Template,
+) -> Result<String, RenderError> {
     let mut text = template
         .render()
         .map_err(|_| RenderError { template: name })?;

@@ -4,17 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Fleet, RollingError, Step, View, gate};
-use crate::maintenance::Decision;
+use super::{ClusterOps, ClusterView, GateStep, RollingError, find_blockers};
+use crate::maintenance::DefragDecision;
 use crate::spec::ByteSize;
 
 /// How often to check, after a step, whether the members are healthy again.
-const SETTLE_LOOKS_MAX: u32 = 30;
-const SETTLE_LOOK_EVERY: Duration = Duration::from_secs(2);
+const SETTLE_POLLS_MAX: u32 = 30;
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum DefragStep {
     Defragment { member: u64 },
     MoveLeader { to: u64 },
     Finished,
@@ -23,7 +23,7 @@ pub(crate) enum Next {
 /// The options of a run.
 pub(crate) struct DefragRun<'a> {
     /// Decides about one member; called again before each step.
-    pub(crate) decide: &'a dyn Fn(&View, u64) -> Decision,
+    pub(crate) decide: &'a dyn Fn(&ClusterView, u64) -> DefragDecision,
     /// Only this member.
     pub(crate) only: Option<u64>,
     /// If false, the leader is defragmented while it leads.
@@ -31,67 +31,71 @@ pub(crate) struct DefragRun<'a> {
     /// Time between steps.
     pub(crate) settle: Duration,
     /// The operator accepts a pause of the whole cluster.
-    pub(crate) regardless: bool,
+    pub(crate) allow_quorum_loss: bool,
 }
 
 /// A member that was defragmented.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Defragmented {
+pub(crate) struct DefragResult {
     pub(crate) member: u64,
     pub(crate) name: String,
     pub(crate) before: ByteSize,
     pub(crate) after: ByteSize,
     pub(crate) in_use: ByteSize,
-    pub(crate) took: Duration,
+    pub(crate) elapsed: Duration,
 }
 
 /// The result of a run.
 #[derive(Debug)]
-pub(crate) struct Ended {
-    pub(crate) done: Vec<Defragmented>,
+pub(crate) struct DefragOutcome {
+    pub(crate) done: Vec<DefragResult>,
     /// Why members that should be defragmented were left out.
-    pub(crate) put_off: Vec<String>,
+    pub(crate) deferred: Vec<String>,
 }
 
 /// Decides on the next step. Pure.
-pub(crate) fn next(view: &View, decisions: &BTreeMap<u64, Decision>, done: &BTreeSet<u64>) -> Next {
-    let worth = |id: &u64| matches!(decisions.get(id), Some(Decision::Run { .. }));
-    let open: Vec<_> = view
+pub(crate) fn next_step(
+    view: &ClusterView,
+    decisions: &BTreeMap<u64, DefragDecision>,
+    done: &BTreeSet<u64>,
+) -> DefragStep {
+    let should_run = |id: &u64| matches!(decisions.get(id), Some(DefragDecision::Run { .. }));
+    let pending: Vec<_> = view
         .members
         .iter()
-        .filter(|it| !done.contains(&it.listed.id) && worth(&it.listed.id))
+        .filter(|it| !done.contains(&it.listed.id) && should_run(&it.listed.id))
         .collect();
-    let size = |it: &super::SeenMember| it.status.as_ref().map_or(u64::MAX, |s| s.size.bytes());
-    let follower = open
+    let size = |it: &super::MemberView| it.status.as_ref().map_or(u64::MAX, |s| s.size.bytes());
+    let follower = pending
         .iter()
-        .filter(|it| !it.leads())
+        .filter(|it| !it.is_leader())
         .min_by_key(|it| (size(it), it.listed.id));
     if let Some(follower) = follower {
-        return Next::Defragment {
+        return DefragStep::Defragment {
             member: follower.listed.id,
         };
     }
-    let Some(leader) = open.first() else {
-        return Next::Finished;
+    let Some(leader) = pending.first() else {
+        return DefragStep::Finished;
     };
     // A member that still needs work would have to hand leadership over again.
     let target = view
         .members
         .iter()
-        .filter(|it| !it.listed.is_learner && !it.leads() && it.status.is_ok())
+        .filter(|it| !it.listed.is_learner && !it.is_leader() && it.status.is_ok())
         .filter(|it| {
             let id = it.listed.id;
-            done.contains(&id) || matches!(decisions.get(&id), Some(Decision::Skip { .. }))
+            done.contains(&id) || matches!(decisions.get(&id), Some(DefragDecision::Skip { .. }))
         })
         .max_by_key(|it| {
             let applied = it.status.as_ref().map_or(0, |status| status.applied_index);
             (done.contains(&it.listed.id), applied)
         });
     match target {
-        Some(target) => Next::MoveLeader {
+        Some(target) => DefragStep::MoveLeader {
             to: target.listed.id,
         },
-        None => Next::Defragment {
+        None => DefragStep::Defragment {
             member: leader.listed.id,
         },
     }
@@ -103,20 +107,20 @@ pub(crate) fn next(view: &View, decisions: &BTreeMap<u64, Decision>, done: &BTre
 /// # Errors
 /// What prevents the next step; the [`RollingError`] variant says whether anything was changed.
 pub(crate) fn run(
-    fleet: &mut dyn Fleet,
+    cluster: &mut dyn ClusterOps,
     run: &DefragRun<'_>,
-    tell: &mut dyn FnMut(&View, &Next),
-    gained: &mut dyn FnMut(&Defragmented),
-) -> Result<Ended, RollingError> {
-    let mut done: Vec<Defragmented> = Vec::new();
+    on_step: &mut dyn FnMut(&ClusterView, &DefragStep),
+    on_result: &mut dyn FnMut(&DefragResult),
+) -> Result<DefragOutcome, RollingError> {
+    let mut done: Vec<DefragResult> = Vec::new();
     let mut moved = false;
-    let mut view = fleet.look()?;
-    let against = gate(&view, Step::Look);
-    if !against.is_empty() {
-        return Err(RollingError::NotNow(against));
+    let mut view = cluster.inspect()?;
+    let blockers = find_blockers(&view, GateStep::HealthCheck);
+    if !blockers.is_empty() {
+        return Err(RollingError::Deferred(blockers));
     }
     loop {
-        let decisions: BTreeMap<u64, Decision> = view
+        let decisions: BTreeMap<u64, DefragDecision> = view
             .members
             .iter()
             .map(|it| it.listed.id)
@@ -124,67 +128,69 @@ pub(crate) fn run(
             .map(|id| (id, (run.decide)(&view, id)))
             .collect();
         let ids = done.iter().map(|it| it.member).collect();
-        let step = match next(&view, &decisions, &ids) {
-            Next::MoveLeader { .. } if !run.leadership_may_move => leader_in_place(&view),
+        let step = match next_step(&view, &decisions, &ids) {
+            DefragStep::MoveLeader { .. } if !run.leadership_may_move => leader_in_place(&view),
             step => step,
         };
         let stop = |why: String| stopped(&done, moved, why);
         match step {
-            Next::Finished => {
-                let put_off = put_off(&view, &decisions, &done);
-                return Ok(Ended { done, put_off });
+            DefragStep::Finished => {
+                let deferred = deferred_reasons(&view, &decisions, &done);
+                return Ok(DefragOutcome { done, deferred });
             }
-            Next::Defragment { member } => {
-                let against = gate(&view, taken(run, member));
-                if !against.is_empty() {
-                    return Err(stop(against.join("; ")));
+            DefragStep::Defragment { member } => {
+                let blockers = find_blockers(&view, gate_step(run, member));
+                if !blockers.is_empty() {
+                    return Err(stop(blockers.join("; ")));
                 }
-                fleet.still_locked().map_err(RollingError::LockLost)?;
-                tell(&view, &step);
-                let name = view.member(member).map(super::SeenMember::name);
+                cluster.check_lock().map_err(RollingError::LockLost)?;
+                on_step(&view, &step);
+                let name = view.member(member).map(super::MemberView::name);
                 let name = name.unwrap_or_default();
                 let failed = |why: String| failed(&done, &name, why);
-                let took = fleet
+                let elapsed = cluster
                     .defragment(&view, member)
                     .map_err(|error| failed(error.to_string()))?;
-                let after = fleet.look().map_err(|error| failed(error.to_string()))?;
-                let result = result(&view, &after, member, took).map_err(failed)?;
-                gained(&result);
+                let after = cluster
+                    .inspect()
+                    .map_err(|error| failed(error.to_string()))?;
+                let result = result(&view, &after, member, elapsed).map_err(failed)?;
+                on_result(&result);
                 done.push(result);
             }
-            Next::MoveLeader { to } => {
-                fleet.still_locked().map_err(RollingError::LockLost)?;
-                tell(&view, &step);
-                fleet
+            DefragStep::MoveLeader { to } => {
+                cluster.check_lock().map_err(RollingError::LockLost)?;
+                on_step(&view, &step);
+                cluster
                     .move_leader(&view, to)
                     .map_err(|error| failed(&done, "leadership", error.to_string()))?;
                 moved = true;
             }
         }
-        view = settle(fleet, &view, run.settle).map_err(|why| stopped(&done, moved, why))?;
+        view = settle(cluster, &view, run.settle).map_err(|why| stopped(&done, moved, why))?;
     }
 }
 
-fn leader_in_place(view: &View) -> Next {
+fn leader_in_place(view: &ClusterView) -> DefragStep {
     match view.leader() {
-        Some(leader) => Next::Defragment {
+        Some(leader) => DefragStep::Defragment {
             member: leader.listed.id,
         },
-        None => Next::Finished,
+        None => DefragStep::Finished,
     }
 }
 
-fn taken(run: &DefragRun<'_>, member: u64) -> Step {
-    match run.regardless {
-        true => Step::TakeAwayRegardless,
-        false => Step::TakeAway { member },
+fn gate_step(run: &DefragRun<'_>, member: u64) -> GateStep {
+    match run.allow_quorum_loss {
+        true => GateStep::TakeOfflineUnchecked,
+        false => GateStep::TakeOffline { member },
     }
 }
 
-fn stopped(done: &[Defragmented], moved: bool, why: String) -> RollingError {
+fn stopped(done: &[DefragResult], moved: bool, why: String) -> RollingError {
     let names: Vec<&str> = done.iter().map(|it| it.name.as_str()).collect();
     match (names.is_empty(), moved) {
-        (true, false) => RollingError::NotNow(vec![why]),
+        (true, false) => RollingError::Deferred(vec![why]),
         (true, true) => RollingError::Stopped {
             done: "moving leadership".to_owned(),
             why,
@@ -197,7 +203,7 @@ fn stopped(done: &[Defragmented], moved: bool, why: String) -> RollingError {
 }
 
 /// A step was started, so the error must not claim that nothing was changed.
-fn failed(done: &[Defragmented], object: &str, why: String) -> RollingError {
+fn failed(done: &[DefragResult], object: &str, why: String) -> RollingError {
     let mut names: Vec<&str> = done.iter().map(|it| it.name.as_str()).collect();
     let attempt = format!("an attempt at {object}");
     names.push(&attempt);
@@ -207,59 +213,70 @@ fn failed(done: &[Defragmented], object: &str, why: String) -> RollingError {
     }
 }
 
-fn put_off(view: &View, decisions: &BTreeMap<u64, Decision>, done: &[Defragmented]) -> Vec<String> {
-    let open = view.members.iter().filter(|it| {
+fn deferred_reasons(
+    view: &ClusterView,
+    decisions: &BTreeMap<u64, DefragDecision>,
+    done: &[DefragResult],
+) -> Vec<String> {
+    let pending = view.members.iter().filter(|it| {
         let id = it.listed.id;
         !done.iter().any(|done| done.member == id)
     });
-    open.filter_map(|it| match decisions.get(&it.listed.id)? {
-        Decision::Defer { why } | Decision::Unfit { why } => Some(format!("{}: {why}", it.name())),
-        Decision::Run { .. } | Decision::Skip { .. } => None,
-    })
-    .collect()
+    pending
+        .filter_map(|it| match decisions.get(&it.listed.id)? {
+            DefragDecision::Defer { why } | DefragDecision::Unhealthy { why } => {
+                Some(format!("{}: {why}", it.name()))
+            }
+            DefragDecision::Run { .. } | DefragDecision::Skip { .. } => None,
+        })
+        .collect()
 }
 
 fn result(
-    before: &View,
-    after: &View,
+    before: &ClusterView,
+    after: &ClusterView,
     member: u64,
-    took: Duration,
-) -> Result<Defragmented, String> {
-    let seen = |view: &View| {
+    elapsed: Duration,
+) -> Result<DefragResult, String> {
+    let seen = |view: &ClusterView| {
         let member = view.member(member).ok_or("the member left the cluster")?;
         let status = member.status.clone()?;
         Ok::<_, String>((member.name(), status))
     };
     let (name, was) = seen(before)?;
     let (_, is) = seen(after)?;
-    Ok(Defragmented {
+    Ok(DefragResult {
         member,
         name,
         before: was.size,
         after: is.size,
         in_use: is.in_use,
-        took,
+        elapsed,
     })
 }
 
 /// Waits for `time`, then until the safety gate reports no blockers; returns the state at that moment.
-pub(super) fn settle(fleet: &mut dyn Fleet, before: &View, time: Duration) -> Result<View, String> {
+pub(super) fn settle(
+    cluster: &mut dyn ClusterOps,
+    before: &ClusterView,
+    time: Duration,
+) -> Result<ClusterView, String> {
     if before.members.len() > 1 {
-        fleet.rest(time);
+        cluster.sleep(time);
     }
-    let mut looks = 0;
+    let mut polls = 0;
     loop {
-        let against = match fleet.look() {
-            Ok(view) => match gate(&view, Step::Look) {
-                against if against.is_empty() => return Ok(view),
-                against => against.join("; "),
+        let blockers = match cluster.inspect() {
+            Ok(view) => match find_blockers(&view, GateStep::HealthCheck) {
+                blockers if blockers.is_empty() => return Ok(view),
+                blockers => blockers.join("; "),
             },
             Err(error) => error.to_string(),
         };
-        looks += 1;
-        if looks >= SETTLE_LOOKS_MAX {
-            return Err(against);
+        polls += 1;
+        if polls >= SETTLE_POLLS_MAX {
+            return Err(blockers);
         }
-        fleet.rest(SETTLE_LOOK_EVERY);
+        cluster.sleep(SETTLE_POLL_INTERVAL);
     }
 }

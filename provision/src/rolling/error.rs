@@ -15,7 +15,7 @@ pub(crate) enum RollingError {
     Maintenance(#[from] MaintenanceError),
     /// Nothing was changed yet.
     #[error("not now: {}; see: provision status", .0.join("; "))]
-    NotNow(Vec<String>),
+    Deferred(Vec<String>),
     #[error(
         "the cluster's lock was lost ({0}); stopped before the next member. Run the command again when the cluster is healthy"
     )]
@@ -24,7 +24,7 @@ pub(crate) enum RollingError {
     #[error(
         "the member did not become healthy ({0}) and was rolled back; all members are healthy. No other member was changed"
     )]
-    TakenBack(String),
+    RolledBack(String),
     /// Part of the work is done, and the next step is not safe.
     #[error(
         "stopped after {done}: {why}; no other member was changed. When the cause is fixed, run the command again to resume"
@@ -33,14 +33,14 @@ pub(crate) enum RollingError {
 }
 
 impl RollingError {
-    pub(crate) fn exit(&self) -> Exit {
+    pub(crate) fn exit_code(&self) -> Exit {
         match self {
-            RollingError::NotNow(_) => Exit::Deferred,
-            RollingError::TakenBack(_) => Exit::VerificationFailed,
+            RollingError::Deferred(_) => Exit::Deferred,
+            RollingError::RolledBack(_) => Exit::VerificationFailed,
             RollingError::LockLost(_) | RollingError::Stopped { .. } => Exit::PartlyDone,
             RollingError::Member(MemberError::Unreachable { .. })
             | RollingError::Host(HostError::NotServing(_)) => Exit::Unhealthy,
-            RollingError::Maintenance(error) => error.exit(),
+            RollingError::Maintenance(error) => error.exit_code(),
             RollingError::Member(_) | RollingError::Host(_) => Exit::Failed,
         }
     }

@@ -2,120 +2,121 @@
 
 use std::time::Duration;
 
-use super::{Lock, RollingError, View, look};
+use super::{ClusterLock, ClusterView, RollingError, inspect_cluster};
 use crate::clock;
 use crate::host::{Host, RealHost, UnitAction};
-use crate::member::{Address, Client};
+use crate::member::{MemberAddress, MemberClient};
 use crate::output::Output;
 use crate::paths::SERVER_UNIT;
 use crate::spec::Spec;
 
 /// All members, to observe and to change.
-pub(crate) trait Fleet {
+pub(crate) trait ClusterOps {
     /// Gathers the state of all members.
-    fn look(&mut self) -> Result<View, RollingError>;
+    fn inspect(&mut self) -> Result<ClusterView, RollingError>;
     /// Defragments a member; returns how long that took.
-    fn defragment(&mut self, view: &View, member: u64) -> Result<Duration, RollingError>;
+    fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError>;
     /// Makes the leader hand leadership over.
-    fn move_leader(&mut self, view: &View, to: u64) -> Result<(), RollingError>;
+    fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError>;
     /// Runs the local operation, which stops this host's member, and waits until the member is healthy.
-    fn restart_here(&mut self) -> Result<(), RollingError>;
+    fn restart_local(&mut self) -> Result<(), RollingError>;
     /// Rolls that operation back, and waits until the member is healthy.
-    fn take_back_here(&mut self) -> Result<(), RollingError>;
-    fn rest(&mut self, time: Duration);
+    fn roll_back_local(&mut self) -> Result<(), RollingError>;
+    fn sleep(&mut self, time: Duration);
     /// Checks that the cluster's lock is still held; otherwise returns why not.
-    fn still_locked(&self) -> Result<(), String>;
+    fn check_lock(&self) -> Result<(), String>;
 }
 
 /// An operation on this host's member, while the other members continue without it.
-pub(crate) trait Work {
+pub(crate) trait LocalOperation {
     /// Runs the operation, and waits until the member is healthy.
-    fn carry(&mut self) -> Result<(), RollingError>;
+    fn execute(&mut self) -> Result<(), RollingError>;
 
     /// Restores the previous state, and waits until the member is healthy.
-    fn take_back(&mut self) -> Result<(), RollingError> {
-        Err(RollingError::NotNow(vec![
+    fn roll_back(&mut self) -> Result<(), RollingError> {
+        Err(RollingError::Deferred(vec![
             "this work cannot be rolled back".to_owned(),
         ]))
     }
 }
 
 /// Only restarts the service.
-pub(crate) struct Restart<'a> {
-    pub(crate) door: &'a Address,
+pub(crate) struct ServiceRestart<'a> {
+    pub(crate) endpoint: &'a MemberAddress,
     /// How long the member may take to become healthy.
-    pub(crate) limit: Duration,
+    pub(crate) timeout: Duration,
 }
 
-impl Work for Restart<'_> {
-    fn carry(&mut self) -> Result<(), RollingError> {
+impl LocalOperation for ServiceRestart<'_> {
+    fn execute(&mut self) -> Result<(), RollingError> {
         let mut host = RealHost::open(None)?;
         host.act_on_unit(SERVER_UNIT, UnitAction::Restart)?;
-        Ok(host.wait_until_serving(self.door, self.limit)?)
+        Ok(host.wait_until_serving(self.endpoint, self.timeout)?)
     }
 }
 
 /// The real members, reached through `endpoint`.
-pub(crate) struct RealFleet<'a> {
+pub(crate) struct LiveCluster<'a> {
     pub(crate) spec: &'a Spec,
-    pub(crate) door: &'a Address,
+    pub(crate) endpoint: &'a MemberAddress,
     /// The address of this host's member after the operation, if that changes it.
-    pub(crate) new_door: Option<&'a Address>,
-    pub(crate) lock: &'a Lock,
+    pub(crate) new_endpoint: Option<&'a MemberAddress>,
+    pub(crate) lock: &'a ClusterLock,
     /// Shows the progress.
     pub(crate) output: &'a Output,
-    pub(crate) work: &'a mut dyn Work,
+    pub(crate) work: &'a mut dyn LocalOperation,
 }
 
-impl Fleet for RealFleet<'_> {
-    fn look(&mut self) -> Result<View, RollingError> {
-        match (look(self.spec, self.door), self.new_door) {
-            (Err(_), Some(door)) => Ok(look(self.spec, door)?),
+impl ClusterOps for LiveCluster<'_> {
+    fn inspect(&mut self) -> Result<ClusterView, RollingError> {
+        match (inspect_cluster(self.spec, self.endpoint), self.new_endpoint) {
+            (Err(_), Some(endpoint)) => Ok(inspect_cluster(self.spec, endpoint)?),
             (view, _) => Ok(view?),
         }
     }
 
-    fn defragment(&mut self, view: &View, member: u64) -> Result<Duration, RollingError> {
-        let mut client = Client::connect(&address(view, member)?)?;
+    fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError> {
+        let mut client = MemberClient::connect(&address(view, member)?)?;
         let bar = self.output.bar("members");
         if let Some(seen) = view.member(member) {
-            bar.say(&format!("reclaiming space on {}", seen.name()));
+            bar.message(&format!("reclaiming space on {}", seen.name()));
         }
-        let began = clock::now();
+        let started = clock::now();
         client.defragment(self.spec.defrag.timeout.as_duration())?;
-        Ok(began.elapsed())
+        Ok(started.elapsed())
     }
 
-    fn move_leader(&mut self, view: &View, to: u64) -> Result<(), RollingError> {
+    fn move_leader(&mut self, view: &ClusterView, to: u64) -> Result<(), RollingError> {
         let leader = view.leader().map(|leader| leader.listed.id);
         let leader = leader
-            .ok_or_else(|| RollingError::NotNow(vec!["the cluster has no leader".to_owned()]))?;
-        Ok(Client::connect(&address(view, leader)?)?.move_leader(to)?)
+            .ok_or_else(|| RollingError::Deferred(vec!["the cluster has no leader".to_owned()]))?;
+        Ok(MemberClient::connect(&address(view, leader)?)?.move_leader(to)?)
     }
 
-    fn restart_here(&mut self) -> Result<(), RollingError> {
-        self.work.carry()
+    fn restart_local(&mut self) -> Result<(), RollingError> {
+        self.work.execute()
     }
 
-    fn take_back_here(&mut self) -> Result<(), RollingError> {
-        self.work.take_back()
+    fn roll_back_local(&mut self) -> Result<(), RollingError> {
+        self.work.roll_back()
     }
 
-    fn rest(&mut self, time: Duration) {
+    fn sleep(&mut self, time: Duration) {
         if time.is_zero() {
             return;
         }
         let bar = self.output.bar("members");
-        bar.say(&format!(
+        bar.message(&format!(
             "waiting {} s for the members to settle",
             time.as_secs()
         ));
         std::thread::sleep(time);
     }
 
-    fn still_locked(&self) -> Result<(), String> {
-        if let Lock::Leader = self.lock {
-            let status = Client::connect(self.door).and_then(|mut client| client.status());
+    fn check_lock(&self) -> Result<(), String> {
+        if let ClusterLock::Leader = self.lock {
+            let status =
+                MemberClient::connect(self.endpoint).and_then(|mut client| client.status());
             let status = status.map_err(|error| error.to_string())?;
             return match status.leader_id == Some(status.member_id) {
                 true => Ok(()),
@@ -126,9 +127,9 @@ impl Fleet for RealFleet<'_> {
     }
 }
 
-fn address(view: &View, member: u64) -> Result<Address, RollingError> {
+fn address(view: &ClusterView, member: u64) -> Result<MemberAddress, RollingError> {
     let address = view.member(member).and_then(|it| it.address.clone());
     address.ok_or_else(|| {
-        RollingError::NotNow(vec![format!("member {member:x} has no client address")])
+        RollingError::Deferred(vec![format!("member {member:x} has no client address")])
     })
 }

@@ -1,6 +1,6 @@
 //! The safety gate: decides whether the cluster is healthy enough to take one member offline for a while. Pure.
 
-use super::View;
+use super::ClusterView;
 use crate::member::Alarm;
 
 /// How many entries a member may be behind. Statuses are read one after the other while writes continue, and a leader
@@ -9,65 +9,65 @@ const LAG_MAX: u64 = 5000;
 
 /// The planned step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum GateStep {
     /// Nothing is changed: is the cluster healthy?
-    Look,
+    HealthCheck,
     /// The member is unavailable for a while.
-    TakeAway { member: u64 },
+    TakeOffline { member: u64 },
     /// The same, and the operator accepts a pause of the whole cluster.
-    TakeAwayRegardless,
+    TakeOfflineUnchecked,
 }
 
 /// Everything that prevents the step; if empty, it is safe. The NOSPACE alarm does not prevent it, as reclaiming
 /// space is how to recover from it.
-pub(crate) fn gate(view: &View, step: Step) -> Vec<String> {
-    let mut against = Vec::new();
-    missing(view, &mut against);
-    leadership(view, &mut against);
-    behind(view, &mut against);
-    if view.has(Alarm::Corrupt) {
-        against.push("the CORRUPT alarm is raised".to_owned());
+pub(crate) fn find_blockers(view: &ClusterView, step: GateStep) -> Vec<String> {
+    let mut blockers = Vec::new();
+    check_availability(view, &mut blockers);
+    check_leadership(view, &mut blockers);
+    check_lag(view, &mut blockers);
+    if view.has_alarm(Alarm::Corrupt) {
+        blockers.push("the CORRUPT alarm is raised".to_owned());
     }
     for member in view.members.iter().filter(|it| it.listed.is_learner) {
-        against.push(format!(
+        blockers.push(format!(
             "{} is a learner; promote or remove it first",
             member.name()
         ));
     }
-    if let Step::TakeAway { member } = step {
-        quorum(view, member, &mut against);
+    if let GateStep::TakeOffline { member } = step {
+        check_quorum(view, member, &mut blockers);
     }
-    against
+    blockers
 }
 
-fn missing(view: &View, against: &mut Vec<String>) {
+fn check_availability(view: &ClusterView, blockers: &mut Vec<String>) {
     for member in &view.members {
         if let Err(why) = &member.status {
-            against.push(format!("{} is unavailable ({why})", member.name()));
+            blockers.push(format!("{} is unavailable ({why})", member.name()));
         }
     }
     if view.clusters().len() > 1 {
-        against.push("the members belong to different clusters".to_owned());
+        blockers.push("the members belong to different clusters".to_owned());
     }
 }
 
-fn leadership(view: &View, against: &mut Vec<String>) {
+fn check_leadership(view: &ClusterView, blockers: &mut Vec<String>) {
     let mut seen = None;
     for member in &view.members {
         let Ok(status) = &member.status else {
             continue;
         };
         let Some(leader) = status.leader_id else {
-            against.push(format!("{} has no leader", member.name()));
+            blockers.push(format!("{} has no leader", member.name()));
             continue;
         };
         match seen {
             None => seen = Some((leader, status.term)),
             Some((other, _)) if other != leader => {
-                against.push(format!("{} follows another leader", member.name()));
+                blockers.push(format!("{} follows another leader", member.name()));
             }
             Some((_, term)) if term != status.term => {
-                against.push(format!("{} is in another term", member.name()));
+                blockers.push(format!("{} is in another term", member.name()));
             }
             Some(_) => {}
         }
@@ -75,13 +75,13 @@ fn leadership(view: &View, against: &mut Vec<String>) {
     if let Some((leader, _)) = seen
         && view.member(leader).is_none()
     {
-        against.push(format!(
+        blockers.push(format!(
             "the leader {leader:x} is not in the list of members"
         ));
     }
 }
 
-fn behind(view: &View, against: &mut Vec<String>) {
+fn check_lag(view: &ClusterView, blockers: &mut Vec<String>) {
     let most = view.applied_max();
     for member in &view.members {
         let Ok(status) = &member.status else {
@@ -89,22 +89,22 @@ fn behind(view: &View, against: &mut Vec<String>) {
         };
         let lag = most.saturating_sub(status.applied_index);
         if lag > LAG_MAX {
-            against.push(format!("{} is {lag} entries behind", member.name()));
+            blockers.push(format!("{} is {lag} entries behind", member.name()));
         }
     }
 }
 
 /// A single member always pauses the whole cluster; the decision to defragment considers the length of the pause.
-fn quorum(view: &View, taken: u64, against: &mut Vec<String>) {
+fn check_quorum(view: &ClusterView, offline: u64, blockers: &mut Vec<String>) {
     let voters = view.voters();
     let left = view
         .members
         .iter()
-        .filter(|it| !it.listed.is_learner && it.listed.id != taken && it.status.is_ok())
+        .filter(|it| !it.listed.is_learner && it.listed.id != offline && it.status.is_ok())
         .count();
     let majority = voters / 2 + 1;
     if voters > 1 && left < majority {
-        against.push(format!(
+        blockers.push(format!(
             "without it, {left} of {voters} members would be left, but {majority} are needed"
         ));
     }

@@ -12,9 +12,9 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
-use super::{RollingError, View};
+use super::{ClusterView, RollingError};
 use crate::clock;
-use crate::member::{Address, Client, MemberError};
+use crate::member::{MemberAddress, MemberClient, MemberError};
 
 /// The lock's key, with a prefix that clients are unlikely to use.
 pub(crate) const LOCK_KEY: &str = "/provision/lock/maintenance";
@@ -23,16 +23,16 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// How long the lock outlives a dead holder.
 const TTL: Duration = Duration::from_secs(60);
 /// Three renewals may fail before the lease expires.
-const RENEW_EVERY: Duration = Duration::from_secs(15);
+const RENEW_INTERVAL: Duration = Duration::from_secs(15);
 /// How long to retry requests that were dropped during an election: members do not retry them.
-const ELECTION_LIMIT: Duration = Duration::from_secs(30);
-const ELECTION_LOOK_EVERY: Duration = Duration::from_secs(1);
+const ELECTION_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const ELECTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A member under maintenance may not respond; then the next one is tried.
-const RENEW_LIMIT: Duration = Duration::from_secs(5);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The holder of the lock, to show to operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Holder {
+pub(crate) struct LockHolder {
     /// The host and process id.
     pub(crate) holder: String,
     /// The operation.
@@ -48,54 +48,54 @@ pub(crate) struct Holder {
 
 /// The lock; released when dropped.
 #[derive(Debug)]
-pub(crate) enum Lock {
+pub(crate) enum ClusterLock {
     /// The cluster has only this member: the lock of the host is enough.
-    Alone,
+    SingleMember,
     /// The cluster rejects writes, and this host's member is the leader: no other host may work.
     Leader,
-    Cluster(Renewed),
+    Cluster(LeaseKeeper),
 }
 
 /// The result of an attempt to take the lock.
 #[derive(Debug)]
-pub(crate) enum Taken {
-    Acquired(Lock),
-    HeldBy(Holder),
+pub(crate) enum AcquireResult {
+    Acquired(ClusterLock),
+    HeldBy(LockHolder),
     /// The cluster is out of space and cannot grant the lock, and this host's member is not the leader.
-    NotLeading,
+    NotLeader,
 }
 
 /// The key's lease and the thread that renews it.
 #[derive(Debug)]
-pub(crate) struct Renewed {
+pub(crate) struct LeaseKeeper {
     lease: i64,
-    doors: Vec<Address>,
-    shared: Arc<Shared>,
+    endpoints: Vec<MemberAddress>,
+    shared: Arc<KeeperShared>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    state: Mutex<Renewal>,
+struct KeeperShared {
+    state: Mutex<RenewalState>,
     wake: Condvar,
 }
 
 #[derive(Debug)]
-struct Renewal {
+struct RenewalState {
     renewed: Instant,
     lost: Option<String>,
-    ended: bool,
+    stopped: bool,
 }
 
-impl Holder {
-    pub(crate) fn this_process(op: &str) -> Holder {
+impl LockHolder {
+    pub(crate) fn this_process(op: &str) -> LockHolder {
         let host = nix::unistd::gethostname()
             .map(|name| name.to_string_lossy().into_owned())
             .unwrap_or_default();
-        Holder {
+        LockHolder {
             holder: format!("{host}, process {}", std::process::id()),
             op: op.to_owned(),
-            since: moment::shown(clock::unix_seconds()),
+            since: moment::format_utc(clock::unix_seconds()),
             host,
             boot: std::fs::read_to_string(BOOT_ID).unwrap_or_default(),
             process: std::process::id(),
@@ -104,8 +104,8 @@ impl Holder {
 
     /// Whether the holder was a process of this host that no longer exists. Its lock would otherwise last another
     /// minute.
-    fn has_ended(&self) -> bool {
-        let here = Holder::this_process("");
+    fn is_dead_local_process(&self) -> bool {
+        let here = LockHolder::this_process("");
         let is_here = !self.boot.is_empty() && (&self.boot, &self.host) == (&here.boot, &here.host);
         let process = i32::try_from(self.process)
             .ok()
@@ -117,8 +117,8 @@ impl Holder {
     }
 
     /// Parses the value of the key; an unknown value is shown as it is.
-    pub(crate) fn parse(value: &[u8]) -> Holder {
-        serde_json::from_slice(value).unwrap_or_else(|_| Holder {
+    pub(crate) fn parse(value: &[u8]) -> LockHolder {
+        serde_json::from_slice(value).unwrap_or_else(|_| LockHolder {
             holder: String::from_utf8_lossy(value).into_owned(),
             op: "unknown work".to_owned(),
             since: "an unknown time".to_owned(),
@@ -129,7 +129,7 @@ impl Holder {
     }
 }
 
-impl std::fmt::Display for Holder {
+impl std::fmt::Display for LockHolder {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             formatter,
@@ -145,124 +145,132 @@ impl std::fmt::Display for Holder {
 ///
 /// # Errors
 /// When the cluster does not respond.
-pub(crate) fn take(view: &View, door: &Address, op: &str) -> Result<Taken, RollingError> {
+pub(crate) fn acquire_lock(
+    view: &ClusterView,
+    endpoint: &MemberAddress,
+    op: &str,
+) -> Result<AcquireResult, RollingError> {
     if view.members.len() == 1 {
-        return Ok(Taken::Acquired(Lock::Alone));
+        return Ok(AcquireResult::Acquired(ClusterLock::SingleMember));
     }
-    let deadline = clock::now() + ELECTION_LIMIT;
+    let deadline = clock::now() + ELECTION_RETRY_TIMEOUT;
     let mut lease = None;
     loop {
-        let ended = match attempt(view, door, op, &mut lease) {
-            Err(error) if is_lost_in_election(&error) && clock::now() < deadline => {
-                std::thread::sleep(ELECTION_LOOK_EVERY);
+        let result = match attempt(view, endpoint, op, &mut lease) {
+            Err(error) if is_election_error(&error) && clock::now() < deadline => {
+                std::thread::sleep(ELECTION_RETRY_DELAY);
                 continue;
             }
-            Ok(taken @ Taken::Acquired(Lock::Cluster(_))) => return Ok(taken),
-            Ok(taken) => Ok(taken),
-            Err(error) if is_without_space(&error) => Ok(without_space(view)),
+            Ok(outcome @ AcquireResult::Acquired(ClusterLock::Cluster(_))) => return Ok(outcome),
+            Ok(outcome) => Ok(outcome),
+            Err(error) if is_no_space_error(&error) => Ok(acquire_without_space(view)),
             Err(error) => Err(error.into()),
         };
         if let Some(lease) = lease {
             // If this fails, the lease expires anyway.
-            let _ = Client::connect(door).and_then(|mut client| client.revoke_lease(lease));
+            let _ =
+                MemberClient::connect(endpoint).and_then(|mut client| client.revoke_lease(lease));
         }
-        return ended;
+        return result;
     }
 }
 
 /// Takes the lock with `lease`, or with a new one. An earlier attempt with it may have succeeded although its response
 /// was lost.
 fn attempt(
-    view: &View,
-    door: &Address,
+    view: &ClusterView,
+    endpoint: &MemberAddress,
     op: &str,
     lease: &mut Option<i64>,
-) -> Result<Taken, MemberError> {
-    let mut client = Client::connect(door)?;
+) -> Result<AcquireResult, MemberError> {
+    let mut client = MemberClient::connect(endpoint)?;
     let lease = match *lease {
         // Earlier attempts may have used up most of its TTL.
-        Some(lease) if client.renew_lease(lease, ELECTION_LIMIT)? => lease,
+        Some(lease) if client.renew_lease(lease, ELECTION_RETRY_TIMEOUT)? => lease,
         _ => *lease.insert(client.grant_lease(TTL)?),
     };
-    let value = serde_json::to_vec(&Holder::this_process(op)).expect("strings serialize");
+    let value = serde_json::to_vec(&LockHolder::this_process(op)).expect("strings serialize");
     loop {
         let found = match client.create(LOCK_KEY, value.clone(), lease)? {
             Ok(()) => None,
             Err(found) => Some(found.unwrap_or_default()).filter(|found| found.lease != lease),
         };
         let Some(found) = found else {
-            let renewed = Renewed::start(lease, doors(view, door));
-            return Ok(Taken::Acquired(Lock::Cluster(renewed)));
+            let renewed = LeaseKeeper::start(lease, endpoints(view, endpoint));
+            return Ok(AcquireResult::Acquired(ClusterLock::Cluster(renewed)));
         };
-        let holder = Holder::parse(&found.value);
-        if !holder.has_ended() || client.revoke_lease(found.lease).is_err() {
-            return Ok(Taken::HeldBy(holder));
+        let holder = LockHolder::parse(&found.value);
+        if !holder.is_dead_local_process() || client.revoke_lease(found.lease).is_err() {
+            return Ok(AcquireResult::HeldBy(holder));
         }
     }
 }
 
 /// The holder of the lock, if there is one.
-pub(crate) fn holder(client: &mut Client) -> Result<Option<Holder>, MemberError> {
-    Ok(client.get(LOCK_KEY)?.map(|value| Holder::parse(&value)))
+pub(crate) fn holder(client: &mut MemberClient) -> Result<Option<LockHolder>, MemberError> {
+    Ok(client.get(LOCK_KEY)?.map(|value| LockHolder::parse(&value)))
 }
 
 /// Takes the lock away from its holder; returns whether there was one.
-pub(crate) fn break_lock(client: &mut Client) -> Result<bool, MemberError> {
+pub(crate) fn break_lock(client: &mut MemberClient) -> Result<bool, MemberError> {
     client.delete(LOCK_KEY)
 }
 
 /// Both etcd and Holdfast return this error during a leader change.
-fn is_lost_in_election(error: &MemberError) -> bool {
+fn is_election_error(error: &MemberError) -> bool {
     matches!(error, MemberError::Refused { code, .. } if *code == tonic::Code::Unavailable)
 }
 
-fn is_without_space(error: &MemberError) -> bool {
+fn is_no_space_error(error: &MemberError) -> bool {
     matches!(error, MemberError::Refused { code: tonic::Code::ResourceExhausted, message, .. }
         if message.contains("space exceeded"))
 }
 
-fn without_space(view: &View) -> Taken {
-    match view.leader().is_some_and(|it| it.listed.id == view.asked) {
-        true => Taken::Acquired(Lock::Leader),
-        false => Taken::NotLeading,
+fn acquire_without_space(view: &ClusterView) -> AcquireResult {
+    match view
+        .leader()
+        .is_some_and(|it| it.listed.id == view.local_id)
+    {
+        true => AcquireResult::Acquired(ClusterLock::Leader),
+        false => AcquireResult::NotLeader,
     }
 }
 
 /// The addresses of all members, starting with that of this host.
-fn doors(view: &View, door: &Address) -> Vec<Address> {
+fn endpoints(view: &ClusterView, endpoint: &MemberAddress) -> Vec<MemberAddress> {
     let others = view.members.iter().filter_map(|it| it.address.clone());
-    std::iter::once(door.clone())
-        .chain(others.filter(|address| address != door))
+    std::iter::once(endpoint.clone())
+        .chain(others.filter(|address| address != endpoint))
         .collect()
 }
 
-impl Lock {
+impl ClusterLock {
     /// Checks that the lock is still held; otherwise returns why not.
     pub(crate) fn still_held(&self) -> Result<(), String> {
         match self {
-            Lock::Alone | Lock::Leader => Ok(()),
-            Lock::Cluster(renewed) => renewed.still_held(),
+            ClusterLock::SingleMember | ClusterLock::Leader => Ok(()),
+            ClusterLock::Cluster(renewed) => renewed.still_held(),
         }
     }
 }
 
-impl Renewed {
-    fn start(lease: i64, doors: Vec<Address>) -> Renewed {
-        let shared = Arc::new(Shared {
-            state: Mutex::new(Renewal {
+impl LeaseKeeper {
+    fn start(lease: i64, endpoints: Vec<MemberAddress>) -> LeaseKeeper {
+        let shared = Arc::new(KeeperShared {
+            state: Mutex::new(RenewalState {
                 renewed: clock::now(),
                 lost: None,
-                ended: false,
+                stopped: false,
             }),
             wake: Condvar::new(),
         });
         let thread = {
-            let (shared, doors) = (Arc::clone(&shared), doors.clone());
-            std::thread::spawn(move || shared.renew(lease, &doors))
+            let (shared, endpoints) = (Arc::clone(&shared), endpoints.clone());
+            std::thread::spawn(move || shared.renew(lease, &endpoints))
         };
-        Renewed {
+        LeaseKeeper {
             lease,
-            doors,
+            endpoints,
             shared,
             thread: Some(thread),
         }
@@ -283,10 +291,10 @@ impl Renewed {
         }
         drop(state);
         let mut why = String::new();
-        for door in &self.doors {
-            match Client::connect(door).and_then(|mut client| client.get(LOCK_KEY)) {
-                Ok(Some(value)) if Holder::parse(&value).is_this_process() => return Ok(()),
-                Ok(Some(value)) => return Err(Holder::parse(&value).to_string()),
+        for endpoint in &self.endpoints {
+            match MemberClient::connect(endpoint).and_then(|mut client| client.get(LOCK_KEY)) {
+                Ok(Some(value)) if LockHolder::parse(&value).is_this_process() => return Ok(()),
+                Ok(Some(value)) => return Err(LockHolder::parse(&value).to_string()),
                 Ok(None) => return Err("it was broken by an operator".to_owned()),
                 Err(error) => why = error.to_string(),
             }
@@ -295,32 +303,32 @@ impl Renewed {
     }
 }
 
-impl Holder {
+impl LockHolder {
     fn is_this_process(&self) -> bool {
-        self.holder == Holder::this_process("").holder
+        self.holder == LockHolder::this_process("").holder
     }
 }
 
-impl Shared {
-    fn renew(&self, lease: i64, doors: &[Address]) {
+impl KeeperShared {
+    fn renew(&self, lease: i64, endpoints: &[MemberAddress]) {
         loop {
             let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
             let (state, _) = self
                 .wake
-                .wait_timeout_while(state, RENEW_EVERY, |state| !state.ended)
+                .wait_timeout_while(state, RENEW_INTERVAL, |state| !state.stopped)
                 .unwrap_or_else(PoisonError::into_inner);
-            if state.ended || state.lost.is_some() {
+            if state.stopped || state.lost.is_some() {
                 return;
             }
             drop(state);
-            let asked = clock::now();
-            let answer = doors.iter().find_map(|door| {
-                let mut client = Client::connect(door).ok()?;
-                client.renew_lease(lease, RENEW_LIMIT).ok()
+            let sent_at = clock::now();
+            let response = endpoints.iter().find_map(|endpoint| {
+                let mut client = MemberClient::connect(endpoint).ok()?;
+                client.renew_lease(lease, RENEW_TIMEOUT).ok()
             });
             let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-            match answer {
-                Some(true) => state.renewed = asked,
+            match response {
+                Some(true) => state.renewed = sent_at,
                 Some(false) => state.lost = Some("its lease has expired".to_owned()),
                 // Retried in the next round; after a minute without a response the lock counts as lost.
                 None => {}
@@ -329,22 +337,22 @@ impl Shared {
     }
 }
 
-impl Drop for Renewed {
+impl Drop for LeaseKeeper {
     fn drop(&mut self) {
         self.shared
             .state
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .ended = true;
+            .stopped = true;
         self.shared.wake.notify_all();
         if let Some(thread) = self.thread.take() {
             // A panic in the thread was noticed already, as the lease was not renewed.
             let _ = thread.join();
         }
-        for door in &self.doors {
+        for endpoint in &self.endpoints {
             // A lease that is not revoked expires anyway.
-            let revoked =
-                Client::connect(door).and_then(|mut client| client.revoke_lease(self.lease));
+            let revoked = MemberClient::connect(endpoint)
+                .and_then(|mut client| client.revoke_lease(self.lease));
             if revoked.is_ok() {
                 return;
             }

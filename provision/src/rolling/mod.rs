@@ -14,10 +14,12 @@ mod restart;
 mod tests;
 mod view;
 
-pub(crate) use defrag::{DefragRun, Defragmented, Ended, Next, next, run as defragment};
+pub(crate) use defrag::{
+    DefragOutcome, DefragResult, DefragRun, DefragStep, next_step, run as defragment,
+};
 pub(crate) use error::RollingError;
-pub(crate) use fleet::{Fleet, RealFleet, Restart, Work};
-pub(crate) use gate::{Step, gate};
-pub(crate) use lock::{Holder, Lock, Taken, break_lock, holder, take};
-pub(crate) use restart::{on_trial, run as restart};
-pub(crate) use view::{SeenMember, View, look, way_out_of_no_space};
+pub(crate) use fleet::{ClusterOps, LiveCluster, LocalOperation, ServiceRestart};
+pub(crate) use gate::{GateStep, find_blockers};
+pub(crate) use lock::{AcquireResult, ClusterLock, LockHolder, acquire_lock, break_lock, holder};
+pub(crate) use restart::{restart_or_roll_back, run as restart};
+pub(crate) use view::{ClusterView, MemberView, inspect_cluster, no_space_advice};

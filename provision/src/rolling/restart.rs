@@ -4,39 +4,45 @@
 use std::time::Duration;
 
 use super::defrag::settle;
-use super::{Fleet, RollingError, Step, View, gate};
+use super::{ClusterOps, ClusterView, GateStep, RollingError, find_blockers};
 
 /// The result of a restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Restarted {
+pub(crate) struct RestartOutcome {
     /// The new leader, if this member was the leader before.
-    pub(crate) leadership_to: Option<String>,
+    pub(crate) new_leader: Option<String>,
 }
 
 /// Hands leadership over if necessary, restarts, and waits until all members are healthy.
 ///
 /// # Errors
 /// What prevents the restart; the [`RollingError`] variant says whether anything was changed.
-pub(crate) fn run(fleet: &mut dyn Fleet, time: Duration) -> Result<Restarted, RollingError> {
-    let (view, leadership_to) = hand_over(fleet)?;
-    fleet
-        .restart_here()
+pub(crate) fn run(
+    cluster: &mut dyn ClusterOps,
+    time: Duration,
+) -> Result<RestartOutcome, RollingError> {
+    let (view, new_leader) = prepare_stop(cluster)?;
+    cluster
+        .restart_local()
         .map_err(|error| stopped(error.to_string()))?;
-    settle(fleet, &view, time).map_err(stopped)?;
-    Ok(Restarted { leadership_to })
+    settle(cluster, &view, time).map_err(stopped)?;
+    Ok(RestartOutcome { new_leader })
 }
 
 /// Like [`run`], but for a change that is rolled back if this host's member does not become healthy.
 ///
 /// # Errors
 /// Like [`run`]; [`RollingError::RolledBack`] when the member was rolled back.
-pub(crate) fn on_trial(fleet: &mut dyn Fleet, time: Duration) -> Result<Restarted, RollingError> {
-    let (view, leadership_to) = hand_over(fleet)?;
-    let why = match fleet.restart_here() {
-        Ok(()) => match settle(fleet, &view, time) {
-            Ok(_) => return Ok(Restarted { leadership_to }),
+pub(crate) fn restart_or_roll_back(
+    cluster: &mut dyn ClusterOps,
+    time: Duration,
+) -> Result<RestartOutcome, RollingError> {
+    let (view, new_leader) = prepare_stop(cluster)?;
+    let why = match cluster.restart_local() {
+        Ok(()) => match settle(cluster, &view, time) {
+            Ok(_) => return Ok(RestartOutcome { new_leader }),
             // The problem is another member; stopping this one again would make it worse.
-            Err(why) if is_well(fleet) => return Err(stopped(why)),
+            Err(why) if is_local_member_healthy(cluster) => return Err(stopped(why)),
             Err(why) => why,
         },
         Err(error) => error.to_string(),
@@ -45,11 +51,11 @@ pub(crate) fn on_trial(fleet: &mut dyn Fleet, time: Duration) -> Result<Restarte
         done: "an attempt that could not be rolled back".to_owned(),
         why: format!("{why}; then: {error}"),
     };
-    fleet
-        .take_back_here()
+    cluster
+        .roll_back_local()
         .map_err(|error| failed(error.to_string()))?;
-    settle(fleet, &view, Duration::ZERO).map_err(failed)?;
-    Err(RollingError::TakenBack(why))
+    settle(cluster, &view, Duration::ZERO).map_err(failed)?;
+    Err(RollingError::RolledBack(why))
 }
 
 fn stopped(why: String) -> RollingError {
@@ -59,47 +65,52 @@ fn stopped(why: String) -> RollingError {
     }
 }
 
-fn is_well(fleet: &mut dyn Fleet) -> bool {
-    let well = |view: View| view.member(view.asked).is_some_and(|it| it.status.is_ok());
-    fleet.look().is_ok_and(well)
+fn is_local_member_healthy(cluster: &mut dyn ClusterOps) -> bool {
+    let healthy = |view: ClusterView| {
+        view.member(view.local_id)
+            .is_some_and(|it| it.status.is_ok())
+    };
+    cluster.inspect().is_ok_and(healthy)
 }
 
 /// Prepares the stop of this host's member. Returns the new leader, if this member was the leader.
-fn hand_over(fleet: &mut dyn Fleet) -> Result<(View, Option<String>), RollingError> {
-    let mut view = fleet.look()?;
-    let own = view.asked;
-    let against = gate(&view, Step::TakeAway { member: own });
-    if !against.is_empty() {
-        return Err(RollingError::NotNow(against));
+fn prepare_stop(
+    cluster: &mut dyn ClusterOps,
+) -> Result<(ClusterView, Option<String>), RollingError> {
+    let mut view = cluster.inspect()?;
+    let own = view.local_id;
+    let blockers = find_blockers(&view, GateStep::TakeOffline { member: own });
+    if !blockers.is_empty() {
+        return Err(RollingError::Deferred(blockers));
     }
-    let mut leadership_to = None;
+    let mut new_leader = None;
     if let Some(to) = successor(&view) {
-        fleet.still_locked().map_err(RollingError::LockLost)?;
-        fleet.move_leader(&view, to)?;
-        leadership_to = view.member(to).map(super::SeenMember::name);
+        cluster.check_lock().map_err(RollingError::LockLost)?;
+        cluster.move_leader(&view, to)?;
+        new_leader = view.member(to).map(super::MemberView::name);
         let moved = |why| RollingError::Stopped {
             done: "moving leadership".to_owned(),
             why,
         };
-        view = settle(fleet, &view, Duration::ZERO).map_err(moved)?;
-        let against = gate(&view, Step::TakeAway { member: own });
-        if !against.is_empty() {
-            return Err(moved(against.join("; ")));
+        view = settle(cluster, &view, Duration::ZERO).map_err(moved)?;
+        let blockers = find_blockers(&view, GateStep::TakeOffline { member: own });
+        if !blockers.is_empty() {
+            return Err(moved(blockers.join("; ")));
         }
     }
-    fleet.still_locked().map_err(RollingError::LockLost)?;
-    Ok((view, leadership_to))
+    cluster.check_lock().map_err(RollingError::LockLost)?;
+    Ok((view, new_leader))
 }
 
 /// The member that should take over leadership, if this host's member is the leader.
-fn successor(view: &View) -> Option<u64> {
-    if view.leader()?.listed.id != view.asked {
+fn successor(view: &ClusterView) -> Option<u64> {
+    if view.leader()?.listed.id != view.local_id {
         return None;
     }
     let others = view
         .members
         .iter()
-        .filter(|it| it.listed.id != view.asked && !it.listed.is_learner);
-    let applied = |it: &&super::SeenMember| it.status.as_ref().map_or(0, |s| s.applied_index);
+        .filter(|it| it.listed.id != view.local_id && !it.listed.is_learner);
+    let applied = |it: &&super::MemberView| it.status.as_ref().map_or(0, |s| s.applied_index);
     others.max_by_key(applied).map(|it| it.listed.id)
 }

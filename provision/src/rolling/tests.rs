@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use super::*;
 use crate::exit_code::Exit;
-use crate::maintenance::Decision;
+use crate::maintenance::DefragDecision;
 use crate::member::{Alarm, MemberStatus, PeerMember};
 use crate::spec::ByteSize;
 
-fn member(id: u64, size_mib: u64) -> SeenMember {
-    SeenMember {
+fn member(id: u64, size_mib: u64) -> MemberView {
+    MemberView {
         listed: PeerMember {
             peer_urls: Vec::new(),
             id,
@@ -38,28 +38,28 @@ fn member(id: u64, size_mib: u64) -> SeenMember {
 }
 
 /// Three members; member 1 is the leader.
-fn three() -> View {
-    View {
-        asked: 2,
+fn three() -> ClusterView {
+    ClusterView {
+        local_id: 2,
         members: vec![member(1, 100), member(2, 300), member(3, 200)],
         alarms: Vec::new(),
     }
 }
 
-fn status(view: &mut View, place: usize) -> &mut MemberStatus {
-    view.members[place].status.as_mut().expect("it tells")
+fn status(view: &mut ClusterView, index: usize) -> &mut MemberStatus {
+    view.members[index].status.as_mut().expect("it tells")
 }
 
 #[test]
-fn the_gate_names_everything_that_speaks_against_a_step() {
+fn gate_reports_every_blocker() {
     #[track_caller]
-    fn check(expected: &[&str], change: impl FnOnce(&mut View)) {
+    fn check(expected: &[&str], change: impl FnOnce(&mut ClusterView)) {
         let mut view = three();
         change(&mut view);
-        let against = gate(&view, Step::TakeAway { member: 2 });
-        assert_eq!(against.len(), expected.len(), "{against:?}");
-        for (against, expected) in against.iter().zip(expected) {
-            assert!(against.contains(expected), "{against:?}");
+        let blockers = find_blockers(&view, GateStep::TakeOffline { member: 2 });
+        assert_eq!(blockers.len(), expected.len(), "{blockers:?}");
+        for (blockers, expected) in blockers.iter().zip(expected) {
+            assert!(blockers.contains(expected), "{blockers:?}");
         }
     }
     check(&[], |_| {});
@@ -80,8 +80,8 @@ fn the_gate_names_everything_that_speaks_against_a_step() {
     });
     check(&["n2 is in another term"], |view| status(view, 1).term = 3);
     check(&["the leader 7 is not in the list"], |view| {
-        for place in 0..3 {
-            status(view, place).leader_id = Some(7);
+        for index in 0..3 {
+            status(view, index).leader_id = Some(7);
         }
     });
     check(&["n3 is 5001 entries behind"], |view| {
@@ -108,61 +108,65 @@ fn the_gate_names_everything_that_speaks_against_a_step() {
     );
     check(&[], |view| {
         view.members.truncate(1);
-        view.asked = 1;
+        view.local_id = 1;
     });
     let mut two = three();
     two.members.truncate(2);
-    assert!(gate(&two, Step::TakeAwayRegardless).is_empty());
-    assert!(gate(&two, Step::Look).is_empty());
+    assert!(find_blockers(&two, GateStep::TakeOfflineUnchecked).is_empty());
+    assert!(find_blockers(&two, GateStep::HealthCheck).is_empty());
 }
 
-fn worth() -> Decision {
-    Decision::Run {
+fn run_decision() -> DefragDecision {
+    DefragDecision::Run {
         why: String::new(),
         forecast: Duration::ZERO,
     }
 }
 
-fn not_worth() -> Decision {
-    Decision::Skip { why: String::new() }
+fn skip_decision() -> DefragDecision {
+    DefragDecision::Skip { why: String::new() }
 }
 
-fn put_off() -> Decision {
-    Decision::Defer {
+fn defer_decision() -> DefragDecision {
+    DefragDecision::Defer {
         why: "no room".to_owned(),
     }
 }
 
 #[test]
-fn followers_come_first_by_size_and_the_leader_last_after_it_handed_over() {
+fn defrag_orders_followers_by_size_and_leader_last() {
     #[track_caller]
-    fn check(expected: Next, decisions: [Decision; 3], done: &[u64]) {
-        let decisions: BTreeMap<u64, Decision> = (1..).zip(decisions).collect();
+    fn check(expected: DefragStep, decisions: [DefragDecision; 3], done: &[u64]) {
+        let decisions: BTreeMap<u64, DefragDecision> = (1..).zip(decisions).collect();
         let done: BTreeSet<u64> = done.iter().copied().collect();
-        assert_eq!(next(&three(), &decisions, &done), expected);
+        assert_eq!(next_step(&three(), &decisions, &done), expected);
     }
-    let all = || [worth(), worth(), worth()];
-    check(Next::Defragment { member: 3 }, all(), &[]);
-    check(Next::Defragment { member: 2 }, all(), &[3]);
-    check(Next::MoveLeader { to: 3 }, all(), &[2, 3]);
-    check(Next::Finished, all(), &[1, 2, 3]);
+    let all = || [run_decision(), run_decision(), run_decision()];
+    check(DefragStep::Defragment { member: 3 }, all(), &[]);
+    check(DefragStep::Defragment { member: 2 }, all(), &[3]);
+    check(DefragStep::MoveLeader { to: 3 }, all(), &[2, 3]);
+    check(DefragStep::Finished, all(), &[1, 2, 3]);
     // A member that needs no work may become the leader; one that is deferred would be next again.
     check(
-        Next::MoveLeader { to: 2 },
-        [worth(), not_worth(), put_off()],
+        DefragStep::MoveLeader { to: 2 },
+        [run_decision(), skip_decision(), defer_decision()],
         &[],
     );
     check(
-        Next::Defragment { member: 1 },
-        [worth(), put_off(), put_off()],
+        DefragStep::Defragment { member: 1 },
+        [run_decision(), defer_decision(), defer_decision()],
         &[],
     );
-    check(Next::Finished, [not_worth(), not_worth(), put_off()], &[]);
+    check(
+        DefragStep::Finished,
+        [skip_decision(), skip_decision(), defer_decision()],
+        &[],
+    );
 }
 
 /// A cluster in memory: a fragmented member shrinks, leadership moves, and selected calls fail.
-struct FakeFleet {
-    view: View,
+struct FakeCluster {
+    view: ClusterView,
     calls: Vec<String>,
     /// The number of the call that fails, among those that change something.
     fails_at: Option<usize>,
@@ -172,25 +176,25 @@ struct FakeFleet {
     /// Calls that always fail.
     broken: &'static [&'static str],
     /// This host's member exits soon after its restart.
-    dies_young: bool,
+    exits_after_restart: bool,
 }
 
-impl FakeFleet {
-    fn new() -> FakeFleet {
-        FakeFleet {
+impl FakeCluster {
+    fn new() -> FakeCluster {
+        FakeCluster {
             view: three(),
             calls: Vec::new(),
             fails_at: None,
             loses_a_member_after: None,
             loses_the_lock_after: None,
             broken: &[],
-            dies_young: false,
+            exits_after_restart: false,
         }
     }
 
     fn change(&mut self, call: String) -> Result<(), RollingError> {
         if self.fails_at == Some(self.calls.len()) || self.broken.contains(&call.as_str()) {
-            return Err(RollingError::NotNow(vec![format!("{call} failed")]));
+            return Err(RollingError::Deferred(vec![format!("{call} failed")]));
         }
         self.calls.push(call);
         if self.loses_a_member_after == Some(self.calls.len()) {
@@ -200,14 +204,14 @@ impl FakeFleet {
     }
 }
 
-impl Fleet for FakeFleet {
-    fn look(&mut self) -> Result<View, RollingError> {
+impl ClusterOps for FakeCluster {
+    fn inspect(&mut self) -> Result<ClusterView, RollingError> {
         Ok(self.view.clone())
     }
 
-    fn defragment(&mut self, view: &View, member: u64) -> Result<Duration, RollingError> {
-        let well = view.members.iter().all(|it| it.status.is_ok());
-        assert!(well, "a member is touched while another is away");
+    fn defragment(&mut self, view: &ClusterView, member: u64) -> Result<Duration, RollingError> {
+        let healthy = view.members.iter().all(|it| it.status.is_ok());
+        assert!(healthy, "a member is touched while another is away");
         self.change(format!("defragment {member}"))?;
         for seen in &mut self.view.members {
             if seen.listed.id == member
@@ -219,7 +223,7 @@ impl Fleet for FakeFleet {
         Ok(Duration::from_millis(5))
     }
 
-    fn move_leader(&mut self, _: &View, to: u64) -> Result<(), RollingError> {
+    fn move_leader(&mut self, _: &ClusterView, to: u64) -> Result<(), RollingError> {
         self.change(format!("lead {to}"))?;
         for seen in &mut self.view.members {
             if let Ok(status) = &mut seen.status {
@@ -230,23 +234,23 @@ impl Fleet for FakeFleet {
         Ok(())
     }
 
-    fn restart_here(&mut self) -> Result<(), RollingError> {
+    fn restart_local(&mut self) -> Result<(), RollingError> {
         self.change("restart".to_owned())?;
-        if self.dies_young {
+        if self.exits_after_restart {
             self.view.members[1].status = Err("ended".to_owned());
         }
         Ok(())
     }
 
-    fn take_back_here(&mut self) -> Result<(), RollingError> {
+    fn roll_back_local(&mut self) -> Result<(), RollingError> {
         self.change("take back".to_owned())?;
         self.view.members[1] = member(2, 300);
         Ok(())
     }
 
-    fn rest(&mut self, _: Duration) {}
+    fn sleep(&mut self, _: Duration) {}
 
-    fn still_locked(&self) -> Result<(), String> {
+    fn check_lock(&self) -> Result<(), String> {
         match self.loses_the_lock_after {
             Some(after) if self.calls.len() >= after => Err("broken".to_owned()),
             _ => Ok(()),
@@ -254,144 +258,148 @@ impl Fleet for FakeFleet {
     }
 }
 
-fn decide(view: &View, id: u64) -> Decision {
+fn decide(view: &ClusterView, id: u64) -> DefragDecision {
     let seen = view.member(id).expect("a member");
     match &seen.status {
-        Ok(status) if status.size > status.in_use => worth(),
-        Ok(_) => not_worth(),
-        Err(_) => put_off(),
+        Ok(status) if status.size > status.in_use => run_decision(),
+        Ok(_) => skip_decision(),
+        Err(_) => defer_decision(),
     }
 }
 
-fn defragment_all(fleet: &mut FakeFleet) -> Result<Ended, RollingError> {
+fn defragment_all(cluster: &mut FakeCluster) -> Result<DefragOutcome, RollingError> {
     let run = DefragRun {
         decide: &decide,
         only: None,
         leadership_may_move: true,
         settle: Duration::ZERO,
-        regardless: false,
+        allow_quorum_loss: false,
     };
-    defragment(fleet, &run, &mut |_, _| {}, &mut |_| {})
+    defragment(cluster, &run, &mut |_, _| {}, &mut |_| {})
 }
 
 const ALL: [&str; 4] = ["defragment 3", "defragment 2", "lead 3", "defragment 1"];
 
 #[test]
-fn every_member_is_done_once_and_the_second_run_touches_nothing() {
-    let mut fleet = FakeFleet::new();
-    let ended = defragment_all(&mut fleet).expect("done");
-    assert_eq!(fleet.calls, ALL);
-    assert_eq!(ended.done.len(), 3);
-    assert_eq!(ended.done[0].before, ByteSize::from_mib(200));
-    assert_eq!(ended.done[0].after, ByteSize::from_mib(10));
-    assert!(defragment_all(&mut fleet).expect("idle").done.is_empty());
-    assert_eq!(fleet.calls, ALL);
+fn defrag_visits_each_member_once_and_is_idempotent() {
+    let mut cluster = FakeCluster::new();
+    let outcome = defragment_all(&mut cluster).expect("done");
+    assert_eq!(cluster.calls, ALL);
+    assert_eq!(outcome.done.len(), 3);
+    assert_eq!(outcome.done[0].before, ByteSize::from_mib(200));
+    assert_eq!(outcome.done[0].after, ByteSize::from_mib(10));
+    assert!(defragment_all(&mut cluster).expect("idle").done.is_empty());
+    assert_eq!(cluster.calls, ALL);
 }
 
 #[test]
-fn without_a_lock_of_the_cluster_the_leader_is_done_while_it_leads() {
-    let mut fleet = FakeFleet::new();
+fn defrag_without_cluster_lock_keeps_leader() {
+    let mut cluster = FakeCluster::new();
     let run = DefragRun {
         decide: &decide,
         only: None,
         leadership_may_move: false,
         settle: Duration::ZERO,
-        regardless: false,
+        allow_quorum_loss: false,
     };
-    defragment(&mut fleet, &run, &mut |_, _| {}, &mut |_| {}).expect("done");
+    defragment(&mut cluster, &run, &mut |_, _| {}, &mut |_| {}).expect("done");
     assert_eq!(
-        fleet.calls,
+        cluster.calls,
         ["defragment 3", "defragment 2", "defragment 1"]
     );
 }
 
 #[test]
-fn the_first_failure_stops_the_run_and_the_next_run_goes_on_from_there() {
+fn defrag_stops_at_first_failure_and_resumes() {
     for fails_at in 0..ALL.len() {
-        let mut fleet = FakeFleet::new();
-        fleet.fails_at = Some(fails_at);
-        let error = defragment_all(&mut fleet).expect_err("it fails");
-        assert_eq!(error.exit(), crate::exit_code::Exit::PartlyDone, "{error}");
-        assert_eq!(fleet.calls, ALL[..fails_at]);
-        fleet.fails_at = None;
-        defragment_all(&mut fleet).expect("the rest");
+        let mut cluster = FakeCluster::new();
+        cluster.fails_at = Some(fails_at);
+        let error = defragment_all(&mut cluster).expect_err("it fails");
+        assert_eq!(
+            error.exit_code(),
+            crate::exit_code::Exit::PartlyDone,
+            "{error}"
+        );
+        assert_eq!(cluster.calls, ALL[..fails_at]);
+        cluster.fails_at = None;
+        defragment_all(&mut cluster).expect("the rest");
         let mut expected = ALL;
         if fails_at == 1 {
             // The new run has defragmented only this member so far.
             expected[2] = "lead 2";
         }
-        assert_eq!(fleet.calls, expected);
+        assert_eq!(cluster.calls, expected);
     }
 }
 
 #[test]
-fn a_member_that_does_not_come_back_and_a_lost_lock_stop_the_run() {
+fn lost_member_or_lock_stops_defrag() {
     for changes in 1..ALL.len() {
-        let mut fleet = FakeFleet::new();
-        fleet.loses_a_member_after = Some(changes);
-        let error = defragment_all(&mut fleet).expect_err("it is gone");
+        let mut cluster = FakeCluster::new();
+        cluster.loses_a_member_after = Some(changes);
+        let error = defragment_all(&mut cluster).expect_err("it is gone");
         assert!(error.to_string().contains("gone"), "{error}");
-        assert_eq!(fleet.calls, ALL[..changes]);
+        assert_eq!(cluster.calls, ALL[..changes]);
 
-        let mut fleet = FakeFleet::new();
-        fleet.loses_the_lock_after = Some(changes);
-        let error = defragment_all(&mut fleet).expect_err("it is lost");
+        let mut cluster = FakeCluster::new();
+        cluster.loses_the_lock_after = Some(changes);
+        let error = defragment_all(&mut cluster).expect_err("it is lost");
         assert!(matches!(error, RollingError::LockLost(_)), "{error}");
-        assert_eq!(fleet.calls, ALL[..changes]);
+        assert_eq!(cluster.calls, ALL[..changes]);
     }
-    let mut fleet = FakeFleet::new();
-    fleet.view.members[0].listed.is_learner = true;
-    let error = defragment_all(&mut fleet).expect_err("a learner");
-    assert_eq!(error.exit(), crate::exit_code::Exit::Deferred);
-    assert!(fleet.calls.is_empty());
+    let mut cluster = FakeCluster::new();
+    cluster.view.members[0].listed.is_learner = true;
+    let error = defragment_all(&mut cluster).expect_err("a learner");
+    assert_eq!(error.exit_code(), crate::exit_code::Exit::Deferred);
+    assert!(cluster.calls.is_empty());
 }
 
 #[test]
-fn a_restart_hands_leadership_over_and_begins_nothing_that_the_gate_refuses() {
-    let mut fleet = FakeFleet::new();
-    let restarted = restart(&mut fleet, Duration::ZERO).expect("a follower");
-    assert_eq!(restarted.leadership_to, None);
-    assert_eq!(fleet.calls, ["restart"]);
+fn restart_transfers_leadership_and_respects_gate() {
+    let mut cluster = FakeCluster::new();
+    let restarted = restart(&mut cluster, Duration::ZERO).expect("a follower");
+    assert_eq!(restarted.new_leader, None);
+    assert_eq!(cluster.calls, ["restart"]);
 
-    let mut leader = FakeFleet::new();
-    leader.view.asked = 1;
+    let mut leader = FakeCluster::new();
+    leader.view.local_id = 1;
     let restarted = restart(&mut leader, Duration::ZERO).expect("the leader");
-    assert_eq!(restarted.leadership_to.as_deref(), Some("n3"));
+    assert_eq!(restarted.new_leader.as_deref(), Some("n3"));
     assert_eq!(leader.calls, ["lead 3", "restart"]);
 
     for changes in 0..2 {
-        let mut fleet = FakeFleet::new();
-        fleet.view.asked = 1;
-        fleet.loses_the_lock_after = Some(changes);
-        restart(&mut fleet, Duration::ZERO).expect_err("it is lost");
-        assert_eq!(fleet.calls, &["lead 3", "restart"][..changes]);
+        let mut cluster = FakeCluster::new();
+        cluster.view.local_id = 1;
+        cluster.loses_the_lock_after = Some(changes);
+        restart(&mut cluster, Duration::ZERO).expect_err("it is lost");
+        assert_eq!(cluster.calls, &["lead 3", "restart"][..changes]);
     }
-    let mut fleet = FakeFleet::new();
-    fleet.view.asked = 1;
-    fleet.loses_a_member_after = Some(1);
-    let error = restart(&mut fleet, Duration::ZERO).expect_err("one is gone");
+    let mut cluster = FakeCluster::new();
+    cluster.view.local_id = 1;
+    cluster.loses_a_member_after = Some(1);
+    let error = restart(&mut cluster, Duration::ZERO).expect_err("one is gone");
     assert!(matches!(error, RollingError::Stopped { .. }), "{error}");
-    assert_eq!(fleet.calls, ["lead 3"]);
+    assert_eq!(cluster.calls, ["lead 3"]);
 
-    let mut two = FakeFleet::new();
+    let mut two = FakeCluster::new();
     two.view.members.truncate(2);
     let error = restart(&mut two, Duration::ZERO).expect_err("the quorum");
-    assert!(matches!(error, RollingError::NotNow(_)), "{error}");
+    assert!(matches!(error, RollingError::Deferred(_)), "{error}");
     assert!(two.calls.is_empty());
 }
 
 #[test]
-fn a_new_version_that_does_not_come_up_well_is_taken_back_and_nothing_else_is_touched() {
+fn unhealthy_upgrade_is_rolled_back_locally() {
     #[track_caller]
-    fn check(expected: &[&str], exit: Exit, change: impl FnOnce(&mut FakeFleet)) {
-        let mut fleet = FakeFleet::new();
-        change(&mut fleet);
-        let ended = on_trial(&mut fleet, Duration::ZERO);
-        let code = ended
+    fn check(expected: &[&str], exit: Exit, change: impl FnOnce(&mut FakeCluster)) {
+        let mut cluster = FakeCluster::new();
+        change(&mut cluster);
+        let outcome = restart_or_roll_back(&mut cluster, Duration::ZERO);
+        let code = outcome
             .as_ref()
-            .map_or_else(RollingError::exit, |_| Exit::Done);
+            .map_or_else(RollingError::exit_code, |_| Exit::Done);
         assert_eq!(
-            (fleet.calls.as_slice(), code),
+            (cluster.calls.as_slice(), code),
             (
                 &expected
                     .iter()
@@ -399,32 +407,32 @@ fn a_new_version_that_does_not_come_up_well_is_taken_back_and_nothing_else_is_to
                     .collect::<Vec<_>>()[..],
                 exit
             ),
-            "{ended:?}"
+            "{outcome:?}"
         );
     }
     check(&["restart"], Exit::Done, |_| {});
     // The new version does not start, or exits a moment later.
-    check(&["take back"], Exit::VerificationFailed, |fleet| {
-        fleet.broken = &["restart"];
+    check(&["take back"], Exit::VerificationFailed, |cluster| {
+        cluster.broken = &["restart"];
     });
     check(
         &["restart", "take back"],
         Exit::VerificationFailed,
-        |fleet| fleet.dies_young = true,
+        |cluster| cluster.exits_after_restart = true,
     );
-    check(&[], Exit::PartlyDone, |fleet| {
-        fleet.broken = &["restart", "take back"];
+    check(&[], Exit::PartlyDone, |cluster| {
+        cluster.broken = &["restart", "take back"];
     });
     // Another member is lost meanwhile: another restart here would cost the quorum.
-    check(&["restart"], Exit::PartlyDone, |fleet| {
-        fleet.loses_a_member_after = Some(1);
+    check(&["restart"], Exit::PartlyDone, |cluster| {
+        cluster.loses_a_member_after = Some(1);
     });
     // While the member has not been stopped, there is nothing to roll back.
-    check(&[], Exit::PartlyDone, |fleet| {
-        fleet.loses_the_lock_after = Some(0);
+    check(&[], Exit::PartlyDone, |cluster| {
+        cluster.loses_the_lock_after = Some(0);
     });
-    check(&[], Exit::Deferred, |fleet| {
-        fleet.view.members[2].listed.is_learner = true;
+    check(&[], Exit::Deferred, |cluster| {
+        cluster.view.members[2].listed.is_learner = true;
     });
 }
 
@@ -433,74 +441,77 @@ mod real {
     use std::path::Path;
 
     use super::super::lock::LOCK_KEY;
-    use super::super::{Holder, Taken, View, break_lock, holder, look, take, way_out_of_no_space};
+    use super::super::{
+        AcquireResult, ClusterView, LockHolder, acquire_lock, break_lock, holder, inspect_cluster,
+        no_space_advice,
+    };
     use crate::cli;
     use crate::clock;
     use crate::exit_code::Exit;
-    use crate::member::started::{Started, free_ports};
-    use crate::member::{Address, Alarm, Client, health, is_holdfast};
+    use crate::member::started::{TestServer, free_ports};
+    use crate::member::{Alarm, MemberAddress, MemberClient, health, is_holdfast};
     use crate::spec::{self, HttpUrl, Spec};
 
     struct Cluster {
-        folder: tempfile::TempDir,
+        dir: tempfile::TempDir,
         clients: [u16; 3],
         spec: Spec,
-        members: Vec<Started>,
+        members: Vec<TestServer>,
     }
 
     impl Cluster {
         /// Two members of etcd 3.5 and one of holdfast.
         fn start(flags: &[(&str, &str)]) -> Cluster {
-            let folder = tempfile::tempdir().expect("temporary folder");
+            let dir = tempfile::tempdir().expect("temporary folder");
             let ports: [u16; 6] = free_ports();
             let clients = [ports[0], ports[1], ports[2]];
-            let peer = |place: usize| format!("http://127.0.0.1:{}", ports[3 + place]);
+            let peer = |index: usize| format!("http://127.0.0.1:{}", ports[3 + index]);
             let initial: Vec<String> = (0..3)
-                .map(|place| format!("n{place}={}", peer(place)))
+                .map(|index| format!("n{index}={}", peer(index)))
                 .collect();
-            let mut members: Vec<Started> = (0..3)
-                .map(|place| {
-                    let client = format!("http://127.0.0.1:{}", clients[place]);
+            let mut members: Vec<TestServer> = (0..3)
+                .map(|index| {
+                    let client = format!("http://127.0.0.1:{}", clients[index]);
                     let mut environment = vec![
                         ("ETCD_LISTEN_CLIENT_URLS", client.clone()),
                         ("ETCD_ADVERTISE_CLIENT_URLS", client),
-                        ("ETCD_LISTEN_PEER_URLS", peer(place)),
-                        ("ETCD_INITIAL_ADVERTISE_PEER_URLS", peer(place)),
+                        ("ETCD_LISTEN_PEER_URLS", peer(index)),
+                        ("ETCD_INITIAL_ADVERTISE_PEER_URLS", peer(index)),
                         ("ETCD_INITIAL_CLUSTER", initial.join(",")),
                         ("ETCD_ELECTION_TIMEOUT", "3000".to_owned()),
                         ("ETCD_HEARTBEAT_INTERVAL", "300".to_owned()),
                     ];
                     environment.extend(flags.iter().map(|(key, it)| (*key, (*it).to_owned())));
-                    let name = format!("n{place}");
-                    match place {
-                        2 => Started::start(&name, folder.path(), &environment),
-                        _ => Started::start_etcd(&name, folder.path(), &environment),
+                    let name = format!("n{index}");
+                    match index {
+                        2 => TestServer::start(&name, dir.path(), &environment),
+                        _ => TestServer::start_etcd(&name, dir.path(), &environment),
                     }
                 })
                 .collect();
             let spec = spec::parse("", None).expect("defaults");
             for (member, port) in members.iter_mut().zip(clients) {
-                member.wait(&Address::of(&spec, HttpUrl::on_loopback(port)));
+                member.wait_until_healthy(&MemberAddress::new(&spec, HttpUrl::on_loopback(port)));
             }
-            std::fs::create_dir(folder.path().join("state")).expect("folder");
+            std::fs::create_dir(dir.path().join("state")).expect("folder");
             Cluster {
-                folder,
+                dir,
                 clients,
                 spec,
                 members,
             }
         }
 
-        fn door(&self, place: usize) -> Address {
-            Address::of(&self.spec, HttpUrl::on_loopback(self.clients[place]))
+        fn endpoint(&self, index: usize) -> MemberAddress {
+            MemberAddress::new(&self.spec, HttpUrl::on_loopback(self.clients[index]))
         }
 
-        fn client(&self) -> Client {
-            Client::connect(&self.door(0)).expect("a member")
+        fn client(&self) -> MemberClient {
+            MemberClient::connect(&self.endpoint(0)).expect("a member")
         }
 
-        fn look(&self) -> View {
-            look(&self.spec, &self.door(0)).expect("a cluster")
+        fn inspect(&self) -> ClusterView {
+            inspect_cluster(&self.spec, &self.endpoint(0)).expect("a cluster")
         }
 
         /// Leaves `count` mebibytes of obsolete history, and the key `kept`.
@@ -515,23 +526,23 @@ mod real {
             let seen = clock::wait_for(std::time::Duration::from_secs(30), || {
                 // etcd updates its free space when it commits.
                 client.put("tick", Vec::new()).expect("a put");
-                let view = self.look();
+                let view = self.inspect();
                 let mut statuses = view.members.iter().flat_map(|it| &it.status);
                 let free = statuses.all(|it| it.in_use.bytes() < 4 << 20);
                 free.then_some(())
             });
-            assert!(seen.is_some(), "{:?}", self.look());
+            assert!(seen.is_some(), "{:?}", self.inspect());
         }
 
         /// Runs `provision ARGUMENTS` as on the host of the first member.
         fn provision(&self, arguments: &[&str]) -> Exit {
-            let config = self.folder.path().join("provision.toml");
+            let config = self.dir.path().join("provision.toml");
             let text = format!(
                 "[listen]\nclient = [\"http://127.0.0.1:{}\"]\n[defrag]\nmin_size = \"8MiB\"\nmin_free = \"4MiB\"\nsettle = \"1s\"\n",
                 self.clients[0]
             );
             std::fs::write(&config, text).expect("configuration");
-            let state = self.folder.path().join("state");
+            let state = self.dir.path().join("state");
             let mut line: Vec<OsString> =
                 vec!["provision".into(), "--config".into(), config.into()];
             line.extend(arguments.iter().map(OsString::from));
@@ -542,31 +553,31 @@ mod real {
         }
     }
 
-    fn size(member: &super::SeenMember) -> u64 {
+    fn size(member: &super::MemberView) -> u64 {
         member.status.as_ref().expect("it tells").size.bytes()
     }
 
-    fn is_there(folder: &Path, name: &str) -> bool {
-        folder.join("state").join(name).is_file()
+    fn state_file_exists(dir: &Path, name: &str) -> bool {
+        dir.join("state").join(name).is_file()
     }
 
     #[test]
-    fn a_cluster_is_defragmented_member_by_member_under_its_lock() {
+    fn rolling_defrag_runs_under_cluster_lock() {
         let cluster = Cluster::start(&[]);
-        let ours = [0, 1, 2].map(|place| is_holdfast(&cluster.door(place)));
+        let ours = [0, 1, 2].map(|index| is_holdfast(&cluster.endpoint(index)));
         assert_eq!(ours, [false, false, true]);
         cluster.fragment(24);
         assert_eq!(cluster.provision(&["defrag", "--plan"]), Exit::Done);
-        assert!(cluster.look().alarms.is_empty());
+        assert!(cluster.inspect().alarms.is_empty());
         // Another host holds the lock: the timer leaves the work to that host, an operator gets exit code 5.
-        let before = cluster.look();
-        let taken = take(&before, &cluster.door(1), "defrag").expect("asked");
-        let Taken::Acquired(lock) = taken else {
-            panic!("{taken:?}")
+        let before = cluster.inspect();
+        let outcome = acquire_lock(&before, &cluster.endpoint(1), "defrag").expect("asked");
+        let AcquireResult::Acquired(lock) = outcome else {
+            panic!("{outcome:?}")
         };
-        let another = take(&before, &cluster.door(2), "restart").expect("asked");
+        let another = acquire_lock(&before, &cluster.endpoint(2), "restart").expect("asked");
         assert!(
-            matches!(&another, Taken::HeldBy(it) if it.op == "defrag"),
+            matches!(&another, AcquireResult::HeldBy(it) if it.op == "defrag"),
             "{another:?}"
         );
         assert_eq!(lock.still_held(), Ok(()));
@@ -574,9 +585,9 @@ mod real {
         assert_eq!(cluster.provision(&["defrag"]), Exit::Done);
         assert_eq!(cluster.provision(&["defrag", "--now"]), Exit::Deferred);
         // The third member, a holdfast, reclaims its space by itself.
-        let untouched = cluster.look();
+        let untouched = cluster.inspect();
         let etcds = untouched.members.iter().filter(|it| it.name() != "n2");
-        let is_large = |it: &super::SeenMember| size(it) > 16 << 20;
+        let is_large = |it: &super::MemberView| size(it) > 16 << 20;
         assert_eq!(etcds.filter(|it| is_large(it)).count(), 2, "{untouched:?}");
         // The lock is broken: its holder notices that, and stops before the next member.
         assert_eq!(
@@ -589,25 +600,26 @@ mod real {
         assert_eq!(cluster.provision(&["lock", "show"]), Exit::Done);
 
         // A run on this host that was interrupted blocks no other run.
-        let mut ended = std::process::Command::new("true")
+        let mut dead_process = std::process::Command::new("true")
             .spawn()
             .expect("a process");
-        ended.wait().expect("it ends");
-        let mut ghost = serde_json::to_value(Holder::this_process("restart")).expect("JSON");
-        ghost["process"] = ended.id().into();
+        dead_process.wait().expect("it ends");
+        let mut stale_holder =
+            serde_json::to_value(LockHolder::this_process("restart")).expect("JSON");
+        stale_holder["process"] = dead_process.id().into();
         let mut client = cluster.client();
         let minute = std::time::Duration::from_secs(60);
         let lease = client.grant_lease(minute).expect("a lease");
-        let made = client.create(LOCK_KEY, ghost.to_string().into(), lease);
+        let made = client.create(LOCK_KEY, stale_holder.to_string().into(), lease);
         assert_eq!(made.expect("asked"), Ok(()));
         assert_eq!(cluster.provision(&["lock", "show"]), Exit::Deferred);
         assert_eq!(cluster.provision(&["defrag"]), Exit::Done);
         let small = clock::wait_for(std::time::Duration::from_secs(60), || {
-            let view = cluster.look();
+            let view = cluster.inspect();
             let is_small = view.members.iter().all(|it| size(it) < 8 << 20);
             is_small.then_some(view)
         });
-        let after = small.unwrap_or_else(|| panic!("{:?}", cluster.look()));
+        let after = small.unwrap_or_else(|| panic!("{:?}", cluster.inspect()));
         let mut client = cluster.client();
         assert_eq!(
             client.get("kept").expect("a get").as_deref(),
@@ -618,8 +630,8 @@ mod real {
             let key = format!("/provision/history/defrag/{:x}", member.listed.id);
             assert!(client.get(&key).expect("a get").is_some(), "{key}");
         }
-        assert!(is_there(cluster.folder.path(), "defrag.json"));
-        assert!(is_there(cluster.folder.path(), "defrag-runs.json"));
+        assert!(state_file_exists(cluster.dir.path(), "defrag.json"));
+        assert!(state_file_exists(cluster.dir.path(), "defrag-runs.json"));
         // The second run finds nothing to do and takes no lock.
         let revision = client.status().expect("a status").revision;
         assert_eq!(cluster.provision(&["defrag"]), Exit::Done);
@@ -628,36 +640,37 @@ mod real {
     }
 
     #[test]
-    fn the_lock_is_taken_although_the_leader_changes_meanwhile() {
+    fn lock_is_acquired_during_leader_change() {
         let cluster = Cluster::start(&[
             ("ETCD_ELECTION_TIMEOUT", "1000"),
             ("ETCD_HEARTBEAT_INTERVAL", "100"),
         ]);
-        let view = cluster.look();
+        let view = cluster.inspect();
         let leader = view.leader().expect("a leader").name();
-        let place = (0..3).find(|place| leader == format!("n{place}"));
-        let place = place.expect("its name");
-        cluster.members[place].freeze();
+        let index = (0..3).find(|index| leader == format!("n{index}"));
+        let index = index.expect("its name");
+        cluster.members[index].freeze();
         // Requests forwarded to the frozen leader are now lost.
-        let taken = take(&view, &cluster.door((place + 1) % 3), "restart").expect("asked");
-        let Taken::Acquired(lock) = taken else {
-            panic!("{taken:?}")
+        let outcome =
+            acquire_lock(&view, &cluster.endpoint((index + 1) % 3), "restart").expect("asked");
+        let AcquireResult::Acquired(lock) = outcome else {
+            panic!("{outcome:?}")
         };
         assert_eq!(lock.still_held(), Ok(()));
     }
 
     #[test]
-    fn a_cluster_without_space_takes_writes_again_after_one_command() {
+    fn recover_space_clears_nospace_alarm() {
         let cluster = Cluster::start(&[("ETCD_QUOTA_BACKEND_BYTES", "16777216")]);
         let mut client = cluster.client();
         let refused = (0..64).find_map(|_| client.put("large", vec![7; 1 << 20]).err());
         assert!(refused.is_some(), "the quota is not enforced");
         // The members respond and count towards the quorum; the message names the recovery command.
-        let health = health(&cluster.door(0)).expect("an answer");
+        let health = health(&cluster.endpoint(0)).expect("an answer");
         assert!(!health.is_healthy() && health.is_serving(), "{health:?}");
         assert!(
             health
-                .trouble()
+                .problem()
                 .contains("provision defrag --recover-space"),
             "{health:?}"
         );
@@ -665,37 +678,37 @@ mod real {
         let plan = ["defrag", "--recover-space", "--plan"];
         assert_ne!(cluster.provision(&plan), Exit::BadConfiguration);
         // Only the leader's host may work; make the first member the leader.
-        let view = cluster.look();
-        assert!(view.has(Alarm::NoSpace));
-        let way_out = way_out_of_no_space(&view);
+        let view = cluster.inspect();
+        assert!(view.has_alarm(Alarm::NoSpace));
+        let advice = no_space_advice(&view);
         let name = view.leader().expect("a leader").name();
         assert!(
-            way_out.contains(&format!("on the host of {name}")),
-            "{way_out}"
+            advice.contains(&format!("on the host of {name}")),
+            "{advice}"
         );
-        let (leader, first) = (view.leader().expect("a leader"), view.asked);
+        let (leader, first) = (view.leader().expect("a leader"), view.local_id);
         if leader.listed.id != first {
-            let door = leader.address.clone().expect("an address");
+            let endpoint = leader.address.clone().expect("an address");
             assert_eq!(
                 cluster.provision(&["defrag", "--recover-space"]),
                 Exit::Deferred
             );
-            let mut leader = Client::connect(&door).expect("the leader");
+            let mut leader = MemberClient::connect(&endpoint).expect("the leader");
             leader.move_leader(first).expect("moved");
         }
-        let well = clock::wait_for(std::time::Duration::from_secs(20), || {
-            super::gate(&cluster.look(), super::Step::Look)
+        let healthy = clock::wait_for(std::time::Duration::from_secs(20), || {
+            super::find_blockers(&cluster.inspect(), super::GateStep::HealthCheck)
                 .is_empty()
                 .then_some(())
         });
-        assert!(well.is_some());
-        let config = cluster.folder.path().join("small.toml");
+        assert!(healthy.is_some());
+        let config = cluster.dir.path().join("small.toml");
         let text = format!(
             "[listen]\nclient = [\"http://127.0.0.1:{}\"]\n[defrag]\nsettle = \"1s\"\n[storage]\nquota = \"16MiB\"\ncompaction = {{ mode = \"revision\", revisions = 1 }}\n",
             cluster.clients[0]
         );
         std::fs::write(&config, text).expect("configuration");
-        let state = cluster.folder.path().join("state");
+        let state = cluster.dir.path().join("state");
         let recover = || {
             let words = [
                 "provision",
@@ -711,7 +724,7 @@ mod real {
             cli::run(words.into_iter().chain(more).map(OsString::from))
         };
         assert_eq!(recover(), Exit::Done);
-        assert!(!cluster.look().has(Alarm::NoSpace));
+        assert!(!cluster.inspect().has_alarm(Alarm::NoSpace));
         client.put("again", b"written".to_vec()).expect("a put");
         assert_eq!(recover(), Exit::Done);
     }

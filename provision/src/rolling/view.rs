@@ -2,28 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use crate::member::{Address, Alarm, Client, MemberError, MemberStatus, PeerMember};
+use crate::member::{Alarm, MemberAddress, MemberClient, MemberError, MemberStatus, PeerMember};
 use crate::spec::{HttpUrl, Spec};
 
 #[derive(Clone, Debug)]
-pub(crate) struct View {
+pub(crate) struct ClusterView {
     /// The member that was queried first: that of this host, or the one given on the command line.
-    pub(crate) asked: u64,
-    pub(crate) members: Vec<SeenMember>,
+    pub(crate) local_id: u64,
+    pub(crate) members: Vec<MemberView>,
     pub(crate) alarms: Vec<(u64, Alarm)>,
 }
 
 /// A member with its status.
 #[derive(Clone, Debug)]
-pub(crate) struct SeenMember {
+pub(crate) struct MemberView {
     pub(crate) listed: PeerMember,
     /// The address at which the member was queried; absent if none of its URLs is valid.
-    pub(crate) address: Option<Address>,
+    pub(crate) address: Option<MemberAddress>,
     /// The status, or why it could not be read.
     pub(crate) status: Result<MemberStatus, String>,
 }
 
-impl SeenMember {
+impl MemberView {
     /// The name, or the id if the member has no name yet.
     pub(crate) fn name(&self) -> String {
         if self.listed.name.is_empty() {
@@ -33,41 +33,41 @@ impl SeenMember {
         }
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         let leader = self.status.as_ref().ok().and_then(|it| it.leader_id);
         leader == Some(self.listed.id)
     }
 }
 
-impl View {
-    pub(crate) fn member(&self, id: u64) -> Option<&SeenMember> {
+impl ClusterView {
+    pub(crate) fn member(&self, id: u64) -> Option<&MemberView> {
         self.members.iter().find(|member| member.listed.id == id)
     }
 
-    pub(crate) fn leader(&self) -> Option<&SeenMember> {
-        self.members.iter().find(|member| member.leads())
+    pub(crate) fn leader(&self) -> Option<&MemberView> {
+        self.members.iter().find(|member| member.is_leader())
     }
 
     pub(crate) fn voters(&self) -> usize {
-        let votes = |member: &&SeenMember| !member.listed.is_learner;
+        let votes = |member: &&MemberView| !member.listed.is_learner;
         self.members.iter().filter(votes).count()
     }
 
-    pub(crate) fn has(&self, alarm: Alarm) -> bool {
+    pub(crate) fn has_alarm(&self, alarm: Alarm) -> bool {
         self.alarms.iter().any(|(_, raised)| *raised == alarm)
     }
 
     /// The names of the members for which the alarm is raised.
     pub(crate) fn raised_for(&self, alarm: Alarm) -> Vec<String> {
         let raised = self.alarms.iter().filter(|(_, other)| *other == alarm);
-        let name = |id: &u64| self.member(*id).map(SeenMember::name);
+        let name = |id: &u64| self.member(*id).map(MemberView::name);
         raised
             .map(|(id, _)| name(id).unwrap_or_else(|| format!("{id:x}")))
             .collect()
     }
 
     /// The raised alarms, without their members.
-    pub(crate) fn kinds_of_alarm(&self) -> Vec<Alarm> {
+    pub(crate) fn alarm_kinds(&self) -> Vec<Alarm> {
         self.alarms.iter().map(|(_, alarm)| *alarm).collect()
     }
 
@@ -89,7 +89,7 @@ impl View {
 
 /// How to clear the NOSPACE alarm, and on which host. A cluster that is out of space cannot grant a lock, so only the
 /// leader's host may do it.
-pub(crate) fn way_out_of_no_space(view: &View) -> String {
+pub(crate) fn no_space_advice(view: &ClusterView) -> String {
     const COMMAND: &str = "provision defrag --recover-space";
     match view.leader() {
         Some(leader) if view.members.len() > 1 => {
@@ -109,10 +109,13 @@ pub(crate) fn way_out_of_no_space(view: &View) -> String {
 ///
 /// # Errors
 /// When that member does not respond, or there is no quorum.
-pub(crate) fn look(spec: &Spec, door: &Address) -> Result<View, MemberError> {
-    let mut client = Client::connect(door)?;
+pub(crate) fn inspect_cluster(
+    spec: &Spec,
+    endpoint: &MemberAddress,
+) -> Result<ClusterView, MemberError> {
+    let mut client = MemberClient::connect(endpoint)?;
     let own = client.status()?;
-    let listed = client.agreed_members()?;
+    let listed = client.members_linearizable()?;
     let alarms = match client.raised_alarms() {
         // A server that does not implement alarms has none.
         Err(MemberError::Refused {
@@ -121,13 +124,13 @@ pub(crate) fn look(spec: &Spec, door: &Address) -> Result<View, MemberError> {
         }) => Vec::new(),
         other => other?,
     };
-    let see = |listed: PeerMember| {
+    let query = |listed: PeerMember| {
         let address = match listed.id == own.member_id {
-            true => Some(door.clone()),
+            true => Some(endpoint.clone()),
             false => address(spec, &listed),
         };
         let status = status(address.as_ref(), &listed);
-        SeenMember {
+        MemberView {
             listed,
             address,
             status,
@@ -135,34 +138,34 @@ pub(crate) fn look(spec: &Spec, door: &Address) -> Result<View, MemberError> {
     };
     // In parallel: a member that does not respond does not delay the others.
     let members = std::thread::scope(|scope| {
-        let looking = listed.into_iter().map(|it| scope.spawn(|| see(it)));
-        let looking: Vec<_> = looking.collect();
-        let looked = looking.into_iter().map(std::thread::ScopedJoinHandle::join);
-        looked
+        let handles = listed.into_iter().map(|it| scope.spawn(|| query(it)));
+        let handles: Vec<_> = handles.collect();
+        let results = handles.into_iter().map(std::thread::ScopedJoinHandle::join);
+        results
             .map(|member| member.expect("querying a member does not panic"))
             .collect()
     });
-    Ok(View {
-        asked: own.member_id,
+    Ok(ClusterView {
+        local_id: own.member_id,
         members,
         alarms,
     })
 }
 
-fn address(spec: &Spec, member: &PeerMember) -> Option<Address> {
+fn address(spec: &Spec, member: &PeerMember) -> Option<MemberAddress> {
     let mut urls = member.client_urls.iter();
     let url = urls.find_map(|url| url.parse::<HttpUrl>().ok())?;
-    Some(Address::of(spec, url))
+    Some(MemberAddress::new(spec, url))
 }
 
-fn status(address: Option<&Address>, listed: &PeerMember) -> Result<MemberStatus, String> {
+fn status(address: Option<&MemberAddress>, listed: &PeerMember) -> Result<MemberStatus, String> {
     let Some(address) = address else {
         return Err(match listed.client_urls.first() {
             None => "it has not started yet".to_owned(),
             Some(url) => format!("its client URL {url} is invalid"),
         });
     };
-    let status = Client::connect(address).and_then(|mut client| client.status());
+    let status = MemberClient::connect(address).and_then(|mut client| client.status());
     let status = status.map_err(|error| error.to_string())?;
     if status.member_id == listed.id {
         Ok(status)

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::checked::fit_folder;
-use super::load::Checking;
+use super::checked::check_service_dir;
+use super::load::Validator;
 use super::{AbsolutePath, ByteSize, TimeSpan};
 
 /// Longest environment, role or pattern; values of labels should stay readable.
@@ -16,7 +16,7 @@ const JOB_DEFAULT: &str = "(.*etcd.*|holdfast)";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedAlerts {
+pub(crate) struct RawAlerts {
     environment: Option<Spanned<String>>,
     job: Option<Spanned<String>>,
     textfile_dir: Option<Spanned<AbsolutePath>>,
@@ -61,63 +61,67 @@ pub(crate) struct Alerts {
     pub(crate) certificate_critical: TimeSpan,
 }
 
-pub(super) fn check_alerts(typed: &TypedAlerts, checking: &mut Checking<'_>) -> Alerts {
+pub(super) fn check_alerts(raw: &RawAlerts, validator: &mut Validator<'_>) -> Alerts {
     let mut span = |key, given: &Option<Spanned<TimeSpan>>, default| {
         let value = given.as_ref().map_or(default, |given| *given.get_ref());
         if value.as_millis() == 0 {
             let message = format!("alerts.{key} must not be zero");
-            checking.refuse(given.as_ref().map(Spanned::span), message);
+            validator.reject(given.as_ref().map(Spanned::span), message);
         }
         value
     };
     let days = |days: u64| TimeSpan::from_hours(24 * days);
     let alerts = Alerts {
-        fsync_p99: span("fsync_p99", &typed.fsync_p99, TimeSpan::from_millis(10)),
-        commit_p99: span("commit_p99", &typed.commit_p99, TimeSpan::from_millis(25)),
+        fsync_p99: span("fsync_p99", &raw.fsync_p99, TimeSpan::from_millis(10)),
+        commit_p99: span("commit_p99", &raw.commit_p99, TimeSpan::from_millis(25)),
         round_trip_p99: span(
             "round_trip_p99",
-            &typed.round_trip_p99,
+            &raw.round_trip_p99,
             TimeSpan::from_millis(150),
         ),
         backup_warning: span(
             "backup_warning",
-            &typed.backup_warning,
+            &raw.backup_warning,
             TimeSpan::from_hours(49),
         ),
         backup_critical: span(
             "backup_critical",
-            &typed.backup_critical,
+            &raw.backup_critical,
             TimeSpan::from_hours(73),
         ),
-        drill_age: span("drill_age", &typed.drill_age, days(14)),
-        defrag_age: span("defrag_age", &typed.defrag_age, days(15)),
-        certificate_warning: span("certificate_warning", &typed.certificate_warning, days(30)),
-        certificate_critical: span("certificate_critical", &typed.certificate_critical, days(7)),
-        environment: check_environment(typed, checking),
-        job: check_job(typed, checking),
-        textfile_dir: fit_folder("alerts.textfile_dir", typed.textfile_dir.as_ref(), checking),
-        certificates: check_certificates(typed, checking),
-        database_warning: typed.database_warning.as_ref().map(|size| *size.get_ref()),
-        database_critical: typed.database_critical.as_ref().map(|size| *size.get_ref()),
+        drill_age: span("drill_age", &raw.drill_age, days(14)),
+        defrag_age: span("defrag_age", &raw.defrag_age, days(15)),
+        certificate_warning: span("certificate_warning", &raw.certificate_warning, days(30)),
+        certificate_critical: span("certificate_critical", &raw.certificate_critical, days(7)),
+        environment: check_environment(raw, validator),
+        job: check_job(raw, validator),
+        textfile_dir: check_service_dir(
+            "alerts.textfile_dir",
+            raw.textfile_dir.as_ref(),
+            validator,
+        ),
+        certificates: check_certificates(raw, validator),
+        database_warning: raw.database_warning.as_ref().map(|size| *size.get_ref()),
+        database_critical: raw.database_critical.as_ref().map(|size| *size.get_ref()),
     };
-    check_order(typed, &alerts, checking);
+    check_order(raw, &alerts, validator);
     alerts
 }
 
-fn check_environment(typed: &TypedAlerts, checking: &mut Checking<'_>) -> Option<String> {
-    let given = typed.environment.as_ref()?;
+fn check_environment(raw: &RawAlerts, validator: &mut Validator<'_>) -> Option<String> {
+    let given = raw.environment.as_ref()?;
     if !is_word(given.get_ref()) {
         let message = format!(
             "alerts.environment = {:?} must be 1 to {LABEL_BYTES_MAX} letters, digits, '.', '_' and '-'; omit it to set no label",
             given.get_ref()
         );
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     Some(given.get_ref().clone())
 }
 
-fn check_job(typed: &TypedAlerts, checking: &mut Checking<'_>) -> String {
-    let Some(given) = &typed.job else {
+fn check_job(raw: &RawAlerts, validator: &mut Validator<'_>) -> String {
+    let Some(given) = &raw.job else {
         return JOB_DEFAULT.to_owned();
     };
     let text = given.get_ref();
@@ -125,22 +129,22 @@ fn check_job(typed: &TypedAlerts, checking: &mut Checking<'_>) -> String {
         let message = format!(
             "alerts.job = {text:?} is not a pattern; use letters, digits, ._-:/ and the regular expressions' ()|*+?, such as \"holdfast\" or \"(etcd|kv-.*)\""
         );
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     text.clone()
 }
 
 fn check_certificates(
-    typed: &TypedAlerts,
-    checking: &mut Checking<'_>,
+    raw: &RawAlerts,
+    validator: &mut Validator<'_>,
 ) -> BTreeMap<String, AbsolutePath> {
     let mut certificates = BTreeMap::new();
-    for (role, path) in &typed.certificates {
+    for (role, path) in &raw.certificates {
         if !is_word(role) {
             let message = format!(
                 "alerts.certificates has the name {role:?}; use letters, digits, '.', '_' and '-', such as: server = \"/etc/holdfast/pki/server.crt\""
             );
-            checking.refuse(Some(path.span()), message);
+            validator.reject(Some(path.span()), message);
         }
         certificates.insert(role.clone(), path.get_ref().clone());
     }
@@ -148,28 +152,25 @@ fn check_certificates(
 }
 
 /// A critical threshold must not be reached before its warning.
-fn check_order(typed: &TypedAlerts, alerts: &Alerts, checking: &mut Checking<'_>) {
+fn check_order(raw: &RawAlerts, alerts: &Alerts, validator: &mut Validator<'_>) {
     if alerts.backup_critical < alerts.backup_warning {
         let message = format!(
             "alerts.backup_critical = \"{}\" must not be below alerts.backup_warning = \"{}\"",
             alerts.backup_critical, alerts.backup_warning
         );
-        let at = typed
-            .backup_critical
-            .as_ref()
-            .or(typed.backup_warning.as_ref());
-        checking.refuse(at.map(Spanned::span), message);
+        let at = raw.backup_critical.as_ref().or(raw.backup_warning.as_ref());
+        validator.reject(at.map(Spanned::span), message);
     }
     if alerts.certificate_critical > alerts.certificate_warning {
         let message = format!(
             "alerts.certificate_critical = \"{}\" must not be above alerts.certificate_warning = \"{}\"",
             alerts.certificate_critical, alerts.certificate_warning
         );
-        let at = typed
+        let at = raw
             .certificate_critical
             .as_ref()
-            .or(typed.certificate_warning.as_ref());
-        checking.refuse(at.map(Spanned::span), message);
+            .or(raw.certificate_warning.as_ref());
+        validator.reject(at.map(Spanned::span), message);
     }
     if let (Some(warning), Some(critical)) = (alerts.database_warning, alerts.database_critical)
         && critical < warning
@@ -177,7 +178,7 @@ fn check_order(typed: &TypedAlerts, alerts: &Alerts, checking: &mut Checking<'_>
         let message = format!(
             "alerts.database_critical = \"{critical}\" must not be below alerts.database_warning = \"{warning}\""
         );
-        checking.refuse(typed.database_critical.as_ref().map(Spanned::span), message);
+        validator.reject(raw.database_critical.as_ref().map(Spanned::span), message);
     }
 }
 
@@ -200,25 +201,25 @@ fn is_pattern(text: &str) -> bool {
 }
 
 fn is_word(text: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    !text.is_empty() && text.len() <= LABEL_BYTES_MAX && text.bytes().all(fits)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    !text.is_empty() && text.len() <= LABEL_BYTES_MAX && text.bytes().all(is_allowed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::{Profile, Spec, parse};
 
-    fn faults(section: &str) -> Vec<(Option<usize>, String)> {
+    fn issues(section: &str) -> Vec<(Option<usize>, String)> {
         parse(&format!("[alerts]\n{section}"), None)
             .err()
             .unwrap_or_default()
             .into_iter()
-            .map(|fault| (fault.line, fault.message))
+            .map(|issue| (issue.line, issue.message))
             .collect()
     }
 
     #[test]
-    fn every_refusal_names_the_key_and_its_line() {
+    fn errors_name_key_and_line() {
         for (section, key) in [
             ("environment = \"a b\"\n", "alerts.environment"),
             ("environment = \"\"\n", "alerts.environment"),
@@ -244,17 +245,17 @@ mod tests {
                 "\"enviroment\"; did you mean \"environment\"?",
             ),
         ] {
-            let found = faults(section);
+            let found = issues(section);
             assert_eq!(found.len(), 1, "{section}: {found:?}");
             assert_eq!(found[0].0, Some(2), "{section}");
             assert!(found[0].1.contains(key), "{section}: {}", found[0].1);
         }
         let sizes = "database_warning = \"2GiB\"\ndatabase_critical = \"1GiB\"\n";
-        assert_eq!(faults(sizes)[0].0, Some(3));
+        assert_eq!(issues(sizes)[0].0, Some(3));
     }
 
     #[test]
-    fn nothing_is_labelled_or_written_unasked() {
+    fn labels_and_textfile_are_off_by_default() {
         let alerts = Spec::defaults(Profile::Prod).alerts;
         assert_eq!((alerts.environment, alerts.textfile_dir), (None, None));
         assert!(alerts.certificates.is_empty());

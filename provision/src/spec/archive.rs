@@ -5,7 +5,7 @@ use toml::Spanned;
 
 use super::TimeSpan;
 use super::checked::at_least_a_second;
-use super::load::Checking;
+use super::load::Validator;
 
 const INTERVAL_SECONDS: u64 = 10;
 const KEEP_SECONDS: u64 = 7 * 24 * 3600;
@@ -15,7 +15,7 @@ const KEEP_SECONDS: u64 = 7 * 24 * 3600;
     deny_unknown_fields,
     expecting = "a table such as { enabled = true, interval = \"10s\", keep = \"7d\" }"
 )]
-pub(crate) struct TypedArchive {
+pub(crate) struct RawArchive {
     enabled: Option<bool>,
     interval: Option<Spanned<TimeSpan>>,
     keep: Option<Spanned<TimeSpan>>,
@@ -31,20 +31,20 @@ pub(crate) struct Archive {
     pub(crate) keep: TimeSpan,
 }
 
-pub(super) fn check_archive(typed: &TypedArchive, checking: &mut Checking<'_>) -> Archive {
+pub(super) fn check_archive(raw: &RawArchive, validator: &mut Validator<'_>) -> Archive {
     Archive {
-        enabled: typed.enabled.unwrap_or(false),
+        enabled: raw.enabled.unwrap_or(false),
         interval: at_least_a_second(
             "backup.archive.interval",
-            typed.interval.as_ref(),
+            raw.interval.as_ref(),
             INTERVAL_SECONDS,
-            checking,
+            validator,
         ),
         keep: at_least_a_second(
             "backup.archive.keep",
-            typed.keep.as_ref(),
+            raw.keep.as_ref(),
             KEEP_SECONDS,
-            checking,
+            validator,
         ),
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct Calendar(String);
 
 impl Calendar {
     /// A constant, valid expression.
-    pub(crate) fn known(text: &'static str) -> Calendar {
+    pub(crate) fn from_static(text: &'static str) -> Calendar {
         Calendar::try_from(text.to_owned()).expect("constant expressions are well formed")
     }
 
@@ -43,15 +43,15 @@ impl TryFrom<String> for Calendar {
     fn try_from(text: String) -> Result<Calendar, String> {
         // As systemd does in unit files.
         let expression = text.trim();
-        let fits = |byte: u8| byte.is_ascii_alphanumeric() || b" *:/,.~-+_".contains(&byte);
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b" *:/,.~-+_".contains(&byte);
         if expression.len() <= CALENDAR_BYTES_MAX
-            && expression.bytes().all(fits)
-            && notation::is_understood(expression)
+            && expression.bytes().all(is_allowed)
+            && notation::is_valid_expression(expression)
         {
             return Ok(Calendar(expression.to_owned()));
         }
-        let instead = match habits::meant(expression) {
-            Some(meant) => format!("write {meant:?} instead"),
+        let instead = match habits::suggest_expression(expression) {
+            Some(suggestion) => format!("write {suggestion:?} instead"),
             None => "write a time such as \"Sun 03:00\", \"*-*-* 02:00\" or \"daily\" (see: man systemd.time)".to_owned(),
         };
         Err(format!(
@@ -75,13 +75,13 @@ mod tests {
 
     use super::*;
 
-    fn refusal(text: &str) -> String {
+    fn error_for(text: &str) -> String {
         Calendar::try_from(text.to_owned()).expect_err(text)
     }
 
     #[test]
-    fn what_systemd_would_refuse_is_refused_with_what_to_write() {
-        for (typed, instead) in [
+    fn invalid_calendar_is_rejected_with_suggestion() {
+        for (input, instead) in [
             ("0 2 * * *", "*-*-* 02:00:00"),
             ("*/15 * * * *", "*-*-* *:00/15:00"),
             ("30 1 1 * *", "*-*-01 01:30:00"),
@@ -95,7 +95,7 @@ mod tests {
             ("every hour", "hourly"),
             ("weekdays 12am", "Mon..Fri 00:00"),
         ] {
-            let text = refusal(typed);
+            let text = error_for(input);
             assert!(
                 text.contains(&format!("write {instead:?} instead")),
                 "{text}"
@@ -103,7 +103,7 @@ mod tests {
             assert!(Calendar::try_from(instead.to_owned()).is_ok(), "{instead}");
         }
         // No suggestion if the meaning is unclear: cron runs the first one on Mondays and on the first of the month.
-        for typed in [
+        for input in [
             "0 2 1 * 1",
             "soon",
             "",
@@ -113,32 +113,32 @@ mod tests {
             "%n",
             "\"daily\"",
         ] {
-            let text = refusal(typed);
-            assert!(text.contains("such as \"Sun 03:00\""), "{typed:?}: {text}");
+            let text = error_for(input);
+            assert!(text.contains("such as \"Sun 03:00\""), "{input:?}: {text}");
         }
         let known = Calendar::try_from(" Mon..Fri *-*-* 02:00:00 Europe/Berlin ".to_owned());
         assert_eq!(
             known.expect("good").as_str(),
             "Mon..Fri *-*-* 02:00:00 Europe/Berlin"
         );
-        assert!(refusal("Sun 03:00 Europe/Berlinn").contains("systemd"));
+        assert!(error_for("Sun 03:00 Europe/Berlinn").contains("systemd"));
     }
 
     /// Whether systemd accepts each expression, checked in one call.
-    fn understood(expressions: &[String]) -> Vec<bool> {
-        let asked = Command::new("systemd-analyze")
+    fn systemd_accepts(expressions: &[String]) -> Vec<bool> {
+        let output = Command::new("systemd-analyze")
             .env("TZ", "UTC")
             .arg("calendar")
             .args(expressions)
             .output()
             .expect("systemd-analyze, from the package systemd");
-        let said = String::from_utf8_lossy(&asked.stderr).into_owned();
-        let refused = |text: &String| said.contains(&format!("specification '{text}':"));
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        let refused = |text: &String| stderr.contains(&format!("specification '{text}':"));
         expressions.iter().map(|text| !refused(text)).collect()
     }
 
     #[test]
-    fn systemd_decides_the_same() {
+    fn validation_matches_systemd_analyze() {
         let number = || prop_oneof![0..70u32, Just(1999), Just(2199), Just(2200)];
         let part = (
             number(),
@@ -196,8 +196,8 @@ mod tests {
         let agreed = runner.run(&many, |mut expressions| {
             // systemd-analyze would treat these as options or missing arguments.
             expressions.retain(|text| !text.starts_with('-') && !text.is_empty());
-            for (text, theirs) in expressions.iter().zip(understood(&expressions)) {
-                prop_assert_eq!(notation::is_understood(text), theirs, "{:?}", text);
+            for (text, theirs) in expressions.iter().zip(systemd_accepts(&expressions)) {
+                prop_assert_eq!(notation::is_valid_expression(text), theirs, "{:?}", text);
             }
             Ok(())
         });
@@ -209,7 +209,7 @@ mod tests {
             "Mon 25:00",
             "every day",
         ];
-        for theirs in understood(&samples.map(str::to_owned)) {
+        for theirs in systemd_accepts(&samples.map(str::to_owned)) {
             counts[usize::from(theirs)] += 1;
         }
         assert_eq!(

@@ -17,9 +17,9 @@ const ETCD_TUNING: &str = "etcd's tuning guide (etcd.io/docs, tuning)";
 
 /// The documentation of a check.
 #[derive(Debug)]
-pub(crate) struct About {
+pub(crate) struct CheckInfo {
     pub(crate) name: &'static str,
-    pub(crate) asks: &'static str,
+    pub(crate) question: &'static str,
     pub(crate) why: &'static str,
     pub(crate) measured: &'static str,
     pub(crate) threshold: &'static str,
@@ -40,9 +40,9 @@ macro_rules! checks {
         impl CheckId {
             pub(crate) const ALL: [CheckId; [$(stringify!($id)),*].len()] = [$(CheckId::$id),*];
 
-            pub(crate) fn about(self) -> &'static About {
+            pub(crate) fn about(self) -> &'static CheckInfo {
                 match self {
-                    $(CheckId::$id => &About $about,)*
+                    $(CheckId::$id => &CheckInfo $about,)*
                 }
             }
         }
@@ -52,7 +52,7 @@ macro_rules! checks {
 checks! {
     DiskDevice {
         name: "disk.device",
-        asks: "What kind of device holds the data?",
+        question: "What kind of device holds the data?",
         why: "Every write waits until it is on disk. Network storage adds the network's latency, and its failures become failures of the database.",
         measured: "From the data directory to its file system, its device, and through partitions, LVM, dm-crypt, RAID and loop devices to the physical disks. Each is identified by its bus, its NVMe transport and the disk models that clouds use. The worst disk decides.",
         threshold: "ok: a local SSD. Warns: a rotating disk. Not determined, never fails: a virtual disk, because a guest cannot see what is behind it. Fails: iSCSI, Fibre Channel, multipath, NVMe over a network, rbd, nbd, drbd, cloud volumes, memory.",
@@ -61,7 +61,7 @@ checks! {
     }
     DiskEphemeral {
         name: "disk.ephemeral",
-        asks: "Does the data survive when the machine is stopped?",
+        question: "Does the data survive when the machine is stopped?",
         why: "The local disk of a cloud instance is fast, but it is erased when the instance is stopped or its host fails.",
         measured: "The NVMe or SCSI model of the disk (AWS instance storage, Google local SSD, Azure direct disk), and /dev/disk/azure/resource.",
         threshold: "ok: any other disk. Warns: an ephemeral disk. Fails: an ephemeral disk with backup.enabled = false.",
@@ -70,7 +70,7 @@ checks! {
     }
     DiskFilesystem {
         name: "disk.filesystem",
-        asks: "What kind of file system holds the data?",
+        question: "What kind of file system holds the data?",
         why: "A database needs a file system that preserves synced data through a power failure, and that syncs without rewriting unrelated data.",
         measured: "The magic number that statfs returns for the data directory.",
         threshold: "ok: ext4, xfs. Warns: btrfs, zfs. Fails: tmpfs, overlay, nfs, cifs, 9p, ceph. Not determined: fuse and unknown types.",
@@ -79,7 +79,7 @@ checks! {
     }
     DiskFsyncP99 {
         name: "disk.fsync_p99",
-        asks: "How long does a synced write to the log take (p99)?",
+        question: "How long does a synced write to the log take (p99)?",
         why: "Every put waits for one sync of the log on a quorum of members. A leader whose disk stalls for an election timeout loses leadership.",
         measured: "Three rounds of up to 3,000 writes of 2,300 bytes into preallocated space, each followed by fdatasync, in an unnamed file in the log's folder. The round with the median p99 counts, because a single round varies tenfold when other programs use the disk.",
         threshold: "Warns above preflight.fsync_p99_warn (10 ms), fails above preflight.fsync_p99_fail (150 ms). Also warns below 10 µs: no disk syncs that fast, so a cache acknowledges the writes.",
@@ -88,7 +88,7 @@ checks! {
     }
     DiskFsyncIops {
         name: "disk.fsync_iops",
-        asks: "How many synced writes per second does a single writer get?",
+        question: "How many synced writes per second does a single writer get?",
         why: "It limits the rate of sequential writes. Vendors quote IOPS for many parallel writers, which can be ten times higher.",
         measured: "The number of writes in the round that counts for disk.fsync_p99, divided by its duration.",
         threshold: "ok: 500 per second. Warns: 50 to 500. Fails: below 50.",
@@ -97,7 +97,7 @@ checks! {
     }
     DiskCommitP99 {
         name: "disk.commit_p99",
-        asks: "How long does a commit of the database take (p99)?",
+        question: "How long does a commit of the database take (p99)?",
         why: "Under load the database commits ten times per second. Slow commits delay reads and compactions, and trigger etcd's alerts.",
         measured: "Three rounds of up to a second: 64 pages of 4 KiB at random offsets within 32 MiB, then fdatasync, in an unnamed file in the data directory. The round with the median p99 counts.",
         threshold: "ok: below 25 ms. Warns above. Fails above 250 ms.",
@@ -106,7 +106,7 @@ checks! {
     }
     DiskTrend {
         name: "disk.trend",
-        asks: "Is the disk slower than at its first measurement?",
+        question: "Is the disk slower than at its first measurement?",
         why: "Disks wear out, volumes use up their burst credits, other tenants add load. Comparing a disk with its own past shows this before it exceeds a limit.",
         measured: "p50 and p99 of syncs and commits against the first measurement, stored in /var/lib/provision/preflight/baseline.json by bootstrap or by the first check that runs as root.",
         threshold: "Warns when the p50 of either has grown fourfold, or its p99 has grown fourfold and exceeds its limit. p99 alone varies tenfold between runs.",
@@ -115,7 +115,7 @@ checks! {
     }
     DiskFree {
         name: "disk.free",
-        asks: "Is there enough free space for a full database and its copies?",
+        question: "Is there enough free space for a full database and its copies?",
         why: "A full disk stops the member. Besides a database of up to the quota, the disk must hold a copy of it (during defragmentation or while a snapshot is sent to another member), the log and snapshots.",
         measured: "The space that statvfs reports as available to the service user, plus the current size of the database.",
         threshold: "ok: three times the quota plus 1 GiB. Warns below. Fails below twice the quota.",
@@ -124,7 +124,7 @@ checks! {
     }
     DiskShared {
         name: "disk.shared",
-        asks: "Do other programs write to the same file system?",
+        question: "Do other programs write to the same file system?",
         why: "A sync also waits for what other programs wrote to the same file system, such as logs and package updates.",
         measured: "The mount point of the log's folder.",
         threshold: "ok: a dedicated file system. Warns: the root file system.",
@@ -133,7 +133,7 @@ checks! {
     }
     DiskScheduler {
         name: "disk.scheduler",
-        asks: "Does the I/O scheduler delay disk requests?",
+        question: "Does the I/O scheduler delay disk requests?",
         why: "bfq and cfq divide a disk fairly between processes, which delays the syncs of a single writer.",
         measured: "queue/scheduler of each physical disk below the data directory.",
         threshold: "ok: none, mq-deadline, kyber. Warns: others.",
@@ -142,7 +142,7 @@ checks! {
     }
     MemoryTotal {
         name: "mem.total",
-        asks: "Does the database fit in memory?",
+        question: "Does the database fit in memory?",
         why: "The database is read through the page cache. What does not fit is read from disk, at the disk's speed.",
         measured: "MemTotal of /proc/meminfo.",
         threshold: "ok: at least 2 GiB, and at least the quota plus 1 GiB. Warns below. Fails below half the quota.",
@@ -151,7 +151,7 @@ checks! {
     }
     MemorySwap {
         name: "mem.swap",
-        asks: "Can memory be swapped out?",
+        question: "Can memory be swapped out?",
         why: "A member whose pages are swapped out misses heartbeats, and nothing shows why.",
         measured: "/proc/swaps, except compressed memory (zram).",
         threshold: "ok: none. Warns: any.",
@@ -160,7 +160,7 @@ checks! {
     }
     MemoryHugePages {
         name: "mem.thp",
-        asks: "Are transparent huge pages enabled for every process?",
+        question: "Are transparent huge pages enabled for every process?",
         why: "The kernel pauses processes to assemble huge pages, and memory use grows because sparsely used pages become huge ones.",
         measured: "/sys/kernel/mm/transparent_hugepage/enabled.",
         threshold: "ok: madvise, never. Warns: always.",
@@ -169,7 +169,7 @@ checks! {
     }
     CpuCount {
         name: "cpu.count",
-        asks: "How many processors are there?",
+        question: "How many processors are there?",
         why: "Consensus messages must be answered while requests are processed.",
         measured: "The number of processors available to this process.",
         threshold: "ok: 2. Warns: 1.",
@@ -178,7 +178,7 @@ checks! {
     }
     CpuGovernor {
         name: "cpu.governor",
-        asks: "Do the processors run at full speed under load?",
+        question: "Do the processors run at full speed under load?",
         why: "A processor in power-saving mode wakes up slowly, and each write consists of many short bursts of work.",
         measured: "cpufreq/scaling_governor of every processor; skipped in a virtual machine, where the hypervisor decides.",
         threshold: "ok: performance, schedutil. Warns: powersave, ondemand, conservative.",
@@ -187,7 +187,7 @@ checks! {
     }
     LimitNofile {
         name: "limit.nofile",
-        asks: "How many files and connections may the server have open?",
+        question: "How many files and connections may the server have open?",
         why: "Every client connection uses a file descriptor; a member that runs out of them refuses clients and peers.",
         measured: "resources.nofile, which the unit requests, and fs.nr_open, which the kernel allows. The lower value counts.",
         threshold: "ok: 65536. Warns below. Fails below 4096.",
@@ -196,7 +196,7 @@ checks! {
     }
     ClockSync {
         name: "clock.sync",
-        asks: "Is the clock synchronised?",
+        question: "Is the clock synchronised?",
         why: "The clock decides whether a certificate is valid, and logs of several hosts can only be correlated when their clocks agree.",
         measured: "timedatectl, systemd-timesyncd's marker file, chronyc tracking.",
         threshold: "ok: synchronised. Warns: not synchronised.",
@@ -205,7 +205,7 @@ checks! {
     }
     ClockOffset {
         name: "clock.offset",
-        asks: "Do the clocks of the members agree?",
+        question: "Do the clocks of the members agree?",
         why: "Members whose clocks differ warn about each other, reject each other's new certificates as not yet valid, and write logs that cannot be correlated.",
         measured: "The Date header of each member's HTTP responses, requested up to 25 times within two seconds. Each response bounds the difference by the second it names and the times of request and response; together they narrow it to a few hundredths of a second.",
         threshold: "ok: within 100 ms. Warns above. Fails above 1 s. Not determined: before the members run, or over TLS.",
@@ -214,7 +214,7 @@ checks! {
     }
     NetPorts {
         name: "net.ports",
-        asks: "Are the server's ports free, or in use by the server itself?",
+        question: "Are the server's ports free, or in use by the server itself?",
         why: "The server exits at once if another process uses its port.",
         measured: "The kernel's tables of listening sockets, with the process and unit that own each.",
         threshold: "ok: free, or in use by holdfast.service. Fails: in use by another process.",
@@ -223,7 +223,7 @@ checks! {
     }
     NetFirewall {
         name: "net.firewall",
-        asks: "Does this host's firewall let clients and the other members in?",
+        question: "Does this host's firewall let clients and the other members in?",
         why: "Enterprise Linux closes all ports by default. A member that nobody reaches looks healthy from its own host.",
         measured: "The rules of firewalld's default zone, or those of ufw, for the ports on which the server listens for other hosts. Rules that were written by hand are not judged.",
         threshold: "ok: the ports are open at least for some hosts, or neither firewalld nor ufw is active. Warns: a port is closed. Not determined: only root can read the rules.",
@@ -232,7 +232,7 @@ checks! {
     }
     NetReach {
         name: "net.reach",
-        asks: "Can this host reach the other members' hosts?",
+        question: "Can this host reach the other members' hosts?",
         why: "Without a quorum the cluster serves no writes and no linearizable reads.",
         measured: "TCP connections to the peer port of each member. A refused connection counts as reachable: the host answers, even if its member does not run yet.",
         threshold: "ok: all. Warns: a quorum, including this host; or fewer, if this host has no data yet and the others may still be starting. Fails: fewer.",
@@ -241,7 +241,7 @@ checks! {
     }
     NetRoundTrip {
         name: "net.rtt_p99",
-        asks: "Do the heartbeat interval and the election timeout fit the network?",
+        question: "Do the heartbeat interval and the election timeout fit the network?",
         why: "A follower that receives no heartbeat for an election timeout starts an election. The heartbeat interval must be longer than a round trip, and the election timeout at least ten round trips.",
         measured: "100 TCP handshakes with each member; the slowest member's p99 and the longest average count.",
         threshold: "ok: p99 below half the heartbeat interval. Fails: average of a tenth of the election timeout or more. Warns in between.",
@@ -250,7 +250,7 @@ checks! {
     }
     NetLoss {
         name: "net.loss",
-        asks: "Are packets to the other members lost?",
+        question: "Are packets to the other members lost?",
         why: "Each lost packet is retransmitted after 200 ms or more, which is longer than a heartbeat interval.",
         measured: "The handshakes of net.rtt_p99 that were not answered within 950 ms, before TCP retransmits; 200 more if any was lost.",
         threshold: "ok: none. Warns: below 1 %. Fails: 1 % or more.",
@@ -259,7 +259,7 @@ checks! {
     }
     NetMtu {
         name: "net.mtu",
-        asks: "Do full-sized packets reach the other members?",
+        question: "Do full-sized packets reach the other members?",
         why: "Full-sized packets may be dropped silently behind a tunnel: small requests succeed, but a snapshot to a new member hangs.",
         measured: "A datagram of the link's full MTU, not to be fragmented, to the peer port. The host answers that the port is closed, a router reports its smaller MTU; a black hole answers only small datagrams.",
         threshold: "ok: the link's MTU. Warns: a smaller one. Fails: full-sized datagrams are lost. Not determined: IPv6, or a firewall drops datagrams.",
@@ -268,7 +268,7 @@ checks! {
     }
     NameResolve {
         name: "name.resolve",
-        asks: "Do the names in the configuration resolve to the right hosts?",
+        question: "Do the names in the configuration resolve to the right hosts?",
         why: "Members and clients connect to the advertised names. A name that resolves to a loopback address works on this host only; Debian's installer writes such a line for the host's own name into /etc/hosts.",
         measured: "The system's resolver, for each name in the members' and the advertised URLs; and the addresses of this host's interfaces.",
         threshold: "ok: every name has an address, and this host's names resolve to this host. Warns: this host's name resolves to another host, or to loopback in a cluster. Fails: no address.",
@@ -277,7 +277,7 @@ checks! {
     }
     NameSrv {
         name: "name.srv",
-        asks: "Do the cluster's DNS records list its members?",
+        question: "Do the cluster's DNS records list its members?",
         why: "With DNS discovery these records are the only list of members; a member without a record cannot join.",
         measured: "_etcd-server-ssl._tcp and _etcd-server._tcp of the domain.",
         threshold: "ok: the records contain this host and the listed members, or DNS discovery is not used. Fails: no records, or a member is missing.",
@@ -286,7 +286,7 @@ checks! {
     }
     NameSan {
         name: "name.san",
-        asks: "Do the certificates contain the names that clients and members connect to?",
+        question: "Do the certificates contain the names that clients and members connect to?",
         why: "Clients and members reject a server whose certificate does not contain the name or address that they connected to.",
         measured: "The names in server.crt and peer.crt against listen.advertise_client and listen.advertise_peer; with the cluster's own CA also against the listen addresses and tls.names.",
         threshold: "ok: all names are present. Fails: a name is missing. Only warns if provision pki renew corrects it.",
@@ -295,7 +295,7 @@ checks! {
     }
     TlsFiles {
         name: "tls.files",
-        asks: "Do the certificates and keys exist, and can only the server read the keys?",
+        question: "Do the certificates and keys exist, and can only the server read the keys?",
         why: "A server that cannot read its key does not start, and a key that other users can read protects nothing.",
         measured: "The files in tls.dir: whether each key matches its certificate, the mode of the keys, and whether the account holdfast can read them (through setpriv, as root and once the account exists).",
         threshold: "ok: all files exist and match, or the cluster's own CA has not issued them yet. Fails otherwise. Only warns if provision pki renew corrects it.",
@@ -304,7 +304,7 @@ checks! {
     }
     TlsChain {
         name: "tls.chain",
-        asks: "Are the certificates signed by a trusted CA?",
+        question: "Are the certificates signed by a trusted CA?",
         why: "Members and clients trust only the CAs in ca.crt, and a member uses its certificate both as a client and as a server.",
         measured: "Each certificate is verified as its peers do it: the certificate chain in its file must end at a CA in ca.crt, and the key usages must fit its role.",
         threshold: "ok: verified. Fails otherwise. Only warns if provision pki renew corrects it.",
@@ -313,7 +313,7 @@ checks! {
     }
     TlsExpiry {
         name: "tls.expiry",
-        asks: "When do the certificates expire?",
+        question: "When do the certificates expire?",
         why: "The certificates of all members tend to expire on the same day, and the cluster stops with them.",
         measured: "The validity period of every certificate in tls.dir against this host's clock.",
         threshold: "ok: alerts.certificate_warning (30 days) or more. Warns below. Certificates that are renewed automatically: warns once half the time between renewal and expiry has passed. Fails below one day, or if a certificate is not valid yet. Only warns if provision pki renew corrects it.",
@@ -322,7 +322,7 @@ checks! {
     }
     Quota {
         name: "quota",
-        asks: "Does the quota fit memory and disk?",
+        question: "Does the quota fit memory and disk?",
         why: "A database larger than memory is slow, one larger than half the disk cannot be copied, and one above 8 GiB is slow to start, to back up and to send to new members.",
         measured: "storage.quota against the memory and the size of the data directory's file system.",
         threshold: "ok: up to 8 GiB. Warns above. Fails above the size of the memory or half the disk.",
@@ -331,7 +331,7 @@ checks! {
     }
     DataState {
         name: "data.state",
-        asks: "What does the data directory contain?",
+        question: "What does the data directory contain?",
         why: "A server cannot start with incomplete or foreign files, or it would start as a new member in place of the old one.",
         measured: "The file names in the data directory and the first pages of the database.",
         threshold: "ok: empty, or a complete member. Warns: other files. Fails: a member without its log or database, or a database file of another format.",
@@ -340,7 +340,7 @@ checks! {
     }
     SystemSystemd {
         name: "sys.systemd",
-        asks: "Does the host run systemd, and are systemd and the kernel recent enough?",
+        question: "Does the host run systemd, and are systemd and the kernel recent enough?",
         why: "Holdfast relies on systemd for units, sandboxing, timers and accounts.",
         measured: "/run/systemd/system, systemctl --version, the kernel's release.",
         threshold: "ok: systemd 249, Linux 4.19. Warns below. Fails: the host was not booted with systemd.",
@@ -349,7 +349,7 @@ checks! {
     }
     SystemVirtual {
         name: "sys.virt",
-        asks: "Is this a container without a memory limit?",
+        question: "Is this a container without a memory limit?",
         why: "Without a memory limit, the kernel may kill the member when other processes on the host need memory, and the values measured here are those of the host.",
         measured: "systemd-detect-virt, and memory.max of the cgroup.",
         threshold: "ok: bare metal, a virtual machine, a container with a memory limit. Warns: a container without one.",
@@ -358,7 +358,7 @@ checks! {
     }
     SystemSizing {
         name: "sys.sizing",
-        asks: "Is the machine large enough for its load?",
+        question: "Is the machine large enough for its load?",
         why: "The first signs of a machine that is too small are slow followers and leader changes.",
         measured: "Processors, memory and synced writes against four classes. The load is preflight.load, or what a running member reports: client connections, requests per second (now and since its start) and bytes in use.",
         threshold: "small: up to 100 clients, 200 requests/s, 100 MB: 2 processors, 7 GiB, 150 synced writes/s. medium: 500, 1,000, 500 MB: 4, 14 GiB, 450. large: 1,500, 10,000, 1 GB: 8, 28 GiB, 750. xlarge above: 16, 56 GiB, 1,500. Warns when the load's class is above the machine's.",

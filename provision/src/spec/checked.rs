@@ -6,18 +6,17 @@ use toml::Spanned;
 
 use super::alerts::{Alerts, check_alerts};
 use super::archive::{Archive, check_archive};
-use super::cluster::{Cluster, Start, check_cluster};
+use super::cluster::{Cluster, StartMode, check_cluster};
 use super::day::Day;
 use super::drill::{Drill, check_drill};
-use super::load::Checking;
+use super::load::Validator;
 use super::nearest::nearest;
 use super::remote::{Remote, check_remote};
 use super::server::{Flags, check_server};
 use super::tls::{Tls, TlsMode, check_schemes, check_tls};
 use super::typed::{
-    CompactionMode, LoadClass, LogFormat, LogLevel, Profile, TypedBackup, TypedCompaction,
-    TypedDefrag, TypedLimits, TypedListen, TypedNode, TypedPreflight, TypedResources, TypedSpec,
-    TypedStorage, TypedTiming,
+    CompactionMode, LoadClass, LogFormat, LogLevel, Profile, RawBackup, RawCompaction, RawDefrag,
+    RawLimits, RawListen, RawNode, RawPreflight, RawResources, RawSpec, RawStorage, RawTiming,
 };
 use super::url::Host;
 use super::{
@@ -27,7 +26,7 @@ use super::{
 use crate::paths;
 
 /// Folders that are shared by many programs.
-const SHARED_FOLDERS: [&str; 9] = [
+const SHARED_DIRS: [&str; 9] = [
     "/var",
     "/var/lib",
     "/var/backups",
@@ -63,7 +62,7 @@ const RETENTION_DEFAULT: Retention = Retention {
     weekly: 4,
 };
 /// Folders that the units' sandbox hides or replaces, or whose contents are lost at a reboot.
-const UNFIT_FOLDERS: [&str; 13] = [
+const FORBIDDEN_DIRS: [&str; 13] = [
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev", "/boot",
     "/etc", "/usr", "/bin",
 ];
@@ -81,7 +80,7 @@ pub(crate) struct Spec {
     pub(crate) token: ClusterToken,
     pub(crate) cluster: Cluster,
     /// How the server starts without data. Not part of the configuration file.
-    pub(crate) start: Start,
+    pub(crate) start: StartMode,
     pub(crate) listen: Listen,
     pub(crate) quota: ByteSize,
     pub(crate) compaction: Compaction,
@@ -276,42 +275,42 @@ impl Spec {
         {
             return url.clone();
         }
-        first.dialled_locally()
+        first.for_local_connect()
     }
 
     pub(super) fn check(
-        typed: &TypedSpec,
+        raw: &RawSpec,
         profile: Option<Profile>,
-        checking: &mut Checking<'_>,
+        validator: &mut Validator<'_>,
     ) -> Spec {
-        check_schema(typed, checking);
-        let profile = profile.or(typed.profile).unwrap_or(Profile::Prod);
-        let (data_dir, wal_dir) = check_folders(&typed.node, checking);
-        let tls = check_tls(&typed.tls, checking);
-        let mut listen = check_listen(&typed.listen, tls.is_on(), checking);
-        check_schemes(&typed.listen, &tls, checking);
-        let (cluster, notes) = check_cluster(typed, &tls, &mut listen, checking);
-        let (quota, compaction, snapshot_count) = check_storage(&typed.storage, checking);
-        let (heartbeat, election) = check_timing(&typed.timing, checking);
-        let (request_max, operations_per_txn_max) = check_limits(&typed.limits, checking);
-        let defrag = check_defrag(&typed.defrag, checking);
-        let backup = check_backup(&typed.backup, &data_dir, checking);
-        let drill = check_drill(&typed.drill, backup.enabled, checking);
-        let resources = check_resources(&typed.resources, checking);
-        let (fsync_p99_warn, fsync_p99_fail) = check_fsync(&typed.preflight, checking);
+        check_schema(raw, validator);
+        let profile = profile.or(raw.profile).unwrap_or(Profile::Prod);
+        let (data_dir, wal_dir) = check_dirs(&raw.node, validator);
+        let tls = check_tls(&raw.tls, validator);
+        let mut listen = check_listen(&raw.listen, tls.is_on(), validator);
+        check_schemes(&raw.listen, &tls, validator);
+        let (cluster, notes) = check_cluster(raw, &tls, &mut listen, validator);
+        let (quota, compaction, snapshot_count) = check_storage(&raw.storage, validator);
+        let (heartbeat, election) = check_timing(&raw.timing, validator);
+        let (request_max, operations_per_txn_max) = check_limits(&raw.limits, validator);
+        let defrag = check_defrag(&raw.defrag, validator);
+        let backup = check_backup(&raw.backup, &data_dir, validator);
+        let drill = check_drill(&raw.drill, backup.enabled, validator);
+        let resources = check_resources(&raw.resources, validator);
+        let (fsync_p99_warn, fsync_p99_fail) = check_fsync(&raw.preflight, validator);
         let mut spec = Spec {
             profile,
-            name: typed
+            name: raw
                 .node
                 .name
                 .clone()
                 .map_or(NodeName::HostName, NodeName::Fixed),
             data_dir,
             wal_dir,
-            data_disk: check_data_disk(&typed.node, checking),
-            token: typed.cluster.token.clone().unwrap_or_else(default_token),
+            data_disk: check_data_disk(&raw.node, validator),
+            token: raw.cluster.token.clone().unwrap_or_else(default_token),
             cluster,
-            start: Start::New,
+            start: StartMode::New,
             listen,
             quota,
             compaction,
@@ -320,30 +319,30 @@ impl Spec {
             election,
             request_max,
             operations_per_txn_max,
-            log_level: typed.log.level.unwrap_or(LogLevel::Info),
-            log_format: typed.log.format.unwrap_or(LogFormat::Text),
+            log_level: raw.log.level.unwrap_or(LogLevel::Info),
+            log_format: raw.log.format.unwrap_or(LogFormat::Text),
             defrag,
             backup,
             drill,
             resources,
             fsync_p99_warn,
             fsync_p99_fail,
-            load: typed.preflight.load,
+            load: raw.preflight.load,
             checks: Checks {
-                enabled: typed.preflight.enabled.unwrap_or(true),
-                on_calendar: typed
+                enabled: raw.preflight.enabled.unwrap_or(true),
+                on_calendar: raw
                     .preflight
                     .on_calendar
                     .clone()
-                    .unwrap_or_else(|| Calendar::known("Sun 05:00")),
+                    .unwrap_or_else(|| Calendar::from_static("Sun 05:00")),
             },
-            skipped_checks: check_skips(&typed.preflight, checking),
-            flags: check_server(&typed.server, &tls, checking),
-            alerts: tls.watched(check_alerts(&typed.alerts, checking)),
+            skipped_checks: check_skips(&raw.preflight, validator),
+            flags: check_server(&raw.server, &tls, validator),
+            alerts: tls.add_monitored_certificates(check_alerts(&raw.alerts, validator)),
             tls,
             notes,
         };
-        spec.start = Start::after(None, &spec);
+        spec.start = StartMode::from_record(None, &spec);
         spec
     }
 }
@@ -352,37 +351,37 @@ fn default_token() -> ClusterToken {
     ClusterToken::try_from("holdfast-cluster".to_owned()).expect("a constant name is valid")
 }
 
-fn check_schema(typed: &TypedSpec, checking: &mut Checking<'_>) {
-    if let Some(schema) = &typed.schema
+fn check_schema(raw: &RawSpec, validator: &mut Validator<'_>) {
+    if let Some(schema) = &raw.schema
         && *schema.get_ref() != SCHEMA
     {
         let message = format!(
             "schema = {} is not supported; this version of provision supports schema = {SCHEMA}",
             schema.get_ref()
         );
-        checking.refuse(Some(schema.span()), message);
+        validator.reject(Some(schema.span()), message);
     }
 }
 
-fn check_folders(
-    node: &TypedNode,
-    checking: &mut Checking<'_>,
+fn check_dirs(
+    node: &RawNode,
+    validator: &mut Validator<'_>,
 ) -> (AbsolutePath, Option<AbsolutePath>) {
-    let data_dir = fit_folder("node.data_dir", node.data_dir.as_ref(), checking)
-        .unwrap_or_else(|| AbsolutePath::known(paths::DATA_DIR));
-    let wal_dir = fit_folder("node.wal_dir", node.wal_dir.as_ref(), checking);
+    let data_dir = check_service_dir("node.data_dir", node.data_dir.as_ref(), validator)
+        .unwrap_or_else(|| AbsolutePath::from_static(paths::DATA_DIR));
+    let wal_dir = check_service_dir("node.wal_dir", node.wal_dir.as_ref(), validator);
     if let Some(wal) = &wal_dir
         && (wal.is_within(data_dir.as_str()) || data_dir.is_within(wal.as_str()))
     {
         let message = format!(
             "node.wal_dir {wal} and node.data_dir {data_dir} must not contain each other; omit wal_dir to keep the log in the data directory"
         );
-        checking.refuse(node.wal_dir.as_ref().map(Spanned::span), message);
+        validator.reject(node.wal_dir.as_ref().map(Spanned::span), message);
     }
     (data_dir, wal_dir)
 }
 
-fn check_data_disk(node: &TypedNode, checking: &mut Checking<'_>) -> Option<DataDisk> {
+fn check_data_disk(node: &RawNode, validator: &mut Validator<'_>) -> Option<DataDisk> {
     if let Some(device) = &node.format_blank {
         let message = match (device.get_ref().is_within("/dev"), &node.data_disk) {
             (true, Some(_)) => None,
@@ -394,7 +393,7 @@ fn check_data_disk(node: &TypedNode, checking: &mut Checking<'_>) -> Option<Data
             }
         };
         if let Some(message) = message {
-            checking.refuse(Some(device.span()), message.to_owned());
+            validator.reject(Some(device.span()), message.to_owned());
         }
     }
     Some(DataDisk {
@@ -406,77 +405,80 @@ fn check_data_disk(node: &TypedNode, checking: &mut Checking<'_>) -> Option<Data
     })
 }
 
-pub(super) fn fit_folder(
+pub(super) fn check_service_dir(
     key: &str,
-    folder: Option<&Spanned<AbsolutePath>>,
-    checking: &mut Checking<'_>,
+    dir: Option<&Spanned<AbsolutePath>>,
+    validator: &mut Validator<'_>,
 ) -> Option<AbsolutePath> {
-    let folder = folder?;
-    let path = folder.get_ref();
-    if let Some(unfit) = UNFIT_FOLDERS.iter().find(|unfit| path.is_within(unfit)) {
+    let dir = dir?;
+    let path = dir.get_ref();
+    if let Some(forbidden) = FORBIDDEN_DIRS
+        .iter()
+        .find(|forbidden| path.is_within(forbidden))
+    {
         let message = format!(
-            "{key} = \"{path}\" cannot be used: the service's sandbox hides or protects {unfit}; use a folder below /var/lib, /srv or a mounted data disk"
+            "{key} = \"{path}\" cannot be used: the service's sandbox hides or protects {forbidden}; use a folder below /var/lib, /srv or a mounted data disk"
         );
-        checking.refuse(Some(folder.span()), message);
+        validator.reject(Some(dir.span()), message);
     }
-    if SHARED_FOLDERS.contains(&path.as_str()) {
+    if SHARED_DIRS.contains(&path.as_str()) {
         let message = format!(
             "{key} = \"{path}\" is shared with other programs, which would lose access to it; use a separate folder, such as \"{path}/holdfast\""
         );
-        checking.refuse(Some(folder.span()), message);
+        validator.reject(Some(dir.span()), message);
     }
     Some(path.clone())
 }
 
-fn check_listen(typed: &TypedListen, secure: bool, checking: &mut Checking<'_>) -> Listen {
+fn check_listen(raw: &RawListen, secure: bool, validator: &mut Validator<'_>) -> Listen {
     let on_loopback = |port| HttpUrl::on_loopback(port).with_tls(secure);
     let client = listeners(
         "listen.client",
-        typed.client.as_ref(),
+        raw.client.as_ref(),
         &on_loopback(2379),
-        checking,
+        validator,
     );
     let peer = listeners(
         "listen.peer",
-        typed.peer.as_ref(),
+        raw.peer.as_ref(),
         &on_loopback(2380),
-        checking,
+        validator,
     );
-    let metrics = match &typed.metrics {
+    let metrics = match &raw.metrics {
         Some(given) if given.get_ref().is_empty() => Vec::new(),
         given => listeners(
             "listen.metrics",
             given.as_ref(),
             &HttpUrl::on_loopback(2381),
-            checking,
+            validator,
         ),
     };
     let mut seen: Vec<(&HttpUrl, &str)> = Vec::new();
     let lists = [
-        (&client, "listen.client", &typed.client),
-        (&peer, "listen.peer", &typed.peer),
-        (&metrics, "listen.metrics", &typed.metrics),
+        (&client, "listen.client", &raw.client),
+        (&peer, "listen.peer", &raw.peer),
+        (&metrics, "listen.metrics", &raw.metrics),
     ];
     for (urls, key, given) in lists {
         for url in urls {
-            if let Some((_, other)) = seen.iter().find(|(known, _)| collide(known, url)) {
+            if let Some((_, other)) = seen.iter().find(|(known, _)| ports_collide(known, url)) {
                 let message = format!("{key} has {url}, but {other} already uses that port");
-                checking.refuse(given.as_ref().map(Spanned::span), message);
+                validator.reject(given.as_ref().map(Spanned::span), message);
             }
             seen.push((url, key));
         }
     }
-    let advertise_client = advertised(
+    let advertise_client = advertised_urls(
         "listen.advertise_client",
-        typed.advertise_client.as_ref(),
+        raw.advertise_client.as_ref(),
         &client,
-        checking,
+        validator,
     );
-    let advertise_peer = advertised(
+    let advertise_peer = advertised_urls(
         "listen.advertise_peer",
-        typed.advertise_peer.as_ref(),
+        raw.advertise_peer.as_ref(),
         &peer,
-        checking,
+        validator,
     );
     Listen {
         client,
@@ -487,7 +489,7 @@ fn check_listen(typed: &TypedListen, secure: bool, checking: &mut Checking<'_>) 
     }
 }
 
-fn collide(left: &HttpUrl, right: &HttpUrl) -> bool {
+fn ports_collide(left: &HttpUrl, right: &HttpUrl) -> bool {
     left.port() == right.port()
         && (left.host() == right.host() || left.is_wildcard() || right.is_wildcard())
 }
@@ -496,14 +498,14 @@ fn listeners(
     key: &str,
     given: Option<&Spanned<Vec<HttpUrl>>>,
     default: &HttpUrl,
-    checking: &mut Checking<'_>,
+    validator: &mut Validator<'_>,
 ) -> Vec<HttpUrl> {
     let Some(given) = given else {
         return vec![default.clone()];
     };
     let urls = given.get_ref();
     if urls.is_empty() || urls.len() > URLS_MAX {
-        checking.refuse(
+        validator.reject(
             Some(given.span()),
             format!("{key} needs 1 to {URLS_MAX} URLs"),
         );
@@ -515,7 +517,7 @@ fn listeners(
             let message = format!(
                 "{key} has {url}: to listen, use an IP address of this host, 0.0.0.0 for all its addresses, or localhost"
             );
-            checking.refuse(Some(given.span()), message);
+            validator.reject(Some(given.span()), message);
         }
     }
     if urls.is_empty() {
@@ -525,11 +527,11 @@ fn listeners(
     urls.clone()
 }
 
-fn advertised(
+fn advertised_urls(
     key: &str,
     given: Option<&Spanned<Vec<HttpUrl>>>,
     listeners: &[HttpUrl],
-    checking: &mut Checking<'_>,
+    validator: &mut Validator<'_>,
 ) -> Vec<AdvertisedUrl> {
     let Some(given) = given else {
         return listeners
@@ -545,7 +547,7 @@ fn advertised(
     };
     let urls = given.get_ref();
     if urls.is_empty() || urls.len() > URLS_MAX {
-        checking.refuse(
+        validator.reject(
             Some(given.span()),
             format!("{key} needs 1 to {URLS_MAX} URLs"),
         );
@@ -554,43 +556,43 @@ fn advertised(
         let message = format!(
             "{key} has {wildcard}, which other hosts cannot connect to; use an address of this host, or omit {key} to advertise the host name"
         );
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     urls.iter().cloned().map(AdvertisedUrl::Fixed).collect()
 }
 
-fn check_storage(typed: &TypedStorage, checking: &mut Checking<'_>) -> (ByteSize, Compaction, u64) {
-    let quota = spanned_or(typed.quota.as_ref(), ByteSize::from_gib(2));
+fn check_storage(raw: &RawStorage, validator: &mut Validator<'_>) -> (ByteSize, Compaction, u64) {
+    let quota = spanned_or(raw.quota.as_ref(), ByteSize::from_gib(2));
     if quota < QUOTA_MIN {
         let message = format!("storage.quota = \"{quota}\" is too small; at least {QUOTA_MIN}");
-        checking.refuse(span_of(typed.quota.as_ref()), message);
+        validator.reject(span_of(raw.quota.as_ref()), message);
     }
-    let snapshot_count = spanned_or(typed.snapshot_count.as_ref(), 10_000);
+    let snapshot_count = spanned_or(raw.snapshot_count.as_ref(), 10_000);
     if snapshot_count == 0 {
         let message = "storage.snapshot_count must be at least 1".to_owned();
-        checking.refuse(span_of(typed.snapshot_count.as_ref()), message);
+        validator.reject(span_of(raw.snapshot_count.as_ref()), message);
     }
     (
         quota,
-        check_compaction(typed.compaction.as_ref(), checking),
+        check_compaction(raw.compaction.as_ref(), validator),
         snapshot_count,
     )
 }
 
 fn check_compaction(
-    typed: Option<&Spanned<TypedCompaction>>,
-    checking: &mut Checking<'_>,
+    raw: Option<&Spanned<RawCompaction>>,
+    validator: &mut Validator<'_>,
 ) -> Compaction {
     let default = Compaction::Periodic(TimeSpan::from_hours(1));
-    let Some(typed) = typed else { return default };
-    let span = Some(typed.span());
-    let typed = typed.get_ref();
-    let mode = typed.mode.unwrap_or(CompactionMode::Periodic);
+    let Some(raw) = raw else { return default };
+    let span = Some(raw.span());
+    let raw = raw.get_ref();
+    let mode = raw.mode.unwrap_or(CompactionMode::Periodic);
     let mut refuse = |message: &str| {
-        checking.refuse(span.clone(), format!("storage.compaction: {message}"));
+        validator.reject(span.clone(), format!("storage.compaction: {message}"));
         default.clone()
     };
-    match (mode, typed.retention, typed.revisions) {
+    match (mode, raw.retention, raw.revisions) {
         (CompactionMode::Periodic, retention, None) => {
             let retention = retention.unwrap_or(TimeSpan::from_hours(1));
             if retention.as_millis() == 0 {
@@ -616,12 +618,12 @@ fn check_compaction(
     }
 }
 
-fn check_timing(typed: &TypedTiming, checking: &mut Checking<'_>) -> (TimeSpan, TimeSpan) {
-    let heartbeat = spanned_or(typed.heartbeat.as_ref(), TimeSpan::from_millis(100));
-    let election = spanned_or(typed.election.as_ref(), TimeSpan::from_millis(1000));
+fn check_timing(raw: &RawTiming, validator: &mut Validator<'_>) -> (TimeSpan, TimeSpan) {
+    let heartbeat = spanned_or(raw.heartbeat.as_ref(), TimeSpan::from_millis(100));
+    let election = spanned_or(raw.election.as_ref(), TimeSpan::from_millis(1000));
     if heartbeat.as_millis() == 0 {
         let message = "timing.heartbeat must be at least 1ms".to_owned();
-        checking.refuse(span_of(typed.heartbeat.as_ref()), message);
+        validator.reject(span_of(raw.heartbeat.as_ref()), message);
     }
     if election.as_millis()
         < heartbeat
@@ -631,67 +633,63 @@ fn check_timing(typed: &TypedTiming, checking: &mut Checking<'_>) -> (TimeSpan, 
         let message = format!(
             "timing.election = \"{election}\" must be at least {HEARTBEATS_PER_ELECTION} times timing.heartbeat = \"{heartbeat}\""
         );
-        let at = span_of(typed.election.as_ref()).or(span_of(typed.heartbeat.as_ref()));
-        checking.refuse(at, message);
+        let at = span_of(raw.election.as_ref()).or(span_of(raw.heartbeat.as_ref()));
+        validator.reject(at, message);
     }
     if election > ELECTION_MAX {
         let message =
             format!("timing.election = \"{election}\" is too long; at most {ELECTION_MAX}");
-        checking.refuse(span_of(typed.election.as_ref()), message);
+        validator.reject(span_of(raw.election.as_ref()), message);
     }
     (heartbeat, election)
 }
 
-fn check_limits(typed: &TypedLimits, checking: &mut Checking<'_>) -> (ByteSize, u64) {
-    let request = spanned_or(typed.request.as_ref(), ByteSize::from_bytes(1_572_864));
+fn check_limits(raw: &RawLimits, validator: &mut Validator<'_>) -> (ByteSize, u64) {
+    let request = spanned_or(raw.request.as_ref(), ByteSize::from_bytes(1_572_864));
     if request.bytes() == 0 || request > REQUEST_MAX {
         let message = format!("limits.request = \"{request}\" must be 1B to {REQUEST_MAX}");
-        checking.refuse(span_of(typed.request.as_ref()), message);
+        validator.reject(span_of(raw.request.as_ref()), message);
     }
-    let operations = spanned_or(typed.operations_per_txn.as_ref(), 128);
+    let operations = spanned_or(raw.operations_per_txn.as_ref(), 128);
     if operations == 0 {
         let message = "limits.operations_per_txn must be at least 1".to_owned();
-        checking.refuse(span_of(typed.operations_per_txn.as_ref()), message);
+        validator.reject(span_of(raw.operations_per_txn.as_ref()), message);
     }
     (request, operations)
 }
 
-fn check_defrag(typed: &TypedDefrag, checking: &mut Checking<'_>) -> Defrag {
-    let min_fragmentation = spanned_or(typed.min_fragmentation.as_ref(), 0.45);
+fn check_defrag(raw: &RawDefrag, validator: &mut Validator<'_>) -> Defrag {
+    let min_fragmentation = spanned_or(raw.min_fragmentation.as_ref(), 0.45);
     if !(0.0..=1.0).contains(&min_fragmentation) {
         let message = format!("defrag.min_fragmentation = {min_fragmentation} must be 0 to 1");
-        checking.refuse(span_of(typed.min_fragmentation.as_ref()), message);
+        validator.reject(span_of(raw.min_fragmentation.as_ref()), message);
     }
     Defrag {
-        enabled: typed.enabled.unwrap_or(true),
-        on_calendar: typed
+        enabled: raw.enabled.unwrap_or(true),
+        on_calendar: raw
             .on_calendar
             .clone()
-            .unwrap_or_else(|| Calendar::known("Sun 03:00")),
-        jitter: typed.jitter.unwrap_or(TimeSpan::from_hours(1)),
-        min_size: typed.min_size.unwrap_or(ByteSize::from_mib(100)),
+            .unwrap_or_else(|| Calendar::from_static("Sun 03:00")),
+        jitter: raw.jitter.unwrap_or(TimeSpan::from_hours(1)),
+        min_size: raw.min_size.unwrap_or(ByteSize::from_mib(100)),
         min_fragmentation,
-        min_free: typed.min_free.unwrap_or(ByteSize::from_mib(64)),
-        min_interval: typed.min_interval.unwrap_or(TimeSpan::from_hours(6 * 24)),
-        max_pause: typed.max_pause.unwrap_or(TimeSpan::from_secs(5)),
-        settle: typed.settle.unwrap_or(TimeSpan::from_secs(36)),
-        timeout: at_least_a_second("defrag.timeout", typed.timeout.as_ref(), 600, checking),
+        min_free: raw.min_free.unwrap_or(ByteSize::from_mib(64)),
+        min_interval: raw.min_interval.unwrap_or(TimeSpan::from_hours(6 * 24)),
+        max_pause: raw.max_pause.unwrap_or(TimeSpan::from_secs(5)),
+        settle: raw.settle.unwrap_or(TimeSpan::from_secs(36)),
+        timeout: at_least_a_second("defrag.timeout", raw.timeout.as_ref(), 600, validator),
     }
 }
 
-fn check_backup(
-    typed: &TypedBackup,
-    data_dir: &AbsolutePath,
-    checking: &mut Checking<'_>,
-) -> Backup {
-    let dir = fit_folder("backup.dir", typed.dir.as_ref(), checking)
-        .unwrap_or_else(|| AbsolutePath::known(paths::BACKUP_DIR));
+fn check_backup(raw: &RawBackup, data_dir: &AbsolutePath, validator: &mut Validator<'_>) -> Backup {
+    let dir = check_service_dir("backup.dir", raw.dir.as_ref(), validator)
+        .unwrap_or_else(|| AbsolutePath::from_static(paths::BACKUP_DIR));
     if dir.is_within(data_dir.as_str()) || data_dir.is_within(dir.as_str()) {
         let message =
             format!("backup.dir {dir} and node.data_dir {data_dir} must not contain each other");
-        checking.refuse(typed.dir.as_ref().map(Spanned::span), message);
+        validator.reject(raw.dir.as_ref().map(Spanned::span), message);
     }
-    let retention = typed
+    let retention = raw
         .retention
         .as_ref()
         .map_or(RETENTION_DEFAULT, |given| Retention {
@@ -704,23 +702,23 @@ fn check_backup(
         let message = format!(
             "backup.retention must keep at least one backup, and at most {RETENTION_MAX} per class"
         );
-        checking.refuse(typed.retention.as_ref().map(Spanned::span), message);
+        validator.reject(raw.retention.as_ref().map(Spanned::span), message);
     }
     Backup {
-        enabled: typed.enabled.unwrap_or(true),
-        on_calendar: typed
+        enabled: raw.enabled.unwrap_or(true),
+        on_calendar: raw
             .on_calendar
             .clone()
-            .unwrap_or_else(|| Calendar::known("*-*-* 02:00")),
-        jitter: typed.jitter.unwrap_or(TimeSpan::from_secs(1800)),
+            .unwrap_or_else(|| Calendar::from_static("*-*-* 02:00")),
+        jitter: raw.jitter.unwrap_or(TimeSpan::from_secs(1800)),
         dir,
         retention,
-        remote: typed
+        remote: raw
             .remote
             .as_ref()
-            .and_then(|remote| check_remote(remote, checking)),
-        archive: check_archive(&typed.archive, checking),
-        timeout: at_least_a_second("backup.timeout", typed.timeout.as_ref(), 3600, checking),
+            .and_then(|remote| check_remote(remote, validator)),
+        archive: check_archive(&raw.archive, validator),
+        timeout: at_least_a_second("backup.timeout", raw.timeout.as_ref(), 3600, validator),
     }
 }
 
@@ -728,11 +726,11 @@ pub(super) fn at_least_a_second(
     key: &str,
     given: Option<&Spanned<TimeSpan>>,
     default_seconds: u64,
-    checking: &mut Checking<'_>,
+    validator: &mut Validator<'_>,
 ) -> TimeSpan {
     let span = spanned_or(given, TimeSpan::from_secs(default_seconds));
     if span < TimeSpan::from_secs(1) {
-        checking.refuse(
+        validator.reject(
             span_of(given),
             format!("{key} = \"{span}\" must be at least 1s"),
         );
@@ -740,52 +738,52 @@ pub(super) fn at_least_a_second(
     span
 }
 
-fn check_resources(typed: &TypedResources, checking: &mut Checking<'_>) -> Resources {
-    let nofile = spanned_or(typed.nofile.as_ref(), 1 << 20);
+fn check_resources(raw: &RawResources, validator: &mut Validator<'_>) -> Resources {
+    let nofile = spanned_or(raw.nofile.as_ref(), 1 << 20);
     if !(NOFILE_MIN..=NOFILE_MAX).contains(&nofile) {
         let message = format!("resources.nofile = {nofile} must be {NOFILE_MIN} to {NOFILE_MAX}");
-        checking.refuse(span_of(typed.nofile.as_ref()), message);
+        validator.reject(span_of(raw.nofile.as_ref()), message);
     }
-    let oom_score_adjust = spanned_or(typed.oom_score_adjust.as_ref(), -900);
+    let oom_score_adjust = spanned_or(raw.oom_score_adjust.as_ref(), -900);
     if !(-1000..=1000).contains(&oom_score_adjust) {
         let message =
             format!("resources.oom_score_adjust = {oom_score_adjust} must be -1000 to 1000");
-        checking.refuse(span_of(typed.oom_score_adjust.as_ref()), message);
+        validator.reject(span_of(raw.oom_score_adjust.as_ref()), message);
     }
-    let nice = spanned_or(typed.nice.as_ref(), -10);
+    let nice = spanned_or(raw.nice.as_ref(), -10);
     if !(-20..=19).contains(&nice) {
         let message = format!("resources.nice = {nice} must be -20 to 19");
-        checking.refuse(span_of(typed.nice.as_ref()), message);
+        validator.reject(span_of(raw.nice.as_ref()), message);
     }
     Resources {
         nofile,
-        memory_low: typed.memory_low,
+        memory_low: raw.memory_low,
         oom_score_adjust,
         nice,
     }
 }
 
-fn check_fsync(typed: &TypedPreflight, checking: &mut Checking<'_>) -> (TimeSpan, TimeSpan) {
-    let warn = spanned_or(typed.fsync_p99_warn.as_ref(), TimeSpan::from_millis(10));
-    let fail = spanned_or(typed.fsync_p99_fail.as_ref(), TimeSpan::from_millis(150));
+fn check_fsync(raw: &RawPreflight, validator: &mut Validator<'_>) -> (TimeSpan, TimeSpan) {
+    let warn = spanned_or(raw.fsync_p99_warn.as_ref(), TimeSpan::from_millis(10));
+    let fail = spanned_or(raw.fsync_p99_fail.as_ref(), TimeSpan::from_millis(150));
     if warn > fail {
         let message = format!(
             "preflight.fsync_p99_warn = \"{warn}\" must not be above preflight.fsync_p99_fail = \"{fail}\""
         );
-        let at = span_of(typed.fsync_p99_warn.as_ref()).or(span_of(typed.fsync_p99_fail.as_ref()));
-        checking.refuse(at, message);
+        let at = span_of(raw.fsync_p99_warn.as_ref()).or(span_of(raw.fsync_p99_fail.as_ref()));
+        validator.reject(at, message);
     }
     (warn, fail)
 }
 
-fn check_skips(typed: &TypedPreflight, checking: &mut Checking<'_>) -> Vec<SkippedCheck> {
+fn check_skips(raw: &RawPreflight, validator: &mut Validator<'_>) -> Vec<SkippedCheck> {
     let mut skips = Vec::new();
-    for skip in &typed.skip {
+    for skip in &raw.skip {
         let name = skip.name.get_ref();
         let reason = skip.reason.get_ref();
         if reason.trim().is_empty() {
             let message = format!("preflight.skip of {name:?} needs a reason; the report shows it");
-            checking.refuse(Some(skip.reason.span()), message);
+            validator.reject(Some(skip.reason.span()), message);
         }
         match CheckId::by_name(name) {
             Some(id) => skips.push(SkippedCheck {
@@ -796,7 +794,7 @@ fn check_skips(typed: &TypedPreflight, checking: &mut Checking<'_>) -> Vec<Skipp
             None => {
                 let hint = hint_for_check(name);
                 let message = format!("preflight.skip names the unknown check {name:?}; {hint}");
-                checking.refuse(Some(skip.name.span()), message);
+                validator.reject(Some(skip.name.span()), message);
             }
         }
     }

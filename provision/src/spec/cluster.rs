@@ -6,9 +6,9 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::checked::{AdvertisedUrl, Listen, Spec};
-use super::load::Checking;
-use super::tls::{Caller, Tls};
-use super::typed::TypedSpec;
+use super::load::Validator;
+use super::tls::{Tls, UrlKind};
+use super::typed::RawSpec;
 use super::{ClusterToken, HttpUrl, MemberName};
 use crate::state::{ClusterRecord, Stage};
 
@@ -37,10 +37,10 @@ pub(crate) enum ClusterMode {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedCluster {
+pub(crate) struct RawCluster {
     pub(crate) token: Option<ClusterToken>,
     mode: Option<ClusterMode>,
-    members: Option<Spanned<Vec<TypedMember>>>,
+    members: Option<Spanned<Vec<RawMember>>>,
     srv_domain: Option<Spanned<DomainName>>,
     size: Option<Spanned<usize>>,
     expect: Option<Spanned<usize>>,
@@ -51,7 +51,7 @@ pub(crate) struct TypedCluster {
     deny_unknown_fields,
     expecting = "a table such as { name = \"n1\", peer = \"http://10.0.0.1:2380\" }"
 )]
-struct TypedMember {
+struct RawMember {
     name: Spanned<MemberName>,
     peer: Spanned<HttpUrl>,
 }
@@ -100,19 +100,19 @@ impl fmt::Display for ListedMember {
 
 /// How the server starts without data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Start {
+pub(crate) enum StartMode {
     /// As a single member, or as configured.
     New,
     /// As one of the first members of a new cluster, `NAME=URL,…`.
-    Founding { initial_cluster: String },
+    Bootstrapping { initial_cluster: String },
     /// It refuses to start, because it is not yet known whether the cluster exists. The list contains only the others,
     /// so that a start without data fails.
-    NotYet { others: String },
+    AwaitingBootstrap { others: String },
     /// As a new member of a running cluster: `NAME=URL,…` of all members.
     Joining { initial_cluster: String },
     /// It refuses to start, because it has lost its data. The list contains only the others, so that a start without
     /// data fails.
-    Began { others: String },
+    AlreadyMember { others: String },
 }
 
 /// The quorum of a cluster.
@@ -121,7 +121,7 @@ pub(crate) fn quorum(members: usize) -> usize {
 }
 
 /// A warning if a cluster size is not recommended.
-pub(crate) fn size_note(members: usize) -> Option<String> {
+pub(crate) fn size_warning(members: usize) -> Option<String> {
     if members % 2 == 1 && members <= MEMBERS_ADVISED {
         return None;
     }
@@ -158,24 +158,24 @@ impl Cluster {
     }
 }
 
-impl Start {
+impl StartMode {
     /// Derives the start mode of the member in `spec` from the recorded cluster state.
-    pub(crate) fn after(record: Option<&ClusterRecord>, spec: &Spec) -> Start {
+    pub(crate) fn from_record(record: Option<&ClusterRecord>, spec: &Spec) -> StartMode {
         let name = spec.fixed_name().unwrap_or_default();
         let Some(record) = record else {
             return match &spec.cluster {
                 Cluster::Static { members, .. } => {
                     let others = members.iter().filter(|member| member.name.as_str() != name);
                     let others: Vec<String> = others.map(ToString::to_string).collect();
-                    Start::NotYet {
+                    StartMode::AwaitingBootstrap {
                         others: others.join(","),
                     }
                 }
                 // They are looked up when the cluster is created.
-                Cluster::Srv { .. } => Start::NotYet {
+                Cluster::Srv { .. } => StartMode::AwaitingBootstrap {
                     others: String::new(),
                 },
-                _ => Start::New,
+                _ => StartMode::New,
             };
         };
         let list = |keep: &dyn Fn(&str) -> bool| {
@@ -186,13 +186,13 @@ impl Start {
             entries.join(",")
         };
         match record.stage {
-            Stage::Founding => Start::Founding {
+            Stage::Founding => StartMode::Bootstrapping {
                 initial_cluster: list(&|_| true),
             },
-            Stage::Joining => Start::Joining {
+            Stage::Joining => StartMode::Joining {
                 initial_cluster: list(&|_| true),
             },
-            Stage::Member => Start::Began {
+            Stage::Member => StartMode::AlreadyMember {
                 others: list(&|other| other != name),
             },
         }
@@ -202,30 +202,30 @@ impl Start {
 /// Validates `[cluster]` and adjusts the advertised URLs to it. Also returns warnings about valid but questionable
 /// settings.
 pub(super) fn check_cluster(
-    typed: &TypedSpec,
+    raw: &RawSpec,
     tls: &Tls,
     listen: &mut Listen,
-    checking: &mut Checking<'_>,
+    validator: &mut Validator<'_>,
 ) -> (Cluster, Vec<String>) {
-    let cluster = &typed.cluster;
+    let cluster = &raw.cluster;
     let mode = cluster.mode.unwrap_or(ClusterMode::Single);
-    keys_fit_mode(cluster, mode, checking);
+    check_keys_for_mode(cluster, mode, validator);
     let is_member = !matches!(mode, ClusterMode::Single | ClusterMode::Unset);
-    if is_member && typed.node.name.is_none() {
+    if is_member && raw.node.name.is_none() {
         let message = format!(
             "cluster.mode = \"{mode}\" needs node.name, the name of this member in the cluster"
         );
-        checking.refuse(None, message);
+        validator.reject(None, message);
     }
-    let members = check_members(cluster, tls, checking);
+    let members = check_members(cluster, tls, validator);
     let mut notes = Vec::new();
     let checked = match mode {
         ClusterMode::Single => Cluster::Single,
         ClusterMode::Static => {
-            if let Some(name) = &typed.node.name {
-                check_own(typed, name, &members, listen, checking, &mut notes);
+            if let Some(name) = &raw.node.name {
+                check_own_entry(raw, name, &members, listen, validator, &mut notes);
             }
-            let expect = check_expect(cluster, members.len(), checking);
+            let expect = check_expect(cluster, members.len(), validator);
             Cluster::Static {
                 members,
                 names_known: true,
@@ -237,7 +237,7 @@ pub(super) fn check_cluster(
             let domain = domain.map_or_else(
                 || {
                     let message = "cluster.mode = \"srv\" needs cluster.srv_domain".to_owned();
-                    checking.refuse(None, message);
+                    validator.reject(None, message);
                     DomainName("missing.invalid".to_owned())
                 },
                 |domain| domain.get_ref().clone(),
@@ -246,13 +246,13 @@ pub(super) fn check_cluster(
             Cluster::Srv { domain, size }
         }
         ClusterMode::Join => {
-            let told = &listen.advertise_peer;
-            if told
+            let advertised = &listen.advertise_peer;
+            if advertised
                 .iter()
                 .any(|url| matches!(url, AdvertisedUrl::HostName { .. }))
             {
                 let message = "cluster.mode = \"join\" needs listen.advertise_peer, the URL at which the other members reach this one".to_owned();
-                checking.refuse(None, message);
+                validator.reject(None, message);
             }
             Cluster::Join { known: members }
         }
@@ -268,19 +268,19 @@ pub(super) fn check_cluster(
         });
     if let Some(size) = cluster.size.as_ref().filter(|size| *size.get_ref() == 0) {
         let message = "cluster.size = 0 must be 1 or more".to_owned();
-        checking.refuse(Some(size.span()), message);
+        validator.reject(Some(size.span()), message);
     }
     // An empty list was rejected above.
-    notes.extend(size.filter(|size| *size > 0).and_then(size_note));
+    notes.extend(size.filter(|size| *size > 0).and_then(size_warning));
     (checked, notes)
 }
 
-fn keys_fit_mode(cluster: &TypedCluster, mode: ClusterMode, checking: &mut Checking<'_>) {
+fn check_keys_for_mode(cluster: &RawCluster, mode: ClusterMode, validator: &mut Validator<'_>) {
     let mut only_with = |span: Option<std::ops::Range<usize>>, key: &str, modes: &str| {
         if let Some(span) = span {
             let message =
                 format!("cluster.{key} needs cluster.mode = {modes}; the mode is \"{mode}\"");
-            checking.refuse(Some(span), message);
+            validator.reject(Some(span), message);
         }
     };
     use ClusterMode::{Single, Srv, Static, Unset};
@@ -307,39 +307,39 @@ fn keys_fit_mode(cluster: &TypedCluster, mode: ClusterMode, checking: &mut Check
 }
 
 fn check_members(
-    cluster: &TypedCluster,
+    cluster: &RawCluster,
     tls: &Tls,
-    checking: &mut Checking<'_>,
+    validator: &mut Validator<'_>,
 ) -> Vec<ListedMember> {
-    let typed = cluster
+    let raw = cluster
         .members
         .as_ref()
         .map_or(&[][..], |members| members.get_ref().as_slice());
-    if typed.len() > MEMBERS_MAX {
+    if raw.len() > MEMBERS_MAX {
         let message = format!("cluster.members lists more than {MEMBERS_MAX} members");
-        checking.refuse(cluster.members.as_ref().map(Spanned::span), message);
+        validator.reject(cluster.members.as_ref().map(Spanned::span), message);
     }
     let mut members: Vec<ListedMember> = Vec::new();
-    for member in typed {
+    for member in raw {
         let (name, peer) = (member.name.get_ref(), member.peer.get_ref());
         if members.iter().any(|other| other.name == *name) {
             let message =
                 format!("cluster.members lists {name} twice; each member needs its own name");
-            checking.refuse(Some(member.name.span()), message);
+            validator.reject(Some(member.name.span()), message);
         }
         if let Some(other) = members.iter().find(|other| other.peer == *peer) {
             let message = format!(
                 "cluster.members has {peer} for {} and for {name}",
                 other.name
             );
-            checking.refuse(Some(member.peer.span()), message);
+            validator.reject(Some(member.peer.span()), message);
         }
         if peer.is_wildcard() {
             let message =
                 format!("cluster.members has {peer}, which other hosts cannot connect to");
-            checking.refuse(Some(member.peer.span()), message);
+            validator.reject(Some(member.peer.span()), message);
         }
-        if !tls.allows(Caller::Peer, peer) {
+        if !tls.allows(UrlKind::Peer, peer) {
             let (is, wanted) = match tls.is_on() {
                 true => ("on", "https"),
                 false => ("off", "http"),
@@ -348,7 +348,7 @@ fn check_members(
                 "cluster.members has {peer}, but TLS is {is}: write {wanted}://{}, or change tls.mode",
                 peer.authority()
             );
-            checking.refuse(Some(member.peer.span()), message);
+            validator.reject(Some(member.peer.span()), message);
         }
         members.push(ListedMember {
             name: name.clone(),
@@ -359,15 +359,15 @@ fn check_members(
 }
 
 /// This member must be listed, with the URL that it advertises and listens on.
-fn check_own(
-    typed: &TypedSpec,
+fn check_own_entry(
+    raw: &RawSpec,
     name: &MemberName,
     members: &[ListedMember],
     listen: &mut Listen,
-    checking: &mut Checking<'_>,
+    validator: &mut Validator<'_>,
     notes: &mut Vec<String>,
 ) {
-    let span = typed.cluster.members.as_ref().map(Spanned::span);
+    let span = raw.cluster.members.as_ref().map(Spanned::span);
     let Some(own) = members.iter().find(|member| member.name == *name) else {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
         let message = format!(
@@ -378,27 +378,27 @@ fn check_own(
                 names.join(", ")
             }
         );
-        checking.refuse(span, message);
+        validator.reject(span, message);
         return;
     };
-    let told = vec![AdvertisedUrl::Fixed(own.peer.clone())];
-    if let Some(given) = &typed.listen.advertise_peer
-        && listen.advertise_peer != told
+    let advertised = vec![AdvertisedUrl::Fixed(own.peer.clone())];
+    if let Some(given) = &raw.listen.advertise_peer
+        && listen.advertise_peer != advertised
     {
         let message = format!(
             "listen.advertise_peer and cluster.members differ for {name}: the list has {}; omit advertise_peer to advertise that URL",
             own.peer
         );
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
-    listen.advertise_peer = told;
+    listen.advertise_peer = advertised;
     if !own.peer.is_loopback() && listen.peer.iter().all(HttpUrl::is_loopback) {
         let message = format!(
             "listen.peer is on loopback, so the other members cannot reach {}; write peer = [\"{}\"]",
             own.peer,
-            own.peer.on_every_address()
+            own.peer.with_wildcard_host()
         );
-        checking.refuse(typed.listen.peer.as_ref().map(Spanned::span), message);
+        validator.reject(raw.listen.peer.as_ref().map(Spanned::span), message);
     }
     if !own.peer.is_loopback() && listen.client.iter().all(HttpUrl::is_loopback) {
         notes.push(
@@ -414,7 +414,7 @@ fn check_own(
     }
 }
 
-fn check_expect(cluster: &TypedCluster, members: usize, checking: &mut Checking<'_>) -> usize {
+fn check_expect(cluster: &RawCluster, members: usize, validator: &mut Validator<'_>) -> usize {
     if let Some(size) = &cluster.size
         && *size.get_ref() != members
     {
@@ -422,7 +422,7 @@ fn check_expect(cluster: &TypedCluster, members: usize, checking: &mut Checking<
             "cluster.size = {} but cluster.members lists {members}",
             size.get_ref()
         );
-        checking.refuse(Some(size.span()), message);
+        validator.reject(Some(size.span()), message);
     }
     let Some(expect) = &cluster.expect else {
         return quorum(members);
@@ -433,7 +433,7 @@ fn check_expect(cluster: &TypedCluster, members: usize, checking: &mut Checking<
             expect.get_ref(),
             quorum(members)
         );
-        checking.refuse(Some(expect.span()), message);
+        validator.reject(Some(expect.span()), message);
     }
     *expect.get_ref()
 }
@@ -482,16 +482,16 @@ mod tests {
     const LISTEN: &str =
         "[listen]\nclient = [\"http://0.0.0.0:2379\"]\npeer = [\"http://0.0.0.0:2380\"]\n";
 
-    fn faults(text: &str) -> Vec<(Option<usize>, String)> {
+    fn issues(text: &str) -> Vec<(Option<usize>, String)> {
         let found = parse(text, None).err().unwrap_or_default();
         found
             .into_iter()
-            .map(|fault| (fault.line, fault.message))
+            .map(|issue| (issue.line, issue.message))
             .collect()
     }
 
-    fn only_fault(text: &str, line: Option<usize>, words: &str) {
-        let found = faults(text);
+    fn assert_single_issue(text: &str, line: Option<usize>, words: &str) {
+        let found = issues(text);
         let [(at, message)] = &found[..] else {
             panic!("{text}\n{found:?}")
         };
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_member_tells_others_the_address_of_the_list() {
+    fn listed_member_advertises_its_listed_address() {
         let text = format!("[node]\nname = \"b\"\n{LISTEN}{THREE}");
         let spec = parse(&text, None).expect("good");
         let fixed = |text: &str| AdvertisedUrl::Fixed(text.parse().expect("url"));
@@ -516,40 +516,40 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_cannot_be_is_refused_with_its_line() {
+    fn invalid_member_list_is_rejected_with_line() {
         let named = "[node]\nname = \"b\"\n";
-        only_fault(&format!("{LISTEN}{THREE}"), None, "needs node.name");
-        only_fault(
+        assert_single_issue(&format!("{LISTEN}{THREE}"), None, "needs node.name");
+        assert_single_issue(
             &format!("[node]\nname = \"d\"\n{LISTEN}{THREE}"),
             Some(8),
             "listed: a, b, c",
         );
-        only_fault(
+        assert_single_issue(
             &format!("{named}{LISTEN}{}", THREE.replace("\"c\"", "\"b\"")),
             Some(11),
             "lists b twice",
         );
-        only_fault(
+        assert_single_issue(
             &format!("{named}{LISTEN}{}", THREE.replace("0.3", "0.1")),
             Some(11),
             "for a and for c",
         );
-        only_fault(
+        assert_single_issue(
             &format!("{named}{THREE}"),
             None,
             "write peer = [\"http://0.0.0.0:2380\"]",
         );
-        only_fault(
+        assert_single_issue(
             &format!("{named}{LISTEN}advertise_peer = [\"http://10.0.0.9:2380\"]\n{THREE}"),
             Some(6),
             "the list has http://10.0.0.2:2380",
         );
-        only_fault(
+        assert_single_issue(
             &format!("{named}{LISTEN}{THREE}expect = 1\n"),
             Some(13),
             "from 2 (a quorum) to 3",
         );
-        only_fault(
+        assert_single_issue(
             &format!("{named}{LISTEN}{THREE}size = 5\n"),
             Some(13),
             "lists 3",
@@ -557,11 +557,11 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_of_nobody_is_refused() {
+    fn empty_cluster_is_rejected() {
         let named = "[node]\nname = \"a\"\n";
         let mode = "[cluster]\nmode = \"static\"\n";
-        only_fault(&format!("{named}{LISTEN}{mode}"), None, "listed: none");
-        only_fault(
+        assert_single_issue(&format!("{named}{LISTEN}{mode}"), None, "listed: none");
+        assert_single_issue(
             "[node]\nname = \"a\"\n[cluster]\nmode = \"srv\"\nsrv_domain = \"x.example\"\nsize = 0\n",
             Some(6),
             "must be 1 or more",
@@ -570,50 +570,50 @@ mod tests {
 
     #[test]
     fn each_mode_has_its_own_keys() {
-        only_fault(
+        assert_single_issue(
             "[cluster]\nmembers = []\n",
             Some(2),
             "the mode is \"single\"",
         );
-        only_fault(
+        assert_single_issue(
             "[node]\nname = \"a\"\n[cluster]\nmode = \"join\"\nsrv_domain = \"x.example\"\n",
             Some(5),
             "needs cluster.mode = \"srv\"",
         );
-        only_fault(
+        assert_single_issue(
             "[node]\nname = \"a\"\n[cluster]\nmode = \"srv\"\n",
             None,
             "needs cluster.srv_domain",
         );
-        only_fault(
+        assert_single_issue(
             "[node]\nname = \"a\"\n[listen]\npeer = [\"http://0.0.0.0:2380\"]\n[cluster]\nmode = \"join\"\n",
             None,
             "needs listen.advertise_peer",
         );
         assert!(
-            faults("[cluster]\nmode = \"stattic\"\n")[0]
+            issues("[cluster]\nmode = \"stattic\"\n")[0]
                 .1
                 .contains("static")
         );
         assert!(
-            faults("[cluster]\nsrv_domain = \"a b\"\n")[0]
+            issues("[cluster]\nsrv_domain = \"a b\"\n")[0]
                 .1
                 .contains("kv.example")
         );
     }
 
     #[test]
-    fn even_and_large_clusters_are_warned_of_with_the_table() {
+    fn even_and_large_sizes_warn_with_quorum_table() {
         for good in [1, 3, 5, 7] {
-            assert_eq!(size_note(good), None);
+            assert_eq!(size_warning(good), None);
         }
-        let four = size_note(4).expect("a note");
+        let four = size_warning(4).expect("a note");
         assert!(
             four.contains("it tolerates no more failures than one of 3"),
             "{four}"
         );
         assert!(four.contains("\n        4       3         1  <"), "{four}");
-        let nine = size_note(9).expect("a note");
+        let nine = size_warning(9).expect("a note");
         assert!(nine.contains("\n        9       5         4  <"), "{nine}");
     }
 }

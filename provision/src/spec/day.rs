@@ -12,7 +12,7 @@ pub(crate) struct Day(String);
 impl Day {
     /// Whether this day has ended in UTC.
     pub(crate) fn is_over(&self, unix_seconds: u64) -> bool {
-        let now = moment::shown(unix_seconds);
+        let now = moment::format_utc(unix_seconds);
         now.split('T').next().unwrap_or_default() > self.0.as_str()
     }
 }
@@ -39,7 +39,7 @@ impl fmt::Display for Day {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_day_lasts_until_its_end() {
+    fn date_expires_at_end_of_day() {
         let skip = |until: &str| {
             let text = format!(
                 "[preflight]\nskip = [{{ name = \"quota\", reason = \"r\", until = {until} }}]\n"

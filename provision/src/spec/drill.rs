@@ -4,7 +4,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::checked::at_least_a_second;
-use super::load::Checking;
+use super::load::Validator;
 use super::{Calendar, TimeSpan};
 
 /// Sufficient to restore, check and read a database of the largest recommended size on a slow disk.
@@ -12,7 +12,7 @@ const TIMEOUT_SECONDS: u64 = 2 * 3600;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedDrill {
+pub(crate) struct RawDrill {
     enabled: Option<bool>,
     on_calendar: Option<Calendar>,
     jitter: Option<TimeSpan>,
@@ -30,22 +30,22 @@ pub(crate) struct Drill {
 
 /// Restore drills are disabled if backups are.
 pub(super) fn check_drill(
-    typed: &TypedDrill,
+    raw: &RawDrill,
     backups_enabled: bool,
-    checking: &mut Checking<'_>,
+    validator: &mut Validator<'_>,
 ) -> Drill {
     Drill {
-        enabled: typed.enabled.unwrap_or(true) && backups_enabled,
-        on_calendar: typed
+        enabled: raw.enabled.unwrap_or(true) && backups_enabled,
+        on_calendar: raw
             .on_calendar
             .clone()
-            .unwrap_or_else(|| Calendar::known("Sat 05:00")),
-        jitter: typed.jitter.unwrap_or(TimeSpan::from_hours(1)),
+            .unwrap_or_else(|| Calendar::from_static("Sat 05:00")),
+        jitter: raw.jitter.unwrap_or(TimeSpan::from_hours(1)),
         timeout: at_least_a_second(
             "drill.timeout",
-            typed.timeout.as_ref(),
+            raw.timeout.as_ref(),
             TIMEOUT_SECONDS,
-            checking,
+            validator,
         ),
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use toml::{Table, Value};
 
 use super::checked::Spec;
-use super::load::{ConfigError, Fault, check_syntax, parse};
+use super::load::{ConfigError, ConfigIssue, check_syntax, parse};
 use super::typed::Profile;
 
 /// One configuration file.
@@ -29,16 +29,16 @@ pub(crate) struct Origin {
 ///
 /// # Errors
 /// All issues, with the line if an issue is in a single file.
-pub(crate) fn layered(
+pub(crate) fn parse_layers(
     layers: &[Layer],
     profile: Option<Profile>,
 ) -> Result<(Spec, BTreeMap<String, Origin>), ConfigError> {
     let mut merged = Table::new();
     let mut origins = BTreeMap::new();
     for layer in layers {
-        let refuse = |faults: Vec<Fault>| ConfigError {
+        let refuse = |issues: Vec<ConfigIssue>| ConfigError {
             source_name: layer.name.clone(),
-            faults,
+            issues,
         };
         check_syntax(&layer.text).map_err(refuse)?;
         let table: Table = layer.text.parse().expect("its syntax was checked");
@@ -46,13 +46,13 @@ pub(crate) fn layered(
     }
     let names: Vec<&str> = layers.iter().map(|layer| layer.name.as_str()).collect();
     // A contradiction between values has no single line or file.
-    let spec = parse(&merged.to_string(), profile).map_err(|faults| ConfigError {
+    let spec = parse(&merged.to_string(), profile).map_err(|issues| ConfigError {
         source_name: names.join(" + "),
-        faults: faults
+        issues: issues
             .into_iter()
-            .map(|fault| Fault {
+            .map(|issue| ConfigIssue {
                 line: None,
-                ..fault
+                ..issue
             })
             .collect(),
     })?;
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn later_files_win_key_by_key_and_each_value_knows_its_file() {
+    fn later_layers_override_keys_and_origins_are_tracked() {
         let layers = [
             layer(
                 "base",
@@ -113,7 +113,7 @@ mod tests {
             layer("50-site", "[storage]\nquota = \"3GiB\"\n"),
             layer("60-identity", "[node]\nname = \"n7\"\n"),
         ];
-        let (spec, origins) = layered(&layers, None).expect("good");
+        let (spec, origins) = parse_layers(&layers, None).expect("good");
         assert_eq!(spec.quota.to_string(), "3GiB");
         assert_eq!(spec.snapshot_count, 5);
         assert_eq!(spec.fixed_name(), Some("n7"));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_replaced_whole() {
+    fn lists_are_replaced_not_merged() {
         let layers = [
             layer("base", "[listen]\nclient = [\"http://0.0.0.0:1\"]\n"),
             layer(
@@ -134,17 +134,17 @@ mod tests {
                 "[listen]\nclient = [\"http://0.0.0.0:2\", \"http://0.0.0.0:3\"]\n",
             ),
         ];
-        let (spec, _) = layered(&layers, None).expect("good");
+        let (spec, _) = parse_layers(&layers, None).expect("good");
         assert_eq!(spec.listen.client.len(), 2);
     }
 
     #[test]
-    fn a_fault_of_one_file_has_its_line_and_one_between_files_names_all() {
+    fn errors_name_the_line_or_all_layers() {
         let good = layer(
             "base",
             "[timing]\nheartbeat = \"300ms\"\nelection = \"3s\"\n",
         );
-        let error = layered(
+        let error = parse_layers(
             &[good.clone(), layer("top", "\n[timing]\nelektion = 1\n")],
             None,
         );
@@ -153,7 +153,7 @@ mod tests {
             text.starts_with("top:3: unknown key \"elektion\""),
             "{text}"
         );
-        let error = layered(&[good, layer("top", "[timing]\nelection = \"1s\"\n")], None);
+        let error = parse_layers(&[good, layer("top", "[timing]\nelection = \"1s\"\n")], None);
         let text = error.expect_err("too short").to_string();
         assert!(text.starts_with("base + top: timing.election"), "{text}");
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::checked::Spec;
-use super::typed::{Profile, TypedSpec};
+use super::typed::{Profile, RawSpec};
 use super::wording;
 
 /// Largest configuration file; a complete one has about 8 KiB.
@@ -23,7 +23,7 @@ pub(crate) enum ConfigSource {
 
 /// One problem in the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct ConfigIssue {
     /// Counted from 1; absent if the issue is not in a single line.
     pub(crate) line: Option<usize>,
     pub(crate) message: String,
@@ -33,17 +33,17 @@ pub(crate) struct Fault {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) struct ConfigError {
     pub(crate) source_name: String,
-    pub(crate) faults: Vec<Fault>,
+    pub(crate) issues: Vec<ConfigIssue>,
 }
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, fault) in self.faults.iter().enumerate() {
+        for (index, issue) in self.issues.iter().enumerate() {
             if index > 0 {
                 writeln!(formatter)?;
             }
-            let message = printable(&fault.message);
-            match fault.line {
+            let message = printable(&issue.message);
+            match issue.line {
                 Some(line) => write!(formatter, "{}:{line}: {message}", self.source_name)?,
                 None => write!(formatter, "{}: {message}", self.source_name)?,
             }
@@ -87,9 +87,9 @@ pub(crate) fn load(
     profile: Option<Profile>,
 ) -> Result<Spec, ConfigError> {
     let text = text(source, bytes)?;
-    parse(text, profile).map_err(|faults| ConfigError {
+    parse(text, profile).map_err(|issues| ConfigError {
         source_name: source.to_string(),
-        faults,
+        issues,
     })
 }
 
@@ -98,19 +98,19 @@ pub(crate) fn load(
 /// # Errors
 /// When it is too large or not UTF-8.
 pub(crate) fn text<'a>(source: &ConfigSource, bytes: &'a [u8]) -> Result<&'a str, ConfigError> {
-    let refuse = |message: &str| ConfigError {
+    let reject = |message: &str| ConfigError {
         source_name: source.to_string(),
-        faults: vec![Fault {
+        issues: vec![ConfigIssue {
             line: None,
             message: message.to_owned(),
         }],
     };
     if bytes.len() > CONFIG_BYTES_MAX {
-        return Err(refuse(
+        return Err(reject(
             "the file is larger than 1 MiB; check whether it is the right one",
         ));
     }
-    std::str::from_utf8(bytes).map_err(|error| refuse(&not_utf8(bytes, error.valid_up_to())))
+    std::str::from_utf8(bytes).map_err(|error| reject(&not_utf8(bytes, error.valid_up_to())))
 }
 
 /// TOML must be UTF-8. Some Windows editors save UTF-16, which starts with a byte order mark.
@@ -132,39 +132,38 @@ fn not_utf8(bytes: &[u8], valid_up_to: usize) -> String {
 ///
 /// # Errors
 /// All issues with their lines.
-pub(crate) fn parse(text: &str, profile: Option<Profile>) -> Result<Spec, Vec<Fault>> {
-    let typed: TypedSpec =
-        toml::from_str(text).map_err(|error| vec![syntax_fault(text, &error)])?;
-    let mut checking = Checking {
+pub(crate) fn parse(text: &str, profile: Option<Profile>) -> Result<Spec, Vec<ConfigIssue>> {
+    let raw: RawSpec = toml::from_str(text).map_err(|error| vec![syntax_issue(text, &error)])?;
+    let mut validator = Validator {
         text,
-        faults: Vec::new(),
+        issues: Vec::new(),
     };
-    let spec = Spec::check(&typed, profile, &mut checking);
-    if checking.faults.is_empty() {
+    let spec = Spec::check(&raw, profile, &mut validator);
+    if validator.issues.is_empty() {
         Ok(spec)
     } else {
-        Err(checking.faults)
+        Err(validator.issues)
     }
 }
 
 /// Checks that `text` is valid TOML with known keys and values of the right types.
-pub(super) fn check_syntax(text: &str) -> Result<(), Vec<Fault>> {
-    toml::from_str::<TypedSpec>(text)
+pub(super) fn check_syntax(text: &str) -> Result<(), Vec<ConfigIssue>> {
+    toml::from_str::<RawSpec>(text)
         .map(drop)
-        .map_err(|error| vec![syntax_fault(text, &error)])
+        .map_err(|error| vec![syntax_issue(text, &error)])
 }
 
 /// Collects issues with their lines in `text`.
-pub(super) struct Checking<'a> {
+pub(super) struct Validator<'a> {
     text: &'a str,
-    faults: Vec<Fault>,
+    issues: Vec<ConfigIssue>,
 }
 
-impl Checking<'_> {
+impl Validator<'_> {
     /// Records an issue with the value at `span`.
-    pub(super) fn refuse(&mut self, span: Option<std::ops::Range<usize>>, message: String) {
+    pub(super) fn reject(&mut self, span: Option<std::ops::Range<usize>>, message: String) {
         let line = span.map(|span| line_of(self.text, span.start));
-        self.faults.push(Fault { line, message });
+        self.issues.push(ConfigIssue { line, message });
     }
 }
 
@@ -177,12 +176,12 @@ fn line_of(text: &str, offset: usize) -> usize {
 }
 
 /// An issue reported by the TOML parser or by a value's type.
-fn syntax_fault(text: &str, error: &toml::de::Error) -> Fault {
+fn syntax_issue(text: &str, error: &toml::de::Error) -> ConfigIssue {
     let line = error.span().map(|span| line_of(text, span.start));
-    let typed = line.and_then(|line| text.lines().nth(line - 1));
-    Fault {
+    let raw = line.and_then(|line| text.lines().nth(line - 1));
+    ConfigIssue {
         line,
-        message: wording::told(error.message(), typed.unwrap_or_default()),
+        message: wording::explain_error(error.message(), raw.unwrap_or_default()),
     }
 }
 
@@ -190,18 +189,18 @@ fn syntax_fault(text: &str, error: &toml::de::Error) -> Fault {
 mod tests {
     use super::*;
 
-    fn faults(text: &str) -> Vec<(Option<usize>, String)> {
+    fn issues(text: &str) -> Vec<(Option<usize>, String)> {
         parse(text, None)
             .err()
             .unwrap_or_default()
             .into_iter()
-            .map(|fault| (fault.line, fault.message))
+            .map(|issue| (issue.line, issue.message))
             .collect()
     }
 
     #[test]
-    fn an_unknown_key_is_named_with_its_line_and_the_nearest_known_one() {
-        let found = faults("schema = 1\n\n[storage]\nquotaa = \"2GiB\"\n");
+    fn unknown_key_reports_line_and_suggestion() {
+        let found = issues("schema = 1\n\n[storage]\nquotaa = \"2GiB\"\n");
         assert_eq!(
             found,
             [(
@@ -209,7 +208,7 @@ mod tests {
                 "unknown key \"quotaa\"; did you mean \"quota\"?".to_owned()
             )]
         );
-        let found = faults("[sotrage]\n");
+        let found = issues("[sotrage]\n");
         assert_eq!(
             found,
             [(
@@ -217,7 +216,7 @@ mod tests {
                 "unknown key \"sotrage\"; did you mean \"storage\"?".to_owned()
             )]
         );
-        let found = faults("[log]\ncolour = \"x\"\n");
+        let found = issues("[log]\ncolour = \"x\"\n");
         assert_eq!(
             found,
             [(
@@ -228,34 +227,34 @@ mod tests {
     }
 
     #[test]
-    fn a_value_without_its_unit_is_named_with_its_line() {
-        let found = faults("[storage]\nquota = \"2\"\n");
+    fn missing_unit_reports_line() {
+        let found = issues("[storage]\nquota = \"2\"\n");
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].0, Some(2));
         assert!(found[0].1.contains("such as \"2GiB\""), "{}", found[0].1);
-        let found = faults("[storage]\nquota = 2147483648\n");
+        let found = issues("[storage]\nquota = 2147483648\n");
         assert_eq!(found[0].0, Some(2));
     }
 
     #[test]
-    fn a_value_that_is_repeated_keeps_to_its_line_and_commands_no_terminal() {
+    fn echoed_values_are_escaped_and_truncated() {
         let source = ConfigSource::File("x.toml".to_owned());
-        let said = |text: &str| {
+        let error_for = |text: &str| {
             let error = load(&source, text.as_bytes(), None).expect_err("no profile");
             error.to_string()
         };
-        let text = said("profile = \"a\\n\\u001B[2J\"\n");
+        let text = error_for("profile = \"a\\n\\u001B[2J\"\n");
         assert!(
             text.contains("a\\n\\u{1b}[2J") && !text.contains('\n'),
             "{text}"
         );
-        let text = said(&format!("profile = \"{}\"\n", "x".repeat(100_000)));
+        let text = error_for(&format!("profile = \"{}\"\n", "x".repeat(100_000)));
         assert!(text.len() < 1100 && text.ends_with('…'), "{text}");
     }
 
     #[test]
-    fn what_is_typed_wrongly_is_told_with_what_to_write() {
-        for (typed, told) in [
+    fn common_mistakes_get_corrections() {
+        for (raw, expected) in [
             (
                 "[defrag]\nenabled = no",
                 "enabled = no is not TOML; write: enabled = false",
@@ -317,20 +316,20 @@ mod tests {
                 "unknown value \"PROD\"; did you mean \"prod\"?",
             ),
         ] {
-            assert_eq!(faults(typed), [(Some(2), told.to_owned())]);
+            assert_eq!(issues(raw), [(Some(2), expected.to_owned())]);
         }
     }
 
     #[test]
-    fn a_file_in_another_encoding_is_told_how_to_be_saved() {
+    fn non_utf8_file_gets_encoding_hint() {
         let source = ConfigSource::File("x.toml".to_owned());
-        let said = |bytes: &[u8]| text(&source, bytes).expect_err("no UTF-8").to_string();
-        let wide = said(b"\xff\xfes\0c\0h\0");
+        let error_for = |bytes: &[u8]| text(&source, bytes).expect_err("no UTF-8").to_string();
+        let wide = error_for(b"\xff\xfes\0c\0h\0");
         assert!(
             wide.contains("UTF-16") && wide.contains("save it as UTF-8"),
             "{wide}"
         );
-        let old = said(b"schema = 1\n# gr\xf6\xdfer\n");
+        let old = error_for(b"schema = 1\n# gr\xf6\xdfer\n");
         assert!(
             old.contains("line 2") && old.contains("save the file as UTF-8"),
             "{old}"
@@ -338,15 +337,15 @@ mod tests {
     }
 
     #[test]
-    fn broken_toml_is_named_with_its_line() {
-        let found = faults("schema = 1\nprofile = prod\n");
+    fn toml_syntax_error_reports_line() {
+        let found = issues("schema = 1\nprofile = prod\n");
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].0, Some(2));
     }
 
     #[test]
-    fn all_faults_of_meaning_come_at_once() {
-        let found = faults(
+    fn all_semantic_errors_are_reported_together() {
+        let found = issues(
             "schema = 2\n[timing]\nheartbeat = \"300ms\"\nelection = \"1s\"\n[node]\ndata_dir = \"/home/x\"\n",
         );
         let lines: Vec<Option<usize>> = found.iter().map(|(line, _)| *line).collect();

@@ -30,17 +30,17 @@ pub(crate) use checked::{
     AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, Resources, Retention,
     SkippedCheck, Spec,
 };
-pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, Start, quorum, size_note};
+pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, size_warning};
 pub(crate) use day::Day;
 pub(crate) use drill::Drill;
-pub(crate) use layers::{Layer, Origin, layered};
+pub(crate) use layers::{Layer, Origin, parse_layers};
 pub(crate) use load::{ConfigError, ConfigSource, load, parse, text};
 pub(crate) use names::{ClusterToken, DiskLabel, MemberName};
 pub(crate) use nearest::nearest;
 pub(crate) use path::AbsolutePath;
 pub(crate) use remote::{KeySource, Remote, RemoteKind};
 pub(crate) use secret::SecretSource;
-pub(crate) use server::is_free_flag;
+pub(crate) use server::is_unreserved_flag;
 pub(crate) use size::ByteSize;
 pub(crate) use time_span::TimeSpan;
 pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, is_certificate_name};

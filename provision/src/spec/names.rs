@@ -94,8 +94,8 @@ impl fmt::Display for ClusterToken {
 }
 
 fn check_name(what: &str, text: &str) -> Result<(), String> {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if text.is_empty() || text.len() > NAME_BYTES_MAX || !text.bytes().all(fits) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if text.is_empty() || text.len() > NAME_BYTES_MAX || !text.bytes().all(is_allowed) {
         return Err(format!(
             "{text:?} is not a {what}; use 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' and '-'"
         ));
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_hold_nothing_that_separates_members() {
+    fn member_names_reject_separators() {
         assert!(MemberName::try_from("node-1.example".to_owned()).is_ok());
         for bad in ["", "a=b", "a,b", "a b", "a\nb", "ü", &"a".repeat(65)] {
             assert!(

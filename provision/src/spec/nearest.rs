@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_finds_its_word_and_nonsense_finds_none() {
+    fn suggests_only_close_matches() {
         let known = ["quota", "compaction", "snapshot_count"];
         assert_eq!(nearest("quotaa", known), Some("quota"));
         assert_eq!(nearest("snapshot-count", known), Some("snapshot_count"));

@@ -16,7 +16,7 @@ pub(crate) struct AbsolutePath(String);
 
 impl AbsolutePath {
     /// A constant, valid path.
-    pub(crate) fn known(path: &'static str) -> AbsolutePath {
+    pub(crate) fn from_static(path: &'static str) -> AbsolutePath {
         AbsolutePath::try_from(path.to_owned()).expect("constant paths are well formed")
     }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_whole_and_free_of_quotes() {
+    fn paths_must_be_absolute_normalized_and_unquoted() {
         for good in ["/data", "/srv/100% sure/x", "/a b/ü"] {
             assert!(
                 AbsolutePath::try_from(good.to_owned()).is_ok(),

@@ -7,7 +7,7 @@ use toml::Spanned;
 use url::Url;
 
 use super::AbsolutePath;
-use super::load::Checking;
+use super::load::Validator;
 use super::secret::SecretSource;
 
 /// Longest prefix; an S3 key has at most 1024 bytes, including the name of the backup.
@@ -17,7 +17,7 @@ const RECIPIENTS_MAX: usize = 20;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedRemote {
+pub(crate) struct RawRemote {
     kind: RemoteKind,
     endpoint: Option<Spanned<String>>,
     bucket: Spanned<String>,
@@ -47,7 +47,7 @@ pub(crate) enum RemoteKind {
 }
 
 /// Google Cloud Storage has a single global endpoint.
-const GOOGLE: &str = "https://storage.googleapis.com";
+const GOOGLE_ENDPOINT: &str = "https://storage.googleapis.com";
 
 /// Where the keys of the store come from: `instance`, `credential:NAME`, or the path of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -124,41 +124,41 @@ impl Remote {
     }
 }
 
-pub(super) fn check_remote(typed: &TypedRemote, checking: &mut Checking<'_>) -> Option<Remote> {
-    let endpoint = check_endpoint(typed, checking);
-    if typed.kind != RemoteKind::S3
-        && let Some((key, span)) = for_s3_alone(typed)
+pub(super) fn check_remote(raw: &RawRemote, validator: &mut Validator<'_>) -> Option<Remote> {
+    let endpoint = check_endpoint(raw, validator);
+    if raw.kind != RemoteKind::S3
+        && let Some((key, span)) = first_s3_only_key(raw)
     {
         let message = format!("backup.remote.{key} is only for kind = \"s3\"");
-        checking.refuse(span, message);
+        validator.reject(span, message);
     }
-    let bucket = typed.bucket.get_ref();
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if !(1..=255).contains(&bucket.len()) || !bucket.bytes().all(fits) {
+    let bucket = raw.bucket.get_ref();
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if !(1..=255).contains(&bucket.len()) || !bucket.bytes().all(is_allowed) {
         let message = format!("backup.remote.bucket = {bucket:?} is not a valid bucket name");
-        checking.refuse(Some(typed.bucket.span()), message);
+        validator.reject(Some(raw.bucket.span()), message);
     }
-    let prefix = typed
+    let prefix = raw
         .prefix
         .as_ref()
-        .map_or(String::new(), |given| check_prefix(given, checking));
-    let region = typed.region.as_ref();
+        .map_or(String::new(), |given| check_prefix(given, validator));
+    let region = raw.region.as_ref();
     let region_text = region.map_or("us-east-1", |region| region.get_ref());
-    if region_text.is_empty() || !region_text.bytes().all(fits) {
+    if region_text.is_empty() || !region_text.bytes().all(is_allowed) {
         let message = format!("backup.remote.region = {region_text:?} is not a valid region name");
-        checking.refuse(region.map(Spanned::span), message);
+        validator.reject(region.map(Spanned::span), message);
     }
-    if let Some(profile) = typed.profile.as_ref()
+    if let Some(profile) = raw.profile.as_ref()
         && (profile.get_ref().trim().is_empty() || profile.get_ref().contains(['[', ']', '\n']))
     {
         let message = format!(
             "backup.remote.profile = {:?} is not a valid profile name; write the text between [ and ] in the credentials",
             profile.get_ref()
         );
-        checking.refuse(Some(profile.span()), message);
+        validator.reject(Some(profile.span()), message);
     }
-    check_recipients(typed, checking);
-    let proxy = typed.proxy.as_ref().and_then(|proxy| {
+    check_recipients(raw, validator);
+    let proxy = raw.proxy.as_ref().and_then(|proxy| {
         let found = Url::parse(proxy.get_ref()).ok();
         let found = found.filter(|url| url.scheme() == "http" && url.host_str().is_some());
         if found.is_none() {
@@ -166,49 +166,49 @@ pub(super) fn check_remote(typed: &TypedRemote, checking: &mut Checking<'_>) -> 
                 "backup.remote.proxy = {:?} is not the address of an HTTP proxy; write \"http://HOST:PORT\"",
                 proxy.get_ref()
             );
-            checking.refuse(Some(proxy.span()), message);
+            validator.reject(Some(proxy.span()), message);
         }
         found
     });
     Some(Remote {
-        kind: typed.kind,
+        kind: raw.kind,
         endpoint: endpoint?,
         bucket: bucket.clone(),
         prefix,
         region: region_text.to_owned(),
-        credentials: typed.credentials.clone(),
-        profile: typed.profile.as_ref().map(|it| it.get_ref().clone()),
-        ca_file: typed.ca_file.clone(),
-        virtual_host: typed.virtual_host,
+        credentials: raw.credentials.clone(),
+        profile: raw.profile.as_ref().map(|it| it.get_ref().clone()),
+        ca_file: raw.ca_file.clone(),
+        virtual_host: raw.virtual_host,
         proxy,
-        encrypt_to: typed
+        encrypt_to: raw
             .encrypt_to
             .iter()
             .map(|recipient| recipient.get_ref().clone())
             .collect(),
-        identity: typed.identity.clone(),
+        identity: raw.identity.clone(),
     })
 }
 
 /// The first configured key that applies only to S3.
-fn for_s3_alone(typed: &TypedRemote) -> Option<(&'static str, Option<std::ops::Range<usize>>)> {
+fn first_s3_only_key(raw: &RawRemote) -> Option<(&'static str, Option<std::ops::Range<usize>>)> {
     let named = |key, value: &Option<Spanned<String>>| {
         let value = value.as_ref()?;
         Some((key, Some(value.span())))
     };
-    named("profile", &typed.profile)
-        .or_else(|| named("region", &typed.region))
-        .or_else(|| typed.virtual_host.then_some(("virtual_host", None)))
+    named("profile", &raw.profile)
+        .or_else(|| named("region", &raw.region))
+        .or_else(|| raw.virtual_host.then_some(("virtual_host", None)))
 }
 
-fn check_endpoint(typed: &TypedRemote, checking: &mut Checking<'_>) -> Option<Url> {
-    let Some(given) = &typed.endpoint else {
-        if typed.kind == RemoteKind::Google {
-            return Url::parse(GOOGLE).ok();
+fn check_endpoint(raw: &RawRemote, validator: &mut Validator<'_>) -> Option<Url> {
+    let Some(given) = &raw.endpoint else {
+        if raw.kind == RemoteKind::Google {
+            return Url::parse(GOOGLE_ENDPOINT).ok();
         }
         let message =
             "backup.remote.endpoint is missing; write \"https://HOST\" or \"https://HOST:PORT\"";
-        checking.refuse(Some(typed.bucket.span()), message.to_owned());
+        validator.reject(Some(raw.bucket.span()), message.to_owned());
         return None;
     };
     match endpoint(given.get_ref()) {
@@ -218,7 +218,7 @@ fn check_endpoint(typed: &TypedRemote, checking: &mut Checking<'_>) -> Option<Ur
                 "backup.remote.endpoint = {:?} {why}; write \"https://HOST\" or \"https://HOST:PORT\"",
                 given.get_ref()
             );
-            checking.refuse(Some(given.span()), message);
+            validator.reject(Some(given.span()), message);
             None
         }
     }
@@ -240,35 +240,35 @@ fn endpoint(text: &str) -> Result<Url, String> {
     Ok(url)
 }
 
-fn check_prefix(given: &Spanned<String>, checking: &mut Checking<'_>) -> String {
+fn check_prefix(given: &Spanned<String>, validator: &mut Validator<'_>) -> String {
     let text = given.get_ref().trim_end_matches('/');
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/=".contains(&byte);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/=".contains(&byte);
     let odd = |part: &str| matches!(part, "" | "." | "..");
     if text.is_empty() {
         return String::new();
     }
-    if text.len() > PREFIX_BYTES_MAX || !text.bytes().all(fits) || text.split('/').any(odd) {
+    if text.len() > PREFIX_BYTES_MAX || !text.bytes().all(is_allowed) || text.split('/').any(odd) {
         let message = format!(
             "backup.remote.prefix = {text:?} must consist of names separated by '/', with letters, digits, '.', '_', '-' and '='"
         );
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     format!("{text}/")
 }
 
-fn check_recipients(typed: &TypedRemote, checking: &mut Checking<'_>) {
-    for recipient in &typed.encrypt_to {
+fn check_recipients(raw: &RawRemote, validator: &mut Validator<'_>) {
+    for recipient in &raw.encrypt_to {
         let text = recipient.get_ref();
         if let Err(why) = crate::encryption::parse_recipient(text) {
             let message = format!(
                 "backup.remote.encrypt_to has {text:?}, which is not an age recipient ({why}); create a key pair with age-keygen, which prints \"age1...\""
             );
-            checking.refuse(Some(recipient.span()), message);
+            validator.reject(Some(recipient.span()), message);
         }
     }
-    if typed.encrypt_to.len() > RECIPIENTS_MAX {
+    if raw.encrypt_to.len() > RECIPIENTS_MAX {
         let message = format!("backup.remote.encrypt_to has more than {RECIPIENTS_MAX} recipients");
-        checking.refuse(typed.encrypt_to.first().map(Spanned::span), message);
+        validator.reject(raw.encrypt_to.first().map(Spanned::span), message);
     }
 }
 
@@ -279,7 +279,7 @@ mod tests {
     const GOOD: &str = "[backup.remote]\nkind = \"s3\"\nendpoint = \"https://s3.example.net\"\nbucket = \"b\"\nprefix = \"a/b/\"\ncredentials = \"credential:s3\"\n";
 
     #[test]
-    fn a_remote_has_an_address_a_bucket_and_credentials() {
+    fn remote_settings_are_parsed() {
         let spec = parse(GOOD, None).expect("good");
         let remote = spec.backup.remote.expect("a remote");
         assert_eq!(remote.prefix, "a/b/");
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn googles_store_needs_no_address() {
+    fn google_endpoint_is_optional() {
         let text = GOOD.replace("endpoint = \"https://s3.example.net\"\n", "");
         let spec = parse(&text.replace("\"s3\"\n", "\"google\"\n"), None).expect("good");
         let remote = spec.backup.remote.expect("a remote");
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_with_its_line() {
+    fn invalid_remote_is_rejected_with_line() {
         let cases = [
             ("https://s3.example.net", "ftp://s3.example.net", 3),
             ("https://s3.example.net", "s3.example.net", 3),
@@ -338,20 +338,20 @@ mod tests {
             ),
         ];
         for (good, bad, line) in cases {
-            let faults = parse(&GOOD.replace(good, bad), None).expect_err(bad);
-            let lines: Vec<Option<usize>> = faults.iter().map(|fault| fault.line).collect();
-            assert_eq!(lines, [Some(line)], "{bad}: {faults:?}");
+            let issues = parse(&GOOD.replace(good, bad), None).expect_err(bad);
+            let lines: Vec<Option<usize>> = issues.iter().map(|issue| issue.line).collect();
+            assert_eq!(lines, [Some(line)], "{bad}: {issues:?}");
         }
         for (good, bad, line) in [
             ("endpoint = \"https://s3.example.net\"\n", "", 3),
             ("kind = \"s3\"", "kind = \"azure\"\nprofile = \"x\"", 3),
             ("kind = \"s3\"", "kind = \"google\"\nregion = \"x\"", 3),
         ] {
-            let faults = parse(&GOOD.replace(good, bad), None).expect_err(bad);
-            assert_eq!(faults[0].line, Some(line), "{bad}: {faults:?}");
+            let issues = parse(&GOOD.replace(good, bad), None).expect_err(bad);
+            assert_eq!(issues[0].line, Some(line), "{bad}: {issues:?}");
         }
         let wrong = format!("{GOOD}encrypt_to = [\"age1x\"]\n");
-        let faults = parse(&wrong, None).expect_err("no recipient");
-        assert!(faults[0].message.contains("age-keygen"), "{faults:?}");
+        let issues = parse(&wrong, None).expect_err("no recipient");
+        assert!(issues[0].message.contains("age-keygen"), "{issues:?}");
     }
 }

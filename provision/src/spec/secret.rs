@@ -38,8 +38,8 @@ impl TryFrom<String> for SecretSource {
                 .map(SecretSource::File)
                 .map_err(|error| format!("{error} (or write \"credential:NAME\")"));
         };
-        let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(fits) {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
             return Err(format!(
                 "{text:?} is not a valid credential name; use letters, digits, '.', '_' and '-'"
             ));
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_a_credential_or_a_file_and_never_itself() {
+    fn secret_source_must_be_credential_or_file() {
         for good in ["credential:s3-backup", "/etc/holdfast/s3.credentials"] {
             let source = SecretSource::try_from(good.to_owned()).expect(good);
             assert_eq!(source.to_string(), good);

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::load::Checking;
+use super::load::Validator;
 use super::tls::{Tls, TlsMode};
 
 /// Longest value of a flag.
 const VALUE_BYTES_MAX: usize = 4096;
 
 /// Flags that other keys set, or that must not apply to every start.
-const ELSEWHERE: [&str; 32] = [
+const RESERVED_FLAGS: [&str; 32] = [
     "advertise-client-urls",
     "auto-compaction-mode",
     "auto-compaction-retention",
@@ -52,17 +52,17 @@ pub(crate) type Flags = BTreeMap<String, String>;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedServer {
+pub(crate) struct RawServer {
     flags: Option<Spanned<Flags>>,
 }
 
 /// Whether `[server]` may have the flag `name`.
-pub(crate) fn is_free_flag(name: &str) -> bool {
-    !ELSEWHERE.contains(&name)
+pub(crate) fn is_unreserved_flag(name: &str) -> bool {
+    !RESERVED_FLAGS.contains(&name)
 }
 
-pub(super) fn check_server(typed: &TypedServer, tls: &Tls, checking: &mut Checking<'_>) -> Flags {
-    let Some(given) = &typed.flags else {
+pub(super) fn check_server(raw: &RawServer, tls: &Tls, validator: &mut Validator<'_>) -> Flags {
+    let Some(given) = &raw.flags else {
         return Flags::new();
     };
     for (name, value) in given.get_ref() {
@@ -73,7 +73,7 @@ pub(super) fn check_server(typed: &TypedServer, tls: &Tls, checking: &mut Checki
             format!(
                 "server.flags has {name:?}; write a flag from holdfast --help without the leading dashes, such as \"max-concurrent-streams\""
             )
-        } else if !is_free_flag(name) {
+        } else if !is_unreserved_flag(name) {
             format!(
                 "server.flags has {name}, which another key of this file sets, or which must not apply to every start; see: provision explain"
             )
@@ -86,7 +86,7 @@ pub(super) fn check_server(typed: &TypedServer, tls: &Tls, checking: &mut Checki
         } else {
             continue;
         };
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     given.get_ref().clone()
 }
@@ -97,11 +97,11 @@ mod tests {
 
     fn spec(flags: &str) -> Result<Spec, String> {
         let text = format!("[server]\nflags = {{ {flags} }}\n");
-        parse(&text, None).map_err(|faults| faults[0].message.clone())
+        parse(&text, None).map_err(|issues| issues[0].message.clone())
     }
 
     #[test]
-    fn what_another_key_sets_is_refused_and_the_rest_kept() {
+    fn reserved_flags_are_rejected_and_others_kept() {
         let good = spec("\"client-crl-file\" = \"/srv/crl.pem\"").expect("good");
         assert_eq!(good.flags["client-crl-file"], "/srv/crl.pem");
         for bad in [

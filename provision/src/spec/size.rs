@@ -115,7 +115,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn sizes_carry_a_binary_unit() {
+    fn sizes_require_binary_unit() {
         assert_eq!("2GiB".parse(), Ok(ByteSize::from_gib(2)));
         assert_eq!("512 KiB".parse(), Ok(ByteSize::from_bytes(512 << 10)));
         for bad in [
@@ -134,7 +134,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_size_reads_back_as_it_is_written(bytes: u64) {
+        fn size_round_trips(bytes: u64) {
             let size = ByteSize::from_bytes(bytes);
             prop_assert_eq!(size.to_string().parse(), Ok(size));
         }

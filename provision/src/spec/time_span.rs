@@ -57,16 +57,16 @@ impl TimeSpan {
 
     /// In the format of Go's `time.ParseDuration`, which has no unit for days.
     pub(crate) fn go_duration(self) -> String {
-        write_in(self.millis, &UNITS[1..])
+        format_with_units(self.millis, &UNITS[1..])
     }
 
     /// In systemd's format, where `m` also means minutes and `ms` milliseconds.
     pub(crate) fn systemd(self) -> String {
-        write_in(self.millis, &UNITS)
+        format_with_units(self.millis, &UNITS)
     }
 }
 
-fn write_in(millis: u64, units: &[(&str, u64)]) -> String {
+fn format_with_units(millis: u64, units: &[(&str, u64)]) -> String {
     if millis == 0 {
         return "0s".to_owned();
     }
@@ -83,7 +83,7 @@ fn write_in(millis: u64, units: &[(&str, u64)]) -> String {
 
 impl fmt::Display for TimeSpan {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&write_in(self.millis, &UNITS))
+        formatter.write_str(&format_with_units(self.millis, &UNITS))
     }
 }
 
@@ -94,13 +94,13 @@ impl FromStr for TimeSpan {
     fn from_str(text: &str) -> Result<TimeSpan, String> {
         match text.parse::<u32>() {
             Ok(seconds) => Ok(TimeSpan::from_secs(seconds.into())),
-            Err(_) => TimeSpan::with_units(text),
+            Err(_) => TimeSpan::parse_with_units(text),
         }
     }
 }
 
 impl TimeSpan {
-    fn with_units(text: &str) -> Result<TimeSpan, String> {
+    fn parse_with_units(text: &str) -> Result<TimeSpan, String> {
         let refuse = || {
             format!(
                 "{text:?} is not a duration; write whole numbers with units, such as \"90s\" or \"1h30m\" (units: d, h, m, s, ms)"
@@ -140,7 +140,7 @@ impl TryFrom<String> for TimeSpan {
     type Error = String;
 
     fn try_from(text: String) -> Result<TimeSpan, String> {
-        TimeSpan::with_units(&text)
+        TimeSpan::parse_with_units(&text)
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn spans_carry_units_largest_first() {
+    fn spans_require_units_in_descending_order() {
         assert_eq!("1h30m".parse(), Ok(TimeSpan::from_secs(5400)));
         assert_eq!("100ms".parse(), Ok(TimeSpan::from_millis(100)));
         assert_eq!("7d".parse(), Ok(TimeSpan::from_hours(168)));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_alone_counts_seconds_on_the_command_line() {
+    fn bare_number_means_seconds_on_command_line() {
         assert_eq!("600".parse(), Ok(TimeSpan::from_secs(600)));
         assert_eq!("10m".parse(), Ok(TimeSpan::from_secs(600)));
         for bad in ["", "-1", "1.5", "10 minutes", "99999999999"] {
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_reads_no_days() {
+    fn go_duration_has_no_day_unit() {
         assert_eq!(TimeSpan::from_hours(48).go_duration(), "48h");
         assert_eq!(TimeSpan::from_millis(90_500).go_duration(), "1m30s500ms");
         assert_eq!(TimeSpan::from_millis(0).go_duration(), "0s");
@@ -191,7 +191,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_span_reads_back_as_it_is_written(millis: u64) {
+        fn span_round_trips(millis: u64) {
             let span = TimeSpan::from_millis(millis);
             prop_assert_eq!(span.to_string().parse(), Ok(span));
         }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
 use super::alerts::Alerts;
-use super::load::Checking;
-use super::typed::TypedListen;
+use super::load::Validator;
+use super::typed::RawListen;
 use super::{AbsolutePath, HttpUrl, TimeSpan};
 use crate::paths;
 
@@ -18,7 +18,7 @@ const VALIDITY_MAX: TimeSpan = TimeSpan::from_hours(24 * 1825);
 /// More names than this in one certificate are a mistake.
 const NAMES_MAX: usize = 64;
 /// Folders that the units' sandbox hides or replaces, or whose contents are lost at a reboot.
-const UNFIT_FOLDERS: [&str; 9] = [
+const FORBIDDEN_DIRS: [&str; 9] = [
     "/home", "/root", "/tmp", "/var/tmp", "/run", "/var/run", "/proc", "/sys", "/dev",
 ];
 
@@ -41,21 +41,21 @@ pub(crate) enum TlsMode {
 /// The kind of URL that a setting applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Caller {
+pub(crate) enum UrlKind {
     Client,
     Peer,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedTls {
+pub(crate) struct RawTls {
     mode: Option<TlsMode>,
     dir: Option<Spanned<AbsolutePath>>,
     validity: Option<Spanned<TimeSpan>>,
     renew_at: Option<Spanned<f64>>,
     client_auth: Option<bool>,
     names_users: Option<bool>,
-    plain: Option<Spanned<Vec<Caller>>>,
+    plain: Option<Spanned<Vec<UrlKind>>>,
     peer_ca: Option<Spanned<String>>,
     kubeadm_dir: Option<Spanned<AbsolutePath>>,
     names: Option<Spanned<Vec<String>>>,
@@ -76,7 +76,7 @@ pub(crate) struct Tls {
     /// Whether the common name of a client's certificate is its user name when authentication is enabled.
     pub(crate) names_users: bool,
     /// The URLs that may use http although TLS is on.
-    pub(crate) plain: Vec<Caller>,
+    pub(crate) plain: Vec<UrlKind>,
     /// The file of the members' CA, if it is not the clients' one.
     pub(crate) peer_ca: Option<String>,
     /// kubeadm's certificate directory. Its certificates for etcd are renewed, and copied to `dir`.
@@ -142,12 +142,12 @@ impl Tls {
     }
 
     /// Whether the scheme of `url` is allowed for URLs of this `kind`.
-    pub(super) fn allows(&self, whose: Caller, url: &HttpUrl) -> bool {
-        url.is_https() == self.is_on() || (self.is_on() && self.plain.contains(&whose))
+    pub(super) fn allows(&self, kind: UrlKind, url: &HttpUrl) -> bool {
+        url.is_https() == self.is_on() || (self.is_on() && self.plain.contains(&kind))
     }
 
     /// The file with the trusted CAs.
-    pub(crate) fn authorities(&self) -> AbsolutePath {
+    pub(crate) fn ca_file(&self) -> AbsolutePath {
         self.file("ca.crt")
     }
 
@@ -181,7 +181,7 @@ impl Tls {
     }
 
     /// Adds the certificates in the folder to the monitored ones, unless their role is already configured.
-    pub(super) fn watched(&self, mut alerts: Alerts) -> Alerts {
+    pub(super) fn add_monitored_certificates(&self, mut alerts: Alerts) -> Alerts {
         let mut watch = |role: &str, path| {
             alerts.certificates.entry(role.to_owned()).or_insert(path);
         };
@@ -189,7 +189,7 @@ impl Tls {
             watch(role.name(), self.certificate(*role));
         }
         if self.is_on() {
-            watch("ca", self.authorities());
+            watch("ca", self.ca_file());
         }
         if let Some(path) = self.api_server_certificate() {
             watch(API_SERVER_CLIENT, path);
@@ -198,109 +198,112 @@ impl Tls {
     }
 }
 
-pub(super) fn check_tls(typed: &TypedTls, checking: &mut Checking<'_>) -> Tls {
-    let validity = typed
+pub(super) fn check_tls(raw: &RawTls, validator: &mut Validator<'_>) -> Tls {
+    let validity = raw
         .validity
         .as_ref()
         .map_or(TimeSpan::from_hours(24 * 90), |given| *given.get_ref());
     if !(VALIDITY_MIN..=VALIDITY_MAX).contains(&validity) {
         let message =
             format!("tls.validity = \"{validity}\" must be {VALIDITY_MIN} to {VALIDITY_MAX}");
-        checking.refuse(typed.validity.as_ref().map(Spanned::span), message);
+        validator.reject(raw.validity.as_ref().map(Spanned::span), message);
     }
-    let renew_at = typed.renew_at.as_ref().map_or(0.66, |at| *at.get_ref());
+    let renew_at = raw.renew_at.as_ref().map_or(0.66, |at| *at.get_ref());
     if !(0.1..=0.9).contains(&renew_at) {
         let message = format!(
             "tls.renew_at = {renew_at} must be 0.1 to 0.9, the share of its validity after which a certificate is renewed"
         );
-        checking.refuse(typed.renew_at.as_ref().map(Spanned::span), message);
+        validator.reject(raw.renew_at.as_ref().map(Spanned::span), message);
     }
     Tls {
-        mode: typed.mode.unwrap_or_default(),
-        dir: check_dir(typed, checking),
+        mode: raw.mode.unwrap_or_default(),
+        dir: check_dir(raw, validator),
         validity,
         renew_at,
-        client_auth: typed.client_auth.unwrap_or(true),
-        names_users: typed.names_users.unwrap_or(true),
-        plain: for_own_files(typed, "plain", typed.plain.as_ref(), checking).unwrap_or_default(),
-        peer_ca: check_peer_ca(typed, checking),
-        kubeadm_dir: check_kubeadm_dir(typed, checking),
-        names: check_names(typed, checking),
+        client_auth: raw.client_auth.unwrap_or(true),
+        names_users: raw.names_users.unwrap_or(true),
+        plain: files_mode_only(raw, "plain", raw.plain.as_ref(), validator).unwrap_or_default(),
+        peer_ca: check_peer_ca(raw, validator),
+        kubeadm_dir: check_kubeadm_dir(raw, validator),
+        names: check_names(raw, validator),
     }
 }
 
 /// A setting that is only valid with the operator's own certificates.
-fn for_own_files<T: Clone>(
-    typed: &TypedTls,
+fn files_mode_only<T: Clone>(
+    raw: &RawTls,
     key: &str,
     given: Option<&Spanned<T>>,
-    checking: &mut Checking<'_>,
+    validator: &mut Validator<'_>,
 ) -> Option<T> {
     let given = given?;
-    if typed.mode != Some(TlsMode::Files) {
+    if raw.mode != Some(TlsMode::Files) {
         let message = format!("tls.{key} is only valid with tls.mode = \"files\"; remove it");
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     Some(given.get_ref().clone())
 }
 
-fn check_kubeadm_dir(typed: &TypedTls, checking: &mut Checking<'_>) -> Option<AbsolutePath> {
-    let given = typed.kubeadm_dir.as_ref()?;
-    let dir = for_own_files(typed, "kubeadm_dir", Some(given), checking)?;
-    let own = typed.dir.as_ref().map(Spanned::get_ref);
+fn check_kubeadm_dir(raw: &RawTls, validator: &mut Validator<'_>) -> Option<AbsolutePath> {
+    let given = raw.kubeadm_dir.as_ref()?;
+    let dir = files_mode_only(raw, "kubeadm_dir", Some(given), validator)?;
+    let own = raw.dir.as_ref().map(Spanned::get_ref);
     if own.is_some_and(|own| own.is_within(dir.as_str())) {
         let message = format!(
             "tls.dir must be outside tls.kubeadm_dir = \"{dir}\", because it receives copies of those files; omit tls.dir to use {}",
             paths::PKI_DIR
         );
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     Some(dir)
 }
 
-fn check_peer_ca(typed: &TypedTls, checking: &mut Checking<'_>) -> Option<String> {
-    let given = typed.peer_ca.as_ref()?;
-    let name = for_own_files(typed, "peer_ca", Some(given), checking)?;
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if name.starts_with('.') || name.is_empty() || !name.bytes().all(fits) {
+fn check_peer_ca(raw: &RawTls, validator: &mut Validator<'_>) -> Option<String> {
+    let given = raw.peer_ca.as_ref()?;
+    let name = files_mode_only(raw, "peer_ca", Some(given), validator)?;
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if name.starts_with('.') || name.is_empty() || !name.bytes().all(is_allowed) {
         let message = format!(
             "tls.peer_ca = {name:?} must be the name of a file in tls.dir, such as \"peer-ca.crt\""
         );
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
         return None;
     }
     Some(name)
 }
 
-fn check_dir(typed: &TypedTls, checking: &mut Checking<'_>) -> AbsolutePath {
-    let Some(given) = &typed.dir else {
-        return AbsolutePath::known(paths::PKI_DIR);
+fn check_dir(raw: &RawTls, validator: &mut Validator<'_>) -> AbsolutePath {
+    let Some(given) = &raw.dir else {
+        return AbsolutePath::from_static(paths::PKI_DIR);
     };
     let dir = given.get_ref();
-    if let Some(unfit) = UNFIT_FOLDERS.iter().find(|unfit| dir.is_within(unfit)) {
+    if let Some(forbidden) = FORBIDDEN_DIRS
+        .iter()
+        .find(|forbidden| dir.is_within(forbidden))
+    {
         let message = format!(
-            "tls.dir = \"{dir}\" cannot be used: the service's sandbox hides {unfit}, or its contents are lost at a reboot; omit tls.dir to use {}",
+            "tls.dir = \"{dir}\" cannot be used: the service's sandbox hides {forbidden}, or its contents are lost at a reboot; omit tls.dir to use {}",
             paths::PKI_DIR
         );
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     dir.clone()
 }
 
-fn check_names(typed: &TypedTls, checking: &mut Checking<'_>) -> Vec<String> {
-    let Some(given) = &typed.names else {
+fn check_names(raw: &RawTls, validator: &mut Validator<'_>) -> Vec<String> {
+    let Some(given) = &raw.names else {
         return Vec::new();
     };
     let names = given.get_ref();
     if names.len() > NAMES_MAX {
         let message = format!("tls.names has more than {NAMES_MAX} names");
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     for name in names.iter().filter(|name| !is_certificate_name(name)) {
         let message = format!(
             "tls.names has {name:?}, which is neither an IP address nor a host name such as \"store.example.org\" or \"*.example.org\""
         );
-        checking.refuse(Some(given.span()), message);
+        validator.reject(Some(given.span()), message);
     }
     names.clone()
 }
@@ -328,35 +331,35 @@ pub(crate) fn is_certificate_name(text: &str) -> bool {
 
 /// Checks that every URL has the scheme that `[tls]` requires. Metrics URLs may use http: health and metrics contain no
 /// data, and scrapers rarely have a certificate.
-pub(super) fn check_schemes(typed: &TypedListen, tls: &Tls, checking: &mut Checking<'_>) {
-    for (key, whose, urls) in [
-        ("listen.client", Caller::Client, &typed.client),
-        ("listen.peer", Caller::Peer, &typed.peer),
+pub(super) fn check_schemes(raw: &RawListen, tls: &Tls, validator: &mut Validator<'_>) {
+    for (key, kind, urls) in [
+        ("listen.client", UrlKind::Client, &raw.client),
+        ("listen.peer", UrlKind::Peer, &raw.peer),
         (
             "listen.advertise_client",
-            Caller::Client,
-            &typed.advertise_client,
+            UrlKind::Client,
+            &raw.advertise_client,
         ),
-        ("listen.advertise_peer", Caller::Peer, &typed.advertise_peer),
-        ("listen.metrics", Caller::Client, &typed.metrics),
+        ("listen.advertise_peer", UrlKind::Peer, &raw.advertise_peer),
+        ("listen.metrics", UrlKind::Client, &raw.metrics),
     ] {
         let Some(urls) = urls else { continue };
         if key == "listen.metrics" && tls.is_on() {
             continue;
         }
-        fits_tls(key, whose, urls, tls, checking);
+        check_scheme(key, kind, urls, tls, validator);
     }
 }
 
 /// Rejects http URLs if TLS is on, and https URLs if it is off.
-fn fits_tls(
+fn check_scheme(
     key: &str,
-    whose: Caller,
+    kind: UrlKind,
     urls: &Spanned<Vec<HttpUrl>>,
     tls: &Tls,
-    checking: &mut Checking<'_>,
+    validator: &mut Validator<'_>,
 ) {
-    for url in urls.get_ref().iter().filter(|url| !tls.allows(whose, url)) {
+    for url in urls.get_ref().iter().filter(|url| !tls.allows(kind, url)) {
         let message = match tls.is_on() {
             true => format!(
                 "{key} has {url}, but TLS is on; write https://{}, or set tls.mode = \"off\"",
@@ -367,7 +370,7 @@ fn fits_tls(
                 url.authority()
             ),
         };
-        checking.refuse(Some(urls.span()), message);
+        validator.reject(Some(urls.span()), message);
     }
 }
 
@@ -376,24 +379,24 @@ mod tests {
     use super::super::{Profile, Spec, parse};
     use super::*;
 
-    fn faults(text: &str) -> Vec<(Option<usize>, String)> {
+    fn issues(text: &str) -> Vec<(Option<usize>, String)> {
         parse(text, None)
             .err()
             .unwrap_or_default()
             .into_iter()
-            .map(|fault| (fault.line, fault.message))
+            .map(|issue| (issue.line, issue.message))
             .collect()
     }
 
     #[test]
-    fn tls_is_off_unasked() {
+    fn tls_is_off_by_default() {
         let spec = Spec::defaults(Profile::Prod);
         assert!(!spec.tls.is_on());
         assert_eq!(spec.local_client().to_string(), "http://127.0.0.1:2379");
     }
 
     #[test]
-    fn with_tls_the_default_addresses_are_https_and_the_files_are_watched() {
+    fn tls_defaults_to_https_and_monitors_certificates() {
         let spec = parse("[tls]\nmode = \"cluster-ca\"\n", None).expect("good");
         assert_eq!(spec.local_client().to_string(), "https://127.0.0.1:2379");
         assert_eq!(spec.listen.peer[0].to_string(), "https://127.0.0.1:2380");
@@ -408,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_the_operator_watches_keeps_its_role() {
+    fn configured_alert_certificate_overrides_default() {
         let text =
             "[alerts]\ncertificates = { server = \"/srv/x.crt\" }\n[tls]\nmode = \"files\"\n";
         let watched = parse(text, None).expect("good").alerts.certificates;
@@ -417,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_s_certificate_from_elsewhere_is_wanted_only_where_clients_must_show_one() {
+    fn files_mode_needs_client_cert_only_with_client_auth() {
         let roles = |text: &str| {
             let text = format!("[tls]\nmode = \"files\"\n{text}");
             parse(&text, None).expect("good").tls.roles()
@@ -427,9 +430,9 @@ mod tests {
     }
 
     #[test]
-    fn the_scheme_of_an_address_must_fit() {
+    fn url_scheme_must_match_tls_mode() {
         let secure = "[listen]\nclient = [\"https://10.0.0.1:2379\"]\n";
-        let found = faults(secure);
+        let found = issues(secure);
         assert_eq!(found.len(), 1, "{found:?}");
         assert_eq!(found[0].0, Some(2));
         for part in [
@@ -440,38 +443,38 @@ mod tests {
             assert!(found[0].1.contains(part), "{part}: {}", found[0].1);
         }
         let plain = "[listen]\npeer = [\"http://10.0.0.1:2380\"]\nmetrics = [\"http://10.0.0.1:2381\"]\n[tls]\nmode = \"files\"\n";
-        let found = faults(plain);
+        let found = issues(plain);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].1.contains("https://10.0.0.1:2380"), "{found:?}");
         let off = "[listen]\nmetrics = [\"https://10.0.0.1:2381\"]\n";
-        assert_eq!(faults(off).len(), 1);
+        assert_eq!(issues(off).len(), 1);
     }
 
     #[test]
-    fn whose_addresses_are_named_may_go_without_tls() {
+    fn plain_setting_allows_http_urls() {
         let text = |more: &str| {
             format!(
                 "[listen]\nclient = [\"https://10.0.0.1:2379\"]\npeer = [\"http://0.0.0.0:2380\"]\n[tls]\n{more}\n"
             )
         };
         let spec = parse(&text("mode = \"files\"\nplain = [\"peer\"]"), None).expect("good");
-        let told = &spec.listen.advertise_peer[0];
+        let advertised = &spec.listen.advertise_peer[0];
         let expected = super::super::AdvertisedUrl::HostName {
             port: 2380,
             secure: false,
         };
-        assert_eq!(*told, expected);
+        assert_eq!(*advertised, expected);
         for more in [
             "mode = \"files\"",
             "mode = \"files\"\nplain = [\"client\"]",
             "mode = \"cluster-ca\"\nplain = [\"peer\"]",
         ] {
-            assert_eq!(faults(&text(more)).len(), 1, "{more}");
+            assert_eq!(issues(&text(more)).len(), 1, "{more}");
         }
     }
 
     #[test]
-    fn every_refusal_names_the_key_and_its_line() {
+    fn errors_name_key_and_line() {
         for (line, key) in [
             ("validity = \"59m\"", "tls.validity"),
             ("validity = \"2000d\"", "tls.validity"),
@@ -484,7 +487,7 @@ mod tests {
             ("plain = [\"peer\"]", "tls.plain"),
             ("peer_ca = \"x.crt\"", "tls.peer_ca"),
         ] {
-            let found = faults(&format!("[tls]\n{line}\n"));
+            let found = issues(&format!("[tls]\n{line}\n"));
             assert_eq!(found.len(), 1, "{line}: {found:?}");
             assert_eq!(found[0].0, Some(2), "{line}");
             assert!(found[0].1.contains(key), "{line}: {}", found[0].1);
@@ -492,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_bears_addresses_and_names() {
+    fn certificate_names_are_validated() {
         for good in ["10.0.0.1", "::1", "localhost", "a.example", "*.a.example"] {
             assert!(is_certificate_name(good), "{good}");
         }
@@ -513,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_from_elsewhere_are_met_at_the_address_that_others_are_told() {
+    fn files_mode_connects_to_advertised_url() {
         let text = "[listen]\nclient = [\"https://0.0.0.0:2379\"]\nadvertise_client = [\"https://a.example:2379\"]\n[tls]\nmode = \"MODE\"\n";
         for (mode, url) in [
             ("files", "https://a.example:2379"),

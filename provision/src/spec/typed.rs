@@ -5,14 +5,14 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 
-use super::alerts::TypedAlerts;
-use super::archive::TypedArchive;
-use super::cluster::TypedCluster;
+use super::alerts::RawAlerts;
+use super::archive::RawArchive;
+use super::cluster::RawCluster;
 use super::day::Day;
-use super::drill::TypedDrill;
-use super::remote::TypedRemote;
-use super::server::TypedServer;
-use super::tls::TypedTls;
+use super::drill::RawDrill;
+use super::remote::RawRemote;
+use super::server::RawServer;
+use super::tls::RawTls;
 use super::{AbsolutePath, ByteSize, Calendar, DiskLabel, HttpUrl, MemberName, TimeSpan};
 
 /// Selects the strictness of the checks and the defaults.
@@ -66,44 +66,44 @@ pub(crate) enum CompactionMode {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedSpec {
+pub(crate) struct RawSpec {
     pub(crate) schema: Option<Spanned<u64>>,
     pub(crate) profile: Option<Profile>,
     #[serde(default)]
-    pub(crate) node: TypedNode,
+    pub(crate) node: RawNode,
     #[serde(default)]
-    pub(crate) cluster: TypedCluster,
+    pub(crate) cluster: RawCluster,
     #[serde(default)]
-    pub(crate) listen: TypedListen,
+    pub(crate) listen: RawListen,
     #[serde(default)]
-    pub(crate) storage: TypedStorage,
+    pub(crate) storage: RawStorage,
     #[serde(default)]
-    pub(crate) timing: TypedTiming,
+    pub(crate) timing: RawTiming,
     #[serde(default)]
-    pub(crate) limits: TypedLimits,
+    pub(crate) limits: RawLimits,
     #[serde(default)]
-    pub(crate) log: TypedLog,
+    pub(crate) log: RawLog,
     #[serde(default)]
-    pub(crate) defrag: TypedDefrag,
+    pub(crate) defrag: RawDefrag,
     #[serde(default)]
-    pub(crate) backup: TypedBackup,
+    pub(crate) backup: RawBackup,
     #[serde(default)]
-    pub(crate) drill: TypedDrill,
+    pub(crate) drill: RawDrill,
     #[serde(default)]
-    pub(crate) resources: TypedResources,
+    pub(crate) resources: RawResources,
     #[serde(default)]
-    pub(crate) preflight: TypedPreflight,
+    pub(crate) preflight: RawPreflight,
     #[serde(default)]
-    pub(crate) alerts: TypedAlerts,
+    pub(crate) alerts: RawAlerts,
     #[serde(default)]
-    pub(crate) tls: TypedTls,
+    pub(crate) tls: RawTls,
     #[serde(default)]
-    pub(crate) server: TypedServer,
+    pub(crate) server: RawServer,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedNode {
+pub(crate) struct RawNode {
     pub(crate) name: Option<MemberName>,
     pub(crate) data_dir: Option<Spanned<AbsolutePath>>,
     pub(crate) wal_dir: Option<Spanned<AbsolutePath>>,
@@ -113,7 +113,7 @@ pub(crate) struct TypedNode {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedListen {
+pub(crate) struct RawListen {
     pub(crate) client: Option<Spanned<Vec<HttpUrl>>>,
     pub(crate) peer: Option<Spanned<Vec<HttpUrl>>>,
     pub(crate) metrics: Option<Spanned<Vec<HttpUrl>>>,
@@ -123,9 +123,9 @@ pub(crate) struct TypedListen {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedStorage {
+pub(crate) struct RawStorage {
     pub(crate) quota: Option<Spanned<ByteSize>>,
-    pub(crate) compaction: Option<Spanned<TypedCompaction>>,
+    pub(crate) compaction: Option<Spanned<RawCompaction>>,
     pub(crate) snapshot_count: Option<Spanned<u64>>,
 }
 
@@ -134,7 +134,7 @@ pub(crate) struct TypedStorage {
     deny_unknown_fields,
     expecting = "a table such as { mode = \"periodic\", retention = \"1h\" }"
 )]
-pub(crate) struct TypedCompaction {
+pub(crate) struct RawCompaction {
     pub(crate) mode: Option<CompactionMode>,
     pub(crate) retention: Option<TimeSpan>,
     pub(crate) revisions: Option<u64>,
@@ -142,28 +142,28 @@ pub(crate) struct TypedCompaction {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedTiming {
+pub(crate) struct RawTiming {
     pub(crate) heartbeat: Option<Spanned<TimeSpan>>,
     pub(crate) election: Option<Spanned<TimeSpan>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedLimits {
+pub(crate) struct RawLimits {
     pub(crate) request: Option<Spanned<ByteSize>>,
     pub(crate) operations_per_txn: Option<Spanned<u64>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedLog {
+pub(crate) struct RawLog {
     pub(crate) level: Option<LogLevel>,
     pub(crate) format: Option<LogFormat>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedDefrag {
+pub(crate) struct RawDefrag {
     pub(crate) enabled: Option<bool>,
     pub(crate) on_calendar: Option<Calendar>,
     pub(crate) jitter: Option<TimeSpan>,
@@ -178,15 +178,15 @@ pub(crate) struct TypedDefrag {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedBackup {
+pub(crate) struct RawBackup {
     pub(crate) enabled: Option<bool>,
     pub(crate) on_calendar: Option<Calendar>,
     pub(crate) jitter: Option<TimeSpan>,
     pub(crate) dir: Option<Spanned<AbsolutePath>>,
-    pub(crate) retention: Option<Spanned<TypedRetention>>,
-    pub(crate) remote: Option<TypedRemote>,
+    pub(crate) retention: Option<Spanned<RawRetention>>,
+    pub(crate) remote: Option<RawRemote>,
     #[serde(default)]
-    pub(crate) archive: TypedArchive,
+    pub(crate) archive: RawArchive,
     pub(crate) timeout: Option<Spanned<TimeSpan>>,
 }
 
@@ -195,7 +195,7 @@ pub(crate) struct TypedBackup {
     deny_unknown_fields,
     expecting = "a table such as { hourly = 24, daily = 7, weekly = 4 }"
 )]
-pub(crate) struct TypedRetention {
+pub(crate) struct RawRetention {
     pub(crate) hourly: Option<u32>,
     pub(crate) daily: Option<u32>,
     pub(crate) weekly: Option<u32>,
@@ -203,7 +203,7 @@ pub(crate) struct TypedRetention {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedResources {
+pub(crate) struct RawResources {
     pub(crate) nofile: Option<Spanned<u64>>,
     pub(crate) memory_low: Option<ByteSize>,
     pub(crate) oom_score_adjust: Option<Spanned<i64>>,
@@ -212,14 +212,14 @@ pub(crate) struct TypedResources {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TypedPreflight {
+pub(crate) struct RawPreflight {
     pub(crate) fsync_p99_warn: Option<Spanned<TimeSpan>>,
     pub(crate) fsync_p99_fail: Option<Spanned<TimeSpan>>,
     pub(crate) load: Option<LoadClass>,
     pub(crate) enabled: Option<bool>,
     pub(crate) on_calendar: Option<Calendar>,
     #[serde(default)]
-    pub(crate) skip: Vec<TypedSkip>,
+    pub(crate) skip: Vec<RawSkip>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -227,7 +227,7 @@ pub(crate) struct TypedPreflight {
     deny_unknown_fields,
     expecting = "a table such as { name = \"disk.fsync_p99\", reason = \"...\" }"
 )]
-pub(crate) struct TypedSkip {
+pub(crate) struct RawSkip {
     pub(crate) name: Spanned<String>,
     pub(crate) reason: Spanned<String>,
     pub(crate) until: Option<Day>,

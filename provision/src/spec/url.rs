@@ -84,7 +84,7 @@ impl HttpUrl {
     }
 
     /// The same port on every address of the host, to listen on.
-    pub(crate) fn on_every_address(&self) -> HttpUrl {
+    pub(crate) fn with_wildcard_host(&self) -> HttpUrl {
         HttpUrl {
             host: Host::Ip(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
             ..self.clone()
@@ -92,7 +92,7 @@ impl HttpUrl {
     }
 
     /// The URL for connections from the same host.
-    pub(crate) fn dialled_locally(&self) -> HttpUrl {
+    pub(crate) fn for_local_connect(&self) -> HttpUrl {
         let host = match &self.host {
             Host::Ip(IpAddr::V4(ip)) if ip.is_unspecified() => {
                 Host::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST))
@@ -168,10 +168,10 @@ fn parse_host(text: &str) -> Option<Host> {
     if let Ok(ip) = text.parse::<Ipv4Addr>() {
         return Some(Host::Ip(IpAddr::V4(ip)));
     }
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
     let is_name = !text.is_empty()
         && text.len() <= 253
-        && text.bytes().all(fits)
+        && text.bytes().all(is_allowed)
         // All digits and dots: a mistyped address, not a name.
         && text.bytes().any(|byte| byte.is_ascii_alphabetic());
     is_name.then(|| Host::Name(text.to_owned()))
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_a_scheme_a_host_and_a_port() {
+    fn urls_require_scheme_host_and_port() {
         for good in [
             "http://127.0.0.1:2379",
             "http://[::1]:2379",
@@ -204,7 +204,7 @@ mod tests {
             "http://[::]:1"
                 .parse::<HttpUrl>()
                 .expect("url")
-                .dialled_locally()
+                .for_local_connect()
                 .to_string(),
             "http://[::1]:1"
         );

@@ -11,15 +11,15 @@ use super::nearest::nearest;
 const LINE_CHARACTERS_MAX: usize = 120;
 
 /// The message for an error in `line`.
-pub(super) fn told(message: &str, line: &str) -> String {
+pub(super) fn explain_error(message: &str, line: &str) -> String {
     let line = line.trim();
     let known = unknown_word(message)
         .or_else(|| wrong_type(message, line))
-        .or_else(|| missing(message));
+        .or_else(|| missing_field(message));
     known.unwrap_or_else(|| {
         let shown: String = line.chars().take(LINE_CHARACTERS_MAX).collect();
-        match instead(line) {
-            Some(instead) => format!("{shown} is not TOML; write: {instead}"),
+        match suggest_line(line) {
+            Some(suggestion) => format!("{shown} is not TOML; write: {suggestion}"),
             // Messages of our own types already contain the value.
             None if message.contains('"') || shown.is_empty() => message.to_owned(),
             None => format!("{message}, in: {shown}"),
@@ -67,7 +67,7 @@ fn wrong_type(message: &str, line: &str) -> Option<String> {
         "u64" | "u32" | "u16" | "i64" | "i32" => "a whole number, without quotes",
         "f64" | "f32" => "a number, without quotes",
         "a sequence" => "a list: [\"...\", \"...\"]",
-        other if other.starts_with("struct Typed") => "a table: { key = value, ... }",
+        other if other.starts_with("struct Raw") => "a table: { key = value, ... }",
         other => other,
     };
     let key = line.split_once('=').map(|(key, _)| key.trim());
@@ -80,33 +80,33 @@ fn wrong_type(message: &str, line: &str) -> Option<String> {
 }
 
 /// serde: missing field `name`.
-fn missing(message: &str) -> Option<String> {
+fn missing_field(message: &str) -> Option<String> {
     let key = message.strip_prefix("missing field ")?.trim_matches('`');
     Some(format!("the key {key:?} is missing here"))
 }
 
 /// The line in correct TOML, if the intention is clear.
-fn instead(line: &str) -> Option<String> {
+fn suggest_line(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=').or_else(|| line.split_once(':'))?;
     let (key, value) = (key.trim(), value.trim());
     let list = value.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
     let value = match list {
         Some(list) if !list.contains(['{', '[']) => {
             let items = list.split(',').filter(|item| !item.trim().is_empty());
-            let items: Vec<String> = items.map(|item| written(item.trim())).collect();
+            let items: Vec<String> = items.map(|item| to_toml_value(item.trim())).collect();
             format!("[{}]", items.join(", "))
         }
         Some(_) => return None,
         None if value.is_empty() || value.starts_with(['{', '[']) => return None,
-        None => written(value),
+        None => to_toml_value(value),
     };
-    let instead = format!("{key} = {value}");
-    let is_good = toml::from_str::<toml::Table>(&instead).is_ok();
-    (is_good && instead != line).then_some(instead)
+    let suggestion = format!("{key} = {value}");
+    let is_good = toml::from_str::<toml::Table>(&suggestion).is_ok();
+    (is_good && suggestion != line).then_some(suggestion)
 }
 
 /// The TOML notation of a value without quotes, or with quotes that TOML does not know.
-fn written(value: &str) -> String {
+fn to_toml_value(value: &str) -> String {
     let is_quote = |c: char| "\"'`“”„‟‘’‚«»".contains(c);
     let bare = value.trim_end_matches([';', ',']).trim_matches(is_quote);
     match bare.to_ascii_lowercase().as_str() {

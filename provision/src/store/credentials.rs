@@ -31,7 +31,7 @@ pub(super) enum AzureKey {
 
 /// Reads `DefaultEndpointsProtocol=https;AccountName=...;AccountKey=...`, or the form with `SharedAccessSignature=...`.
 /// `source` is the name of the file.
-pub(super) fn azure(text: &str, place: &str) -> Result<AzureKeys, StoreError> {
+pub(super) fn parse_azure(text: &str, source: &str) -> Result<AzureKeys, StoreError> {
     let value = |name: &str| {
         let mut parts = unquoted(text.trim_start_matches('\u{feff}'))
             .split(';')
@@ -46,7 +46,7 @@ pub(super) fn azure(text: &str, place: &str) -> Result<AzureKeys, StoreError> {
     Ok(AzureKeys {
         account: value("AccountName"),
         key: key.ok_or_else(|| StoreError::NoCredentials {
-            place: place.to_owned(),
+            place: source.to_owned(),
             needed: "a connection string with AccountKey=... or SharedAccessSignature=...",
         })?,
     })
@@ -60,7 +60,7 @@ fn unquoted(value: &str) -> &str {
 }
 
 /// The profile to use if none is configured.
-const DEFAULT: &str = "default";
+const DEFAULT_PROFILE: &str = "default";
 
 /// A section of the file.
 #[derive(Debug)]
@@ -72,36 +72,36 @@ struct Profile<'a> {
 
 /// The keys of the given profile; otherwise those of `[default]`, or if it has none, of the first profile that has
 /// keys. `source` is the name of the file.
-pub(super) fn amazon(
+pub(super) fn parse_amazon(
     text: &str,
     profile: Option<&str>,
-    place: &str,
+    source: &str,
 ) -> Result<AmazonKeys, StoreError> {
     let profiles = profiles(text);
     let named = |name: &str| profiles.iter().find(|it| it.name == name);
     let found = match profile {
         Some(name) => {
             let profile = named(name).ok_or_else(|| StoreError::NoProfile {
-                place: place.to_owned(),
+                place: source.to_owned(),
                 profile: name.to_owned(),
-                known: known(&profiles),
+                known: profile_names(&profiles),
             })?;
             profile.credentials()
         }
-        None => named(DEFAULT)
+        None => named(DEFAULT_PROFILE)
             .and_then(Profile::credentials)
             .or_else(|| profiles.iter().find_map(Profile::credentials)),
     };
     found.ok_or_else(|| StoreError::NoCredentials {
         place: match profile {
-            Some(name) => format!("[{name}] of {place}"),
-            None => place.to_owned(),
+            Some(name) => format!("[{name}] of {source}"),
+            None => source.to_owned(),
         },
         needed: "the lines aws_access_key_id = ... and aws_secret_access_key = ...",
     })
 }
 
-fn known(profiles: &[Profile<'_>]) -> String {
+fn profile_names(profiles: &[Profile<'_>]) -> String {
     let names = profiles.iter().map(|profile| profile.name);
     let names: Vec<&str> = names.filter(|name| !name.is_empty()).collect();
     match names.is_empty() {
@@ -160,15 +160,15 @@ mod tests {
         aws_session_token = t\n[profile empty]\nregion = x\n";
 
     fn key(text: &str, profile: Option<&str>) -> Result<String, String> {
-        let found = amazon(text, profile, "/k");
+        let found = parse_amazon(text, profile, "/k");
         found.map(|keys| keys.id).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn the_default_profile_signs_unless_another_is_named() {
+    fn default_profile_is_used_unless_another_is_named() {
         assert_eq!(key(MANY, None).as_deref(), Ok("D1"));
         assert_eq!(key(MANY, Some("archive")).as_deref(), Ok("A1"));
-        let keys = amazon(MANY, None, "/k").expect("both keys");
+        let keys = parse_amazon(MANY, None, "/k").expect("both keys");
         assert_eq!(keys.secret, "S/+K=");
         assert_eq!(keys.token.as_deref(), Some("t"));
         let missing = key(MANY, Some("backup")).expect_err("it is not there");
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_default_profile_has_the_keys_of_its_first() {
+    fn first_profile_is_used_without_default() {
         let other = MANY.replace("[default]", "[other]");
         assert_eq!(key(&other, None).as_deref(), Ok("A1"));
         let bare = "\u{feff}AWS_ACCESS_KEY_ID = AK\nAWS_SECRET_ACCESS_KEY = x\n";
@@ -206,7 +206,7 @@ mod tests {
             secret: "s/+=".to_owned(),
             token: None,
         };
-        assert_eq!(amazon(text, None, "/k").expect("keys"), expected);
+        assert_eq!(parse_amazon(text, None, "/k").expect("keys"), expected);
         for text in [
             "\"AccountName=fleet;AccountKey=a==\"\n",
             "AccountName='fleet';AccountKey=\"a==\"",
@@ -215,25 +215,25 @@ mod tests {
                 account: Some("fleet".to_owned()),
                 key: AzureKey::Account("a==".to_owned()),
             };
-            assert_eq!(azure(text, "/k").expect("a key"), expected);
+            assert_eq!(parse_azure(text, "/k").expect("a key"), expected);
         }
     }
 
     #[test]
-    fn a_connection_string_of_azure_has_a_key_or_a_signature() {
+    fn azure_connection_string_needs_key_or_signature() {
         let text = "DefaultEndpointsProtocol=https;AccountName=fleet;AccountKey=a+/b==;EndpointSuffix=core.windows.net\n";
         let expected = AzureKeys {
             account: Some("fleet".to_owned()),
             key: AzureKey::Account("a+/b==".to_owned()),
         };
-        assert_eq!(azure(text, "/k").expect("a key"), expected);
+        assert_eq!(parse_azure(text, "/k").expect("a key"), expected);
         let text = "BlobEndpoint=https://fleet.example/;SharedAccessSignature=sv=2024&sig=x%3D";
         let expected = AzureKeys {
             account: None,
             key: AzureKey::Signature("sv=2024&sig=x%3D".to_owned()),
         };
-        assert_eq!(azure(text, "/k").expect("a signature"), expected);
-        let error = azure("AccountName=fleet", "/k").expect_err("no key");
+        assert_eq!(parse_azure(text, "/k").expect("a signature"), expected);
+        let error = parse_azure("AccountName=fleet", "/k").expect_err("no key");
         assert!(error.to_string().contains("AccountKey="), "{error}");
     }
 }

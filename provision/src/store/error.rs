@@ -21,7 +21,7 @@ pub(crate) enum StoreError {
     )]
     NoKeys { server: String, cause: String },
     #[error("the connection to {store} broke during {key}: {cause}; run the command again")]
-    BrokeOff {
+    Interrupted {
         store: String,
         key: String,
         cause: String,
@@ -40,7 +40,7 @@ pub(crate) enum StoreError {
     #[error(
         "unexpected response from {store} for {key}: {what}; check that backup.remote.endpoint is a store of this kind"
     )]
-    Strange {
+    UnexpectedResponse {
         store: String,
         key: String,
         what: String,
@@ -58,11 +58,11 @@ impl StoreError {
 
 /// Why a single request failed.
 #[derive(Clone, Debug)]
-pub(super) enum Failure {
+pub(super) enum RequestFailure {
     Unreachable {
         cause: String,
     },
-    BrokeOff {
+    Interrupted {
         cause: String,
     },
     Refused {
@@ -77,15 +77,15 @@ pub(super) enum Failure {
     },
 }
 
-impl Failure {
+impl RequestFailure {
     /// The error to report for a request for `key` to `store`.
-    pub(super) fn about(self, store: &str, key: &str) -> StoreError {
+    pub(super) fn into_store_error(self, store: &str, key: &str) -> StoreError {
         let (store, key) = (store.to_owned(), key.to_owned());
         match self {
-            Failure::Unreachable { cause } => StoreError::Unreachable { store, cause },
-            Failure::BrokeOff { cause } => StoreError::BrokeOff { store, key, cause },
-            Failure::NoKeys { server, cause } => StoreError::NoKeys { server, cause },
-            Failure::Refused {
+            RequestFailure::Unreachable { cause } => StoreError::Unreachable { store, cause },
+            RequestFailure::Interrupted { cause } => StoreError::Interrupted { store, key, cause },
+            RequestFailure::NoKeys { server, cause } => StoreError::NoKeys { server, cause },
+            RequestFailure::Refused {
                 status,
                 code,
                 message,
@@ -101,7 +101,7 @@ impl Failure {
     }
 
     pub(super) fn is_absent_bucket(&self) -> bool {
-        matches!(self, Failure::Refused { code, .. } if ABSENT_BUCKET.contains(&&**code))
+        matches!(self, RequestFailure::Refused { code, .. } if ABSENT_BUCKET.contains(&&**code))
     }
 }
 
@@ -109,7 +109,7 @@ impl Failure {
 const ABSENT_BUCKET: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
 
 /// Codes of transient errors, which stores also send with status 400, or with 200 after a long wait.
-const PASSING: [&str; 8] = [
+const TRANSIENT_CODES: [&str; 8] = [
     "RequestTimeout",
     "InternalError",
     "SlowDown",
@@ -121,8 +121,8 @@ const PASSING: [&str; 8] = [
 ];
 
 /// Whether the same request may succeed a moment later.
-pub(super) fn passes(code: &str) -> bool {
-    PASSING.contains(&code)
+pub(super) fn is_transient(code: &str) -> bool {
+    TRANSIENT_CODES.contains(&code)
 }
 
 /// Whether this document is an error, whatever the status says.
@@ -136,7 +136,7 @@ pub(super) fn is_error(body: &str) -> bool {
 }
 
 /// Parses code and message of an error response in XML; HEAD responses have neither.
-pub(super) fn refusal(body: &str) -> (String, String) {
+pub(super) fn parse_error_body(body: &str) -> (String, String) {
     let element = |name: &str| {
         let (_, rest) = body.split_once(&format!("<{name}>"))?;
         let (text, _) = rest.split_once(&format!("</{name}>"))?;
@@ -177,16 +177,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_told_with_its_code_and_without_control_characters() {
+    fn error_body_is_parsed_without_control_characters() {
         let body =
             "<?xml?><Error><Code>NoSuchBucket</Code><Message>not\x1b[31m there</Message></Error>";
         assert_eq!(
-            refusal(body),
+            parse_error_body(body),
             ("NoSuchBucket".to_owned(), "not[31m there".to_owned())
         );
         assert!(is_error(body) && is_error(" <Error><Code>SlowDown</Code></Error>"));
         assert!(!is_error("<Result><Error></Error></Result>") && !is_error(""));
-        assert_eq!(refusal("<html>").0, "no code");
+        assert_eq!(parse_error_body("<html>").0, "no code");
         assert!(advice_for(404, "NoSuchBucket", "").contains("bucket"));
         assert_eq!(advice_for(404, "NoSuchKey", ""), "");
     }

@@ -24,16 +24,16 @@ use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt};
 
-use wire::Wire;
+use wire::HttpTransport;
 
 use crate::clock::Deadline;
 use crate::spec::Remote;
 
 /// Timeout for reading a small object.
-const SMALL_LIMIT: Duration = Duration::from_secs(300);
+const SMALL_READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// Largest object that is read as a whole.
 const SMALL_BYTES_MAX: usize = 4 << 20;
-const DIGITS: &str = "0123456789abcdef";
+const HEX_DIGITS: &str = "0123456789abcdef";
 
 /// A bucket of any kind of store.
 trait Bucket: ObjectStore + PaginatedListStore {}
@@ -45,9 +45,9 @@ impl<B: ObjectStore + PaginatedListStore> Bucket for B {}
 pub(crate) struct Store {
     runtime: tokio::runtime::Runtime,
     bucket: Box<dyn Bucket>,
-    wire: Wire,
+    transport: HttpTransport,
     /// The bucket's URL, for messages.
-    shown: String,
+    display_url: String,
 }
 
 /// An object, as returned by a list.
@@ -68,12 +68,12 @@ impl Store {
             .enable_all()
             .build()
             .map_err(|error| StoreError::Setup(error.to_string()))?;
-        let wire = Wire::to(remote)?;
+        let transport = HttpTransport::new(remote)?;
         Ok(Store {
             runtime,
-            bucket: open::bucket(remote, credentials, &wire)?,
-            wire,
-            shown: format!(
+            bucket: open::bucket(remote, credentials, &transport)?,
+            transport,
+            display_url: format!(
                 "{}/{}",
                 remote.endpoint.as_str().trim_end_matches('/'),
                 remote.bucket
@@ -82,13 +82,13 @@ impl Store {
     }
 
     /// The bucket's URL, to show to the operator.
-    pub(crate) fn shown(&self) -> &str {
-        &self.shown
+    pub(crate) fn display_url(&self) -> &str {
+        &self.display_url
     }
 
     /// Stores a small object.
     pub(crate) fn put(&self, key: &str, content: Bytes) -> Result<(), StoreError> {
-        self.ask(key, self.bucket.put(&self.path(key)?, content.into()))?;
+        self.execute(key, self.bucket.put(&self.path(key)?, content.into()))?;
         Ok(())
     }
 
@@ -102,7 +102,7 @@ impl Store {
         match self.runtime.block_on(self.bucket.head(&self.path(key)?)) {
             Ok(object) => Ok(Some(object.size)),
             Err(Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.failure(key, &error)),
+            Err(error) => Err(self.to_store_error(key, &error)),
         }
     }
 
@@ -117,7 +117,7 @@ impl Store {
         mut sink: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<u64, StoreError> {
         let path = self.path(key)?;
-        let mut response = self.ask(key, self.bucket.get(&path))?;
+        let mut response = self.execute(key, self.bucket.get(&path))?;
         let original = response.meta.clone();
         let mut received = 0;
         // The library resumes too, but counts its retries and their timeout from the first request.
@@ -130,7 +130,7 @@ impl Store {
                         sink(&chunk)?;
                         received += chunk.len() as u64;
                     }
-                    Some(Err(error)) => break Some(self.failure(key, &error)),
+                    Some(Err(error)) => break Some(self.to_store_error(key, &error)),
                     None => break None,
                 }
             };
@@ -139,8 +139,8 @@ impl Store {
             }
             // Without an ETag, the rest could belong to another version of the object.
             if received == start || received > original.size || original.e_tag.is_none() {
-                return Err(failure.unwrap_or_else(|| StoreError::BrokeOff {
-                    store: self.shown.clone(),
+                return Err(failure.unwrap_or_else(|| StoreError::Interrupted {
+                    store: self.display_url.clone(),
                     key: key.to_owned(),
                     cause: format!("received {received} of {} bytes", original.size),
                 }));
@@ -149,10 +149,10 @@ impl Store {
                 range: Some(GetRange::Offset(received)),
                 ..GetOptions::default()
             };
-            response = self.ask(key, self.bucket.get_opts(&path, rest))?;
+            response = self.execute(key, self.bucket.get_opts(&path, rest))?;
             if (&response.meta.e_tag, response.meta.size) != (&original.e_tag, original.size) {
                 return Err(StoreError::Replaced {
-                    store: self.shown.clone(),
+                    store: self.display_url.clone(),
                     key: key.to_owned(),
                 });
             }
@@ -165,15 +165,15 @@ impl Store {
     /// When it does not exist, is too large, or the connection breaks.
     pub(crate) fn read_small(&self, key: &str) -> Result<Vec<u8>, StoreError> {
         let mut content = Vec::new();
-        let deadline = Deadline::within(SMALL_LIMIT);
-        self.read(key, |piece| {
+        let deadline = Deadline::within(SMALL_READ_TIMEOUT);
+        self.read(key, |chunk| {
             if deadline.remaining().is_zero() {
                 return Err(std::io::ErrorKind::TimedOut.into());
             }
-            if content.len() + piece.len() > SMALL_BYTES_MAX {
+            if content.len() + chunk.len() > SMALL_BYTES_MAX {
                 return Err(std::io::Error::other("it is too large"));
             }
-            content.extend_from_slice(piece);
+            content.extend_from_slice(chunk);
             Ok(())
         })?;
         Ok(content)
@@ -181,14 +181,14 @@ impl Store {
 
     /// All objects below `prefix`, which is empty or ends with `/`, ordered by key.
     pub(crate) fn list(&self, prefix: &str) -> Result<Vec<Object>, StoreError> {
-        let below = self.folder(prefix)?;
+        let below = self.dir(prefix)?;
         self.sorted(prefix, self.bucket.list(below.as_ref()))
     }
 
     /// The objects below `prefix` whose keys sort after `key`, ordered by key. `key` includes the prefix, and need not
     /// exist.
     pub(crate) fn list_after(&self, prefix: &str, key: &str) -> Result<Vec<Object>, StoreError> {
-        let (below, offset) = (self.folder(prefix)?, self.path(key)?);
+        let (below, offset) = (self.dir(prefix)?, self.path(key)?);
         let listing = self.bucket.list_with_offset(below.as_ref(), &offset);
         let mut objects = self.sorted(prefix, listing)?;
         // Some stores ignore the offset.
@@ -205,44 +205,45 @@ impl Store {
             key: object.location.into(),
             size: object.size,
         });
-        let mut objects: Vec<Object> = self.ask(prefix, objects.try_collect())?;
+        let mut objects: Vec<Object> = self.execute(prefix, objects.try_collect())?;
         objects.sort_by(|left, right| left.key.cmp(&right.key));
         Ok(objects)
     }
 
     /// The directories directly below `prefix`, which is empty or ends with `/`, that are named `HEX` or `HEX-HEX`.
     /// Other applications may store objects there, under any name.
-    pub(crate) fn numbered_folders(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
-        let mut names = match self.runtime.block_on(self.folders(prefix)) {
+    pub(crate) fn hex_named_dirs(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
+        let mut names = match self.runtime.block_on(self.dirs(prefix)) {
             // The library fails the whole listing on a name such as `//1.jpg`. List each hex digit as a prefix to avoid
             // such names.
-            Err(Error::InvalidPath { .. }) => self.ask(prefix, async {
+            Err(Error::InvalidPath { .. }) => self.execute(prefix, async {
                 let mut names = Vec::new();
-                for digit in DIGITS.chars() {
-                    names.extend(self.folders(&format!("{prefix}{digit}")).await?);
+                for digit in HEX_DIGITS.chars() {
+                    names.extend(self.dirs(&format!("{prefix}{digit}")).await?);
                 }
                 Ok(names)
             })?,
-            found => found.map_err(|error| self.failure(prefix, &error))?,
+            found => found.map_err(|error| self.to_store_error(prefix, &error))?,
         };
-        let is_number = |text: &str| !text.is_empty() && text.chars().all(|c| DIGITS.contains(c));
+        let is_number =
+            |text: &str| !text.is_empty() && text.chars().all(|c| HEX_DIGITS.contains(c));
         names.retain(|name| name.splitn(2, '-').all(is_number));
         Ok(names)
     }
 
     /// The names of the directories whose paths start with `prefix` and have no further `/`.
-    async fn folders(&self, beginning: &str) -> Result<Vec<String>, Error> {
-        let beginning = Some(beginning).filter(|beginning| !beginning.is_empty());
+    async fn dirs(&self, prefix: &str) -> Result<Vec<String>, Error> {
+        let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
         let mut names = Vec::new();
         let mut options = PaginatedListOptions {
             delimiter: Some("/".into()),
             ..PaginatedListOptions::default()
         };
         loop {
-            let page = self.bucket.list_paginated(beginning, options.clone());
+            let page = self.bucket.list_paginated(prefix, options.clone());
             let page = page.await?;
-            let folders = page.result.common_prefixes;
-            names.extend(folders.iter().filter_map(Path::filename).map(str::to_owned));
+            let dirs = page.result.common_prefixes;
+            names.extend(dirs.iter().filter_map(Path::filename).map(str::to_owned));
             if page.page_token.is_none() {
                 return Ok(names);
             }
@@ -254,42 +255,44 @@ impl Store {
     pub(crate) fn remove(&self, key: &str) -> Result<(), StoreError> {
         let removed = self.runtime.block_on(self.bucket.delete(&self.path(key)?));
         match removed {
-            Err(Error::NotFound { .. }) => match self.wire.last_failure() {
-                Some(failure) if failure.is_absent_bucket() => Err(failure.about(&self.shown, key)),
+            Err(Error::NotFound { .. }) => match self.transport.last_failure() {
+                Some(failure) if failure.is_absent_bucket() => {
+                    Err(failure.into_store_error(&self.display_url, key))
+                }
                 _ => Ok(()),
             },
-            removed => removed.map_err(|error| self.failure(key, &error)),
+            removed => removed.map_err(|error| self.to_store_error(key, &error)),
         }
     }
 
-    fn folder(&self, prefix: &str) -> Result<Option<Path>, StoreError> {
+    fn dir(&self, prefix: &str) -> Result<Option<Path>, StoreError> {
         (!prefix.is_empty()).then(|| self.path(prefix)).transpose()
     }
 
     fn path(&self, key: &str) -> Result<Path, StoreError> {
-        Path::parse(key).map_err(|error| self.strange(key, &error.to_string()))
+        Path::parse(key).map_err(|error| self.unexpected_response(key, &error.to_string()))
     }
 
-    fn ask<T>(
+    fn execute<T>(
         &self,
         key: &str,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, StoreError> {
-        let answer = self.runtime.block_on(request);
-        answer.map_err(|error| self.failure(key, &error))
+        let response = self.runtime.block_on(request);
+        response.map_err(|error| self.to_store_error(key, &error))
     }
 
     /// Prefers the transport's last failure, which is more specific than the library's error.
-    fn failure(&self, key: &str, error: &Error) -> StoreError {
-        match self.wire.last_failure() {
-            Some(failure) => failure.about(&self.shown, key),
-            None => self.strange(key, &crate::net::root_cause(error)),
+    fn to_store_error(&self, key: &str, error: &Error) -> StoreError {
+        match self.transport.last_failure() {
+            Some(failure) => failure.into_store_error(&self.display_url, key),
+            None => self.unexpected_response(key, &crate::net::root_cause(error)),
         }
     }
 
-    fn strange(&self, key: &str, what: &str) -> StoreError {
-        StoreError::Strange {
-            store: self.shown.clone(),
+    fn unexpected_response(&self, key: &str, what: &str) -> StoreError {
+        StoreError::UnexpectedResponse {
+            store: self.display_url.clone(),
             key: key.to_owned(),
             what: what.to_owned(),
         }

@@ -8,8 +8,8 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, RetryConfig};
 
 use super::credentials::{self, AzureKey};
-use super::signer::Signer;
-use super::wire::Wire;
+use super::signer::Md5Signer;
+use super::wire::HttpTransport;
 use super::{Bucket, StoreError};
 use crate::spec::{Remote, RemoteKind};
 
@@ -36,22 +36,26 @@ fn retries() -> RetryConfig {
 pub(super) fn bucket(
     remote: &Remote,
     keys: Option<&str>,
-    wire: &Wire,
+    transport: &HttpTransport,
 ) -> Result<Box<dyn Bucket>, StoreError> {
     match remote.kind {
-        RemoteKind::S3 => amazon(remote, keys, wire),
-        RemoteKind::Azure => azure(remote, keys, wire),
-        RemoteKind::Google => google(remote, keys, wire),
+        RemoteKind::S3 => amazon(remote, keys, transport),
+        RemoteKind::Azure => azure(remote, keys, transport),
+        RemoteKind::Google => google(remote, keys, transport),
     }
 }
 
-fn setup(error: &object_store::Error) -> StoreError {
+fn setup_error(error: &object_store::Error) -> StoreError {
     StoreError::Setup(crate::net::root_cause(error))
 }
 
-fn amazon(remote: &Remote, keys: Option<&str>, wire: &Wire) -> Result<Box<dyn Bucket>, StoreError> {
+fn amazon(
+    remote: &Remote,
+    keys: Option<&str>,
+    transport: &HttpTransport,
+) -> Result<Box<dyn Bucket>, StoreError> {
     let mut builder = AmazonS3Builder::new()
-        .with_endpoint(wire.base())
+        .with_endpoint(transport.base())
         .with_virtual_hosted_style_request(remote.virtual_host)
         .with_bucket_name(&remote.bucket)
         .with_region(&remote.region)
@@ -59,10 +63,10 @@ fn amazon(remote: &Remote, keys: Option<&str>, wire: &Wire) -> Result<Box<dyn Bu
         // Not all stores support bulk delete.
         .with_disable_bulk_delete(true)
         .with_retry(retries())
-        .with_http_connector(wire.clone());
+        .with_http_connector(transport.clone());
     if let Some(text) = keys {
-        let place = remote.credentials.to_string();
-        let keys = credentials::amazon(text, remote.profile.as_deref(), &place)?;
+        let source = remote.credentials.to_string();
+        let keys = credentials::parse_amazon(text, remote.profile.as_deref(), &source)?;
         builder = builder
             .with_access_key_id(keys.id)
             .with_secret_access_key(keys.secret);
@@ -72,23 +76,27 @@ fn amazon(remote: &Remote, keys: Option<&str>, wire: &Wire) -> Result<Box<dyn Bu
     } else if let Ok(address) = std::env::var(METADATA_VARIABLE) {
         builder = builder.with_metadata_endpoint(address.trim_end_matches('/'));
     }
-    let bucket = builder.build().map_err(|error| setup(&error))?;
-    wire.sign_with(Signer::new(&bucket, &remote.region));
+    let bucket = builder.build().map_err(|error| setup_error(&error))?;
+    transport.sign_with(Md5Signer::new(&bucket, &remote.region));
     Ok(Box::new(bucket))
 }
 
-fn azure(remote: &Remote, keys: Option<&str>, wire: &Wire) -> Result<Box<dyn Bucket>, StoreError> {
+fn azure(
+    remote: &Remote,
+    keys: Option<&str>,
+    transport: &HttpTransport,
+) -> Result<Box<dyn Bucket>, StoreError> {
     let mut builder = MicrosoftAzureBuilder::new()
-        .with_endpoint(wire.base().to_owned())
+        .with_endpoint(transport.base().to_owned())
         .with_container_name(&remote.bucket)
         .with_allow_http(true)
         .with_retry(retries())
-        .with_http_connector(wire.clone());
+        .with_http_connector(transport.clone());
     // The account is the first part of the host name, unless the keys say otherwise.
     let host = remote.endpoint.host_str().unwrap_or_default();
     let mut account = host.split('.').next().unwrap_or_default().to_owned();
     if let Some(text) = keys {
-        let keys = credentials::azure(text, &remote.credentials.to_string())?;
+        let keys = credentials::parse_azure(text, &remote.credentials.to_string())?;
         account = keys.account.unwrap_or(account);
         builder = match keys.key {
             AzureKey::Account(key) => builder.with_access_key(key),
@@ -99,23 +107,27 @@ fn azure(remote: &Remote, keys: Option<&str>, wire: &Wire) -> Result<Box<dyn Buc
         builder
             .with_account(account)
             .build()
-            .map_err(|error| setup(&error))?,
+            .map_err(|error| setup_error(&error))?,
     ))
 }
 
-fn google(remote: &Remote, keys: Option<&str>, wire: &Wire) -> Result<Box<dyn Bucket>, StoreError> {
+fn google(
+    remote: &Remote,
+    keys: Option<&str>,
+    transport: &HttpTransport,
+) -> Result<Box<dyn Bucket>, StoreError> {
     let mut builder = GoogleCloudStorageBuilder::new()
-        .with_base_url(wire.base())
+        .with_base_url(transport.base())
         .with_bucket_name(&remote.bucket)
         .with_retry(retries())
-        .with_http_connector(wire.clone());
+        .with_http_connector(transport.clone());
     if let Some(text) = keys {
         builder = builder.with_service_account_key(text);
     }
-    let place = &remote.credentials;
+    let source = &remote.credentials;
     Ok(Box::new(builder.build().map_err(|error| {
         StoreError::Setup(format!(
-            "{place} is not the JSON file of a service account's key: {}",
+            "{source} is not the JSON file of a service account's key: {}",
             crate::net::root_cause(&error)
         ))
     })?))

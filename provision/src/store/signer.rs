@@ -17,15 +17,15 @@ use object_store::client::{HttpError, HttpErrorKind, HttpRequest};
 
 /// Signs with the credentials of a bucket.
 #[derive(Debug)]
-pub(super) struct Signer {
+pub(super) struct Md5Signer {
     /// Weak, because the provider of a role's credentials owns the transport, which owns the signer.
     credentials: Weak<dyn CredentialProvider<Credential = AwsCredential>>,
     region: String,
 }
 
-impl Signer {
-    pub(super) fn new(bucket: &AmazonS3, region: &str) -> Signer {
-        Signer {
+impl Md5Signer {
+    pub(super) fn new(bucket: &AmazonS3, region: &str) -> Md5Signer {
+        Md5Signer {
             credentials: Arc::downgrade(bucket.credentials()),
             region: region.to_owned(),
         }

@@ -7,10 +7,10 @@ mod server;
 use std::io::{Read, Write};
 
 use super::*;
-use server::Special;
+use server::S3Options;
 
-fn open(special: Special) -> (server::Store, Store) {
-    let server = server::Store::start(special);
+fn open(special: S3Options) -> (server::S3Server, Store) {
+    let server = server::S3Server::start(special);
     let section = server.section(std::path::Path::new("/keys"), "");
     let spec = crate::spec::parse(&format!("schema = 1\n{section}"), None).expect("valid");
     let keys = format!(
@@ -30,7 +30,7 @@ fn put_all(store: &Store, keys: &[&str]) {
 
 #[test]
 fn list_after_returns_only_later_keys_below_the_prefix() {
-    let (server, store) = open(Special::default());
+    let (server, store) = open(S3Options::default());
     put_all(&store, &["log/1", "log/2", "log/4", "logs/5", "other/6"]);
     let check = |key: &str, expected: &[&str]| {
         let objects = store.list_after("log/", key).expect("a listing");
@@ -47,21 +47,21 @@ fn list_after_returns_only_later_keys_below_the_prefix() {
 }
 
 #[test]
-fn numbered_folders_have_one_or_two_hexadecimal_numbers() {
-    let (_server, store) = open(Special::default());
+fn only_hex_named_dirs_are_listed() {
+    let (_server, store) = open(S3Options::default());
     let keys = [
         "0a/x", "0a-ff/x", "0a-/x", "-ff/x", "a-b-c/x", "a-z/x", "photos/x", "1b",
     ];
     put_all(&store, &keys);
-    let mut names = store.numbered_folders("").expect("a listing");
+    let mut names = store.hex_named_dirs("").expect("a listing");
     names.sort();
     assert_eq!(names, ["0a", "0a-ff"]);
 }
 
-fn breaking_after(bytes: usize) -> Special {
-    Special {
+fn breaking_after(bytes: usize) -> S3Options {
+    S3Options {
         download_limit: Some(bytes),
-        ..Special::default()
+        ..S3Options::default()
     }
 }
 
@@ -100,7 +100,7 @@ fn download_does_not_mix_two_versions_of_an_object() {
 
 #[test]
 fn refused_delete_is_an_error() {
-    let (server, store) = open(Special::default());
+    let (server, store) = open(S3Options::default());
     put_all(&store, &["a"]);
     server.refuse_deletes(true);
     let error = store.remove("a").expect_err("refused").to_string();
@@ -112,7 +112,7 @@ fn refused_delete_is_an_error() {
 
 #[test]
 fn test_server_enforces_the_rules_of_amazon() {
-    let (server, store) = open(Special::default());
+    let (server, store) = open(S3Options::default());
     let empty = "content-md5: 1B2M2Y8AsgTpgAmY7PhCfg==\r\n";
     for (headers, signed, expected) in [
         (empty, "host", "were not signed"),
@@ -132,11 +132,15 @@ fn test_server_enforces_the_rules_of_amazon() {
     }
     let path = Path::from("a");
     let mut upload = store
-        .ask("a", store.bucket.put_multipart(&path))
+        .execute("a", store.bucket.put_multipart(&path))
         .expect("begun");
     for _ in 0..2 {
-        store.ask("a", upload.put_part("x".into())).expect("a part");
+        store
+            .execute("a", upload.put_part("x".into()))
+            .expect("a part");
     }
-    let error = store.ask("a", upload.complete()).expect_err("small parts");
+    let error = store
+        .execute("a", upload.complete())
+        .expect_err("small parts");
     assert!(error.to_string().contains("EntityTooSmall"), "{error}");
 }

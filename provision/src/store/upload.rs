@@ -16,7 +16,7 @@ const PARTS_MAX: usize = 10_000;
 
 /// The size and hash of the uploaded object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Sent {
+pub(crate) struct UploadedObject {
     pub(crate) size: u64,
     pub(crate) sha256: Sha256Hex,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Sent {
 pub(crate) struct Upload<'a> {
     store: &'a Store,
     key: &'a str,
-    waiting: Vec<u8>,
+    buffer: Vec<u8>,
     /// Set once more than one part is needed, with the number of those sent.
     parts: Option<(Box<dyn MultipartUpload>, usize)>,
     size: u64,
@@ -39,7 +39,7 @@ impl<'a> Upload<'a> {
         Upload {
             store,
             key,
-            waiting: Vec::new(),
+            buffer: Vec::new(),
             parts: None,
             size: 0,
             hasher: Sha256::new(),
@@ -51,19 +51,19 @@ impl<'a> Upload<'a> {
     ///
     /// # Errors
     /// When a part could not be sent, now or earlier.
-    pub(crate) fn finish(mut self) -> Result<Sent, StoreError> {
+    pub(crate) fn finish(mut self) -> Result<UploadedObject, StoreError> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
-        if self.parts.is_some() && !self.waiting.is_empty() {
+        if self.parts.is_some() && !self.buffer.is_empty() {
             self.send_part()?;
         }
         match &mut self.parts {
             None => {
-                let content = Bytes::from(std::mem::take(&mut self.waiting));
+                let content = Bytes::from(std::mem::take(&mut self.buffer));
                 self.store.put(self.key, content)?;
             }
-            Some((parts, _)) => match self.store.ask(self.key, parts.complete()) {
+            Some((parts, _)) => match self.store.execute(self.key, parts.complete()) {
                 Ok(_) => {}
                 // An earlier attempt has completed it, but its response was lost.
                 Err(failure)
@@ -73,7 +73,7 @@ impl<'a> Upload<'a> {
             },
         }
         self.parts = None;
-        Ok(Sent {
+        Ok(UploadedObject {
             size: self.size,
             sha256: Sha256Hex::from_digest(&self.hasher.clone().finalize()),
         })
@@ -89,34 +89,36 @@ impl<'a> Upload<'a> {
             Some(parts) => parts,
             none => {
                 let path = self.store.path(self.key)?;
-                let begun = self.store.bucket.put_multipart(&path);
-                none.insert((self.store.ask(self.key, begun)?, 0))
+                let started = self.store.bucket.put_multipart(&path);
+                none.insert((self.store.execute(self.key, started)?, 0))
             }
         };
         if *sent == PARTS_MAX {
-            return Err(self.store.strange(self.key, "the object is too large"));
+            return Err(self
+                .store
+                .unexpected_response(self.key, "the object is too large"));
         }
         *sent += 1;
-        let part = PutPayload::from(std::mem::take(&mut self.waiting));
-        self.store.ask(self.key, parts.put_part(part))
+        let part = PutPayload::from(std::mem::take(&mut self.buffer));
+        self.store.execute(self.key, parts.put_part(part))
     }
 }
 
 impl Write for Upload<'_> {
-    fn write(&mut self, piece: &[u8]) -> std::io::Result<usize> {
+    fn write(&mut self, chunk: &[u8]) -> std::io::Result<usize> {
         if self.failure.is_some() {
             return Err(std::io::Error::other("the upload has failed"));
         }
-        let taken = piece.len().min(PART_BYTES - self.waiting.len());
-        self.waiting.extend_from_slice(&piece[..taken]);
-        self.hasher.update(&piece[..taken]);
+        let taken = chunk.len().min(PART_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&chunk[..taken]);
+        self.hasher.update(&chunk[..taken]);
         self.size += u64::try_from(taken).expect("a piece is far below 2^64 bytes");
-        if self.waiting.len() == PART_BYTES
+        if self.buffer.len() == PART_BYTES
             && let Err(error) = self.send_part()
         {
-            let told = std::io::Error::other(error.to_string());
+            let io_error = std::io::Error::other(error.to_string());
             self.failure = Some(error);
-            return Err(told);
+            return Err(io_error);
         }
         Ok(taken)
     }
@@ -130,7 +132,7 @@ impl Drop for Upload<'_> {
     fn drop(&mut self) {
         if let Some((mut parts, _)) = self.parts.take() {
             // The original error matters more; stores can be configured to remove abandoned uploads.
-            let _ = self.store.ask(self.key, parts.abort());
+            let _ = self.store.execute(self.key, parts.abort());
         }
     }
 }

@@ -23,42 +23,42 @@ use tokio_stream::StreamExt as _;
 use url::Url;
 
 use super::StoreError;
-use super::error::{Failure, is_error, passes, refusal};
-use super::signer::Signer;
-use crate::net::{Listener, root_cause, send};
+use super::error::{RequestFailure, is_error, is_transient, parse_error_body};
+use super::signer::Md5Signer;
+use crate::net::{HttpEndpoint, root_cause, send};
 use crate::spec::{AbsolutePath, Remote};
 
 /// Timeout for name resolution, TCP and TLS together.
-const CONNECT_LIMIT: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The same for the instance metadata service, which may not exist.
-const METADATA_CONNECT_LIMIT: Duration = Duration::from_secs(2);
+const METADATA_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a request until its response begins; a part of an upload may take a while.
-const REQUEST_LIMIT: Duration = Duration::from_secs(300);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Longest pause in the middle of a download.
-const SILENCE_LIMIT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest response that is read as a whole: a list of a thousand names.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The HTTP transport to a store.
 #[derive(Clone, Debug)]
-pub(super) struct Wire(Arc<Way>);
+pub(super) struct HttpTransport(Arc<TransportState>);
 
 #[derive(Debug)]
-struct Way {
+struct TransportState {
     /// Set for S3.
-    signer: OnceLock<Signer>,
+    signer: OnceLock<Md5Signer>,
     /// Where requests for the bucket go, without a trailing `/`.
     base: String,
     /// Host and port of the base.
     authority: String,
     tls: Option<Arc<ClientConfig>>,
     proxy: Option<Url>,
-    failure: Mutex<Option<Failure>>,
+    failure: Mutex<Option<RequestFailure>>,
 }
 
-impl Wire {
+impl HttpTransport {
     /// Reads the CA certificates. Sends nothing yet.
-    pub(super) fn to(remote: &Remote) -> Result<Wire, StoreError> {
+    pub(super) fn new(remote: &Remote) -> Result<HttpTransport, StoreError> {
         let mut base = remote.endpoint.clone();
         if remote.virtual_host {
             let host = base.host_str().unwrap_or_default();
@@ -67,7 +67,7 @@ impl Wire {
                 .map_err(|error| StoreError::Setup(format!("{host}: {error}")))?;
         }
         let ca_file = remote.ca_file.as_ref().map(AbsolutePath::as_path);
-        Ok(Wire(Arc::new(Way {
+        Ok(HttpTransport(Arc::new(TransportState {
             signer: OnceLock::new(),
             base: base.as_str().trim_end_matches('/').to_owned(),
             authority: base.authority().to_owned(),
@@ -85,12 +85,12 @@ impl Wire {
     }
 
     /// Makes `signer` add a checksum to every upload.
-    pub(super) fn sign_with(&self, signer: Signer) {
+    pub(super) fn sign_with(&self, signer: Md5Signer) {
         self.0.signer.get_or_init(|| signer);
     }
 
     /// Why the last request failed, if it did.
-    pub(super) fn last_failure(&self) -> Option<Failure> {
+    pub(super) fn last_failure(&self) -> Option<RequestFailure> {
         let mut failure = self
             .0
             .failure
@@ -99,7 +99,7 @@ impl Wire {
         failure.take()
     }
 
-    fn note(&self, failure: Option<Failure>) {
+    fn record_failure(&self, failure: Option<RequestFailure>) {
         *self
             .0
             .failure
@@ -108,7 +108,7 @@ impl Wire {
     }
 
     /// The endpoint of a request: the store, or a credential service.
-    fn listener(&self, uri: &Uri) -> Result<Listener, String> {
+    fn endpoint(&self, uri: &Uri) -> Result<HttpEndpoint, String> {
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let is_store = authority == self.0.authority;
@@ -125,11 +125,11 @@ impl Wire {
             }
         };
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
-        let listener = Listener::new((host, port), authority.to_owned(), tls);
+        let endpoint = HttpEndpoint::new((host, port), authority.to_owned(), tls);
         Ok(match &self.0.proxy {
             // The metadata service is reachable only from this machine, so it bypasses the proxy.
-            Some(proxy) if is_store || is_secure => listener.through(proxy),
-            _ => listener,
+            Some(proxy) if is_store || is_secure => endpoint.with_proxy(proxy),
+            _ => endpoint,
         })
     }
 
@@ -138,25 +138,27 @@ impl Wire {
         request: HttpRequest,
     ) -> Result<Response<Incoming>, (HttpErrorKind, String)> {
         let (head, body) = request.into_parts();
-        let listener = self.listener(&head.uri);
-        let listener = listener.map_err(|why| (HttpErrorKind::Unknown, why))?;
+        let endpoint = self.endpoint(&head.uri);
+        let endpoint = endpoint.map_err(|why| (HttpErrorKind::Unknown, why))?;
         let limit = match head
             .uri
             .authority()
             .is_some_and(|it| it.as_str() == self.0.authority)
         {
-            false if head.uri.scheme_str() == Some("http") => METADATA_CONNECT_LIMIT,
-            _ => CONNECT_LIMIT,
+            false if head.uri.scheme_str() == Some("http") => METADATA_CONNECT_TIMEOUT,
+            _ => CONNECT_TIMEOUT,
         };
-        let absent = |why: String| (HttpErrorKind::Connect, why);
-        let stream = timeout(limit, listener.connect()).await;
+        let connect_error = |why: String| (HttpErrorKind::Connect, why);
+        let stream = timeout(limit, endpoint.connect()).await;
         let stream = stream
-            .map_err(|_| absent("the connection timed out".to_owned()))?
-            .map_err(|error| absent(root_cause(&error)))?;
+            .map_err(|_| connect_error("the connection timed out".to_owned()))?
+            .map_err(|error| connect_error(root_cause(&error)))?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-        let mut request = listener.request(&head.method, path);
+        let mut request = endpoint.request(&head.method, path);
         let body = body.collect().await;
-        let body = body.map_err(|error| absent(error.to_string()))?.to_bytes();
+        let body = body
+            .map_err(|error| connect_error(error.to_string()))?
+            .to_bytes();
         if let Some(headers) = request.headers_mut() {
             headers.extend(head.headers);
             if body.is_empty() && matches!(head.method, Method::POST | Method::PUT) {
@@ -164,14 +166,14 @@ impl Wire {
                 headers.insert(header::CONTENT_LENGTH, 0.into());
             }
         }
-        let answer = timeout(REQUEST_LIMIT, send(stream, request, body)).await;
-        answer
+        let response = timeout(REQUEST_TIMEOUT, send(stream, request, body)).await;
+        response
             .map_err(|_| (HttpErrorKind::Timeout, "no response in time".to_owned()))?
             .map_err(|error| (HttpErrorKind::Interrupted, root_cause(&*error)))
     }
 
     /// Records an error response, and rewrites its status so that the library retries transient errors.
-    fn judged(
+    fn classify_response(
         &self,
         server: &str,
         mut head: hyper::http::response::Parts,
@@ -180,20 +182,20 @@ impl Wire {
         let text = String::from_utf8_lossy(&body);
         let is_refused = !head.status.is_success();
         if is_refused || is_error(&text) {
-            let (code, message) = refusal(&text);
+            let (code, message) = parse_error_body(&text);
             let status = head.status.as_u16();
-            if passes(&code) {
+            if is_transient(&code) {
                 head.status = StatusCode::SERVICE_UNAVAILABLE;
             } else if !is_refused {
                 head.status = StatusCode::BAD_REQUEST;
             }
-            self.note(Some(match server == self.0.authority {
-                true => Failure::Refused {
+            self.record_failure(Some(match server == self.0.authority {
+                true => RequestFailure::Refused {
                     status,
                     code,
                     message,
                 },
-                false => Failure::NoKeys {
+                false => RequestFailure::NoKeys {
                     server: server.to_owned(),
                     cause: format!("status {status}"),
                 },
@@ -202,24 +204,24 @@ impl Wire {
         HttpResponse::from_parts(head, body.into())
     }
 
-    fn broken(&self, cause: String) -> HttpError {
-        self.note(Some(Failure::BrokeOff {
+    fn interrupted(&self, cause: String) -> HttpError {
+        self.record_failure(Some(RequestFailure::Interrupted {
             cause: cause.clone(),
         }));
         HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(cause))
     }
 }
 
-impl HttpConnector for Wire {
+impl HttpConnector for HttpTransport {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
 #[async_trait]
-impl HttpService for Wire {
+impl HttpService for HttpTransport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        self.note(None);
+        self.record_failure(None);
         let request = match self.0.signer.get() {
             Some(signer) => signer.with_content_md5(request).await?,
             None => request,
@@ -228,35 +230,35 @@ impl HttpService for Wire {
         let server = server.unwrap_or_default();
         // Amazon may begin with status 200 and fail afterwards.
         let may_hide_errors = request.method() == Method::POST;
-        let answer = self.exchange(request).await.map_err(|(kind, cause)| {
-            self.note(Some(match server == self.0.authority {
-                true => Failure::Unreachable {
+        let response = self.exchange(request).await.map_err(|(kind, cause)| {
+            self.record_failure(Some(match server == self.0.authority {
+                true => RequestFailure::Unreachable {
                     cause: cause.clone(),
                 },
-                false => Failure::NoKeys {
+                false => RequestFailure::NoKeys {
                     server: server.clone(),
                     cause: cause.clone(),
                 },
             }));
             HttpError::new(kind, std::io::Error::other(cause))
         })?;
-        let (head, body) = answer.into_parts();
+        let (head, body) = response.into_parts();
         if !head.status.is_success() || may_hide_errors {
-            let body = Limited::new(body, ANSWER_BYTES_MAX).collect();
-            let body = timeout(SILENCE_LIMIT, body).await;
+            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect();
+            let body = timeout(IDLE_TIMEOUT, body).await;
             let body = body
-                .map_err(|_| self.broken("no complete response in time".to_owned()))?
-                .map_err(|error| self.broken(root_cause(&*error)))?;
-            return Ok(self.judged(&server, head, body.to_bytes()));
+                .map_err(|_| self.interrupted("no complete response in time".to_owned()))?
+                .map_err(|error| self.interrupted(root_cause(&*error)))?;
+            return Ok(self.classify_response(&server, head, body.to_bytes()));
         }
-        let wire = self.clone();
-        let pieces = body.into_data_stream().timeout(SILENCE_LIMIT);
-        let pieces = StreamExt::map(pieces, move |piece| match piece {
-            Ok(Ok(piece)) => Ok(Frame::data(piece)),
-            Ok(Err(error)) => Err(wire.broken(root_cause(&error))),
-            Err(_) => Err(wire.broken("the store stopped responding".to_owned())),
+        let transport = self.clone();
+        let chunks = body.into_data_stream().timeout(IDLE_TIMEOUT);
+        let chunks = StreamExt::map(chunks, move |chunk| match chunk {
+            Ok(Ok(chunk)) => Ok(Frame::data(chunk)),
+            Ok(Err(error)) => Err(transport.interrupted(root_cause(&error))),
+            Err(_) => Err(transport.interrupted("the store stopped responding".to_owned())),
         });
-        let body = HttpResponseBody::new(StreamBody::new(pieces));
+        let body = HttpResponseBody::new(StreamBody::new(chunks));
         Ok(HttpResponse::from_parts(head, body))
     }
 }

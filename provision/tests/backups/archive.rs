@@ -9,9 +9,9 @@ use proto::etcdserverpb::CompactionRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use serde_json::Value;
 
-use crate::disaster::{NAME, run};
-use crate::ground::{Host, Member, call, cluster, end, holdfast, wait_for};
-use crate::store::{SECRET, Store, credentials};
+use crate::disaster::{CLUSTER_TOKEN, run};
+use crate::ground::{Host, Member, call, cluster, holdfast, stop_process, wait_for};
+use crate::store::{S3Server, SECRET, credentials};
 
 const ARCHIVE: &str = "[backup]\narchive = { enabled = true, interval = \"1s\" }\n";
 
@@ -53,14 +53,14 @@ impl Archiver {
         Archiver(command.spawn().expect("provision runs"))
     }
 
-    pub(crate) fn end(&mut self, signal: Signal) {
-        end(&mut self.0, signal);
+    pub(crate) fn stop(&mut self, signal: Signal) {
+        stop_process(&mut self.0, signal);
     }
 }
 
 impl Drop for Archiver {
     fn drop(&mut self) {
-        self.end(Signal::SIGKILL);
+        self.stop(Signal::SIGKILL);
     }
 }
 
@@ -73,15 +73,21 @@ fn archive(host: &Host) -> u64 {
 /// Replaces the data of the member with that of a second, and starts it again.
 #[track_caller]
 fn restore(host: &Host, member: &mut Member, second: u64) {
-    member.end(Signal::SIGKILL);
+    member.stop(Signal::SIGKILL);
     let at = format!("--at=@{second}");
-    run(host, "restore", &member.data, &[&at, "--confirm", NAME]).expect(0);
+    run(
+        host,
+        "restore",
+        &member.data,
+        &[&at, "--confirm", CLUSTER_TOKEN],
+    )
+    .expect(0);
     member.restart();
     member.leader();
 }
 
 #[track_caller]
-fn refusal(host: &Host, member: &Member, second: u64) -> String {
+fn restore_error(host: &Host, member: &Member, second: u64) -> String {
     let at = format!("--at=@{second}");
     run(host, "restore", &member.data, &[&at, "--plan"])
         .expect(8)
@@ -89,7 +95,7 @@ fn refusal(host: &Host, member: &Member, second: u64) -> String {
 }
 
 /// The length of the value that [`Member::fill`] has written last.
-fn length(member: &Member) -> Option<usize> {
+fn value_length(member: &Member) -> Option<usize> {
     member.get("key-0").map(|value| value.len())
 }
 
@@ -106,27 +112,27 @@ fn segments(host: &Host) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_bucket_that_refuses_deletes_gets_each_segment_once_and_serves_every_tool() {
+fn archive_works_with_an_append_only_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = cluster(directory.path(), &["n1"]).remove(0);
-    let store = Store::plain();
+    let store = S3Server::plain();
     store.refuse_deletes(true);
     let section = store.section(&credentials(directory.path(), SECRET), "");
-    let host = Host::of(&member, &format!("{ARCHIVE}{section}"));
+    let host = Host::for_member(&member, &format!("{ARCHIVE}{section}"));
     let mut archiver = Archiver::start(&host);
     wait_for("the archive", || host.spans(&[]).pop());
     member.fill(20, 100);
-    archiver.end(Signal::SIGKILL);
+    archiver.stop(Signal::SIGKILL);
     let second = next_second();
     member.fill(5, 200);
     archive(&host);
 
     let until = format!("@{second}");
-    for (question, changes) in [
+    for (arguments, changes) in [
         (vec!["key-0"], 2),
         (vec!["key-", "--prefix", "--until", &until], 20),
     ] {
-        let history = host.backup("history", &question).expect(0);
+        let history = host.backup("history", &arguments).expect(0);
         let found = history.result()["changes"].as_array().map(Vec::len);
         assert_eq!(found, Some(changes), "{history:?}");
     }
@@ -152,10 +158,10 @@ fn a_bucket_that_refuses_deletes_gets_each_segment_once_and_serves_every_tool() 
         plan.text().contains("backup undo"),
         "the command to execute it: {plan:?}"
     );
-    assert_eq!(length(&member), Some(200));
+    assert_eq!(value_length(&member), Some(200));
     host.backup("undo", &[&undo[..], &["--yes"]].concat())
         .expect(0);
-    assert_eq!(length(&member), Some(100));
+    assert_eq!(value_length(&member), Some(100));
 
     // Retention keeps the only base backup, and continues when the bucket refuses to delete another.
     for _ in 0..2 {
@@ -176,22 +182,22 @@ fn a_bucket_that_refuses_deletes_gets_each_segment_once_and_serves_every_tool() 
     assert_eq!(host.backup("list", &["--remote"]).result()["count"], 2);
 
     // A new host finds the only cluster in the bucket.
-    member.end(Signal::SIGKILL);
+    member.stop(Signal::SIGKILL);
     std::fs::remove_dir_all(&member.data).expect("removed");
     std::fs::create_dir(&member.data).expect("created");
     restore(
-        &Host::of(&member, &format!("{ARCHIVE}{section}")),
+        &Host::for_member(&member, &format!("{ARCHIVE}{section}")),
         &mut member,
         second,
     );
-    assert_eq!(length(&member), Some(100));
+    assert_eq!(value_length(&member), Some(100));
 }
 
 #[test]
-fn a_missing_segment_leaves_a_gap_that_is_refused() {
+fn restore_rejects_times_after_a_missing_segment() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = cluster(directory.path(), &["n1"]).remove(0);
-    let host = Host::of(&member, ARCHIVE);
+    let host = Host::for_member(&member, ARCHIVE);
     // The archive starts from the existing backup.
     host.backup("create", &[]).expect(0);
     let seconds = [1, 2, 3].map(|bytes| {
@@ -222,7 +228,7 @@ fn a_missing_segment_leaves_a_gap_that_is_refused() {
         Some(seconds[0])
     );
     for second in [seconds[1], seconds[2], seconds[0] - 1_000] {
-        let why = refusal(&host, &member, second);
+        let why = restore_error(&host, &member, second);
         assert!(why.contains("the nearest restorable time is"), "{why}");
     }
     for (at, why) in [
@@ -233,14 +239,14 @@ fn a_missing_segment_leaves_a_gap_that_is_refused() {
         assert!(refused.text().contains(why), "{refused:?}");
     }
     restore(&host, &mut member, seconds[0]);
-    assert_eq!(length(&member), Some(1));
+    assert_eq!(value_length(&member), Some(1));
 }
 
 #[test]
-fn a_clean_stop_of_the_member_or_the_archiver_stores_the_rest() {
+fn clean_shutdown_flushes_the_archive() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = cluster(directory.path(), &["n1"]).remove(0);
-    let host = Host::of(
+    let host = Host::for_member(
         &member,
         "[backup]\narchive = { enabled = true, interval = \"1h\" }",
     );
@@ -250,7 +256,7 @@ fn a_clean_stop_of_the_member_or_the_archiver_stores_the_rest() {
     });
     member.fill(1, 1);
     let first = now() + 1;
-    archiver.end(Signal::SIGTERM);
+    archiver.stop(Signal::SIGTERM);
     assert!(host.spans(&[])[0].contains(&first));
 
     std::fs::remove_file(host.path("state/archive.json")).expect("removed");
@@ -260,22 +266,22 @@ fn a_clean_stop_of_the_member_or_the_archiver_stores_the_rest() {
     });
     member.fill(1, 2);
     let second = now() + 1;
-    member.end(Signal::SIGTERM);
+    member.stop(Signal::SIGTERM);
     wait_for("the rest", || {
         host.spans(&[])[0].contains(&second).then_some(())
     });
     restore(&host, &mut member, second);
-    assert_eq!(length(&member), Some(2));
+    assert_eq!(value_length(&member), Some(2));
 }
 
 /// The copy has the same incarnation, and writes other entries under the same indexes and terms.
 #[test]
-fn a_data_directory_that_was_rolled_back_does_not_continue_the_archive() {
+fn rolled_back_data_dir_does_not_extend_the_archive() {
     let directory = tempfile::tempdir().expect("a directory");
     let mut member = cluster(directory.path(), &["n1"]).remove(0);
-    let host = Host::of(&member, ARCHIVE);
+    let host = Host::for_member(&member, ARCHIVE);
     let copy = directory.path().join("copy");
-    member.end(Signal::SIGTERM);
+    member.stop(Signal::SIGTERM);
     let copied = Command::new("cp")
         .args(["-a", "--sparse=always"])
         .arg(&member.data)
@@ -292,7 +298,7 @@ fn a_data_directory_that_was_rolled_back_does_not_continue_the_archive() {
         member.fill(count, bytes);
         archive(&host);
         seconds.push((archive(&host), bytes));
-        member.end(Signal::SIGKILL);
+        member.stop(Signal::SIGKILL);
         if copy.exists() {
             std::fs::remove_dir_all(&member.data).expect("removed");
             std::fs::rename(&copy, &member.data).expect("moved");
@@ -300,15 +306,15 @@ fn a_data_directory_that_was_rolled_back_does_not_continue_the_archive() {
     }
     for (second, bytes) in seconds {
         restore(&host, &mut member, second);
-        assert_eq!(length(&member), Some(bytes));
+        assert_eq!(value_length(&member), Some(bytes));
     }
 }
 
 /// Both have the default peer URL and token, and so the same cluster ID.
 #[test]
-fn hosts_with_the_same_cluster_id_keep_apart_in_one_bucket() {
+fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
-    let store = Store::plain();
+    let store = S3Server::plain();
     let settings = format!(
         "{ARCHIVE}{}",
         store.section(&credentials(directory.path(), SECRET), "")
@@ -327,25 +333,25 @@ fn hosts_with_the_same_cluster_id_keep_apart_in_one_bucket() {
         );
         member.leader();
         member.fill(1, bytes);
-        (Host::of(&member, &settings), member)
+        (Host::for_member(&member, &settings), member)
     });
     let early = archive(&first);
     let refused = run(&second, "restore", &other.data, &["--remote", "--plan"]).expect(8);
     assert!(refused.text().contains("--cluster"), "{refused:?}");
     archive(&second);
-    assert!(refusal(&second, &other, early).contains("no backup from before"));
+    assert!(restore_error(&second, &other, early).contains("no backup from before"));
     for (host, mut member, bytes) in [(&first, one, 1), (&second, other, 2)] {
-        member.end(Signal::SIGKILL);
+        member.stop(Signal::SIGKILL);
         run(
             host,
             "restore",
             &member.data,
-            &["--remote", "--confirm", NAME],
+            &["--remote", "--confirm", CLUSTER_TOKEN],
         )
         .expect(0);
         member.restart();
         member.leader();
-        assert_eq!(length(&member), Some(bytes));
+        assert_eq!(value_length(&member), Some(bytes));
     }
 }
 
@@ -353,9 +359,9 @@ fn hosts_with_the_same_cluster_id_keep_apart_in_one_bucket() {
 fn an_archive_that_has_never_worked_is_reported() {
     let directory = tempfile::tempdir().expect("a directory");
     let member = cluster(directory.path(), &["n1"]).remove(0);
-    let store = Store::plain();
+    let store = S3Server::plain();
     let section = store.section(&credentials(directory.path(), "wrong"), "");
-    let host = Host::of(&member, &format!("{ARCHIVE}{section}"));
+    let host = Host::for_member(&member, &format!("{ARCHIVE}{section}"));
     let _archiver = Archiver::start(&host);
     let state: Value = wait_for("the state", || {
         serde_json::from_slice(&std::fs::read(host.path("state/archive.json")).ok()?).ok()

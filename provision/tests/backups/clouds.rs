@@ -17,7 +17,7 @@ use base64::prelude::BASE64_STANDARD;
 
 use crate::ground::{Host, free_port, wait_for};
 use crate::remote::member;
-use crate::store::{BUCKET, KEY, SECRET, Special, Store, credentials};
+use crate::store::{BUCKET, KEY, S3Options, S3Server, SECRET, credentials};
 
 /// A mock instance metadata service, whose instance role has the store's keys.
 fn metadata_service() -> String {
@@ -28,18 +28,18 @@ fn metadata_service() -> String {
     );
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            let head = head_of(&mut client);
+            let head = read_request_head(&mut client);
             let body = match head.lines().next().unwrap_or_default() {
                 "PUT /latest/api/token HTTP/1.1" => "secret-word",
                 _ if !head.contains("x-aws-ec2-metadata-token: secret-word") => "",
                 line if line.contains("/security-credentials/backup ") => &keys,
                 _ => "backup",
             };
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
                 body.len()
             );
-            client.write_all(answer.as_bytes()).expect("a client");
+            client.write_all(response.as_bytes()).expect("a client");
         }
     });
     format!("http://{address}")
@@ -51,7 +51,7 @@ fn proxy(clients: Arc<AtomicU64>, server: Option<SocketAddr>) -> String {
     let address = listener.local_addr().expect("an address");
     std::thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            let head = head_of(&mut client);
+            let head = read_request_head(&mut client);
             assert!(head.starts_with("CONNECT "), "{head}");
             let named = head.split(' ').nth(1).expect("a server").to_owned();
             let server = server.map_or(named, |server| server.to_string());
@@ -77,7 +77,7 @@ fn proxy(clients: Arc<AtomicU64>, server: Option<SocketAddr>) -> String {
 }
 
 /// The head of an HTTP request, which has no body.
-fn head_of(client: &mut TcpStream) -> String {
+fn read_request_head(client: &mut TcpStream) -> String {
     let mut head = Vec::new();
     let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
@@ -88,28 +88,28 @@ fn head_of(client: &mut TcpStream) -> String {
 }
 
 #[test]
-fn a_machine_s_role_signs_and_a_proxy_connects() {
-    let (folder, member) = member(20, 1000);
-    let store = Store::plain();
+fn backup_uses_instance_role_and_proxy() {
+    let (dir, member) = member(20, 1000);
+    let store = S3Server::plain();
     let clients = Arc::new(AtomicU64::new(0));
     let proxy = format!("proxy = \"{}\"", proxy(clients.clone(), None));
     let section = store.section(Path::new("instance"), &proxy);
-    let host = Host::of(&member, &section);
+    let host = Host::for_member(&member, &section);
     let service = metadata_service();
     let variables = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", &*service)];
     host.backup_with("create", &[], &variables).expect(0);
     assert_eq!(store.objects("SHA256SUMS").len(), 1);
     assert!(clients.load(Ordering::SeqCst) > 3);
-    drop(folder);
+    drop(dir);
 }
 
 #[test]
 fn backup_needs_no_deletes_and_uploads_each_object_once() {
-    let (folder, member) = member(20, 1000);
-    let store = Store::plain();
+    let (dir, member) = member(20, 1000);
+    let store = S3Server::plain();
     store.refuse_deletes(true);
-    let keys = credentials(folder.path(), &format!("\"{SECRET}\""));
-    let host = Host::of(&member, &store.section(&keys, ""));
+    let keys = credentials(dir.path(), &format!("\"{SECRET}\""));
+    let host = Host::for_member(&member, &store.section(&keys, ""));
     host.backup("create", &[]).expect(0);
     let uploads = store.requests("PUT");
     for name in ["snapshot.db", "SHA256SUMS"] {
@@ -122,7 +122,7 @@ fn backup_needs_no_deletes_and_uploads_each_object_once() {
 struct Azurite {
     address: SocketAddr,
     process: Child,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 const ACCOUNT: &str = "fleet";
@@ -134,20 +134,20 @@ impl Azurite {
         let program = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("../target/clients/node/node_modules/.bin/azurite-blob");
         if !program.exists() {
-            let said =
+            let message =
                 "NOT TESTED with Azure's storage, whose Azurite is missing: run `make clients`\n";
-            assert!(std::env::var_os("CI").is_none(), "{said}");
+            assert!(std::env::var_os("CI").is_none(), "{message}");
             // Written directly, because the test runner captures the output of passing tests.
-            let _ = std::io::stderr().write_all(said.as_bytes());
+            let _ = std::io::stderr().write_all(message.as_bytes());
             return None;
         }
-        let folder = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary folder");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let process = Command::new(program)
             .args(["--blobHost", "127.0.0.1", "--blobPort"])
             .arg(address.port().to_string())
             .arg("--location")
-            .arg(folder.path())
+            .arg(dir.path())
             .args(["--silent", "--disableTelemetry", "--skipApiVersionCheck"])
             .env(
                 "AZURITE_ACCOUNTS",
@@ -160,14 +160,14 @@ impl Azurite {
         let azurite = Azurite {
             address,
             process,
-            _folder: folder,
+            _dir: dir,
         };
         wait_for("Azurite", || TcpStream::connect(address).ok());
-        azurite.make(BUCKET, ("", Some(("restype", "container"))));
+        azurite.create(BUCKET, ("", Some(("restype", "container"))));
         // Unrelated objects, which must not interfere.
         for name in ["photos//1.jpg", "/1.jpg"] {
             let other = format!("{BUCKET}/fleet/one/{name}");
-            azurite.make(&other, ("x-ms-blob-type:BlockBlob\n", None));
+            azurite.create(&other, ("x-ms-blob-type:BlockBlob\n", None));
         }
         Some(azurite)
     }
@@ -177,7 +177,7 @@ impl Azurite {
         clippy::disallowed_methods,
         reason = "requests are signed with the time"
     )]
-    fn make(&self, path: &str, (header, query): (&str, Option<(&str, &str)>)) {
+    fn create(&self, path: &str, (header, query): (&str, Option<(&str, &str)>)) {
         let date = httpdate::fmt_http_date(SystemTime::now());
         let headers = format!("{header}x-ms-date:{date}\nx-ms-version:2021-12-02");
         let (signed, query) = match query {
@@ -194,9 +194,9 @@ impl Azurite {
             headers.replace('\n', "\r\n")
         );
         socket.write_all(request.as_bytes()).expect("it reads");
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).expect("it answers");
-        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+        let mut response = String::new();
+        socket.read_to_string(&mut response).expect("it answers");
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     }
 }
 
@@ -209,14 +209,14 @@ impl Drop for Azurite {
 }
 
 /// Writes a file with keys, and returns its path.
-fn keys(folder: &Path, text: &str) -> PathBuf {
-    let path = folder.join("keys");
+fn write_keys(dir: &Path, text: &str) -> PathBuf {
+    let path = dir.join("keys");
     std::fs::write(&path, text).expect("keys");
     path
 }
 
 /// Creates two multipart backups, then lists them, runs a restore drill, and prunes them from the store.
-fn goes_through_its_life(host: &Host) {
+fn check_backup_lifecycle(host: &Host) {
     for _ in 0..2 {
         host.backup("create", &[]).expect(0);
     }
@@ -239,11 +239,11 @@ fn goes_through_its_life(host: &Host) {
 const KEEP_ONE: &str = "[backup]\nretention = { hourly = 0, daily = 0, weekly = 1 }\n";
 
 #[test]
-fn backups_go_to_azures_store() {
+fn backups_work_with_azure_blob_storage() {
     let Some(azurite) = Azurite::start() else {
         return;
     };
-    let (folder, member) = member(20, 1 << 20);
+    let (dir, member) = member(20, 1 << 20);
     let key = BASE64_STANDARD.encode(ACCOUNT_KEY);
     let text = format!("AccountName={ACCOUNT};AccountKey={key};EndpointSuffix=test\n");
     // The account is part of the host name, which a test cannot resolve, so a proxy is used.
@@ -252,28 +252,28 @@ fn backups_go_to_azures_store() {
         format!(
             "{KEEP_ONE}[backup.remote]\nkind = \"azure\"\nendpoint = \"http://{ACCOUNT}.blob.test\"\n\
              bucket = \"{bucket}\"\nprefix = \"fleet/one\"\ncredentials = \"{}\"\nproxy = \"{proxy}\"\n",
-            keys(folder.path(), text).display()
+            write_keys(dir.path(), text).display()
         )
     };
     for (bucket, key, expected) in [
         ("elsewhere", &*key, "ContainerNotFound"),
         (BUCKET, "b3RoZXI=", "AuthorizationFailure"),
     ] {
-        let host = Host::of(&member, &section(bucket, &format!("AccountKey={key}")));
+        let host = Host::for_member(&member, &section(bucket, &format!("AccountKey={key}")));
         let failed = host.backup("create", &[]).expect(1);
         assert!(failed.text().contains(expected), "{expected}: {failed:#?}");
     }
-    goes_through_its_life(&Host::of(&member, &section(BUCKET, &text)));
+    check_backup_lifecycle(&Host::for_member(&member, &section(BUCKET, &text)));
 }
 
 #[test]
-fn backups_go_to_googles_store() {
-    let (folder, member) = member(20, 1 << 20);
+fn backups_work_with_google_cloud_storage() {
+    let (dir, member) = member(20, 1 << 20);
     let account = KeyPair::generate(KeySize::Rsa2048).expect("a key");
     // Google Cloud Storage accepts the same requests as S3; only the signing differs.
-    let store = Store::start(Special {
+    let store = S3Server::start(S3Options {
         account: Some(account.public_key().as_ref().to_owned()),
-        ..Special::default()
+        ..S3Options::default()
     });
     let key: Pkcs8V1Der<'_> = account.as_der().expect("it can be written");
     let key = BASE64_STANDARD.encode(key.as_ref());
@@ -288,11 +288,11 @@ fn backups_go_to_googles_store() {
             "{KEEP_ONE}[backup.remote]\nkind = \"google\"\nendpoint = \"http://{}\"\nbucket = \"{BUCKET}\"\n\
              credentials = \"{}\"\n",
             store.address,
-            keys(folder.path(), text).display()
+            write_keys(dir.path(), text).display()
         )
     };
-    let failed = Host::of(&member, &section("AccountKey=x")).backup("create", &[]);
+    let failed = Host::for_member(&member, &section("AccountKey=x")).backup("create", &[]);
     let failed = failed.expect(1).text();
     assert!(failed.contains("is not the JSON file"), "{failed}");
-    goes_through_its_life(&Host::of(&member, &section(&text.to_string())));
+    check_backup_lifecycle(&Host::for_member(&member, &section(&text.to_string())));
 }

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::ground::{Host, Member, Ran, cluster, free_port, holdfast, start, wait_for};
+use crate::ground::{CommandOutput, Host, Member, cluster, free_port, holdfast, start, wait_for};
 
 /// The default cluster token.
-pub(crate) const NAME: &str = "holdfast-cluster";
+pub(crate) const CLUSTER_TOKEN: &str = "holdfast-cluster";
 const BUMP: i64 = 1_000_000_000;
 
 /// Runs `provision COMMAND` for a member that runs without a service.
-pub(crate) fn run(host: &Host, word: &str, data: &Path, arguments: &[&str]) -> Ran {
-    let mut all: Vec<String> = vec![word.to_owned()];
+pub(crate) fn run(host: &Host, command: &str, data: &Path, arguments: &[&str]) -> CommandOutput {
+    let mut all: Vec<String> = vec![command.to_owned()];
     let mut add = |flag: &str, value: &Path| {
         all.extend([flag.to_owned(), value.display().to_string()]);
     };
@@ -25,14 +25,14 @@ pub(crate) fn run(host: &Host, word: &str, data: &Path, arguments: &[&str]) -> R
 }
 
 /// The paths and sizes of all files below a folder.
-fn contents(folder: &Path) -> Vec<(PathBuf, u64)> {
+fn contents(dir: &Path) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(next) = folders.pop() {
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(next) = dirs.pop() {
         for entry in std::fs::read_dir(&next).expect("a folder") {
             let path = entry.expect("an entry").path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else {
                 let size = std::fs::metadata(&path).expect("a file").len();
                 found.push((path, size));
@@ -43,8 +43,8 @@ fn contents(folder: &Path) -> Vec<(PathBuf, u64)> {
     found
 }
 
-fn removed(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).expect("a folder");
+fn removed(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).expect("a folder");
     let paths = entries.map(|entry| entry.expect("an entry").path());
     let mut removed: Vec<PathBuf> = paths
         .filter(|path| path.display().to_string().contains("removed-"))
@@ -54,27 +54,27 @@ fn removed(folder: &Path) -> Vec<PathBuf> {
 }
 
 fn check(data: &Path) {
-    let ended = Command::new(holdfast())
+    let output = Command::new(holdfast())
         .arg("check")
         .arg("--data-dir")
         .arg(data)
         .output();
-    let ended = ended.expect("the tool");
-    assert!(ended.status.success(), "{ended:?}");
+    let output = output.expect("the tool");
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]
-fn a_restore_is_asked_for_by_name_keeps_what_was_there_and_raises_the_revision() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let member = cluster(folder.path(), &["n1"]).remove(0);
+fn restore_confirms_keeps_old_data_and_bumps_revision() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let member = cluster(dir.path(), &["n1"]).remove(0);
     member.fill(10, 100);
-    let host = Host::of(&member, "");
+    let host = Host::for_member(&member, "");
     host.backup("create", &[]).expect(0);
     let saved = member.revision();
     member.fill(12, 100);
     let data = member.data.clone();
 
-    let refused = run(&host, "restore", &data, &["--confirm", NAME]).expect(8);
+    let refused = run(&host, "restore", &data, &["--confirm", CLUSTER_TOKEN]).expect(8);
     assert!(refused.text().contains("the server answers"), "{refused:?}");
     let port = member.port();
     member.kill();
@@ -83,7 +83,7 @@ fn a_restore_is_asked_for_by_name_keeps_what_was_there_and_raises_the_revision()
         (&["--plan"][..], 4),
         (&[][..], 3),
         (&["--confirm", "another"][..], 3),
-        (&["no-such-backup", "--confirm", NAME][..], 3),
+        (&["no-such-backup", "--confirm", CLUSTER_TOKEN][..], 3),
     ] {
         run(&host, "restore", &data, arguments).expect(code);
         assert_eq!(contents(&data), before, "{arguments:?}");
@@ -91,7 +91,7 @@ fn a_restore_is_asked_for_by_name_keeps_what_was_there_and_raises_the_revision()
 
     // A leftover of an interrupted run.
     std::fs::create_dir_all(data.join("restored/member/snap")).expect("a leftover");
-    let restored = run(&host, "restore", &data, &["--confirm", NAME]).expect(0);
+    let restored = run(&host, "restore", &data, &["--confirm", CLUSTER_TOKEN]).expect(0);
     assert_eq!(restored.result()["keys"], 10);
     let [kept] = &removed(&data)[..] else {
         panic!("one folder is kept")
@@ -108,7 +108,7 @@ fn a_restore_is_asked_for_by_name_keeps_what_was_there_and_raises_the_revision()
         "revisions in the gap are compacted"
     );
     // The data that was set aside is still valid.
-    let old = folder.path().join("old");
+    let old = dir.path().join("old");
     std::fs::create_dir(&old).expect("a folder");
     std::fs::rename(kept, old.join("member")).expect("moved");
     check(&old);
@@ -116,27 +116,27 @@ fn a_restore_is_asked_for_by_name_keeps_what_was_there_and_raises_the_revision()
 
 #[test]
 fn a_damaged_backup_is_not_restored() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let member = cluster(folder.path(), &["n1"]).remove(0);
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let member = cluster(dir.path(), &["n1"]).remove(0);
     member.fill(10, 100);
-    let host = Host::of(&member, "");
+    let host = Host::for_member(&member, "");
     host.backup("create", &[]).expect(0);
     let [name] = &host.names()[..] else {
         panic!("one backup")
     };
-    crate::ground::damage(&host.backups().join(name).join("snapshot.db"));
+    crate::ground::flip_bit(&host.backups().join(name).join("snapshot.db"));
     let data = member.kill();
     let before = contents(&data);
-    run(&host, "restore", &data, &["--confirm", NAME]).expect(9);
+    run(&host, "restore", &data, &["--confirm", CLUSTER_TOKEN]).expect(9);
     assert_eq!(contents(&data), before);
 }
 
 #[test]
-fn all_members_are_restored_from_the_same_backup_with_their_logs_elsewhere() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let member = cluster(folder.path(), &["old"]).remove(0);
+fn three_members_restore_with_separate_wal_dirs() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let member = cluster(dir.path(), &["old"]).remove(0);
     member.fill(10, 100);
-    let source = Host::of(&member, "");
+    let source = Host::for_member(&member, "");
     source.backup("create", &[]).expect(0);
     member.kill();
 
@@ -153,8 +153,8 @@ fn all_members_are_restored_from_the_same_backup_with_their_logs_elsewhere() {
     for (name, peer) in names.iter().zip(&peers) {
         let port = free_port();
         let (data, wal) = (
-            folder.path().join(name),
-            folder.path().join(format!("{name}-wal")),
+            dir.path().join(name),
+            dir.path().join(format!("{name}-wal")),
         );
         let flags = [
             ("wal-dir", wal.display().to_string()),
@@ -176,7 +176,7 @@ fn all_members_are_restored_from_the_same_backup_with_their_logs_elsewhere() {
             "--initial-cluster",
             &list,
             "--confirm",
-            NAME,
+            CLUSTER_TOKEN,
         ];
         run(&host, "restore", &data, &arguments).expect(0);
         assert_eq!(removed(&wal).len(), 1, "the old log is kept");
@@ -194,17 +194,23 @@ fn all_members_are_restored_from_the_same_backup_with_their_logs_elsewhere() {
 }
 
 #[test]
-fn a_member_goes_on_alone_only_without_a_leader_and_after_a_copy() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut members = cluster(folder.path(), &["n1", "n2", "n3"]);
+fn recover_quorum_requires_no_leader_and_keeps_a_copy() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
     members[0].fill(10, 100);
     wait_for("the same data", || {
         (members[1].revision() == members[0].revision()).then_some(())
     });
-    let host = Host::of(&members[0], "");
+    let host = Host::for_member(&members[0], "");
     host.backup("create", &[]).expect(0);
     let data = members[0].data.clone();
-    let refused = run(&host, "recover-quorum", &data, &["--confirm", NAME]).expect(8);
+    let refused = run(
+        &host,
+        "recover-quorum",
+        &data,
+        &["--confirm", CLUSTER_TOKEN],
+    )
+    .expect(8);
     assert!(refused.text().contains("has a leader"), "{refused:?}");
 
     // The cluster continues without a stopped member; only the other members know that.
@@ -214,8 +220,8 @@ fn a_member_goes_on_alone_only_without_a_leader_and_after_a_copy() {
     let its_data = stopped.kill();
     members[0].leader();
     let before = contents(&its_data);
-    for word in ["recover-quorum", "restore"] {
-        let refused = run(&there, word, &its_data, &["--confirm", NAME]).expect(8);
+    for command in ["recover-quorum", "restore"] {
+        let refused = run(&there, command, &its_data, &["--confirm", CLUSTER_TOKEN]).expect(8);
         assert!(
             refused.text().contains("running without this host"),
             "{refused:?}"
@@ -231,10 +237,16 @@ fn a_member_goes_on_alone_only_without_a_leader_and_after_a_copy() {
             .filter(|status| status.leader == 0)
             .map(drop)
     });
-    let looked = run(&host, "recover-quorum", &data, &["--look"]).expect(0);
-    assert_eq!(looked.result()["revision"], revision);
+    let inspected = run(&host, "recover-quorum", &data, &["--look"]).expect(0);
+    assert_eq!(inspected.result()["revision"], revision);
     // It still runs, and only the operator can stop it, because it has no service.
-    run(&host, "recover-quorum", &data, &["--confirm", NAME]).expect(3);
+    run(
+        &host,
+        "recover-quorum",
+        &data,
+        &["--confirm", CLUSTER_TOKEN],
+    )
+    .expect(3);
     let port = members[0].port();
     members.pop().expect("a member").kill();
     let before = contents(&data);
@@ -242,7 +254,13 @@ fn a_member_goes_on_alone_only_without_a_leader_and_after_a_copy() {
     run(&host, "recover-quorum", &data, &[]).expect(3);
     assert_eq!(contents(&data), before);
 
-    let recovered = run(&host, "recover-quorum", &data, &["--confirm", NAME]).expect(0);
+    let recovered = run(
+        &host,
+        "recover-quorum",
+        &data,
+        &["--confirm", CLUSTER_TOKEN],
+    )
+    .expect(0);
     let copy = recovered.result()["copy"]
         .as_str()
         .expect("a path")

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::disaster::{NAME, run};
+use crate::disaster::{CLUSTER_TOKEN, run};
 use crate::ground::{Host, free_port, start, tool};
 
 #[test]
@@ -60,7 +60,13 @@ fn data_backups_and_archives_of_version_2_open_and_restore() {
         ("2026-12-26T01:34:11Z", Some("2")),
         ("latest", Some("3")),
     ] {
-        run(&host, "restore", &data, &["--at", at, "--confirm", NAME]).expect(0);
+        run(
+            &host,
+            "restore",
+            &data,
+            &["--at", at, "--confirm", CLUSTER_TOKEN],
+        )
+        .expect(0);
         let member = start(&data, "n1", port, &[]);
         member.leader();
         assert_eq!(member.get("base"), Some(b"0".to_vec()));

@@ -17,7 +17,7 @@ use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
 /// Time limit for each step; far more than a healthy machine needs.
-const LIMIT: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The server that was built with these tests, or the one in `HOLDFAST_BIN`.
 pub(crate) fn holdfast() -> PathBuf {
@@ -50,10 +50,10 @@ pub(crate) fn free_port() -> u16 {
 /// Calls `poll` until it returns a value.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "real processes take real time")]
-pub(crate) fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + LIMIT;
+pub(crate) fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
-        if let Some(seen) = look() {
+        if let Some(seen) = poll() {
             return seen;
         }
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
@@ -76,8 +76,8 @@ impl Drop for Member {
     }
 }
 
-/// Starts a cluster with its data below `folder`, and waits until all members have a leader.
-pub(crate) fn cluster(folder: &Path, names: &[&str]) -> Vec<Member> {
+/// Starts a cluster with its data below `dir`, and waits until all members have a leader.
+pub(crate) fn cluster(dir: &Path, names: &[&str]) -> Vec<Member> {
     let ports: Vec<(u16, u16)> = names.iter().map(|_| (free_port(), free_port())).collect();
     let peers: Vec<String> = names
         .iter()
@@ -94,7 +94,7 @@ pub(crate) fn cluster(folder: &Path, names: &[&str]) -> Vec<Member> {
                 ("initial-advertise-peer-urls", peer.clone()),
                 ("listen-peer-urls", peer),
             ];
-            start(&folder.join(name), name, *client, &flags)
+            start(&dir.join(name), name, *client, &flags)
         })
         .collect();
     for member in &members {
@@ -134,7 +134,7 @@ pub(crate) fn start(data: &Path, name: &str, port: u16, flags: &[(&str, String)]
 }
 
 /// Sends a signal to a process unless it has exited, and waits until it has.
-pub(crate) fn end(process: &mut Child, signal: Signal) {
+pub(crate) fn stop_process(process: &mut Child, signal: Signal) {
     if process.try_wait().expect("a process").is_none() {
         kill(Pid::from_raw(process.id().cast_signed()), signal).expect("a signal");
         process.wait().expect("a process");
@@ -164,8 +164,12 @@ pub(crate) fn tool(member: &Member, arguments: &[&str]) -> Result<Value, String>
     command
         .args(arguments)
         .args(["-w", "json", "--endpoints", &member.url]);
-    let mut ran = ended(command.stdin(Stdio::null()));
-    ran.lines.pop().filter(|_| ran.code == 0).ok_or(ran.errors)
+    let mut output = run_command(command.stdin(Stdio::null()));
+    output
+        .lines
+        .pop()
+        .filter(|_| output.code == 0)
+        .ok_or(output.errors)
 }
 
 impl Member {
@@ -173,8 +177,8 @@ impl Member {
         kill(Pid::from_raw(self.process.id().cast_signed()), signal).expect("a signal");
     }
 
-    pub(crate) fn end(&mut self, signal: Signal) {
-        end(&mut self.process, signal);
+    pub(crate) fn stop(&mut self, signal: Signal) {
+        stop_process(&mut self.process, signal);
     }
 
     /// Starts it again after [`Member::stop`].
@@ -192,8 +196,8 @@ impl Member {
         let url = self.url.clone();
         block_on(async move {
             let mut client = MaintenanceClient::new(channel(url).await?);
-            let answer = client.status(StatusRequest {}).await.ok()?;
-            Some(answer.into_inner())
+            let response = client.status(StatusRequest {}).await.ok()?;
+            Some(response.into_inner())
         })
     }
 
@@ -256,8 +260,8 @@ impl Member {
                 revision,
                 ..Default::default()
             };
-            let answer = client.range(request).await;
-            answer.is_err_and(|status| status.message().contains("compacted"))
+            let response = client.range(request).await;
+            response.is_err_and(|status| status.message().contains("compacted"))
         })
     }
 
@@ -271,8 +275,8 @@ impl Member {
                 key: key.into(),
                 ..Default::default()
             };
-            let answer = client.range(request).await.ok()?.into_inner();
-            answer
+            let response = client.range(request).await.ok()?.into_inner();
+            response
                 .kvs
                 .into_iter()
                 .next()
@@ -296,22 +300,22 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 /// A host with all its folders below a temporary one.
 pub(crate) struct Host {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     /// The fixed first part of its configuration.
-    own: String,
+    base_config: String,
 }
 
 /// The result of a command.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct CommandOutput {
     pub(crate) code: i32,
     pub(crate) lines: Vec<Value>,
     pub(crate) errors: String,
 }
 
-impl Ran {
+impl CommandOutput {
     #[track_caller]
-    pub(crate) fn expect(self, code: i32) -> Ran {
+    pub(crate) fn expect(self, code: i32) -> CommandOutput {
         assert_eq!(self.code, code, "{self:#?}");
         self
     }
@@ -331,7 +335,7 @@ impl Ran {
 
 impl Host {
     /// A host that is configured for `member`, with `more` appended to the configuration.
-    pub(crate) fn of(member: &Member, more: &str) -> Host {
+    pub(crate) fn for_member(member: &Member, more: &str) -> Host {
         Host::named(member, "n1", more)
     }
 
@@ -340,20 +344,20 @@ impl Host {
     }
 
     pub(crate) fn at(url: &str, name: &str, more: &str) -> Host {
-        let folder = tempfile::tempdir().expect("temporary folder");
+        let dir = tempfile::tempdir().expect("temporary folder");
         for name in ["backups", "state"] {
-            std::fs::create_dir(folder.path().join(name)).expect("a folder");
+            std::fs::create_dir(dir.path().join(name)).expect("a folder");
         }
-        let own =
+        let base_config =
             format!("schema = 1\n[node]\nname = \"{name}\"\n[listen]\nclient = [\"{url}\"]\n");
-        let host = Host { folder, own };
+        let host = Host { dir, base_config };
         host.configure(more);
         host
     }
 
     /// Replaces what follows the host's own settings in its configuration.
     pub(crate) fn configure(&self, more: &str) {
-        let text = format!("{}{more}\n", self.own);
+        let text = format!("{}{more}\n", self.base_config);
         std::fs::write(self.path("provision.toml"), text).expect("configuration");
     }
 
@@ -369,7 +373,7 @@ impl Host {
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     pub(crate) fn backups(&self) -> PathBuf {
@@ -389,17 +393,21 @@ impl Host {
     }
 
     /// Runs `provision backup SUBCOMMAND ...`.
-    pub(crate) fn backup(&self, word: &str, arguments: &[&str]) -> Ran {
-        self.backup_with(word, arguments, &[])
+    pub(crate) fn backup(&self, subcommand: &str, arguments: &[&str]) -> CommandOutput {
+        self.backup_with(subcommand, arguments, &[])
     }
 
     pub(crate) fn backup_with(
         &self,
-        word: &str,
+        subcommand: &str,
         arguments: &[&str],
         variables: &[(&str, &str)],
-    ) -> Ran {
-        let mut all = vec!["backup".to_owned(), word.to_owned(), "--dir".to_owned()];
+    ) -> CommandOutput {
+        let mut all = vec![
+            "backup".to_owned(),
+            subcommand.to_owned(),
+            "--dir".to_owned(),
+        ];
         all.push(self.backups().display().to_string());
         all.extend([
             "--state-dir".to_owned(),
@@ -410,11 +418,15 @@ impl Host {
         self.run_with(&all, variables)
     }
 
-    pub(crate) fn run(&self, arguments: &[String]) -> Ran {
+    pub(crate) fn run(&self, arguments: &[String]) -> CommandOutput {
         self.run_with(arguments, &[])
     }
 
-    pub(crate) fn run_with(&self, arguments: &[String], variables: &[(&str, &str)]) -> Ran {
+    pub(crate) fn run_with(
+        &self,
+        arguments: &[String],
+        variables: &[(&str, &str)],
+    ) -> CommandOutput {
         let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
         command
             .envs(variables.iter().copied())
@@ -424,7 +436,7 @@ impl Host {
             .args(arguments)
             .env_remove("JOURNAL_STREAM")
             .stdin(Stdio::null());
-        ended(&mut command)
+        run_command(&mut command)
     }
 
     /// The names of the backups.
@@ -449,10 +461,10 @@ impl Host {
     }
 }
 
-pub(crate) fn ended(command: &mut Command) -> Ran {
+pub(crate) fn run_command(command: &mut Command) -> CommandOutput {
     let output = command.output().expect("provision runs");
     let lines = String::from_utf8(output.stdout).expect("UTF-8");
-    Ran {
+    CommandOutput {
         code: output.status.code().expect("no signal"),
         lines: lines
             .lines()
@@ -463,7 +475,7 @@ pub(crate) fn ended(command: &mut Command) -> Ran {
 }
 
 /// Flips one bit in the middle of a file.
-pub(crate) fn damage(path: &Path) {
+pub(crate) fn flip_bit(path: &Path) {
     let mut bytes = std::fs::read(path).expect("a file");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -471,13 +483,13 @@ pub(crate) fn damage(path: &Path) {
 }
 
 /// Runs `provision backup SUBCOMMAND` successfully, and returns its peak memory in bytes.
-pub(crate) fn peak_memory(host: &Host, word: &str) -> u64 {
+pub(crate) fn peak_memory(host: &Host, subcommand: &str) -> u64 {
     let mut command = Command::new(env!("CARGO_BIN_EXE_provision"));
     command
         .arg("--json")
         .arg("--config")
         .arg(host.path("provision.toml"))
-        .args(["backup", word, "--dir"])
+        .args(["backup", subcommand, "--dir"])
         .arg(host.backups())
         .arg("--state-dir")
         .arg(host.path("state"))
@@ -488,14 +500,14 @@ pub(crate) fn peak_memory(host: &Host, word: &str) -> u64 {
     let mut process = command.spawn().expect("provision runs");
     let status = format!("/proc/{}/status", process.id());
     let mut peak = 0;
-    let ended = wait_for("the end of provision", || {
+    let exit_status = wait_for("the end of provision", || {
         let text = std::fs::read_to_string(&status).unwrap_or_default();
         let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
         peak = peak.max(kib.unwrap_or(0) << 10);
         process.try_wait().expect("a process")
     });
-    assert!(ended.success(), "{ended}");
+    assert!(exit_status.success(), "{exit_status}");
     assert!(peak > 0, "the memory was not measured");
     peak
 }

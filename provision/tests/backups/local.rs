@@ -3,14 +3,14 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
-use crate::ground::{Host, cluster, damage, ended, holdfast};
+use crate::ground::{Host, cluster, flip_bit, holdfast, run_command};
 
 #[test]
-fn a_backup_is_verified_noted_and_stands_a_trial() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let members = cluster(folder.path(), &["n1"]);
+fn backup_is_verified_recorded_and_passes_a_drill() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let members = cluster(dir.path(), &["n1"]);
     members[0].fill(50, 1000);
-    let host = Host::of(&members[0], "");
+    let host = Host::for_member(&members[0], "");
     let created = host.backup("create", &[]).expect(0);
     let meta = created.result()["backup"].clone();
     assert_eq!(meta["revision"], members[0].revision());
@@ -28,14 +28,14 @@ fn a_backup_is_verified_noted_and_stands_a_trial() {
         .expect("sha256sum");
     assert!(sums.status.success(), "{sums:?}");
     assert_eq!(String::from_utf8_lossy(&sums.stdout).lines().count(), 3);
-    let said = Command::new(holdfast())
+    let status = Command::new(holdfast())
         .args(["snapshot", "status", "-w", "json"])
         .arg(backup.join("snapshot.db"))
         .output()
         .expect("the tool");
-    let said: serde_json::Value = serde_json::from_slice(&said.stdout).expect("JSON");
-    assert_eq!(said["totalKey"], meta["pairs"]);
-    assert_eq!(said["hash"], meta["content_hash"]);
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).expect("JSON");
+    assert_eq!(status["totalKey"], meta["pairs"]);
+    assert_eq!(status["hash"], meta["content_hash"]);
     for entry in std::fs::read_dir(&backup).expect("the backup") {
         let metadata = entry.expect("an entry").metadata().expect("metadata");
         assert_eq!(metadata.mode() & 0o777, 0o600, "only its owner can read it");
@@ -52,11 +52,11 @@ fn a_backup_is_verified_noted_and_stands_a_trial() {
 }
 
 #[test]
-fn a_damaged_backup_fails_its_trial_and_counts_no_more_once_it_was_looked_at() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let members = cluster(folder.path(), &["n1"]);
+fn corrupt_backup_fails_drill_and_is_marked_invalid() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let members = cluster(dir.path(), &["n1"]);
     members[0].fill(50, 1000);
-    let host = Host::of(
+    let host = Host::for_member(
         &members[0],
         "[backup]\nretention = { hourly = 0, daily = 0, weekly = 1 }",
     );
@@ -66,7 +66,7 @@ fn a_damaged_backup_fails_its_trial_and_counts_no_more_once_it_was_looked_at() {
     let [older, newer] = &host.names()[..] else {
         panic!("{:?}", host.names())
     };
-    damage(&host.backups().join(newer).join("snapshot.db"));
+    flip_bit(&host.backups().join(newer).join("snapshot.db"));
 
     host.backup("drill", &[]).expect(9);
     let verdict = host.drill_verdict();
@@ -90,9 +90,9 @@ fn a_damaged_backup_fails_its_trial_and_counts_no_more_once_it_was_looked_at() {
 }
 
 #[test]
-fn a_leader_lets_a_follower_give_the_snapshot_and_does_so_itself_when_none_is_there() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut members = cluster(folder.path(), &["n1", "n2", "n3"]);
+fn backup_prefers_a_follower_and_falls_back_to_leader() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut members = cluster(dir.path(), &["n1", "n2", "n3"]);
     let leader = members[0].leader();
     let at = members
         .iter()
@@ -100,7 +100,7 @@ fn a_leader_lets_a_follower_give_the_snapshot_and_does_so_itself_when_none_is_th
         .expect("a leader");
     let leading = members.remove(at);
     leading.fill(5, 10);
-    let host = Host::of(&leading, "");
+    let host = Host::for_member(&leading, "");
     let from = |arguments: &[&str]| {
         let created = host.backup("create", arguments).expect(0);
         created.result()["backup"]["member_id"].clone()
@@ -127,10 +127,10 @@ fn a_leader_lets_a_follower_give_the_snapshot_and_does_so_itself_when_none_is_th
 }
 
 #[test]
-fn nothing_is_pruned_after_a_backup_that_failed() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let mut members = cluster(folder.path(), &["n1"]);
-    let host = Host::of(
+fn prune_is_refused_after_a_failed_backup() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let mut members = cluster(dir.path(), &["n1"]);
+    let host = Host::for_member(
         &members[0],
         "[backup]\nretention = { hourly = 0, daily = 0, weekly = 1 }",
     );
@@ -147,10 +147,10 @@ fn nothing_is_pruned_after_a_backup_that_failed() {
 }
 
 #[test]
-fn a_full_disk_is_told_and_leaves_nothing_behind() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let members = cluster(folder.path(), &["n1"]);
-    let host = Host::of(&members[0], "");
+fn full_disk_is_reported_without_leftovers() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let members = cluster(dir.path(), &["n1"]);
+    let host = Host::for_member(&members[0], "");
     let mut command = Command::new("unshare");
     command
         .args(["--mount", "sh", "-c"])
@@ -171,20 +171,20 @@ fn a_full_disk_is_told_and_leaves_nothing_behind() {
         .arg("--server")
         .arg(holdfast())
         .env("DIR", host.backups());
-    let ran = ended(&mut command).expect(1);
+    let output = run_command(&mut command).expect(1);
     assert!(
-        ran.text().contains("not enough space for a backup"),
-        "{ran:?}"
+        output.text().contains("not enough space for a backup"),
+        "{output:?}"
     );
-    assert!(!ran.errors.contains("holdfast-2"), "{ran:?}");
+    assert!(!output.errors.contains("holdfast-2"), "{output:?}");
 }
 
 #[test]
-fn a_person_at_a_terminal_sees_how_far_a_backup_is_and_a_log_does_not() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let members = cluster(folder.path(), &["n1"]);
+fn progress_bar_is_shown_only_on_a_terminal() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let members = cluster(dir.path(), &["n1"]);
     members[0].fill(50, 1000);
-    let host = Host::of(&members[0], "");
+    let host = Host::for_member(&members[0], "");
     let script = "\"$PROVISION\" --config \"$HOST/provision.toml\" backup create \
         --dir \"$HOST/backups\" --state-dir \"$HOST/state\" --server \"$SERVER\"";
     let run = |program: &str, arguments: &[&str]| {
@@ -196,7 +196,7 @@ fn a_person_at_a_terminal_sees_how_far_a_backup_is_and_a_log_does_not() {
             .env("SERVER", holdfast())
             .env("TERM", "xterm")
             .env_remove("JOURNAL_STREAM");
-        ended(&mut command).expect(0).text()
+        run_command(&mut command).expect(0).text()
     };
     let seen = run(
         "script",

@@ -19,9 +19,9 @@ use proto::etcdserverpb::{
 };
 
 use crate::archive::{Archiver, next_second, now};
-use crate::disaster::{NAME, run};
+use crate::disaster::{CLUSTER_TOKEN, run};
 use crate::ground::{Host, Member, call, cluster, free_port, start, tool, wait_for};
-use crate::store::{SECRET, Store, credentials};
+use crate::store::{S3Server, SECRET, credentials};
 
 /// Seconds that the archive keeps: short enough that it is pruned during the test.
 const KEEP: u64 = 16;
@@ -30,9 +30,9 @@ const COUNTER: &str = "/model/counter";
 
 type Keys = BTreeMap<String, String>;
 
-struct Random(u64);
+struct Rng(u64);
 
-impl Random {
+impl Rng {
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self
             .0
@@ -43,7 +43,7 @@ impl Random {
 }
 
 /// One write of the only client.
-struct Write {
+struct AckedWrite {
     sent: Duration,
     acknowledged: Duration,
     /// The keys after this write.
@@ -51,21 +51,21 @@ struct Write {
 }
 
 #[derive(Default)]
-struct Model(Vec<Write>);
+struct Model(Vec<AckedWrite>);
 
-fn wall() -> Duration {
+fn wall_clock() -> Duration {
     UNIX_EPOCH.elapsed().expect("a clock after 1970")
 }
 
 impl Model {
     /// Writes through any member, until one has acknowledged it.
-    fn write(&mut self, urls: &[String], random: &mut Random) {
+    fn write(&mut self, urls: &[String], rng: &mut Rng) {
         let mut keys = self
             .0
             .last()
             .map(|last| last.keys.clone())
             .unwrap_or_default();
-        let (key, number) = (format!("/model/{}", random.below(12)), self.0.len() + 1);
+        let (key, number) = (format!("/model/{}", rng.below(12)), self.0.len() + 1);
         let put = |key: &str| {
             Request::RequestPut(PutRequest {
                 key: key.to_owned().into(),
@@ -73,7 +73,7 @@ impl Model {
                 ..Default::default()
             })
         };
-        let change = if random.below(4) == 0 {
+        let change = if rng.below(4) == 0 {
             keys.remove(&key);
             Request::RequestDeleteRange(DeleteRangeRequest {
                 key: key.into(),
@@ -99,16 +99,16 @@ impl Model {
                 .into(),
             failure: Vec::new(),
         };
-        let sent = wall();
+        let sent = wall_clock();
         wait_for("a write", || {
-            let url = &urls[random.below(urls.len())];
+            let url = &urls[rng.below(urls.len())];
             call(url, async |channel| {
                 KvClient::new(channel).txn(request.clone()).await
             })
             .ok()
         });
-        let acknowledged = wall();
-        self.0.push(Write {
+        let acknowledged = wall_clock();
+        self.0.push(AckedWrite {
             sent,
             acknowledged,
             keys,
@@ -175,14 +175,14 @@ fn flags(peer: &str, initial: &str, state: &str) -> Vec<(&'static str, String)> 
     flags.map(|(flag, value)| (flag, value.to_owned())).into()
 }
 
-struct Rig {
+struct Fixture {
     directory: PathBuf,
     settings: String,
     nodes: Vec<Node>,
     replaced: usize,
 }
 
-impl Rig {
+impl Fixture {
     fn node(&self, name: &str, port: u16, flags: &[(&str, String)]) -> Node {
         let member = start(&self.directory.join(name), name, port, flags);
         let host = Host::named(&member, name, &self.settings);
@@ -207,12 +207,12 @@ impl Rig {
     }
 
     /// Replaces a host with a new one that has no data, backups or state.
-    fn replace(&mut self, place: usize) {
+    fn replace(&mut self, index: usize) {
         let (id, port) = (
-            self.nodes[place].member.id(),
-            self.nodes[place].member.port(),
+            self.nodes[index].member.id(),
+            self.nodes[index].member.port(),
         );
-        drop(self.nodes.remove(place));
+        drop(self.nodes.remove(index));
         let url = &self.nodes[0].member.url;
         let peer = format!("http://127.0.0.1:{}", free_port());
         let members = wait_for("the change of the members", || {
@@ -247,29 +247,29 @@ impl Rig {
         };
         let initial = members.iter().map(entry).collect::<Vec<_>>().join(",");
         let node = self.node(&name, port, &flags(&peer, &initial, "existing"));
-        self.nodes.insert(place, node);
+        self.nodes.insert(index, node);
     }
 
     /// Injects one fault, then waits until all three members serve again.
-    fn inject(&mut self, kind: usize, random: &mut Random) {
+    fn inject(&mut self, kind: usize, rng: &mut Rng) {
         let leader = self.nodes[0].member.leader();
-        let leads = self
+        let leader_index = self
             .nodes
             .iter()
             .position(|node| node.member.id() == leader);
-        let place = leads
-            .filter(|_| random.below(2) == 0)
-            .unwrap_or_else(|| random.below(3));
-        let downtime = Duration::from_millis(500 + random.below(2_000) as u64);
+        let index = leader_index
+            .filter(|_| rng.below(2) == 0)
+            .unwrap_or_else(|| rng.below(3));
+        let downtime = Duration::from_millis(500 + rng.below(2_000) as u64);
         eprintln!(
-            "{}: fault {kind} on {}, leader {leads:?}",
+            "{}: fault {kind} on {}, leader {leader_index:?}",
             now(),
-            self.nodes[place].name
+            self.nodes[index].name
         );
-        let node = &mut self.nodes[place];
+        let node = &mut self.nodes[index];
         match kind {
             0 | 1 => {
-                node.member.end([Signal::SIGKILL, Signal::SIGTERM][kind]);
+                node.member.stop([Signal::SIGKILL, Signal::SIGTERM][kind]);
                 std::thread::sleep(downtime);
                 node.member.restart();
             }
@@ -278,18 +278,18 @@ impl Rig {
                 std::thread::sleep(downtime);
                 node.member.signal(Signal::SIGCONT);
             }
-            3 => self.replace(place),
+            3 => self.replace(index),
             4 => {
-                let url = &self.nodes[leads.unwrap_or(0)].member.url;
-                let target_id = self.nodes[(leads.unwrap_or(0) + 1) % 3].member.id();
+                let url = &self.nodes[leader_index.unwrap_or(0)].member.url;
+                let target_id = self.nodes[(leader_index.unwrap_or(0) + 1) % 3].member.id();
                 let request = MoveLeaderRequest { target_id };
                 drop(call(url, async |it| {
                     MaintenanceClient::new(it).move_leader(request).await
                 }));
             }
             5 => {
-                let node = &mut self.nodes[leads.unwrap_or(place)];
-                node.archiver.end(Signal::SIGKILL);
+                let node = &mut self.nodes[leader_index.unwrap_or(index)];
+                node.archiver.stop(Signal::SIGKILL);
                 std::thread::sleep(downtime);
                 node.archiver = Archiver::start(&node.host);
             }
@@ -307,13 +307,17 @@ fn number_from(variable: &str, default: u64) -> u64 {
 }
 
 /// Writes during the faults. Returns the first second that the archive offers.
-fn write_with_faults(rig: &mut Rig, model: &mut Model, random: &mut Random) -> u64 {
+fn write_with_faults(fixture: &mut Fixture, model: &mut Model, rng: &mut Rng) -> u64 {
     wait_for("the archive", || {
-        rig.nodes[0].host.spans(&["--remote"]).pop()
+        fixture.nodes[0].host.spans(&["--remote"]).pop()
     });
     let first = next_second();
-    let urls: Vec<String> = rig.nodes.iter().map(|it| it.member.url.clone()).collect();
-    let mut own = Random(random.below(1 << 30) as u64);
+    let urls: Vec<String> = fixture
+        .nodes
+        .iter()
+        .map(|it| it.member.url.clone())
+        .collect();
+    let mut own = Rng(rng.below(1 << 30) as u64);
     let has_ended = AtomicBool::new(false);
     // Each of the seven kinds occurs once in every seven faults; they run in random order.
     let mut kinds: Vec<usize> = (0..number_from("RECOVERY_FAULTS", 8) as usize)
@@ -322,7 +326,7 @@ fn write_with_faults(rig: &mut Rig, model: &mut Model, random: &mut Random) -> u
     std::thread::scope(|scope| {
         let faults = scope.spawn(|| {
             while !kinds.is_empty() {
-                rig.inject(kinds.swap_remove(random.below(kinds.len())), random);
+                fixture.inject(kinds.swap_remove(rng.below(kinds.len())), rng);
                 next_second();
             }
             has_ended.store(true, Ordering::Relaxed);
@@ -344,40 +348,40 @@ fn write_with_faults(rig: &mut Rig, model: &mut Model, random: &mut Random) -> u
 fn undo_and_restore_return_what_was_acknowledged() {
     let seed = number_from("TEST_SEED", 36);
     eprintln!("TEST_SEED={seed}");
-    let mut random = Random(seed);
+    let mut rng = Rng(seed);
     let directory = tempfile::tempdir().expect("a directory");
-    let store = Store::plain();
+    let store = S3Server::plain();
     let section = store.section(&credentials(directory.path(), SECRET), "");
     let settings = format!(
         "[backup]\narchive = {{ enabled = true, interval = \"1s\", keep = \"{KEEP}s\" }}\n{section}"
     );
-    let mut rig = Rig {
+    let mut fixture = Fixture {
         directory: directory.path().to_owned(),
         settings: settings.clone(),
         nodes: Vec::new(),
         replaced: 0,
     };
-    rig.start();
+    fixture.start();
     wait_for("the archive", || {
-        rig.nodes[0].host.spans(&["--remote"]).pop()
+        fixture.nodes[0].host.spans(&["--remote"]).pop()
     });
     let neighbour = cluster(directory.path(), &["neighbour"]).remove(0);
     neighbour.fill(3, 10);
-    let neighbour_host = Host::of(&neighbour, &settings);
+    let neighbour_host = Host::for_member(&neighbour, &settings);
     let _neighbour_archiver = Archiver::start(&neighbour_host);
 
     let mut model = Model::default();
-    let first = write_with_faults(&mut rig, &mut model, &mut random);
+    let first = write_with_faults(&mut fixture, &mut model, &mut rng);
     let last = next_second();
-    for node in &mut rig.nodes {
-        node.archiver.end(Signal::SIGTERM);
+    for node in &mut fixture.nodes {
+        node.archiver.stop(Signal::SIGTERM);
     }
     let kept_from = first.max(now() - KEEP);
 
     // Only pruned times may be rejected.
     for second in first..=last {
         let at = format!("@{second}");
-        for node in &rig.nodes {
+        for node in &fixture.nodes {
             let plan = tool(&node.member, &["undo", "/model/", "--prefix", "--to", &at]);
             let revision = plan.expect("no refusal")["to_revision"]
                 .as_i64()
@@ -388,7 +392,7 @@ fn undo_and_restore_return_what_was_acknowledged() {
                 &format!("undo through {}", node.name),
             );
         }
-        let node = &rig.nodes[random.below(3)];
+        let node = &fixture.nodes[rng.below(3)];
         let plan = run(
             &node.host,
             "restore",
@@ -408,7 +412,7 @@ fn undo_and_restore_return_what_was_acknowledged() {
             &format!("restore on {}", node.name),
         );
     }
-    let mut any_second = || kept_from + random.below((last - kept_from + 1) as usize) as u64;
+    let mut any_second = || kept_from + rng.below((last - kept_from + 1) as usize) as u64;
     let second = any_second();
     let undo = [
         "undo",
@@ -418,23 +422,23 @@ fn undo_and_restore_return_what_was_acknowledged() {
         "--to",
         &format!("@{second}"),
     ];
-    tool(&rig.nodes[1].member, &undo).expect("undone");
-    model.check(second, &keys_at(&rig.nodes[2].member, 0), "undo");
+    tool(&fixture.nodes[1].member, &undo).expect("undone");
+    model.check(second, &keys_at(&fixture.nodes[2].member, 0), "undo");
 
     // Two attempts from the first cluster, then a second of each attempt.
     let Node {
         host, mut member, ..
-    } = rig.nodes.swap_remove(0);
-    drop(rig);
+    } = fixture.nodes.swap_remove(0);
+    drop(fixture);
     host.configure(&settings.replace(&format!("{KEEP}s"), "1d"));
     let mut attempts = Vec::new();
     let restore = |member: &mut Member, second: u64| {
-        member.end(Signal::SIGKILL);
+        member.stop(Signal::SIGKILL);
         run(
             &host,
             "restore",
             &member.data,
-            &["--at", &format!("@{second}"), "--confirm", NAME],
+            &["--at", &format!("@{second}"), "--confirm", CLUSTER_TOKEN],
         )
         .expect(0);
         member.restart();

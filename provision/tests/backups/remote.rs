@@ -4,44 +4,44 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::ground::{Host, Member, cluster, damage, holdfast, peak_memory};
-use crate::store::{SECRET, Special, Store, breaking_way, credentials, section};
+use crate::ground::{Host, Member, cluster, flip_bit, holdfast, peak_memory};
+use crate::store::{S3Options, S3Server, SECRET, credentials, failing_proxy, section};
 
 /// One member, and a folder for it and the credentials.
 pub(crate) fn member(keys: u32, bytes: usize) -> (tempfile::TempDir, Member) {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let member = cluster(folder.path(), &["n1"]).remove(0);
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let member = cluster(dir.path(), &["n1"]).remove(0);
     member.fill(keys, bytes);
-    (folder, member)
+    (dir, member)
 }
 
-fn host(folder: &Path, member: &Member, store: &Store, more: &str) -> Host {
-    Host::of(member, &store.section(&credentials(folder, SECRET), more))
+fn host(dir: &Path, member: &Member, store: &S3Server, more: &str) -> Host {
+    Host::for_member(member, &store.section(&credentials(dir, SECRET), more))
 }
 
 #[test]
-fn a_backup_is_sent_read_back_tried_from_there_and_pruned() {
-    let (folder, member) = member(20, 1000);
-    let store = Store::start(Special {
+fn remote_backup_upload_verify_drill_and_prune() {
+    let (dir, member) = member(20, 1000);
+    let store = S3Server::start(S3Options {
         is_shared: true,
-        ..Special::default()
+        ..S3Options::default()
     });
     let more = "[backup]\nretention = { hourly = 0, daily = 0, weekly = 1 }\n";
-    let host = Host::of(
+    let host = Host::for_member(
         &member,
         &format!(
             "{more}{}",
-            store.section(&credentials(folder.path(), SECRET), "")
+            store.section(&credentials(dir.path(), SECRET), "")
         ),
     );
     for number in 0..2 {
         member.fill(1 + number, 10);
         let created = host.backup("create", &[]).expect(0);
-        let place = created.result()["remote"]
+        let location = created.result()["remote"]
             .as_str()
             .expect("a place")
             .to_owned();
-        assert!(place.contains("/backups/fleet/one/"), "{place}");
+        assert!(location.contains("/backups/fleet/one/"), "{location}");
     }
     let listed = host.backup("list", &["--remote"]).expect(0);
     assert_eq!(listed.result()["count"], 2);
@@ -83,10 +83,10 @@ fn a_backup_is_sent_read_back_tried_from_there_and_pruned() {
 }
 
 #[test]
-fn a_wrong_key_or_bucket_is_named_and_the_backup_stays_on_the_host() {
-    let (folder, member) = member(5, 10);
-    let store = Store::plain();
-    let good = store.section(&credentials(folder.path(), SECRET), "");
+fn wrong_key_or_bucket_fails_but_keeps_local_backup() {
+    let (dir, member) = member(5, 10);
+    let store = S3Server::plain();
+    let good = store.section(&credentials(dir.path(), SECRET), "");
     let cases = [
         (
             good.replace("bucket = \"backups\"", "bucket = \"elsewhere\""),
@@ -95,9 +95,9 @@ fn a_wrong_key_or_bucket_is_named_and_the_backup_stays_on_the_host() {
         (good.clone(), "SignatureDoesNotMatch"),
     ];
     for (section, expected) in cases {
-        let host = Host::of(&member, &section);
+        let host = Host::for_member(&member, &section);
         if expected == "SignatureDoesNotMatch" {
-            credentials(folder.path(), "another/secret");
+            credentials(dir.path(), "another/secret");
         }
         let failed = host.backup("create", &[]).expect(1);
         assert!(failed.text().contains(expected), "{expected}: {failed:#?}");
@@ -113,29 +113,29 @@ fn a_wrong_key_or_bucket_is_named_and_the_backup_stays_on_the_host() {
 }
 
 #[test]
-fn a_store_that_dies_in_the_middle_has_nothing_that_counts() {
-    let (folder, member) = member(40, 1 << 20);
-    let store = Store::plain();
-    let key = credentials(folder.path(), SECRET);
+fn interrupted_upload_leaves_no_valid_backup() {
+    let (dir, member) = member(40, 1 << 20);
+    let store = S3Server::plain();
+    let key = credentials(dir.path(), SECRET);
     // During the first part and during the second one.
     for bytes in [1 << 20, 20 << 20] {
-        let way = breaking_way(store.address, bytes);
-        let host = Host::of(&member, &section(&format!("http://{way}"), &key, ""));
+        let proxy = failing_proxy(store.address, bytes);
+        let host = Host::for_member(&member, &section(&format!("http://{proxy}"), &key, ""));
         let failed = host.backup("create", &[]).expect(1);
         assert!(failed.text().contains("127.0.0.1"), "{failed:#?}");
         assert_eq!(host.names().len(), 1, "it stays on the host");
         assert_eq!(store.objects("SHA256SUMS").len(), 0);
     }
-    let host = Host::of(&member, &store.section(&key, ""));
+    let host = Host::for_member(&member, &store.section(&key, ""));
     host.backup("create", &[]).expect(0);
     host.backup("drill", &[]).expect(0);
 }
 
 #[test]
-fn what_is_cut_or_changed_in_the_store_counts_no_more() {
-    let (folder, member) = member(20, 1000);
-    let store = Store::plain();
-    let host = host(folder.path(), &member, &store, "");
+fn truncated_or_modified_remote_backups_are_invalid() {
+    let (dir, member) = member(20, 1000);
+    let store = S3Server::plain();
+    let host = host(dir.path(), &member, &store, "");
     let mut names = Vec::new();
     for number in 0..3 {
         member.fill(1 + number, 10);
@@ -154,7 +154,7 @@ fn what_is_cut_or_changed_in_the_store_counts_no_more() {
     assert_eq!(listed.matches("\"verified\":true").count(), 2, "{listed}");
 
     // The same size with other content: only reading it reveals the damage.
-    damage(changed);
+    flip_bit(changed);
     let drilled = host.backup("drill", &[]).expect(9);
     assert!(drilled.text().contains("SHA-256"), "{drilled:#?}");
     assert_eq!(host.drill_verdict()["backup"], *names[1]);
@@ -164,13 +164,13 @@ fn what_is_cut_or_changed_in_the_store_counts_no_more() {
 }
 
 #[test]
-fn a_store_whose_disk_is_full_is_told() {
-    let (folder, member) = member(40, 1 << 20);
-    let store = Store::start(Special {
+fn full_object_store_is_reported() {
+    let (dir, member) = member(40, 1 << 20);
+    let store = S3Server::start(S3Options {
         disk_mib: Some(24),
-        ..Special::default()
+        ..S3Options::default()
     });
-    let host = host(folder.path(), &member, &store, "");
+    let host = host(dir.path(), &member, &store, "");
     let failed = host.backup("create", &[]).expect(1);
     assert!(failed.text().contains("rejected"), "{failed:#?}");
     assert_eq!(host.names().len(), 1);
@@ -180,9 +180,9 @@ fn a_store_whose_disk_is_full_is_told() {
 
 #[test]
 fn a_large_backup_needs_little_memory() {
-    let (folder, member) = member(120, 1 << 20);
-    let store = Store::plain();
-    let host = host(folder.path(), &member, &store, "");
+    let (dir, member) = member(120, 1 << 20);
+    let store = S3Server::plain();
+    let host = host(dir.path(), &member, &store, "");
     let peak = peak_memory(&host, "create");
     let size = std::fs::metadata(&store.objects("snapshot.db")[0])
         .expect("it is there")
@@ -193,22 +193,22 @@ fn a_large_backup_needs_little_memory() {
 }
 
 #[test]
-fn the_store_must_show_a_certificate_of_the_authority() {
-    let (folder, member) = member(5, 10);
+fn store_certificate_must_match_ca_file() {
+    let (dir, member) = member(5, 10);
     let (tls, authority) = certificates();
-    let store = Store::start(Special {
+    let store = S3Server::start(S3Options {
         tls: Some(tls),
-        ..Special::default()
+        ..S3Options::default()
     });
-    let good = folder.path().join("ca.crt");
+    let good = dir.path().join("ca.crt");
     std::fs::write(&good, authority).expect("authority");
-    let other = folder.path().join("other.crt");
+    let other = dir.path().join("other.crt");
     std::fs::write(&other, certificates().1).expect("another authority");
-    let key = credentials(folder.path(), SECRET);
+    let key = credentials(dir.path(), SECRET);
     let endpoint = format!("https://localhost:{}", store.address.port());
     let of = |ca: &Path| {
         let more = format!("ca_file = \"{}\"", ca.display());
-        Host::of(&member, &section(&endpoint, &key, &more))
+        Host::for_member(&member, &section(&endpoint, &key, &more))
     };
     of(&good).backup("create", &[]).expect(0);
     let failed = of(&other).backup("create", &[]).expect(1);
@@ -240,23 +240,23 @@ fn certificates() -> (Arc<rustls::ServerConfig>, String) {
 }
 
 #[test]
-fn an_encrypted_backup_is_read_by_its_identity_only_and_by_age_itself() {
-    let (folder, member) = member(20, 1000);
-    let store = Store::plain();
-    let identity = folder.path().join("identity.txt");
+fn encrypted_backup_needs_identity_and_opens_with_age() {
+    let (dir, member) = member(20, 1000);
+    let store = S3Server::plain();
+    let identity = dir.path().join("identity.txt");
     let made = Command::new("age-keygen").arg("-o").arg(&identity).output();
     let made = made.expect("age-keygen can be run: `make deps` installs it");
-    let said = String::from_utf8_lossy(&made.stderr).into_owned();
-    let recipient = said
+    let stderr = String::from_utf8_lossy(&made.stderr).into_owned();
+    let recipient = stderr
         .trim()
         .rsplit(' ')
         .next()
         .expect("a recipient")
         .to_owned();
-    let sealed = format!("encrypt_to = [\"{recipient}\"]");
-    let opening = format!("{sealed}\nidentity = \"{}\"", identity.display());
+    let encrypt_config = format!("encrypt_to = [\"{recipient}\"]");
+    let decrypt_config = format!("{encrypt_config}\nidentity = \"{}\"", identity.display());
 
-    let writer = host(folder.path(), &member, &store, &sealed);
+    let writer = host(dir.path(), &member, &store, &encrypt_config);
     writer.backup("create", &[]).expect(0);
     let object = &store.objects("snapshot.db.gz.age")[0];
     assert!(store.objects("snapshot.db").is_empty());
@@ -266,7 +266,7 @@ fn an_encrypted_backup_is_read_by_its_identity_only_and_by_age_itself() {
     assert_eq!(writer.drill_verdict()["origin"], "this host");
     writer.backup("verify", &["--remote"]).expect(1);
 
-    let reader = host(folder.path(), &member, &store, &opening);
+    let reader = host(dir.path(), &member, &store, &decrypt_config);
     reader.backup("drill", &[]).expect(0);
     assert!(
         reader.drill_verdict()["origin"]
@@ -275,8 +275,8 @@ fn an_encrypted_backup_is_read_by_its_identity_only_and_by_age_itself() {
     );
 
     // Decryption without provision.
-    let compressed = folder.path().join("plain.db.gz");
-    let plain = folder.path().join("plain.db");
+    let compressed = dir.path().join("plain.db.gz");
+    let plain = dir.path().join("plain.db");
     let opened = Command::new("age")
         .args(["--decrypt", "--identity"])
         .arg(&identity)

@@ -29,9 +29,9 @@ pub(crate) const SECRET: &str = "test/secret+key=";
 pub(crate) const BUCKET: &str = "backups";
 
 /// An S3 server with its objects in the folder `BUCKET`. It runs until the test process ends.
-pub(crate) struct Store {
+pub(crate) struct S3Server {
     pub(crate) address: SocketAddr,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     state: Arc<State>,
 }
 
@@ -45,7 +45,7 @@ struct State {
 
 /// Options of a store.
 #[derive(Default)]
-pub(crate) struct Special {
+pub(crate) struct S3Options {
     /// Certificate chain and key.
     pub(crate) tls: Option<Arc<rustls::ServerConfig>>,
     /// The size of its disk, in MiB.
@@ -58,10 +58,10 @@ pub(crate) struct Special {
     pub(crate) download_limit: Option<usize>,
 }
 
-impl Store {
-    pub(crate) fn start(special: Special) -> Store {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let root = folder.path().to_owned();
+impl S3Server {
+    pub(crate) fn start(options: S3Options) -> S3Server {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        let root = dir.path().to_owned();
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
         listener.set_nonblocking(true).expect("nonblocking");
         let address = listener.local_addr().expect("an address");
@@ -69,13 +69,13 @@ impl Store {
         let shared = Arc::clone(&state);
         let (ready, wait) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
-            if let Some(size) = special.disk_mib {
+            if let Some(size) = options.disk_mib {
                 mount_small_disk(&root, size);
             }
             std::fs::create_dir(root.join(BUCKET)).expect("a bucket");
             let files = s3s_fs::FileSystem::new(&root).expect("a file system");
             let mut builder = S3ServiceBuilder::new(files);
-            if special.account.is_none() {
+            if options.account.is_none() {
                 builder.set_auth(SimpleAuth::from_single(KEY, SECRET));
             }
             let service = builder.build();
@@ -85,18 +85,18 @@ impl Store {
                 .build();
             runtime
                 .expect("a runtime")
-                .block_on(serve(listener, service, special, shared));
+                .block_on(serve(listener, service, options, shared));
         });
         wait.recv().expect("a store");
-        Store {
+        S3Server {
             address,
-            folder,
+            dir,
             state,
         }
     }
 
-    pub(crate) fn plain() -> Store {
-        Store::start(Special::default())
+    pub(crate) fn plain() -> S3Server {
+        S3Server::start(S3Options::default())
     }
 
     /// Whether it denies deletes from now on, as for a key without that permission.
@@ -115,7 +115,7 @@ impl Store {
     /// The files of all objects with this name.
     pub(crate) fn objects(&self, name: &str) -> Vec<PathBuf> {
         let mut found = Vec::new();
-        below(&self.folder.path().join(BUCKET), &mut found);
+        collect_files(&self.dir.path().join(BUCKET), &mut found);
         found.retain(|path| path.ends_with(name));
         found.sort();
         found
@@ -135,18 +135,18 @@ pub(crate) fn section(endpoint: &str, credentials: &Path, more: &str) -> String 
     )
 }
 
-pub(crate) fn credentials(folder: &Path, secret: &str) -> PathBuf {
-    let path = folder.join("s3.credentials");
+pub(crate) fn credentials(dir: &Path, secret: &str) -> PathBuf {
+    let path = dir.join("s3.credentials");
     let text = format!("[default]\naws_access_key_id = {KEY}\naws_secret_access_key = {secret}\n");
     std::fs::write(&path, text).expect("credentials");
     path
 }
 
-fn below(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(folder).expect("a folder") {
+fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
+    for entry in std::fs::read_dir(dir).expect("a folder") {
         let path = entry.expect("an entry").path();
         if path.is_dir() {
-            below(&path, found);
+            collect_files(&path, found);
         } else {
             found.push(path);
         }
@@ -172,13 +172,13 @@ fn mount_small_disk(root: &Path, size: u32) {
     }
 }
 
-async fn serve(listener: TcpListener, service: S3Service, special: Special, state: Arc<State>) {
+async fn serve(listener: TcpListener, service: S3Service, options: S3Options, state: Arc<State>) {
     let listener = tokio::net::TcpListener::from_std(listener).expect("listener");
-    let acceptor = special.tls.clone().map(TlsAcceptor::from);
-    let special = Arc::new(special);
+    let acceptor = options.tls.clone().map(TlsAcceptor::from);
+    let options = Arc::new(options);
     let service = service_fn(move |request| {
-        let (service, special, state) = (service.clone(), special.clone(), state.clone());
-        async move { respond(request, &service, &special, &state).await }
+        let (service, options, state) = (service.clone(), options.clone(), state.clone());
+        async move { respond(request, &service, &options, &state).await }
     });
     loop {
         let (stream, _) = listener.accept().await.expect("accept");
@@ -208,7 +208,7 @@ async fn serve(listener: TcpListener, service: S3Service, special: Special, stat
 async fn respond(
     request: Request<Incoming>,
     service: &S3Service,
-    special: &Special,
+    options: &S3Options,
     state: &State,
 ) -> Result<Response<s3s::Body>, HttpError> {
     let (mut head, body) = request.into_parts();
@@ -218,14 +218,14 @@ async fn respond(
     let body = body
         .map_err(|error| HttpError::new(error.into()))?
         .to_bytes();
-    if let Some(account) = &special.account {
+    if let Some(account) = &options.account {
         let token = head.headers.remove(header::AUTHORIZATION);
         assert!(is_signed(token.as_ref(), account), "{token:?}");
     } else if let Some(refusal) = violation(&head, &body) {
         return Ok(refusal);
     }
     if head.method == Method::DELETE && state.refuses_deletes.load(Ordering::SeqCst) {
-        return Ok(refusal(
+        return Ok(error_response(
             StatusCode::FORBIDDEN,
             "AccessDenied",
             "Access Denied",
@@ -234,9 +234,9 @@ async fn respond(
     let query = head.uri.query().unwrap_or_default().to_owned();
     let is_download = head.method == Method::GET && query.is_empty();
     let response = service.call(Request::from_parts(head, body.into())).await?;
-    Ok(match special.download_limit {
+    Ok(match options.download_limit {
         Some(limit) if is_download => truncated(response, limit).await,
-        _ if special.is_shared => with_a_strange_name(&query, response).await,
+        _ if options.is_shared => with_foreign_prefix(&query, response).await,
         _ => response,
     })
 }
@@ -253,7 +253,11 @@ fn violation(head: &Parts, body: &[u8]) -> Option<Response<s3s::Body>> {
     };
     if head.headers.keys().any(|name| is_unsigned(name.as_str())) {
         let message = "There were headers present in the request which were not signed";
-        return Some(refusal(StatusCode::FORBIDDEN, "AccessDenied", message));
+        return Some(error_response(
+            StatusCode::FORBIDDEN,
+            "AccessDenied",
+            message,
+        ));
     }
     let (code, message) = match value("content-md5") {
         Some(digest) if digest != BASE64_STANDARD.encode(Md5::digest(body)) => (
@@ -266,10 +270,10 @@ fn violation(head: &Parts, body: &[u8]) -> Option<Response<s3s::Body>> {
         ),
         _ => return None,
     };
-    Some(refusal(StatusCode::BAD_REQUEST, code, message))
+    Some(error_response(StatusCode::BAD_REQUEST, code, message))
 }
 
-fn refusal(status: StatusCode, code: &str, message: &str) -> Response<s3s::Body> {
+fn error_response(status: StatusCode, code: &str, message: &str) -> Response<s3s::Body> {
     let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
     let response = Response::builder().status(status).body(body.into());
     response.expect("a response")
@@ -292,23 +296,23 @@ async fn truncated(response: Response<s3s::Body>, limit: usize) -> Response<s3s:
 
 /// Adds to listings the prefix that they would have if the bucket contained the unrelated object `fleet/one//1.jpg`,
 /// which cannot be stored as a file.
-async fn with_a_strange_name(query: &str, answer: Response<s3s::Body>) -> Response<s3s::Body> {
-    const FOLDER: &str = "fleet/one//";
+async fn with_foreign_prefix(query: &str, response: Response<s3s::Body>) -> Response<s3s::Body> {
+    const DIR: &str = "fleet/one//";
     let value = |name: &str| {
         let mut pairs = url::form_urlencoded::parse(query.as_bytes());
         pairs.find_map(|(found, value)| (found == name).then_some(value))
     };
-    let is_in_list = value("prefix").is_some_and(|prefix| FOLDER.starts_with(&*prefix));
+    let is_in_list = value("prefix").is_some_and(|prefix| DIR.starts_with(&*prefix));
     if value("delimiter").is_none() || !is_in_list {
-        return answer;
+        return response;
     }
-    let (mut head, body) = answer.into_parts();
+    let (mut head, body) = response.into_parts();
     let body = body.collect().await.expect("a list").to_bytes();
     let list = String::from_utf8(body.into()).expect("XML");
     let end = "</ListBucketResult>";
-    let folder = format!("<CommonPrefixes><Prefix>{FOLDER}</Prefix></CommonPrefixes>{end}");
+    let dir = format!("<CommonPrefixes><Prefix>{DIR}</Prefix></CommonPrefixes>{end}");
     head.headers.remove(header::CONTENT_LENGTH);
-    Response::from_parts(head, list.replace(end, &folder).into())
+    Response::from_parts(head, list.replace(end, &dir).into())
 }
 
 /// Whether it is `Bearer HEAD.CLAIMS.SIGNATURE`, signed with this key.
@@ -324,7 +328,7 @@ fn is_signed(token: Option<&HeaderValue>, account: &[u8]) -> bool {
 }
 
 /// A proxy to a store that fails permanently after this many bytes.
-pub(crate) fn breaking_way(to: SocketAddr, bytes: u64) -> SocketAddr {
+pub(crate) fn failing_proxy(to: SocketAddr, bytes: u64) -> SocketAddr {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let address = listener.local_addr().expect("an address");
     let left = Arc::new(AtomicU64::new(bytes));
@@ -336,25 +340,25 @@ pub(crate) fn breaking_way(to: SocketAddr, bytes: u64) -> SocketAddr {
                 continue;
             }
             let store = TcpStream::connect(to).expect("the store");
-            let answers = (store.try_clone(), client.try_clone());
+            let streams = (store.try_clone(), client.try_clone());
             std::thread::spawn(move || {
-                if let (Ok(mut store), Ok(mut client)) = answers {
+                if let (Ok(mut store), Ok(mut client)) = streams {
                     let _ = std::io::copy(&mut store, &mut client);
                     let _ = client.shutdown(std::net::Shutdown::Write);
                 }
             });
             let left = Arc::clone(&left);
-            std::thread::spawn(move || pass_on(&client, &store, &left));
+            std::thread::spawn(move || forward_until_limit(&client, &store, &left));
         }
     });
     address
 }
 
-fn pass_on(mut client: &TcpStream, mut store: &TcpStream, left: &AtomicU64) {
+fn forward_until_limit(mut client: &TcpStream, mut store: &TcpStream, left: &AtomicU64) {
     use std::io::{Read, Write};
-    let mut piece = vec![0; 64 << 10];
+    let mut chunk = vec![0; 64 << 10];
     loop {
-        let read = match client.read(&mut piece) {
+        let read = match client.read(&mut chunk) {
             Ok(0) | Err(_) => {
                 let _ = store.shutdown(std::net::Shutdown::Write);
                 return;
@@ -372,7 +376,7 @@ fn pass_on(mut client: &TcpStream, mut store: &TcpStream, left: &AtomicU64) {
             let _ = store.shutdown(std::net::Shutdown::Both);
             return;
         }
-        if store.write_all(&piece[..read]).is_err() {
+        if store.write_all(&chunk[..read]).is_err() {
             let _ = client.shutdown(std::net::Shutdown::Both);
             return;
         }

@@ -7,61 +7,61 @@ use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::anchor_from_trusted_cert;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
-use crate::files::{FileError, certificates};
-use crate::verifier::Usage;
+use crate::files::{FileError, read_certificates};
+use crate::verifier::CertUsage;
 
 /// The trusted certificates: CAs, and leaf certificates that are trusted directly.
 #[derive(Debug, Default)]
-pub struct Authorities {
+pub struct TrustStore {
     pub(crate) anchors: Vec<TrustAnchor<'static>>,
     /// The properties of the anchors, in the same order.
-    known: Vec<Known>,
+    infos: Vec<AnchorInfo>,
     /// Whether a server sends the names of these CAs, so that clients can choose a certificate.
-    pub(crate) are_told: bool,
+    pub(crate) send_root_hints: bool,
 }
 
 /// The properties of a trusted certificate that Go checks and webpki does not.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct AnchorInfo {
     certificate: CertificateDer<'static>,
     not_before: UnixTime,
     not_after: UnixTime,
-    signs: bool,
+    can_sign: bool,
     /// Maximum number of intermediate CAs between it and a leaf.
-    between_max: Option<u32>,
+    max_path_len: Option<u32>,
     for_clients: bool,
     for_servers: bool,
 }
 
-impl Authorities {
+impl TrustStore {
     /// Reads the certificates in a PEM file.
-    pub fn of_file(path: &Path) -> Result<Authorities, FileError> {
-        let mut authorities = Authorities::default();
-        for certificate in certificates(path)? {
-            let added = authorities.add(&certificate);
+    pub fn from_file(path: &Path) -> Result<TrustStore, FileError> {
+        let mut store = TrustStore::default();
+        for certificate in read_certificates(path)? {
+            let added = store.add(&certificate);
             added.map_err(|why| FileError::content(path, why))?;
         }
-        authorities.are_told = true;
-        Ok(authorities)
+        store.send_root_hints = true;
+        Ok(store)
     }
 
     /// Reads the system CA store.
     ///
     /// # Errors
     /// If the store has no certificates, with the causes if they are known.
-    pub fn of_system() -> Result<Authorities, String> {
-        let mut authorities = Authorities::default();
+    pub fn from_system() -> Result<TrustStore, String> {
+        let mut store = TrustStore::default();
         let system = rustls_native_certs::load_native_certs();
         for certificate in system.certs {
             // The system's files may contain unusable certificates.
-            let _ = authorities.add(&certificate);
+            let _ = store.add(&certificate);
         }
-        match authorities.anchors.is_empty() {
+        match store.anchors.is_empty() {
             true => Err(format!(
                 "the system CA store has no certificates {:?}",
                 system.errors
             )),
-            false => Ok(authorities),
+            false => Ok(store),
         }
     }
 
@@ -70,29 +70,29 @@ impl Authorities {
     /// # Errors
     /// If it is not a valid certificate.
     pub fn add(&mut self, certificate: &CertificateDer<'_>) -> Result<(), String> {
-        let known = Known::of(certificate)?;
+        let info = AnchorInfo::parse(certificate)?;
         let anchor = anchor_from_trusted_cert(certificate);
         let anchor = anchor.map_err(|error| format!("not a CA certificate: {error}"))?;
         self.anchors.push(anchor.to_owned());
-        self.known.push(known);
+        self.infos.push(info);
         Ok(())
     }
 
     /// The properties of `leaf` if it is trusted directly: it then needs no issuer.
-    pub(crate) fn find(&self, leaf: &CertificateDer<'_>) -> Option<&Known> {
-        self.known.iter().find(|known| known.certificate == *leaf)
+    pub(crate) fn find(&self, leaf: &CertificateDer<'_>) -> Option<&AnchorInfo> {
+        self.infos.iter().find(|info| info.certificate == *leaf)
     }
 
     /// The properties of one of the `anchors`.
-    pub(crate) fn of_anchor(&self, anchor: &TrustAnchor<'_>) -> Option<&Known> {
-        let mut pairs = self.anchors.iter().zip(&self.known);
-        let (_, known) = pairs.find(|(own, _)| std::ptr::eq(*own, anchor))?;
-        Some(known)
+    pub(crate) fn anchor_info(&self, anchor: &TrustAnchor<'_>) -> Option<&AnchorInfo> {
+        let mut pairs = self.anchors.iter().zip(&self.infos);
+        let (_, info) = pairs.find(|(own, _)| std::ptr::eq(*own, anchor))?;
+        Some(info)
     }
 }
 
-impl Known {
-    fn of(certificate: &CertificateDer<'_>) -> Result<Known, String> {
+impl AnchorInfo {
+    fn parse(certificate: &CertificateDer<'_>) -> Result<AnchorInfo, String> {
         let (_, parsed) = X509Certificate::from_der(certificate)
             .map_err(|error| format!("not a certificate: {error}"))?;
         let wrong = |error| format!("invalid extension: {error}");
@@ -109,12 +109,12 @@ impl Known {
             // Certificates before version 3 have no basic constraints.
             None => parsed.version() != X509Version::V3,
         };
-        Ok(Known {
+        Ok(AnchorInfo {
             certificate: certificate.clone().into_owned(),
             not_before: time(parsed.validity().not_before.timestamp()),
             not_after: time(parsed.validity().not_after.timestamp()),
-            signs: is_authority && key_usage.is_none_or(|usage| usage.value.key_cert_sign()),
-            between_max: constraints.and_then(|constraints| constraints.path_len_constraint),
+            can_sign: is_authority && key_usage.is_none_or(|usage| usage.value.key_cert_sign()),
+            max_path_len: constraints.and_then(|constraints| constraints.path_len_constraint),
             for_clients: usage
                 .as_ref()
                 .is_none_or(|usage| usage.value.any || usage.value.client_auth),
@@ -125,7 +125,7 @@ impl Known {
     }
 
     /// Checks that the certificate is valid at `time` and for `usage`.
-    pub(crate) fn check(&self, usage: Usage, time: UnixTime) -> Result<(), webpki::Error> {
+    pub(crate) fn check(&self, usage: CertUsage, time: UnixTime) -> Result<(), webpki::Error> {
         if time < self.not_before {
             let not_before = self.not_before;
             return Err(webpki::Error::CertNotValidYet { time, not_before });
@@ -134,22 +134,23 @@ impl Known {
             let not_after = self.not_after;
             return Err(webpki::Error::CertExpired { time, not_after });
         }
-        let fits = match usage {
-            Usage::Client => self.for_clients,
-            Usage::Server => self.for_servers,
+        let is_allowed = match usage {
+            CertUsage::Client => self.for_clients,
+            CertUsage::Server => self.for_servers,
         };
-        fits.then_some(())
-            .ok_or_else(|| usage.not_found(Vec::new()))
+        is_allowed
+            .then_some(())
+            .ok_or_else(|| usage.missing_eku_error(Vec::new()))
     }
 
-    /// Checks that the certificate may sign others, with `between` intermediate CAs below it. webpki accepts every
+    /// Checks that the certificate may sign others, with `intermediates` intermediate CAs below it. webpki accepts every
     /// trusted certificate as a CA; Go checks.
-    pub(crate) fn check_signer(&self, between: usize) -> Result<(), webpki::Error> {
-        if !self.signs {
+    pub(crate) fn check_signer(&self, intermediates: usize) -> Result<(), webpki::Error> {
+        if !self.can_sign {
             return Err(webpki::Error::UnknownIssuer);
         }
-        let max = self.between_max.map_or(usize::MAX, |max| max as usize);
-        match between <= max {
+        let max = self.max_path_len.map_or(usize::MAX, |max| max as usize);
+        match intermediates <= max {
             true => Ok(()),
             false => Err(webpki::Error::PathLenConstraintViolated),
         }

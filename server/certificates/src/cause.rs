@@ -11,7 +11,7 @@ use time::format_description::well_known::Rfc3339;
 use webpki::InvalidNameContext;
 
 /// Converts the error for rustls, which sends the matching alert.
-pub(crate) fn refusal(error: webpki::Error) -> rustls::Error {
+pub(crate) fn to_rustls_error(error: webpki::Error) -> rustls::Error {
     use webpki::Error as Webpki;
     let certificate = match error {
         Webpki::BadDer | Webpki::BadDerTime | Webpki::TrailingData(_) => {
@@ -41,16 +41,16 @@ pub(crate) fn refusal(error: webpki::Error) -> rustls::Error {
 
 /// Why a handshake failed.
 #[must_use]
-pub fn cause(error: &io::Error) -> String {
+pub fn describe_handshake_error(error: &io::Error) -> String {
     let inner = error.get_ref();
     match inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-        Some(error) => of_tls(error),
+        Some(error) => describe_tls_error(error),
         None if error.kind() == ErrorKind::UnexpectedEof => "EOF".to_owned(),
         None => error.to_string(),
     }
 }
 
-fn of_tls(error: &rustls::Error) -> String {
+fn describe_tls_error(error: &rustls::Error) -> String {
     match error {
         rustls::Error::NoCertificatesPresented => {
             "tls: client didn't provide a certificate".to_owned()
@@ -58,10 +58,10 @@ fn of_tls(error: &rustls::Error) -> String {
         rustls::Error::InvalidCertificate(why) => {
             format!(
                 "tls: failed to verify certificate: x509: {}",
-                of_certificate(why)
+                describe_certificate_error(why)
             )
         }
-        rustls::Error::AlertReceived(alert) => format!("remote error: tls: {}", of_alert(*alert)),
+        rustls::Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_name(*alert)),
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "tls: first record does not look like a TLS handshake".to_owned()
         }
@@ -69,9 +69,9 @@ fn of_tls(error: &rustls::Error) -> String {
     }
 }
 
-fn of_certificate(error: &CertificateError) -> String {
+fn describe_certificate_error(error: &CertificateError) -> String {
     let outside = |time: UnixTime, than: &str, limit: UnixTime| {
-        let (time, limit) = (written(time), written(limit));
+        let (time, limit) = (format_time(time), format_time(limit));
         format!(
             "certificate has expired or is not yet valid: current time {time} is {than} {limit}"
         )
@@ -107,12 +107,12 @@ fn of_certificate(error: &CertificateError) -> String {
                 expected.to_str()
             )
         }
-        CertificateError::Other(OtherError(inner)) => described(&**inner),
+        CertificateError::Other(OtherError(inner)) => describe_webpki_error(&**inner),
         other => format!("{other:?}"),
     }
 }
 
-fn described(error: &(dyn Error + 'static)) -> String {
+fn describe_webpki_error(error: &(dyn Error + 'static)) -> String {
     match error.downcast_ref::<webpki::Error>() {
         Some(webpki::Error::EndEntityUsedAsCa) => {
             "invalid certificate: its issuer is not authorized to sign other certificates"
@@ -133,7 +133,7 @@ fn described(error: &(dyn Error + 'static)) -> String {
 }
 
 /// Go's names of the alerts.
-fn of_alert(alert: AlertDescription) -> String {
+fn alert_name(alert: AlertDescription) -> String {
     let name = match alert {
         AlertDescription::BadCertificate => "bad certificate",
         AlertDescription::CertificateExpired => "expired certificate",
@@ -148,7 +148,7 @@ fn of_alert(alert: AlertDescription) -> String {
     name.to_owned()
 }
 
-fn written(time: UnixTime) -> String {
+fn format_time(time: UnixTime) -> String {
     let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let time = OffsetDateTime::from_unix_timestamp(seconds).ok();
     let text = time.and_then(|time| time.format(&Rfc3339).ok());

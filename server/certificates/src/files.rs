@@ -11,10 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 pub enum FileError {
     /// It cannot be read.
     #[error("cannot read {}: {source}", path.display())]
-    Read {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// Its content is invalid.
     #[error("{}: {what}", path.display())]
     Content {
@@ -47,27 +44,27 @@ impl FileError {
 }
 
 /// The certificates in a file, at least one.
-pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
     let bytes = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     match found {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         _ => Err(FileError::content(
             path,
-            explained(path, &bytes, Wanted::Certificate),
+            explain_invalid_pem(path, &bytes, PemKind::Certificate),
         )),
     }
 }
 
 /// The first private key in a file.
-pub fn key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
+pub fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
     let bytes = read(path)?;
     let is_encrypted = String::from_utf8_lossy(&bytes).contains(ENCRYPTED_HEADER);
     match PrivateKeyDer::from_pem_slice(&bytes) {
         Ok(key) if !is_encrypted => Ok(key),
         _ => Err(FileError::content(
             path,
-            explained(path, &bytes, Wanted::Key),
+            explain_invalid_pem(path, &bytes, PemKind::Key),
         )),
     }
 }
@@ -83,27 +80,27 @@ fn read(path: &Path) -> Result<Vec<u8>, FileError> {
 const ENCRYPTED_HEADER: &str = "Proc-Type: 4,ENCRYPTED";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Wanted {
+enum PemKind {
     Certificate,
     Key,
 }
 
 /// Explains why the file does not contain the `expected` kind of PEM block.
-fn explained(path: &Path, bytes: &[u8], wanted: Wanted) -> String {
+fn explain_invalid_pem(path: &Path, bytes: &[u8], expected: PemKind) -> String {
     let text = String::from_utf8_lossy(bytes);
-    let wanted_name = match wanted {
-        Wanted::Certificate => "certificate",
-        Wanted::Key => "private key",
+    let expected_name = match expected {
+        PemKind::Certificate => "certificate",
+        PemKind::Key => "private key",
     };
-    let none = |why: &str| format!("no {wanted_name} in PEM: {why}");
+    let none = |why: &str| format!("no {expected_name} in PEM: {why}");
     if text.trim().is_empty() {
         return none("the file is empty");
     }
-    let begun: Vec<&str> = text.lines().filter_map(begun).collect();
-    if begun.is_empty() {
-        let option = match wanted {
-            Wanted::Certificate => "x509",
-            Wanted::Key => "pkey",
+    let labels: Vec<&str> = text.lines().filter_map(begin_label).collect();
+    if labels.is_empty() {
+        let option = match expected {
+            PemKind::Certificate => "x509",
+            PemKind::Key => "pkey",
         };
         let path = path.display();
         return none(&format!(
@@ -111,30 +108,30 @@ fn explained(path: &Path, bytes: &[u8], wanted: Wanted) -> String {
              -out FILE"
         ));
     }
-    let is_whole = |kind: &&str| text.contains(&format!("-----END {kind}-----"));
-    if !begun.iter().all(is_whole) {
+    let is_complete = |kind: &&str| text.contains(&format!("-----END {kind}-----"));
+    if !labels.iter().all(is_complete) {
         return none("it is truncated: the END line is missing");
     }
-    let is_encrypted = begun.contains(&"ENCRYPTED PRIVATE KEY") || text.contains(ENCRYPTED_HEADER);
-    if wanted == Wanted::Key && is_encrypted {
+    let is_encrypted = labels.contains(&"ENCRYPTED PRIVATE KEY") || text.contains(ENCRYPTED_HEADER);
+    if expected == PemKind::Key && is_encrypted {
         let path = path.display();
         return format!(
             "the key is encrypted, and a server cannot ask for its passphrase; decrypt it: openssl \
              pkey -in {path} -out FILE"
         );
     }
-    let fits = |kind: &&&str| match wanted {
-        Wanted::Certificate => **kind == "CERTIFICATE",
-        Wanted::Key => kind.ends_with("PRIVATE KEY"),
+    let fits = |kind: &&&str| match expected {
+        PemKind::Certificate => **kind == "CERTIFICATE",
+        PemKind::Key => kind.ends_with("PRIVATE KEY"),
     };
-    match begun.iter().find(fits) {
+    match labels.iter().find(fits) {
         Some(kind) => none(&format!("its {kind} is damaged")),
-        None => none(&format!("it contains {}", begun.join(", "))),
+        None => none(&format!("it contains {}", labels.join(", "))),
     }
 }
 
 /// The type of the PEM block that begins at this line.
-fn begun(line: &str) -> Option<&str> {
+fn begin_label(line: &str) -> Option<&str> {
     let kind = line.trim().strip_prefix("-----BEGIN ")?;
     kind.strip_suffix("-----")
 }

@@ -21,32 +21,32 @@ const FIELDS: usize = 6;
 /// `openssl req -x509` creates. Go accepts both, so users of etcd have them. Neither property matters here, as a leaf
 /// signs no other certificates. Everything else is unchanged and is verified as usual.
 #[derive(Debug)]
-pub struct Leaf {
+pub struct LeafCertificate {
     certificate: CertificateDer<'static>,
     /// The part that the issuer signed.
     signed: Vec<u8>,
     /// The part that replaces it.
-    written: Vec<u8>,
+    rewritten: Vec<u8>,
 }
 
 /// The data is not a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a certificate")]
-pub struct NoCertificate;
+pub struct NotACertificate;
 
-impl Leaf {
+impl LeafCertificate {
     /// Parses a certificate.
-    pub fn read(certificate: &[u8]) -> Result<Leaf, NoCertificate> {
-        let (parts, rest) = inner(certificate, SEQUENCE)?;
+    pub fn parse(certificate: &[u8]) -> Result<LeafCertificate, NotACertificate> {
+        let (parts, rest) = split_content(certificate, SEQUENCE)?;
         if !rest.is_empty() {
-            return Err(NoCertificate);
+            return Err(NotACertificate);
         }
-        let (signed, signature) = element(parts)?;
-        let written = as_end_entity(signed)?;
-        Ok(Leaf {
-            certificate: wrap(SEQUENCE, &[&written, signature]).into(),
+        let (signed, signature) = split_element(parts)?;
+        let rewritten = as_end_entity(signed)?;
+        Ok(LeafCertificate {
+            certificate: encode_element(SEQUENCE, &[&rewritten, signature]).into(),
             signed: signed.to_owned(),
-            written,
+            rewritten,
         })
     }
 
@@ -58,7 +58,7 @@ impl Leaf {
 
     /// Whether it is valid for this host or address.
     #[must_use]
-    pub fn names(&self, host: &str) -> bool {
+    pub fn is_valid_for(&self, host: &str) -> bool {
         let Ok(name) = ServerName::try_from(host) else {
             return false;
         };
@@ -68,66 +68,69 @@ impl Leaf {
 
     /// The originally signed bytes if `message` is the rewritten part, otherwise `message`.
     pub(crate) fn as_signed<'a>(&'a self, message: &'a [u8]) -> &'a [u8] {
-        match message == self.written {
+        match message == self.rewritten {
             true => &self.signed,
             false => message,
         }
     }
 }
 
-fn as_end_entity(signed: &[u8]) -> Result<Vec<u8>, NoCertificate> {
-    let (mut fields, _) = inner(signed, SEQUENCE)?;
+fn as_end_entity(signed: &[u8]) -> Result<Vec<u8>, NotACertificate> {
+    let (mut fields, _) = split_content(signed, SEQUENCE)?;
     if fields.first() == Some(&VERSION) {
-        (_, fields) = element(fields)?;
+        (_, fields) = split_element(fields)?;
     }
-    let mut written = VERSION_3.to_vec();
+    let mut rewritten = VERSION_3.to_vec();
     for _ in 0..FIELDS {
-        let (field, rest) = element(fields)?;
-        written.extend(field);
+        let (field, rest) = split_element(fields)?;
+        rewritten.extend(field);
         fields = rest;
     }
     // Drop the optional unique identifiers before the extensions; they are obsolete and unused.
     while !fields.is_empty() {
         if fields[0] == EXTENSIONS {
-            written.extend(without_basic_constraints(fields)?);
+            rewritten.extend(without_basic_constraints(fields)?);
         }
-        (_, fields) = element(fields)?;
+        (_, fields) = split_element(fields)?;
     }
-    Ok(wrap(SEQUENCE, &[&written]))
+    Ok(encode_element(SEQUENCE, &[&rewritten]))
 }
 
-fn without_basic_constraints(extensions: &[u8]) -> Result<Vec<u8>, NoCertificate> {
-    let (list, _) = inner(extensions, EXTENSIONS)?;
-    let (mut list, _) = inner(list, SEQUENCE)?;
+fn without_basic_constraints(extensions: &[u8]) -> Result<Vec<u8>, NotACertificate> {
+    let (list, _) = split_content(extensions, EXTENSIONS)?;
+    let (mut list, _) = split_content(list, SEQUENCE)?;
     let mut kept = Vec::new();
     while !list.is_empty() {
-        let (extension, rest) = element(list)?;
-        let (content, _) = inner(extension, SEQUENCE)?;
+        let (extension, rest) = split_element(list)?;
+        let (content, _) = split_content(extension, SEQUENCE)?;
         if !content.starts_with(&BASIC_CONSTRAINTS) {
             kept.extend(extension);
         }
         list = rest;
     }
-    Ok(wrap(EXTENSIONS, &[&wrap(SEQUENCE, &[&kept])]))
+    Ok(encode_element(
+        EXTENSIONS,
+        &[&encode_element(SEQUENCE, &[&kept])],
+    ))
 }
 
 /// Splits off the first element.
-fn element(der: &[u8]) -> Result<(&[u8], &[u8]), NoCertificate> {
-    let (rest, _) = Any::from_der(der).map_err(|_| NoCertificate)?;
+fn split_element(der: &[u8]) -> Result<(&[u8], &[u8]), NotACertificate> {
+    let (rest, _) = Any::from_der(der).map_err(|_| NotACertificate)?;
     Ok(der.split_at(der.len() - rest.len()))
 }
 
 /// The content of the first element, which must have this `tag`, and the remaining bytes.
-fn inner(der: &[u8], tag: u8) -> Result<(&[u8], &[u8]), NoCertificate> {
-    let (rest, element) = Any::from_der(der).map_err(|_| NoCertificate)?;
+fn split_content(der: &[u8], tag: u8) -> Result<(&[u8], &[u8]), NotACertificate> {
+    let (rest, element) = Any::from_der(der).map_err(|_| NotACertificate)?;
     match der.first() == Some(&tag) {
         true => Ok((element.data, rest)),
-        false => Err(NoCertificate),
+        false => Err(NotACertificate),
     }
 }
 
 /// An element with the content `parts`.
-fn wrap(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+fn encode_element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
     let mut der = vec![tag];
     match u8::try_from(content.len()) {

@@ -15,26 +15,28 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-pub use authorities::Authorities;
-pub use cause::cause;
+pub use authorities::TrustStore;
+pub use cause::describe_handshake_error;
 pub use connector::{Connector, Stream};
-pub use files::{FileError, certificates, key};
-pub use leaf::{Leaf, NoCertificate};
-pub use pair::{Unfit, fit, pair};
-pub use verifier::{Usage, Verifier};
+pub use files::{FileError, read_certificates, read_private_key};
+pub use leaf::{LeafCertificate, NotACertificate};
+pub use pair::{KeyPairError, certified_key, load_key_pair};
+pub use verifier::{CertUsage, CertVerifier};
 
 /// The TLS configuration of a client with these trusted CAs and, if set, a client certificate and its key.
 pub fn client_config(
-    authorities: Authorities,
-    shown: Option<(&Path, &Path)>,
+    trust_store: TrustStore,
+    client_identity: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, FileError> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider supports all default versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier::new(authorities)));
-    Ok(Arc::new(match shown {
-        Some((certificate, key)) => builder.with_client_cert_resolver(pair(certificate, key)?),
+        .with_custom_certificate_verifier(Arc::new(CertVerifier::new(trust_store)));
+    Ok(Arc::new(match client_identity {
+        Some((certificate, key)) => {
+            builder.with_client_cert_resolver(load_key_pair(certificate, key)?)
+        }
         None => builder.with_no_client_auth(),
     }))
 }

@@ -26,43 +26,46 @@ use webpki::{
     UnknownStatusPolicy, VerifiedPath,
 };
 
-use crate::authorities::Authorities;
-use crate::cause::refusal;
-use crate::leaf::Leaf;
+use crate::authorities::TrustStore;
+use crate::cause::to_rustls_error;
+use crate::leaf::LeafCertificate;
 use crate::provider;
 
 /// The object identifier of the extended key usage "any".
-const ANY: [usize; 5] = [2, 5, 29, 37, 0];
+const ANY_EKU: [usize; 5] = [2, 5, 29, 37, 0];
 
 /// Verifies the certificates of clients and servers.
 #[derive(Debug)]
-pub struct Verifier {
-    authorities: Authorities,
-    told: Vec<DistinguishedName>,
-    revocations: Vec<CertRevocationList<'static>>,
+pub struct CertVerifier {
+    trust_store: TrustStore,
+    root_hints: Vec<DistinguishedName>,
+    crls: Vec<CertRevocationList<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 /// The role of the owner of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Usage {
+pub enum CertUsage {
     /// A TLS client.
     Client,
     /// A TLS server.
     Server,
 }
 
-impl Verifier {
+impl CertVerifier {
     /// Creates a verifier that trusts these certificates.
     #[must_use]
-    pub fn new(authorities: Authorities) -> Verifier {
-        let subjects = authorities.anchors.iter().filter(|_| authorities.are_told);
-        Verifier {
-            told: subjects
+    pub fn new(trust_store: TrustStore) -> CertVerifier {
+        let subjects = trust_store
+            .anchors
+            .iter()
+            .filter(|_| trust_store.send_root_hints);
+        CertVerifier {
+            root_hints: subjects
                 .map(|anchor| DistinguishedName::in_sequence(anchor.subject.as_ref()))
                 .collect(),
-            authorities,
-            revocations: Vec::new(),
+            trust_store,
+            crls: Vec::new(),
             algorithms: provider().signature_verification_algorithms,
         }
     }
@@ -71,43 +74,43 @@ impl Verifier {
     ///
     /// # Errors
     /// If one of them is not a valid revocation list.
-    pub fn without(
+    pub fn with_crls(
         self,
         lists: &[CertificateRevocationListDer<'_>],
-    ) -> Result<Verifier, webpki::Error> {
+    ) -> Result<CertVerifier, webpki::Error> {
         let lists = lists.iter().map(|list| {
             let list = OwnedCertRevocationList::from_der(list)?;
             Ok(CertRevocationList::from(list))
         });
-        Ok(Verifier {
-            revocations: lists.collect::<Result<_, webpki::Error>>()?,
+        Ok(CertVerifier {
+            crls: lists.collect::<Result<_, webpki::Error>>()?,
             ..self
         })
     }
 
     /// Verifies a certificate with its `intermediates` for `usage` and `time`, and for `name` if it is set.
-    pub fn judge(
+    pub fn verify(
         &self,
-        shown: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        usage: Usage,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: CertUsage,
         name: Option<&ServerName<'_>>,
         time: UnixTime,
     ) -> Result<(), webpki::Error> {
-        let leaf = Leaf::read(shown).map_err(|_| webpki::Error::BadDer)?;
+        let leaf = LeafCertificate::parse(end_entity).map_err(|_| webpki::Error::BadDer)?;
         let certificate = EndEntityCert::try_from(leaf.certificate())?;
         if let Some(name) = name {
             certificate.verify_is_valid_for_subject_name(name)?;
         }
-        if let Some(known) = self.authorities.find(shown) {
-            self.check_serial(&certificate)?;
-            return known.check(usage, time);
+        if let Some(info) = self.trust_store.find(end_entity) {
+            self.check_revocation(&certificate)?;
+            return info.check(usage, time);
         }
-        let algorithms: Vec<AsSigned<'_>> = self
+        let algorithms: Vec<OriginalBytesVerifier<'_>> = self
             .algorithms
             .all
             .iter()
-            .map(|algorithm| AsSigned {
+            .map(|algorithm| OriginalBytesVerifier {
                 algorithm: *algorithm,
                 leaf: &leaf,
             })
@@ -116,23 +119,23 @@ impl Verifier {
             .iter()
             .map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm)
             .collect();
-        let lists: Vec<&CertRevocationList<'_>> = self.revocations.iter().collect();
+        let lists: Vec<&CertRevocationList<'_>> = self.crls.iter().collect();
         let revocation = RevocationOptionsBuilder::new(&lists).ok().map(|options| {
             let options = options.with_status_policy(UnknownStatusPolicy::Allow);
             options.build()
         });
         let check_anchor = |path: &VerifiedPath<'_>| {
-            let known = self.authorities.of_anchor(path.anchor());
-            let known = known.ok_or(webpki::Error::UnknownIssuer)?;
-            known.check_signer(path.intermediate_certificates().count())?;
-            known.check(usage, time)
+            let info = self.trust_store.anchor_info(path.anchor());
+            let info = info.ok_or(webpki::Error::UnknownIssuer)?;
+            info.check_signer(path.intermediate_certificates().count())?;
+            info.check(usage, time)
         };
-        let anchors = &self.authorities.anchors;
+        let anchors = &self.trust_store.anchors;
         certificate
             .verify_for_usage(
                 &algorithms,
                 anchors,
-                others,
+                intermediates,
                 time,
                 usage,
                 revocation,
@@ -142,8 +145,8 @@ impl Verifier {
     }
 
     /// Checks the revocation of a directly trusted certificate, whose chain is not verified.
-    fn check_serial(&self, certificate: &EndEntityCert<'_>) -> Result<(), webpki::Error> {
-        for list in &self.revocations {
+    fn check_revocation(&self, certificate: &EndEntityCert<'_>) -> Result<(), webpki::Error> {
+        for list in &self.crls {
             let is_listed = list.find_serial(certificate.serial())?.is_some();
             if is_listed && list.issuer() == certificate.issuer() {
                 return Err(webpki::Error::CertRevoked);
@@ -152,59 +155,61 @@ impl Verifier {
         Ok(())
     }
 
-    fn signed_in_1_2(
+    fn verify_tls12(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let leaf = Leaf::read(shown).map_err(|_| refusal(webpki::Error::BadDer))?;
+        let leaf = LeafCertificate::parse(end_entity)
+            .map_err(|_| to_rustls_error(webpki::Error::BadDer))?;
         verify_tls12_signature(message, leaf.certificate(), signature, &self.algorithms)
     }
 
-    fn signed_in_1_3(
+    fn verify_tls13(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let leaf = Leaf::read(shown).map_err(|_| refusal(webpki::Error::BadDer))?;
+        let leaf = LeafCertificate::parse(end_entity)
+            .map_err(|_| to_rustls_error(webpki::Error::BadDer))?;
         verify_tls13_signature(message, leaf.certificate(), signature, &self.algorithms)
     }
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for CertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.told
+        &self.root_hints
     }
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let judged = self.judge(shown, others, Usage::Client, None, now);
-        judged.map_err(refusal)?;
+        let result = self.verify(end_entity, intermediates, CertUsage::Client, None, now);
+        result.map_err(to_rustls_error)?;
         Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed_in_1_2(message, shown, signature)
+        self.verify_tls12(message, end_entity, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed_in_1_3(message, shown, signature)
+        self.verify_tls13(message, end_entity, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -212,36 +217,42 @@ impl ClientCertVerifier for Verifier {
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for CertVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let judged = self.judge(shown, others, Usage::Server, Some(name), now);
-        judged.map_err(refusal)?;
+        let result = self.verify(
+            end_entity,
+            intermediates,
+            CertUsage::Server,
+            Some(name),
+            now,
+        );
+        result.map_err(to_rustls_error)?;
         Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed_in_1_2(message, shown, signature)
+        self.verify_tls12(message, end_entity, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed_in_1_3(message, shown, signature)
+        self.verify_tls13(message, end_entity, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -249,40 +260,41 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-impl Usage {
+impl CertUsage {
     fn as_webpki(self) -> KeyUsage {
         match self {
-            Usage::Client => KeyUsage::client_auth(),
-            Usage::Server => KeyUsage::server_auth(),
+            CertUsage::Client => KeyUsage::client_auth(),
+            CertUsage::Server => KeyUsage::server_auth(),
         }
     }
 
     /// The error for a certificate that is only valid for the usages `present`.
-    pub(crate) fn not_found(self, present: Vec<Vec<usize>>) -> webpki::Error {
+    pub(crate) fn missing_eku_error(self, present: Vec<Vec<usize>>) -> webpki::Error {
         let required = self.as_webpki();
         webpki::Error::RequiredEkuNotFoundContext(RequiredEkuNotFoundContext { required, present })
     }
 }
 
-impl ExtendedKeyUsageValidator for Usage {
+impl ExtendedKeyUsageValidator for CertUsage {
     fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
         let purposes = purposes.map(|purpose| Ok(purpose?.to_decoded_oid()));
         let present = purposes.collect::<Result<Vec<_>, webpki::Error>>()?;
         let wanted: Vec<usize> = self.as_webpki().oid_values().collect();
         // Without extended key usages, a certificate is valid for every usage.
-        let fits = present.is_empty() || present.iter().any(|it| *it == wanted || *it == ANY);
-        fits.then_some(()).ok_or_else(|| self.not_found(present))
+        let fits = present.is_empty() || present.iter().any(|it| *it == wanted || *it == ANY_EKU);
+        fits.then_some(())
+            .ok_or_else(|| self.missing_eku_error(present))
     }
 }
 
 /// Verifies the leaf's signature over the original bytes instead of the rewritten ones that webpki parsed.
 #[derive(Debug)]
-struct AsSigned<'a> {
+struct OriginalBytesVerifier<'a> {
     algorithm: &'static dyn SignatureVerificationAlgorithm,
-    leaf: &'a Leaf,
+    leaf: &'a LeafCertificate,
 }
 
-impl AsSigned<'_> {
+impl OriginalBytesVerifier<'_> {
     /// The same algorithm for 1024-bit keys, which old CAs have and Go accepts.
     fn with_short_keys(&self) -> Option<&'static RsaParameters> {
         let id = self.algorithm.signature_alg_id();
@@ -292,7 +304,7 @@ impl AsSigned<'_> {
     }
 }
 
-impl SignatureVerificationAlgorithm for AsSigned<'_> {
+impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
     fn verify_signature(
         &self,
         public_key: &[u8],

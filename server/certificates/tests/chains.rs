@@ -5,7 +5,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use certificates::{Authorities, Unfit, Verifier, cause, fit, key};
+use certificates::{
+    CertVerifier, KeyPairError, TrustStore, certified_key, describe_handshake_error,
+    read_private_key,
+};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer,
     KeyPair, SigningKey,
@@ -19,7 +22,7 @@ const NOW: i64 = 1_800_000_000;
 const DAY: i64 = 86_400;
 
 /// A CA with its certificate.
-struct Signer {
+struct TestCa {
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -27,17 +30,17 @@ struct Signer {
 fn params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("an address");
     params.distinguished_name.push(DnType::CommonName, name);
-    hold(&mut params, -1, 30);
+    set_validity(&mut params, -1, 30);
     params
 }
 
 /// Sets the validity in days relative to [`NOW`].
-fn hold(params: &mut CertificateParams, from: i64, until: i64) {
+fn set_validity(params: &mut CertificateParams, from: i64, until: i64) {
     let at = |days| OffsetDateTime::from_unix_timestamp(NOW + days * DAY).expect("a time");
     (params.not_before, params.not_after) = (at(from), at(until));
 }
 
-fn authority(name: &str) -> CertificateParams {
+fn ca_params(name: &str) -> CertificateParams {
     let mut params = params(name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params
@@ -47,24 +50,24 @@ fn new_key() -> KeyPair {
     KeyPair::generate().expect("a key")
 }
 
-impl Signer {
-    fn root(params: CertificateParams) -> Signer {
+impl TestCa {
+    fn root(params: CertificateParams) -> TestCa {
         let key = new_key();
         let certificate = params.self_signed(&key).expect("signed").der().clone();
-        Signer {
+        TestCa {
             certificate,
             issuer: Issuer::new(params, key),
         }
     }
 
-    fn below(&self, params: CertificateParams) -> Signer {
+    fn issue(&self, params: CertificateParams) -> TestCa {
         let key = new_key();
         let certificate = params
             .signed_by(&key, &self.issuer)
             .expect("signed")
             .der()
             .clone();
-        Signer {
+        TestCa {
             certificate,
             issuer: Issuer::new(params, key),
         }
@@ -73,12 +76,12 @@ impl Signer {
     fn leaf(&self, change: impl FnOnce(&mut CertificateParams)) -> CertificateDer<'static> {
         let mut params = params("leaf");
         change(&mut params);
-        self.below(params).certificate
+        self.issue(params).certificate
     }
 
     /// A leaf as created by `openssl x509 -req`: without a version field, which means version 1, and without
     /// extensions.
-    fn old_leaf(&self) -> CertificateDer<'static> {
+    fn v1_leaf(&self) -> CertificateDer<'static> {
         let new = self.leaf(|_| {});
         let parts = elements(&new);
         let fields = elements(parts[0]);
@@ -129,45 +132,48 @@ enum Usage {
     Server,
 }
 
-fn said(
+fn verify(
     trusted: &[&CertificateDer<'static>],
     chain: &[&CertificateDer<'static>],
     usage: Usage,
 ) -> String {
-    let mut authorities = Authorities::default();
+    let mut authorities = TrustStore::default();
     for certificate in trusted {
         authorities.add(certificate).expect("a certificate");
     }
-    let others: Vec<_> = chain[1..].iter().map(|it| (*it).clone()).collect();
+    let intermediates: Vec<_> = chain[1..].iter().map(|it| (*it).clone()).collect();
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW.unsigned_abs()));
     let name = ServerName::try_from("127.0.0.1").expect("a name");
-    let verifier = Verifier::new(authorities);
-    let judged = match usage {
+    let verifier = CertVerifier::new(authorities);
+    let result = match usage {
         Usage::Client => verifier
-            .verify_client_cert(chain[0], &others, now)
+            .verify_client_cert(chain[0], &intermediates, now)
             .map(|_| ()),
         Usage::Server => verifier
-            .verify_server_cert(chain[0], &others, &name, &[], now)
+            .verify_server_cert(chain[0], &intermediates, &name, &[], now)
             .map(|_| ()),
     };
-    match judged {
+    match result {
         Ok(()) => "taken".to_owned(),
-        Err(error) => cause(&io::Error::new(io::ErrorKind::InvalidData, error)),
+        Err(error) => describe_handshake_error(&io::Error::new(io::ErrorKind::InvalidData, error)),
     }
 }
 
 fn check(trusted: &[&CertificateDer<'static>], chain: &[&CertificateDer<'static>], expected: &str) {
-    let said = said(trusted, chain, Usage::Client);
-    assert!(said.contains(expected), "{said:?} instead of {expected:?}");
+    let result = verify(trusted, chain, Usage::Client);
+    assert!(
+        result.contains(expected),
+        "{result:?} instead of {expected:?}"
+    );
 }
 
 #[test]
-fn what_go_takes_is_taken() {
-    let root = Signer::root(authority("root"));
+fn chains_accepted_by_go_are_accepted() {
+    let root = TestCa::root(ca_params("root"));
     let trusted = [&root.certificate];
     let leaves = [
         root.leaf(|_| {}),
-        root.old_leaf(),
+        root.v1_leaf(),
         root.leaf(|it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
         root.leaf(|it| it.is_ca = IsCa::ExplicitNoCa),
         root.leaf(|it| it.extended_key_usages = vec![Purpose::Any]),
@@ -177,118 +183,118 @@ fn what_go_takes_is_taken() {
         check(&trusted, &[leaf], "taken");
     }
     // Directly trusted certificates: self-signed with and without CA:TRUE, and signed by an untrusted CA.
-    let foreign = Signer::root(authority("foreign"));
+    let foreign = TestCa::root(ca_params("foreign"));
     for own in [
-        Signer::root(authority("self")).certificate,
-        Signer::root(params("self")).certificate,
+        TestCa::root(ca_params("self")).certificate,
+        TestCa::root(params("self")).certificate,
         foreign.leaf(|_| {}),
     ] {
         check(&[&own], &[&own], "taken");
-        assert_eq!(said(&[&own], &[&own], Usage::Server), "taken");
+        assert_eq!(verify(&[&own], &[&own], Usage::Server), "taken");
     }
-    let between = root.below(authority("between"));
+    let intermediate = root.issue(ca_params("between"));
     check(
         &trusted,
-        &[&between.leaf(|_| {}), &between.certificate],
+        &[&intermediate.leaf(|_| {}), &intermediate.certificate],
         "taken",
     );
     check(
         &trusted,
-        &[&between.old_leaf(), &between.certificate],
+        &[&intermediate.v1_leaf(), &intermediate.certificate],
         "taken",
     );
 }
 
 #[test]
-fn what_go_turns_away_is_turned_away_with_its_words() {
-    let root = Signer::root(authority("root"));
+fn chains_rejected_by_go_fail_with_its_messages() {
+    let root = TestCa::root(ca_params("root"));
     let trusted = [&root.certificate];
-    let expired = root.leaf(|it| hold(it, -9, -1));
+    let expired = root.leaf(|it| set_validity(it, -9, -1));
     check(
         &trusted,
         &[&expired],
         "has expired or is not yet valid: current time 2027-01-15T08:00:00Z is after",
     );
     check(&[&expired], &[&expired], "is after 2027-01-14");
-    let early = root.leaf(|it| hold(it, 1, 9));
+    let early = root.leaf(|it| set_validity(it, 1, 9));
     check(&trusted, &[&early], "is before 2027-01-16");
     let for_servers = root.leaf(|it| it.extended_key_usages = vec![Purpose::ServerAuth]);
     check(&trusted, &[&for_servers], "incompatible key usage");
     check(&[&for_servers], &[&for_servers], "incompatible key usage");
 
     let unknown = "certificate signed by unknown authority";
-    let foreign = Signer::root(authority("foreign"));
+    let foreign = TestCa::root(ca_params("foreign"));
     check(&trusted, &[&foreign.leaf(|_| {})], unknown);
-    check(&trusted, &[&foreign.old_leaf()], unknown);
+    check(&trusted, &[&foreign.v1_leaf()], unknown);
     check(&[], &[&root.leaf(|_| {})], unknown);
     // Another CA with the same name.
-    let namesake = Signer::root(authority("root"));
+    let namesake = TestCa::root(ca_params("root"));
     check(&trusted, &[&namesake.leaf(|_| {})], unknown);
-    check(&trusted, &[&namesake.old_leaf()], unknown);
+    check(&trusted, &[&namesake.v1_leaf()], unknown);
     let as_authority =
         |it: &mut CertificateParams| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     check(&trusted, &[&namesake.leaf(as_authority)], unknown);
 
     // A certificate that is not a CA cannot sign others, whether it is trusted or not.
-    let no_authority = root.below(params("between"));
+    let no_authority = root.issue(params("between"));
     let signed_by_it = no_authority.leaf(|_| {});
     for trusted in [&root.certificate, &no_authority.certificate] {
-        let said = said(
+        let result = verify(
             &[trusted],
             &[&signed_by_it, &no_authority.certificate],
             Usage::Client,
         );
-        assert_ne!(said, "taken");
+        assert_ne!(result, "taken");
     }
-    let mut ended = authority("ended");
-    hold(&mut ended, -9, -1);
-    let ended = Signer::root(ended);
+    let mut ended = ca_params("ended");
+    set_validity(&mut ended, -9, -1);
+    let ended = TestCa::root(ended);
     check(&[&ended.certificate], &[&ended.leaf(|_| {})], "has expired");
-    let mut near = authority("near");
+    let mut near = ca_params("near");
     near.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    let near = Signer::root(near);
-    let between = near.below(authority("between"));
+    let near = TestCa::root(near);
+    let intermediate = near.issue(ca_params("between"));
     check(
         &[&near.certificate],
-        &[&between.leaf(|_| {}), &between.certificate],
+        &[&intermediate.leaf(|_| {}), &intermediate.certificate],
         "too many intermediates",
     );
 }
 
 #[test]
-fn a_server_must_bear_the_name_by_which_it_was_dialed() {
-    let root = Signer::root(authority("root"));
+fn server_certificate_must_match_dialed_name() {
+    let root = TestCa::root(ca_params("root"));
     let trusted = [&root.certificate];
     assert_eq!(
-        said(&trusted, &[&root.leaf(|_| {})], Usage::Server),
+        verify(&trusted, &[&root.leaf(|_| {})], Usage::Server),
         "taken"
     );
     let elsewhere = CertificateParams::new(["elsewhere.example".to_owned()]).expect("a name");
     let names = elsewhere.subject_alt_names;
     let leaf = root.leaf(|it| it.subject_alt_names = names);
-    let said_of = said(&trusted, &[&leaf], Usage::Server);
+    let result = verify(&trusted, &[&leaf], Usage::Server);
     assert!(
-        said_of.contains("elsewhere.example") && said_of.ends_with("not 127.0.0.1"),
-        "{said_of}"
+        result.contains("elsewhere.example") && result.ends_with("not 127.0.0.1"),
+        "{result}"
     );
-    assert_ne!(said(&trusted, &[&root.old_leaf()], Usage::Server), "taken");
+    assert_ne!(verify(&trusted, &[&root.v1_leaf()], Usage::Server), "taken");
 }
 
 /// A certificate with any changed byte is rejected without a panic.
 #[test]
-fn a_changed_certificate_is_turned_away() {
-    let root = Signer::root(authority("root"));
-    for leaf in [root.leaf(|_| {}), root.old_leaf()] {
+fn tampered_certificate_is_rejected() {
+    let root = TestCa::root(ca_params("root"));
+    for leaf in [root.leaf(|_| {}), root.v1_leaf()] {
         for at in 0..leaf.len() {
             for change in [1, 0x80] {
                 let mut changed = leaf.to_vec();
                 changed[at] ^= change;
-                let said = said(&[&root.certificate], &[&changed.into()], Usage::Client);
-                assert_ne!(said, "taken", "byte {at}");
+                let result = verify(&[&root.certificate], &[&changed.into()], Usage::Client);
+                assert_ne!(result, "taken", "byte {at}");
             }
             let cut = leaf[..at].to_vec();
             assert_ne!(
-                said(&[&root.certificate], &[&cut.into()], Usage::Client),
+                verify(&[&root.certificate], &[&cut.into()], Usage::Client),
                 "taken"
             );
         }
@@ -296,7 +302,7 @@ fn a_changed_certificate_is_turned_away() {
 }
 
 #[test]
-fn a_key_fits_its_own_certificate_only() {
+fn key_matches_only_its_own_certificate() {
     let (own, other) = (new_key(), new_key());
     let certificate = params("leaf")
         .self_signed(&own)
@@ -305,23 +311,27 @@ fn a_key_fits_its_own_certificate_only() {
         .clone();
     let fits = |key: &KeyPair| {
         let der = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der());
-        fit(vec![certificate.clone()], der.into()).map(|_| ())
+        certified_key(vec![certificate.clone()], der.into()).map(|_| ())
     };
     assert_eq!(fits(&own), Ok(()));
-    assert_eq!(fits(&other), Err(Unfit::Apart));
+    assert_eq!(fits(&other), Err(KeyPairError::Mismatch));
 }
 
 #[test]
-fn a_file_of_no_use_is_told_with_what_to_do() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("file.pem");
+fn invalid_pem_error_explains_the_fix() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("file.pem");
     let pem = new_key().serialize_pem();
     let certificate = params("a").self_signed(&new_key()).expect("signed").pem();
     let cut = &pem[..pem.len() - 30];
     let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA\n\
                -----END RSA PRIVATE KEY-----\n";
     let new = pem.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
-    let key_of = |path: &Path| key(path).map(|_| ()).map_err(|error| error.to_string());
+    let key_of = |path: &Path| {
+        read_private_key(path)
+            .map(|_| ())
+            .map_err(|error| error.to_string())
+    };
     for (content, expected) in [
         (&*pem, "taken"),
         (cut, "truncated: the END line is missing"),
@@ -336,15 +346,18 @@ fn a_file_of_no_use_is_told_with_what_to_do() {
         ),
     ] {
         std::fs::write(&path, content).expect("written");
-        let said = key_of(&path).map_or_else(|said| said, |()| "taken".to_owned());
-        assert!(said.contains(expected), "{said:?} instead of {expected:?}");
+        let result = key_of(&path).map_or_else(|said| said, |()| "taken".to_owned());
+        assert!(
+            result.contains(expected),
+            "{result:?} instead of {expected:?}"
+        );
     }
     std::fs::write(&path, &pem).expect("written");
-    let said = certificates::certificates(&path)
+    let result = certificates::read_certificates(&path)
         .expect_err("a key")
         .to_string();
     assert!(
-        said.ends_with("no certificate in PEM: it contains PRIVATE KEY"),
-        "{said}"
+        result.ends_with("no certificate in PEM: it contains PRIVATE KEY"),
+        "{result}"
     );
 }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use consensus::{
-    ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, HardState, Index, Initial,
+    ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, HardState, Index, InitialState,
     Node, NodeId, Options, SnapshotMark, Term,
 };
 
@@ -36,13 +36,13 @@ fn cost(batch: u64, bytes: usize) -> f64 {
             node.propose(data.clone())
                 .expect("a leader accepts proposals");
         }
-        work_through(&mut node);
+        drain_work(&mut node);
     }
     start.elapsed().as_nanos() as f64 / (PROPOSALS / batch * batch) as f64
 }
 
-fn work_through(node: &mut Node) {
-    while let Some(work) = node.work() {
+fn drain_work(node: &mut Node) {
+    while let Some(work) = node.next_work() {
         for entry in work.committed.iter() {
             if entry.kind == EntryKind::ConfigurationChange {
                 let change = ConfigurationChange::decode(&entry.data).expect("encoded here");
@@ -72,7 +72,7 @@ fn leader() -> Node {
         index: Index(1),
         data: change.encode(),
     };
-    let initial = Initial {
+    let initial = InitialState {
         hard_state: HardState {
             term: Term(1),
             vote: 0,
@@ -90,8 +90,8 @@ fn leader() -> Node {
         applied: Index(0),
     };
     let mut node = Node::new(&options, initial).expect("a valid initial state");
-    work_through(&mut node);
+    drain_work(&mut node);
     node.campaign();
-    work_through(&mut node);
+    drain_work(&mut node);
     node
 }

@@ -5,17 +5,17 @@ use bytes::Bytes;
 use raft::eraftpb::{self, EntryType, MessageType};
 use thiserror::Error;
 
-use crate::log::{INDEX_MAX, Index, Term, unveil, veil};
+use crate::log::{INDEX_MAX, Index, Term, hide_conf_change, reveal_conf_change};
 use crate::members::{ConfState, ConfigurationChange, NodeId};
 use crate::node::ENTRY_BYTES_MAX;
 
 /// Maximum size of the entries in a message, in bytes; etcd's value.
-pub(crate) const BYTES_TOGETHER_MAX: usize = 1024 * 1024;
+pub(crate) const APPEND_BYTES_MAX: usize = 1024 * 1024;
 
 /// The size of an entry, as counted against [`APPEND_BYTES_MAX`].
-fn bytes_together(entry: &eraftpb::Entry) -> usize {
-    const HEAD_BYTES: usize = 24;
-    HEAD_BYTES + entry.data.len()
+fn entry_size(entry: &eraftpb::Entry) -> usize {
+    const HEADER_BYTES: usize = 24;
+    HEADER_BYTES + entry.data.len()
 }
 
 /// A message from one member to another.
@@ -48,7 +48,7 @@ impl Envelope {
 
     /// Wraps an outgoing message. Removes the fields that the raft crate adds to etcd's, because etcd members neither
     /// send nor expect them.
-    pub(crate) fn seal(mut message: eraftpb::Message) -> Envelope {
+    pub(crate) fn outgoing(mut message: eraftpb::Message) -> Envelope {
         message.commit_term = 0;
         message.priority = 0;
         message.deprecated_priority = 0;
@@ -58,7 +58,7 @@ impl Envelope {
         ) {
             message.commit = 0;
         }
-        message.entries.iter_mut().for_each(unveil);
+        message.entries.iter_mut().for_each(reveal_conf_change);
         Envelope(message)
     }
 
@@ -66,44 +66,47 @@ impl Envelope {
     /// a limit, and the receiver must keep a whole message in memory.
     pub(crate) fn split(mut message: eraftpb::Message) -> Vec<eraftpb::Message> {
         let entries = message.entries.iter();
-        if entries.map(bytes_together).sum::<usize>() <= BYTES_TOGETHER_MAX {
+        if entries.map(entry_size).sum::<usize>() <= APPEND_BYTES_MAX {
             return vec![message];
         }
-        let mut pieces = Vec::new();
-        let mut piece: Vec<eraftpb::Entry> = Vec::new();
+        let mut messages = Vec::new();
+        let mut chunk: Vec<eraftpb::Entry> = Vec::new();
         let mut bytes = 0;
         for entry in message.take_entries().into_vec() {
-            if bytes + bytes_together(&entry) > BYTES_TOGETHER_MAX
-                && let Some(last) = piece.last()
+            if bytes + entry_size(&entry) > APPEND_BYTES_MAX
+                && let Some(last) = chunk.last()
             {
                 let (index, term) = (last.index, last.term);
-                let mut whole = message.clone();
-                whole.entries = std::mem::take(&mut piece).into();
-                pieces.push(whole);
+                let mut full_message = message.clone();
+                full_message.entries = std::mem::take(&mut chunk).into();
+                messages.push(full_message);
                 (message.index, message.log_term) = (index, term);
                 bytes = 0;
             }
-            bytes += bytes_together(&entry);
-            piece.push(entry);
+            bytes += entry_size(&entry);
+            chunk.push(entry);
         }
-        message.entries = piece.into();
-        pieces.push(message);
-        pieces
+        message.entries = chunk.into();
+        messages.push(message);
+        messages
     }
 
     /// Checks and unwraps a received message for the raft crate.
-    pub(crate) fn open(self, receiver: &Receiver) -> Result<eraftpb::Message, EnvelopeRefusal> {
+    pub(crate) fn validate(
+        self,
+        receiver: &ReceiverState,
+    ) -> Result<eraftpb::Message, EnvelopeError> {
         let mut message = self.0;
         check(&message, receiver)?;
         if message.msg_type == MessageType::MsgPropose {
-            message.entries.iter_mut().for_each(veil);
+            message.entries.iter_mut().for_each(hide_conf_change);
         }
         Ok(message)
     }
 }
 
 /// The state of the receiving member that the checks need.
-pub(crate) struct Receiver {
+pub(crate) struct ReceiverState {
     pub(crate) id: NodeId,
     pub(crate) term: Term,
     pub(crate) last_index: Index,
@@ -112,10 +115,10 @@ pub(crate) struct Receiver {
 
 /// Why a message was rejected. The node's state has not changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum EnvelopeRefusal {
+pub enum EnvelopeError {
     /// The message is for another member.
     #[error("message is for member {to}, but this is member {id}")]
-    NotForUs {
+    WrongRecipient {
         /// The recipient.
         to: NodeId,
         /// The member that received it.
@@ -123,16 +126,16 @@ pub enum EnvelopeRefusal {
     },
     /// The sender is not a possible member.
     #[error("message has the invalid sender {0}")]
-    Sender(NodeId),
+    InvalidSender(NodeId),
     /// The message is a response, but its sender is not a member.
     #[error("message is a response from {0}, which is not a member")]
-    NoMember(NodeId),
+    UnknownMember(NodeId),
     /// Members do not send this type of message to each other.
     #[error("messages of type {0} are not accepted from other members")]
-    Kind(i32),
+    UnexpectedType(i32),
     /// The message is inconsistent, or contradicts the log of the receiver.
     #[error("invalid message from {from}: {reason}")]
-    Impossible {
+    Inconsistent {
         /// The sender.
         from: NodeId,
         /// The reason.
@@ -140,25 +143,25 @@ pub enum EnvelopeRefusal {
     },
 }
 
-fn check(message: &eraftpb::Message, receiver: &Receiver) -> Result<(), EnvelopeRefusal> {
+fn check(message: &eraftpb::Message, receiver: &ReceiverState) -> Result<(), EnvelopeError> {
     let (from, to) = (NodeId(message.from), NodeId(message.to));
     if to != receiver.id {
-        return Err(EnvelopeRefusal::NotForUs {
+        return Err(EnvelopeError::WrongRecipient {
             to,
             id: receiver.id,
         });
     }
     if !from.is_valid() || from == receiver.id {
-        return Err(EnvelopeRefusal::Sender(from));
+        return Err(EnvelopeError::InvalidSender(from));
     }
-    let reason = impossible_numbers(message).or_else(|| match message.msg_type {
-        MessageType::MsgPropose => impossible_proposal(message),
-        MessageType::MsgSnapshot => impossible_snapshot(message, receiver),
+    let reason = numbers_error(message).or_else(|| match message.msg_type {
+        MessageType::MsgPropose => proposal_error(message),
+        MessageType::MsgSnapshot => snapshot_error(message, receiver),
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
             let count = message.entries.len();
             (count != 1).then(|| format!("a read with {count} contexts"))
         }
-        MessageType::MsgAppend => impossible_append(message),
+        MessageType::MsgAppend => append_error(message),
         MessageType::MsgHeartbeat => (message.commit > receiver.last_index.0).then(|| {
             format!(
                 "heartbeat commits {}, but the log ends at {}",
@@ -177,7 +180,7 @@ fn check(message: &eraftpb::Message, receiver: &Receiver) -> Result<(), Envelope
         _ => None,
     });
     if let Some(reason) = reason {
-        return Err(EnvelopeRefusal::Impossible { from, reason });
+        return Err(EnvelopeError::Inconsistent { from, reason });
     }
     match message.msg_type {
         MessageType::MsgPropose
@@ -194,11 +197,11 @@ fn check(message: &eraftpb::Message, receiver: &Receiver) -> Result<(), Envelope
         | MessageType::MsgReadIndexResp
         | MessageType::MsgTransferLeader
         | MessageType::MsgTimeoutNow => Ok(()),
-        other => Err(EnvelopeRefusal::Kind(other as i32)),
+        other => Err(EnvelopeError::UnexpectedType(other as i32)),
     }
 }
 
-fn impossible_numbers(message: &eraftpb::Message) -> Option<String> {
+fn numbers_error(message: &eraftpb::Message) -> Option<String> {
     let numbers = [
         ("term", message.term),
         ("log term", message.log_term),
@@ -218,7 +221,7 @@ fn impossible_numbers(message: &eraftpb::Message) -> Option<String> {
     ((message.term == 0) != without_term).then(|| format!("unexpected term {}", message.term))
 }
 
-fn impossible_proposal(message: &eraftpb::Message) -> Option<String> {
+fn proposal_error(message: &eraftpb::Message) -> Option<String> {
     if message.entries.is_empty() {
         return Some("a proposal without entries".to_owned());
     }
@@ -229,12 +232,12 @@ fn impossible_proposal(message: &eraftpb::Message) -> Option<String> {
             _ if !entry.context.is_empty() => Some("an entry with a context".to_owned()),
             _ if entry.data.len() > ENTRY_BYTES_MAX => Some("a proposal is too large".to_owned()),
             EntryType::EntryNormal => None,
-            EntryType::EntryConfChange => change_fault(&entry.data),
+            EntryType::EntryConfChange => conf_change_error(&entry.data),
             EntryType::EntryConfChangeV2 => Some("a joint configuration change".to_owned()),
         })
 }
 
-fn impossible_snapshot(message: &eraftpb::Message, receiver: &Receiver) -> Option<String> {
+fn snapshot_error(message: &eraftpb::Message, receiver: &ReceiverState) -> Option<String> {
     let Some(snapshot) = &message.snapshot.as_ref() else {
         return Some("an empty snapshot".to_owned());
     };
@@ -259,16 +262,16 @@ fn impossible_snapshot(message: &eraftpb::Message, receiver: &Receiver) -> Optio
     if is_joint || members.voters.is_empty() {
         return Some("a snapshot whose configuration is joint or has no voter".to_owned());
     }
-    ConfState::from_raft(members).fault()
+    ConfState::from_raft(members).validation_error()
 }
 
-fn change_fault(data: &Bytes) -> Option<String> {
+fn conf_change_error(data: &Bytes) -> Option<String> {
     ConfigurationChange::decode(data)
         .err()
-        .map(|fault| fault.to_string())
+        .map(|error| error.to_string())
 }
 
-fn impossible_append(message: &eraftpb::Message) -> Option<String> {
+fn append_error(message: &eraftpb::Message) -> Option<String> {
     if message.log_term > message.term {
         return Some(format!(
             "log term {} is above term {}",
@@ -308,7 +311,7 @@ mod tests {
     use super::*;
     use crate::log::{Entry, EntryKind, HardState};
     use crate::members::ConfState;
-    use crate::node::{Initial, Node, Options, SnapshotMark};
+    use crate::node::{InitialState, Node, Options, SnapshotMark};
     use crate::wire::kind_from_wire;
 
     /// One of three members, with entries 4 and 5 after a snapshot at 3. Entry 4 is committed.
@@ -328,7 +331,7 @@ mod tests {
             seed: 0,
             applied: Index(4),
         };
-        let initial = Initial {
+        let initial = InitialState {
             hard_state: HardState {
                 term: Term(2),
                 vote: 0,
@@ -370,9 +373,9 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_would_break_the_raft_crate_are_refused() {
-        type Spoil = fn(&mut eraftpb::Message);
-        let cases: [(MessageType, Spoil, &str); 14] = [
+    fn messages_that_would_panic_raft_are_rejected() {
+        type Corrupt = fn(&mut eraftpb::Message);
+        let cases: [(MessageType, Corrupt, &str); 14] = [
             (
                 MessageType::MsgHeartbeat,
                 |m| m.commit = 6,
@@ -408,11 +411,11 @@ mod tests {
             (MessageType::MsgReadIndexResp, |_| {}, "0 contexts"),
             (MessageType::MsgHup, |_| {}, "type 0"),
         ];
-        for (kind, spoil, expected) in cases {
-            let mut spoiled = message(kind);
-            spoil(&mut spoiled);
-            let refusal = node().step(Envelope(spoiled)).unwrap_err().to_string();
-            assert!(refusal.contains(expected), "{kind:?}: {refusal}");
+        for (kind, corrupt, expected) in cases {
+            let mut corrupted = message(kind);
+            corrupt(&mut corrupted);
+            let error = node().step(Envelope(corrupted)).unwrap_err().to_string();
+            assert!(error.contains(expected), "{kind:?}: {error}");
         }
     }
 
@@ -420,25 +423,25 @@ mod tests {
     fn messages_for_or_from_the_wrong_member_are_refused() {
         let mut wrong = message(MessageType::MsgHeartbeat);
         wrong.to = 3;
-        let refusal = EnvelopeRefusal::NotForUs {
+        let error = EnvelopeError::WrongRecipient {
             to: NodeId(3),
             id: NodeId(1),
         };
-        assert_eq!(node().step(Envelope(wrong)), Err(refusal));
+        assert_eq!(node().step(Envelope(wrong)), Err(error));
         for from in [0, 1, u64::MAX] {
             let mut wrong = message(MessageType::MsgHeartbeat);
             wrong.from = from;
-            let refusal = EnvelopeRefusal::Sender(NodeId(from));
-            assert_eq!(node().step(Envelope(wrong)), Err(refusal));
+            let error = EnvelopeError::InvalidSender(NodeId(from));
+            assert_eq!(node().step(Envelope(wrong)), Err(error));
         }
-        let mut stranger = message(MessageType::MsgAppendResponse);
-        stranger.from = 9;
-        let refusal = EnvelopeRefusal::NoMember(NodeId(9));
-        assert_eq!(node().step(Envelope(stranger)), Err(refusal));
+        let mut non_member = message(MessageType::MsgAppendResponse);
+        non_member.from = 9;
+        let error = EnvelopeError::UnknownMember(NodeId(9));
+        assert_eq!(node().step(Envelope(non_member)), Err(error));
     }
 
     #[test]
-    fn a_forwarded_change_of_members_keeps_etcds_bytes() {
+    fn forwarded_conf_change_keeps_etcd_encoding() {
         let mut node = node();
         let mut heartbeat = message(MessageType::MsgHeartbeat);
         heartbeat.commit = 5;
@@ -446,7 +449,7 @@ mod tests {
         let data = Bytes::from_static(&[0x08, 5, 0x10, 3, 0x18, 4]);
         let change = ConfigurationChange::decode(&data).unwrap();
         node.propose_configuration(&change).unwrap();
-        let work = node.work().unwrap();
+        let work = node.next_work().unwrap();
         let mut sent = work.messages.iter().chain(&work.messages_after_sync);
         let forwarded = sent
             .find(|sent| sent.0.msg_type == MessageType::MsgPropose)
@@ -456,13 +459,13 @@ mod tests {
         assert!(forwarded.0.entries[0].context.is_empty());
     }
 
-    fn small_or_odd() -> impl Strategy<Value = u64> {
+    fn small_or_extreme() -> impl Strategy<Value = u64> {
         prop_oneof![8 => 0..9u64, 1 => Just(u64::MAX), 1 => Just(INDEX_MAX - 1), 1 => any::<u64>()]
     }
 
     prop_compose! {
         fn any_entry()(
-            kind in 0..3u8, term in small_or_odd(), index in small_or_odd(),
+            kind in 0..3u8, term in small_or_extreme(), index in small_or_extreme(),
             data in prop::collection::vec(any::<u8>(), 0..12),
         ) -> eraftpb::Entry {
             let entry_type = match kind {
@@ -476,7 +479,7 @@ mod tests {
 
     prop_compose! {
         fn any_message()(
-            kind in 0..19i32, from in 0..5u64, numbers in prop::array::uniform5(small_or_odd()),
+            kind in 0..19i32, from in 0..5u64, numbers in prop::array::uniform5(small_or_extreme()),
             reject in any::<bool>(), mut entries in prop::collection::vec(any_entry(), 0..4),
             contiguous in prop::bool::weighted(0.7), context in prop::collection::vec(any::<u8>(), 0..9),
             snapshot in any_snapshot(),
@@ -501,9 +504,9 @@ mod tests {
     }
 
     /// Executes all pending work and returns the outgoing messages.
-    fn work(node: &mut Node) -> Vec<eraftpb::Message> {
+    fn drain_work(node: &mut Node) -> Vec<eraftpb::Message> {
         let mut sent = Vec::new();
-        while let Some(work) = node.work() {
+        while let Some(work) = node.next_work() {
             node.persisted(work.number);
             sent.extend(work.messages.into_iter().map(|envelope| envelope.0));
             if let Some(last) = work.committed.last() {
@@ -513,28 +516,28 @@ mod tests {
         sent
     }
 
-    fn answer(node: &mut Node, kind: MessageType, from: u64, index: u64) {
-        let answer = eraftpb::Message {
+    fn respond(node: &mut Node, kind: MessageType, from: u64, index: u64) {
+        let response = eraftpb::Message {
             from,
             index,
             term: 3,
             ..message(kind)
         };
-        node.step(Envelope(answer)).unwrap();
+        node.step(Envelope(response)).unwrap();
     }
 
     /// A leader in term 3. Member 2 has all its entries, the last of which is the sixth.
     fn leader() -> Node {
         let mut node = node();
         node.campaign();
-        work(&mut node);
+        drain_work(&mut node);
         for kind in [
             MessageType::MsgRequestPreVoteResponse,
             MessageType::MsgRequestVoteResponse,
             MessageType::MsgAppendResponse,
         ] {
-            answer(&mut node, kind, 2, 6);
-            work(&mut node);
+            respond(&mut node, kind, 2, 6);
+            drain_work(&mut node);
         }
         node
     }
@@ -545,7 +548,7 @@ mod tests {
         for length in lengths {
             node.propose(vec![1; *length].into()).unwrap();
         }
-        let mut sent = work(&mut node);
+        let mut sent = drain_work(&mut node);
         sent.retain(|message| message.to == 2 && !message.entries.is_empty());
         sent
     }
@@ -553,25 +556,25 @@ mod tests {
     /// An append with only the new commit index is still queued when a lost connection shows that the member lacks
     /// entries.
     #[test]
-    fn entries_that_are_sent_again_begin_after_what_their_message_names() {
+    fn resent_append_has_correct_previous_index() {
         let mut node = leader();
-        answer(&mut node, MessageType::MsgAppendResponse, 3, 6);
-        work(&mut node);
+        respond(&mut node, MessageType::MsgAppendResponse, 3, 6);
+        drain_work(&mut node);
         node.propose(Bytes::from_static(b"lost")).unwrap();
-        work(&mut node);
-        answer(&mut node, MessageType::MsgAppendResponse, 3, 7);
+        drain_work(&mut node);
+        respond(&mut node, MessageType::MsgAppendResponse, 3, 7);
         node.report_unreachable(NodeId(2));
         node.propose(Bytes::from_static(b"next")).unwrap();
-        let mut sent = work(&mut node);
+        let mut sent = drain_work(&mut node);
         sent.retain(|message| message.to == 2 && !message.entries.is_empty());
         let first = sent.first().expect("an append");
         assert_eq!(first.entries[0].index, 7);
         assert_eq!((first.index, first.log_term), (6, 3));
-        assert_eq!(impossible_append(first), None);
+        assert_eq!(append_error(first), None);
     }
 
     #[test]
-    fn what_a_leader_has_for_a_member_goes_in_messages_that_the_member_can_hold() {
+    fn large_appends_are_split_at_size_limit() {
         let lengths = |sent: &[eraftpb::Message]| -> Vec<Vec<usize>> {
             let of = |message: &eraftpb::Message| {
                 message
@@ -582,19 +585,19 @@ mod tests {
             };
             sent.iter().map(of).collect()
         };
-        let third = BYTES_TOGETHER_MAX / 3;
-        let sent = sent_with_proposals(&[third, third, third, 1, 2 * BYTES_TOGETHER_MAX, 1]);
+        let third = APPEND_BYTES_MAX / 3;
+        let sent = sent_with_proposals(&[third, third, third, 1, 2 * APPEND_BYTES_MAX, 1]);
         let expected = [
             vec![third, third],
             vec![third, 1],
-            vec![2 * BYTES_TOGETHER_MAX],
+            vec![2 * APPEND_BYTES_MAX],
             vec![1],
         ];
         assert_eq!(lengths(&sent), expected);
         let mut next = (6, 3);
         for message in sent {
             assert_eq!((message.index, message.log_term), next);
-            assert_eq!(impossible_append(&message), None);
+            assert_eq!(append_error(&message), None);
             let last = message.entries.last().unwrap();
             next = (last.index, last.term);
         }
@@ -603,7 +606,7 @@ mod tests {
 
     prop_compose! {
         fn any_snapshot()(
-            index in small_or_odd(), term in small_or_odd(),
+            index in small_or_extreme(), term in small_or_extreme(),
             voters in prop::collection::vec(0..5u64, 0..5), learners in prop::collection::vec(0..7u64, 0..2),
         ) -> eraftpb::Snapshot {
             let mut snapshot = eraftpb::Snapshot::default();
@@ -622,18 +625,18 @@ mod tests {
         #[test]
         fn no_sequence_of_messages_causes_a_panic(
             messages in prop::collection::vec(any_message(), 1..30),
-            pace in prop::collection::vec(0..4u8, 30),
+            action in prop::collection::vec(0..4u8, 30),
         ) {
             let mut node = node();
-            for (message, pace) in messages.into_iter().zip(pace) {
+            for (message, action) in messages.into_iter().zip(action) {
                 let _ = node.step(Envelope(message));
-                match pace {
+                match action {
                     0 => node.tick(),
                     1 => node.campaign(),
                     2 => { let _ = node.propose(Bytes::from_static(b"p")); }
                     _ => {}
                 }
-                while let Some(work) = node.work() {
+                while let Some(work) = node.next_work() {
                     node.persisted(work.number);
                     if let Some(snapshot) = work.snapshot {
                         node.applied(snapshot.mark.index);

@@ -22,21 +22,21 @@ mod reads;
 mod wire;
 mod work;
 
-pub use envelope::{Envelope, EnvelopeRefusal};
+pub use envelope::{Envelope, EnvelopeError};
 pub use log::{
-    Entry, EntryKind, HardState, INDEX_MAX, Index, LOG_BYTES_KEPT, LOG_BYTES_KEPT_FOR_LAGGARDS,
-    Term,
+    Entry, EntryKind, HardState, INDEX_MAX, Index, LOG_BYTES_KEPT,
+    LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, Term,
 };
 pub use members::{
     ConfState, ConfigurationChange, ConfigurationChangeKind, MalformedChange, NodeId,
 };
 pub use node::{
-    ConsensusError, ENTRY_BYTES_MAX, Initial, Node, Options, ProposeError, ReadError, SnapshotMark,
-    UNAPPLIED_BYTES_MAX, UNAPPLIED_ENTRIES_MAX,
+    ConsensusError, ENTRY_BYTES_MAX, InitialState, Node, Options, ProposeError, ReadError,
+    SnapshotMark, UNAPPLIED_BYTES_MAX, UNAPPLIED_ENTRIES_MAX,
 };
 pub use wire::{
     AppendReader, AppendWriter, EnvelopeKind, Frame, MESSAGE_BYTES_MAX, MalformedMessage,
-    read_sized, write_sized, write_sized_heartbeat,
+    read_length_prefixed, write_length_prefixed, write_length_prefixed_heartbeat,
 };
 pub use work::{
     Progress, ReadContext, ReadReady, Role, SnapshotReceived, Status, Work, WorkNumber,

@@ -65,7 +65,7 @@ pub struct Entry {
 
 impl Entry {
     pub(crate) fn from_raft(mut entry: eraftpb::Entry) -> Entry {
-        unveil(&mut entry);
+        reveal_conf_change(&mut entry);
         let kind = match entry.entry_type {
             eraftpb::EntryType::EntryNormal => EntryKind::Normal,
             eraftpb::EntryType::EntryConfChange => EntryKind::ConfigurationChange,
@@ -103,14 +103,14 @@ impl Entry {
 /// (3) and treats UpdateNode (2) as adding a learner. The crate then sees an empty change, which passes its only check
 /// (that the change is not a joint one). Until the entry leaves the crate, the real data is in `context`, a field that
 /// etcd's entries do not have.
-pub(crate) fn veil(entry: &mut eraftpb::Entry) {
+pub(crate) fn hide_conf_change(entry: &mut eraftpb::Entry) {
     if entry.entry_type == eraftpb::EntryType::EntryConfChange {
         entry.context = std::mem::take(&mut entry.data);
     }
 }
 
 /// Undoes [`hide_conf_change`] on an entry that leaves the raft crate.
-pub(crate) fn unveil(entry: &mut eraftpb::Entry) {
+pub(crate) fn reveal_conf_change(entry: &mut eraftpb::Entry) {
     if !entry.context.is_empty() {
         entry.data = std::mem::take(&mut entry.context);
     }
@@ -148,7 +148,7 @@ impl HardState {
 
 /// Entries that a lagging follower needs are kept beyond [`LOG_BYTES_KEPT`], up to this many bytes: those after a
 /// snapshot in transit must still exist when it has arrived.
-pub const LOG_BYTES_KEPT_FOR_LAGGARDS: usize = 512 * 1024 * 1024;
+pub const LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS: usize = 512 * 1024 * 1024;
 
 /// Invariants: `entries` are contiguous and start one above `compacted`; `applied` is in `compacted ..= last`; `bytes`
 /// and `unapplied_bytes` are the sizes of all and of the unapplied entries.
@@ -248,7 +248,7 @@ impl Log {
     pub(crate) fn compact(&mut self, upto: Index) -> Index {
         let upto = upto.min(self.applied);
         if upto > self.compacted {
-            self.compacted_term = self.held(upto).term;
+            self.compacted_term = self.entry_at(upto).term;
             let end = self.position(Index(upto.0 + 1));
             for dropped in self.entries.drain(..end) {
                 self.bytes -= dropped.bytes();
@@ -281,7 +281,7 @@ impl Log {
         Index(self.compacted.0 + self.entries.len() as u64)
     }
 
-    pub(crate) fn first_held(&self) -> Index {
+    pub(crate) fn first_retained_index(&self) -> Index {
         Index(self.compacted.0 + 1)
     }
 
@@ -304,7 +304,7 @@ impl Log {
         (index.0 - self.compacted.0 - 1) as usize
     }
 
-    fn held(&self, index: Index) -> &Entry {
+    fn entry_at(&self, index: Index) -> &Entry {
         &self.entries[self.position(index)]
     }
 }
@@ -329,16 +329,16 @@ impl Storage for Log {
         }
         let positions = self.position(Index(low))..self.position(Index(high));
         let budget = max_size.into().unwrap_or(u64::MAX);
-        let mut found = Vec::with_capacity(positions.len());
+        let mut entries = Vec::with_capacity(positions.len());
         let mut size = 0u64;
         for entry in self.entries.range(positions) {
             size = size.saturating_add(entry.bytes() as u64);
-            if size > budget && !found.is_empty() {
+            if size > budget && !entries.is_empty() {
                 break;
             }
-            found.push(entry.to_raft());
+            entries.push(entry.to_raft());
         }
-        Ok(found)
+        Ok(entries)
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -351,11 +351,11 @@ impl Storage for Log {
         if index > self.last_index().0 {
             return Err(StorageError::Unavailable.into());
         }
-        Ok(self.held(Index(index)).term.0)
+        Ok(self.entry_at(Index(index)).term.0)
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.first_held().0)
+        Ok(self.first_retained_index().0)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

@@ -48,7 +48,7 @@ pub struct ConfState {
 
 impl ConfState {
     /// Returns the first reason why this configuration is invalid, if there is one.
-    pub(crate) fn fault(&self) -> Option<String> {
+    pub(crate) fn validation_error(&self) -> Option<String> {
         let mut all: Vec<NodeId> = self.voters.iter().chain(&self.learners).copied().collect();
         if let Some(id) = all.iter().find(|id| !id.is_valid()) {
             return Some(format!("member id {id} is reserved"));
@@ -64,7 +64,7 @@ impl ConfState {
     }
 
     /// The configuration after an effective change.
-    pub(crate) fn after(&self, change: &ConfigurationChange) -> ConfState {
+    pub(crate) fn with_change(&self, change: &ConfigurationChange) -> ConfState {
         let mut after = self.clone();
         let id = change.node_id;
         if change.kind != ConfigurationChangeKind::UpdateNode {
@@ -166,16 +166,16 @@ impl ConfigurationChange {
             node_id: NodeId(0),
             context: None,
         };
-        let mut rest = Fields { data, at: 0 };
+        let mut rest = FieldReader { data, at: 0 };
         while let Some((field, value)) = rest.next()? {
             match (field, value) {
-                (1, Value::Scalar(id)) => change.id = id,
-                (2, Value::Scalar(number)) => {
+                (1, FieldValue::Scalar(id)) => change.id = id,
+                (2, FieldValue::Scalar(number)) => {
                     change.kind = ConfigurationChangeKind::from_number(number)
                         .ok_or(MalformedChange::UnknownType(number))?;
                 }
-                (3, Value::Scalar(id)) => change.node_id = NodeId(id),
-                (4, Value::Bytes(context)) => change.context = Some(context),
+                (3, FieldValue::Scalar(id)) => change.node_id = NodeId(id),
+                (4, FieldValue::Bytes(context)) => change.context = Some(context),
                 (1..=4, _) => return Err(MalformedChange::WireType { field }),
                 _ => {}
             }
@@ -203,7 +203,7 @@ impl ConfigurationChange {
 pub enum MalformedChange {
     /// The bytes end inside a field, or a number is longer than 64 bits.
     #[error("configuration change is truncated or malformed at byte {at}")]
-    Cut {
+    Truncated {
         /// Offset in the data.
         at: usize,
     },
@@ -238,47 +238,47 @@ fn put_varint(out: &mut BytesMut, mut value: u64) {
     out.extend_from_slice(&[value as u8]);
 }
 
-enum Value {
+enum FieldValue {
     Scalar(u64),
     Bytes(Bytes),
     Skipped,
 }
 
-struct Fields<'a> {
+struct FieldReader<'a> {
     data: &'a Bytes,
     at: usize,
 }
 
-impl Fields<'_> {
-    fn next(&mut self) -> Result<Option<(u64, Value)>, MalformedChange> {
+impl FieldReader<'_> {
+    fn next(&mut self) -> Result<Option<(u64, FieldValue)>, MalformedChange> {
         if self.at == self.data.len() {
             return Ok(None);
         }
         let key = self.varint()?;
         let value = match (key & 7) as u8 {
-            WIRE_VARINT => Value::Scalar(self.varint()?),
+            WIRE_VARINT => FieldValue::Scalar(self.varint()?),
             WIRE_BYTES => {
                 let length = self.varint()?;
-                Value::Bytes(self.take(length)?)
+                FieldValue::Bytes(self.take(length)?)
             }
-            WIRE_FIXED64 => self.take(8).map(|_| Value::Skipped)?,
-            WIRE_FIXED32 => self.take(4).map(|_| Value::Skipped)?,
-            _ => return Err(MalformedChange::Cut { at: self.at }),
+            WIRE_FIXED64 => self.take(8).map(|_| FieldValue::Skipped)?,
+            WIRE_FIXED32 => self.take(4).map(|_| FieldValue::Skipped)?,
+            _ => return Err(MalformedChange::Truncated { at: self.at }),
         };
         Ok(Some((key >> 3, value)))
     }
 
     fn varint(&mut self) -> Result<u64, MalformedChange> {
         let start = self.at;
-        let cut = MalformedChange::Cut { at: start };
+        let truncated = MalformedChange::Truncated { at: start };
         let mut value = 0u64;
         for group in 0..VARINT_BYTES_MAX {
             let Some(&byte) = self.data.get(start + group) else {
-                return Err(cut);
+                return Err(truncated);
             };
             // The tenth byte has only one remaining bit.
             if group == VARINT_BYTES_MAX - 1 && byte > 1 {
-                return Err(cut);
+                return Err(truncated);
             }
             value |= u64::from(byte & 0x7f) << (7 * group);
             if byte < 0x80 {
@@ -286,7 +286,7 @@ impl Fields<'_> {
                 return Ok(value);
             }
         }
-        Err(cut)
+        Err(truncated)
     }
 
     fn take(&mut self, length: u64) -> Result<Bytes, MalformedChange> {
@@ -295,7 +295,7 @@ impl Fields<'_> {
             .ok()
             .filter(|length| *length <= rest);
         let Some(length) = length else {
-            return Err(MalformedChange::Cut { at: self.at });
+            return Err(MalformedChange::Truncated { at: self.at });
         };
         let taken = self.data.slice(self.at..self.at + length);
         self.at += length;

@@ -11,13 +11,13 @@ use raft::{INVALID_ID, ProgressState, RawNode, SnapshotStatus, StateRole};
 use slog::Logger;
 use thiserror::Error;
 
-use crate::envelope::{BYTES_TOGETHER_MAX, Envelope, EnvelopeRefusal, Receiver};
+use crate::envelope::{APPEND_BYTES_MAX, Envelope, EnvelopeError, ReceiverState};
 use crate::log::{
-    Entry, EntryKind, HardState, INDEX_MAX, Index, LOG_BYTES_KEPT, LOG_BYTES_KEPT_FOR_LAGGARDS,
-    Log, Term, veil,
+    Entry, EntryKind, HardState, INDEX_MAX, Index, LOG_BYTES_KEPT,
+    LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, Log, Term, hide_conf_change,
 };
 use crate::members::{ConfState, ConfigurationChange, NodeId};
-use crate::reads::Reads;
+use crate::reads::ReadIndexTracker;
 use crate::work::{Progress, ReadContext, Role, SnapshotReceived, Status, Work, WorkNumber};
 
 /// Maximum size of a proposed entry. This is about the size of a log segment on disk, and far above the request limits.
@@ -38,9 +38,9 @@ const MESSAGES_IN_FLIGHT_MAX: usize = 512;
 const COMMITTED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// An election starts within this many ticks after the leader's process is considered dead.
-const GONE_TICKS_MAX: usize = 3;
+const DEAD_LEADER_JITTER_TICKS: usize = 3;
 /// Ticks without a message from a leader that was reported dead, until it is considered dead.
-const GONE_SILENCE_TICKS: usize = 3;
+const DEAD_LEADER_SILENCE_TICKS: usize = 3;
 /// Maximum number of waiting configuration changes. Far more than there are members that propose one at the same time.
 const WAITING_CHANGES_MAX: usize = 16;
 
@@ -80,7 +80,7 @@ pub struct SnapshotMark {
 
 /// The state recovered from disk.
 #[derive(Clone, Debug, Default)]
-pub struct Initial {
+pub struct InitialState {
     /// The last stored hard state.
     pub hard_state: HardState,
     /// The snapshot that precedes `entries`.
@@ -92,16 +92,16 @@ pub struct Initial {
 /// A raft node. The crate documentation describes how to use it.
 pub struct Node {
     raw: RawNode<Log>,
-    reads: Reads,
+    reads: ReadIndexTracker,
     /// The commit index that this member has sent to its followers, as the leader.
-    told_commit: Index,
+    broadcast_commit_index: Index,
     /// The last entry proposed by a follower, which can respond to its client only when it knows that the entry is
     /// committed.
-    proposed_by_others: Index,
+    last_forwarded_index: Index,
     seed: u64,
     election_ticks: usize,
     /// The leader, if its host has reported its process dead.
-    gone: Option<NodeId>,
+    suspected_leader: Option<NodeId>,
     /// Configuration changes that followers proposed while the previous one was committed but not applied here. A
     /// follower that applied it earlier may already have received the next request.
     waiting_changes: VecDeque<Message>,
@@ -120,7 +120,7 @@ impl Node {
     ///
     /// # Errors
     /// If the parts contradict each other.
-    pub fn new(options: &Options, initial: Initial) -> Result<Node, ConsensusError> {
+    pub fn new(options: &Options, initial: InitialState) -> Result<Node, ConsensusError> {
         check_options(options)?;
         check_initial(options, &initial)?;
         check_skipped(options, &initial)?;
@@ -136,7 +136,7 @@ impl Node {
     /// See [`Node::new`].
     pub fn resume(
         options: &Options,
-        initial: Initial,
+        initial: InitialState,
         members: &ConfState,
     ) -> Result<Node, ConsensusError> {
         check_options(options)?;
@@ -148,10 +148,10 @@ impl Node {
     /// Starts from a validated state.
     fn start(
         options: &Options,
-        initial: Initial,
+        initial: InitialState,
         members: &ConfState,
     ) -> Result<Node, ConsensusError> {
-        let Initial {
+        let InitialState {
             hard_state,
             snapshot,
             entries,
@@ -170,44 +170,44 @@ impl Node {
             state,
             options.applied,
         );
-        let quiet = Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&raft_config(options), log, &quiet)
-            .map_err(|fault| ConsensusError::Refused(fault.to_string()))?;
+        let null_logger = Logger::root(slog::Discard, slog::o!());
+        let raw = RawNode::new(&raft_config(options), log, &null_logger)
+            .map_err(|error| ConsensusError::Raft(error.to_string()))?;
         let mut node = Node {
             raw,
-            reads: Reads::default(),
-            told_commit: Index(0),
-            proposed_by_others: Index(0),
+            reads: ReadIndexTracker::default(),
+            broadcast_commit_index: Index(0),
+            last_forwarded_index: Index(0),
             seed: options.seed,
             election_ticks: options.election_ticks,
-            gone: None,
+            suspected_leader: None,
             waiting_changes: VecDeque::new(),
             members: members.clone(),
             suffix: Bytes::new(),
         };
-        node.draw_election_timeout();
+        node.randomize_election_timeout();
         Ok(node)
     }
 
     /// Advances the clock by one tick.
     pub fn tick(&mut self) {
-        if self.raw.raft.state != StateRole::Leader && self.must_not_stand() {
+        if self.raw.raft.state != StateRole::Leader && self.must_not_campaign() {
             return;
         }
         self.raw.tick();
-        self.doubt_leader();
-        self.draw_election_timeout();
+        self.check_suspected_leader();
+        self.randomize_election_timeout();
     }
 
     /// Starts an election now instead of waiting for the timeout. Has no effect on a leader or a learner, or while a
     /// leader's snapshot or committed configuration changes are not applied yet.
     pub fn campaign(&mut self) {
-        if !self.raw.raft.promotable() || self.must_not_stand() {
+        if !self.raw.raft.promotable() || self.must_not_campaign() {
             return;
         }
         // An error means that an election is not possible now. The next timeout tries again.
         let _ = self.raw.campaign();
-        self.draw_election_timeout();
+        self.randomize_election_timeout();
     }
 
     /// Proposes a command. It may still be lost: it is committed only when [`Work::committed`] contains it.
@@ -224,7 +224,7 @@ impl Node {
     }
 
     fn append_suffix(&self, proposal: &mut Message) {
-        if self.led_term().is_none() || self.suffix.is_empty() {
+        if self.leader_term().is_none() || self.suffix.is_empty() {
             return;
         }
         for entry in &mut *proposal.entries {
@@ -261,9 +261,9 @@ impl Node {
         change: Option<&ConfigurationChange>,
     ) -> Result<ConfState, ConsensusError> {
         let change = change.filter(|change| change.node_id.is_valid());
-        if let Some(change) = change.filter(|_| self.awaits_state()) {
+        if let Some(change) = change.filter(|_| self.has_pending_snapshot()) {
             // The accepted snapshot already includes this change, and maybe later ones.
-            self.members = self.members.after(change);
+            self.members = self.members.with_change(change);
             return Ok(self.members.clone());
         }
         let Some(change) = change.and_then(ConfigurationChange::to_raft) else {
@@ -271,14 +271,14 @@ impl Node {
         };
         self.raw
             .apply_conf_change(&change)
-            .map_err(|fault| ConsensusError::Refused(fault.to_string()))?;
+            .map_err(|error| ConsensusError::Raft(error.to_string()))?;
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader && !raft.promotable() {
             // Otherwise the crate would continue as the leader and fail when its own writes become durable.
             let term = raft.term;
             raft.become_follower(term, INVALID_ID);
         }
-        self.draw_election_timeout();
+        self.randomize_election_timeout();
         // The change may have left this member alone, which confirms waiting reads.
         self.confirm_reads();
         let members = self.conf_state();
@@ -292,12 +292,12 @@ impl Node {
     /// # Errors
     /// If the message is not for this member, or if no correct member could have sent it. A proposal that cannot be
     /// accepted now is dropped without an error, as if it had been lost in transit.
-    pub fn step(&mut self, envelope: Envelope) -> Result<(), EnvelopeRefusal> {
+    pub fn step(&mut self, envelope: Envelope) -> Result<(), EnvelopeError> {
         let from = envelope.from();
         let raft = &self.raw.raft;
         let committed = raft.raft_log.committed;
         let committed_term = raft.raft_log.term(committed).unwrap_or(0);
-        let mut message = envelope.open(&Receiver {
+        let mut message = envelope.validate(&ReceiverState {
             id: NodeId(raft.id),
             term: Term(raft.term),
             last_index: Index(raft.raft_log.last_index()),
@@ -307,24 +307,24 @@ impl Node {
             MessageType::MsgPropose => self.unapplied_bytes() > UNAPPLIED_BYTES_MAX,
             // Heartbeats are still accepted, so this member keeps following the leader, which sends the dropped entries
             // again.
-            MessageType::MsgAppend if !message.entries.is_empty() => self.is_behind_in_applying(),
-            MessageType::MsgTimeoutNow => self.must_not_stand(),
+            MessageType::MsgAppend if !message.entries.is_empty() => self.is_apply_backlogged(),
+            MessageType::MsgTimeoutNow => self.must_not_campaign(),
             // Only a leader should receive this. The crate would panic when forwarding it.
-            MessageType::MsgTransferLeader => self.led_term().is_none(),
+            MessageType::MsgTransferLeader => self.leader_term().is_none(),
             _ => false,
         };
         if is_dropped {
             return Ok(());
         }
-        self.reads.lead(self.led_term());
+        self.reads.set_leader_term(self.leader_term());
         if message.msg_type == MessageType::MsgReadIndex
-            && self.led_term().is_some()
-            && !self.reads.rename(&mut message)
+            && self.leader_term().is_some()
+            && !self.reads.register_remote(&mut message)
         {
             return Ok(());
         }
         let is_proposal = message.msg_type == MessageType::MsgPropose;
-        if is_proposal && self.must_wait(&message) {
+        if is_proposal && self.must_defer_conf_change(&message) {
             self.waiting_changes.push_back(message);
             return Ok(());
         }
@@ -332,13 +332,13 @@ impl Node {
             self.append_suffix(&mut message);
         }
         let stepped = self.raw.step(message);
-        if is_proposal && self.led_term().is_some() {
-            self.proposed_by_others = Index(self.raw.raft.raft_log.last_index());
+        if is_proposal && self.leader_term().is_some() {
+            self.last_forwarded_index = Index(self.raw.raft.raft_log.last_index());
         }
-        self.draw_election_timeout();
+        self.randomize_election_timeout();
         self.confirm_reads();
         match stepped {
-            Err(raft::Error::StepPeerNotFound) => Err(EnvelopeRefusal::NoMember(from)),
+            Err(raft::Error::StepPeerNotFound) => Err(EnvelopeError::UnknownMember(from)),
             Ok(()) | Err(_) => Ok(()),
         }
     }
@@ -349,15 +349,15 @@ impl Node {
     ///
     /// # Errors
     /// If there is currently no leader that could respond.
-    pub fn read(&mut self, context: ReadContext) -> Result<(), ReadError> {
-        self.reads.lead(self.led_term());
+    pub fn read_index(&mut self, context: ReadContext) -> Result<(), ReadError> {
+        self.reads.set_leader_term(self.leader_term());
         let raft = &self.raw.raft;
         if raft.leader_id == INVALID_ID {
             return Err(ReadError::NoLeader);
         }
         let context = match raft.state == StateRole::Leader {
             true if !raft.commit_to_current_term() => return Err(ReadError::NothingCommitted),
-            true => self.reads.ask(context),
+            true => self.reads.register_local(context),
             false => context.0.to_be_bytes().to_vec(),
         };
         self.raw.read_index(context);
@@ -381,33 +381,33 @@ impl Node {
     /// Reports that the process of `id` seems to be dead, because its host refuses connections. A follower of `id` then
     /// starts an election within a few ticks instead of waiting for the timeout, unless it still receives messages from
     /// `id`: connections can be refused for other reasons.
-    pub fn report_gone(&mut self, id: NodeId) {
+    pub fn report_dead(&mut self, id: NodeId) {
         let raft = &self.raw.raft;
         if raft.state == StateRole::Follower && raft.leader_id == id.0 {
-            self.gone = Some(id);
+            self.suspected_leader = Some(id);
         }
     }
 
-    fn doubt_leader(&mut self) {
-        let Some(id) = self.gone else {
+    fn check_suspected_leader(&mut self) {
+        let Some(id) = self.suspected_leader else {
             return;
         };
         let raft = &mut self.raw.raft;
         let is_followed = raft.state == StateRole::Follower && raft.leader_id == id.0;
         // This is the first tick since its last message.
         if !is_followed || raft.election_elapsed <= 1 {
-            self.gone = None;
+            self.suspected_leader = None;
             return;
         }
-        if raft.election_elapsed < GONE_SILENCE_TICKS {
+        if raft.election_elapsed < DEAD_LEADER_SILENCE_TICKS {
             return;
         }
-        self.gone = None;
+        self.suspected_leader = None;
         // Members that are notified at the same time should not start elections at the same time.
-        let draw = scramble(self.seed ^ scramble(raft.id) ^ scramble(raft.term));
-        let patience = (draw % GONE_TICKS_MAX as u64) as usize;
+        let random = splitmix64(self.seed ^ splitmix64(raft.id) ^ splitmix64(raft.term));
+        let jitter = (random % DEAD_LEADER_JITTER_TICKS as u64) as usize;
         let timeout = raft.randomized_election_timeout();
-        let elapsed = timeout.saturating_sub(1 + patience);
+        let elapsed = timeout.saturating_sub(1 + jitter);
         raft.election_elapsed = raft.election_elapsed.max(elapsed).max(self.election_ticks);
     }
 
@@ -422,7 +422,7 @@ impl Node {
 
     /// The replication progress of the members. Empty unless this member is the leader.
     pub fn progress(&self) -> Vec<Progress> {
-        if self.led_term().is_none() {
+        if self.leader_term().is_none() {
             return Vec::new();
         }
         let prs = self.raw.raft.prs().iter();
@@ -436,18 +436,18 @@ impl Node {
 
     /// Whether this member is a leader whose followers do not know the current commit index, and it is not sent
     /// automatically.
-    pub fn owes_commit(&self) -> bool {
-        self.led_term().is_some()
-            && self.committed() > self.told_commit
+    pub fn has_unsent_commit(&self) -> bool {
+        self.leader_term().is_some()
+            && self.committed() > self.broadcast_commit_index
             && !self.raw.raft.should_bcast_commit()
-            && !self.leads_alone()
+            && !self.is_sole_leader()
     }
 
     /// Sends the commit index to the followers if they do not know it; see [`Options::commit_with_entries`].
-    pub fn tell_commit(&mut self) {
-        if self.owes_commit() {
+    pub fn broadcast_commit(&mut self) {
+        if self.has_unsent_commit() {
             self.raw.raft.bcast_append();
-            self.told_commit = self.committed();
+            self.broadcast_commit_index = self.committed();
         }
     }
 
@@ -456,9 +456,9 @@ impl Node {
     }
 
     /// Returns the next [`Work`] (raft's `Ready`), or `None` if there is nothing to do.
-    pub fn work(&mut self) -> Option<Work> {
-        if self.proposed_by_others > self.told_commit {
-            self.tell_commit();
+    pub fn next_work(&mut self) -> Option<Work> {
+        if self.last_forwarded_index > self.broadcast_commit_index {
+            self.broadcast_commit();
         }
         if !self.raw.has_ready() && !self.reads.has_ready() {
             return None;
@@ -473,10 +473,10 @@ impl Node {
             .collect();
         let work = Work {
             number,
-            messages: self.seal_all(ready.take_messages()),
+            messages: self.make_envelopes(ready.take_messages()),
             hard_state: ready.hs().map(HardState::from_raft),
             must_sync: ready.must_sync(),
-            messages_after_sync: self.seal_all(ready.take_persisted_messages()),
+            messages_after_sync: self.make_envelopes(ready.take_persisted_messages()),
             committed: ready
                 .take_committed_entries()
                 .into_iter()
@@ -505,27 +505,29 @@ impl Node {
     /// # Panics
     /// If `index` was not delivered yet, or is lower than an index reported before.
     pub fn applied(&mut self, index: Index) {
-        let alone = self.leads_alone();
-        let needed = self.needed_above();
-        let awaited = self.awaits_state();
+        let alone = self.is_sole_leader();
+        let needed = self.min_follower_index();
+        let had_pending_snapshot = self.has_pending_snapshot();
         self.raw.advance_apply_to(index.0);
         self.propose_waiting_change();
-        if awaited && !self.awaits_state() {
+        if had_pending_snapshot && !self.has_pending_snapshot() {
             self.members = self.conf_state();
         }
         let log = self.raw.mut_store();
         log.advance_applied(index);
         match alone {
             true => log.compact_to_budget(0, INDEX_NEVER, 0),
-            false => log.compact_to_budget(LOG_BYTES_KEPT, needed, LOG_BYTES_KEPT_FOR_LAGGARDS),
+            false => {
+                log.compact_to_budget(LOG_BYTES_KEPT, needed, LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS);
+            }
         }
     }
 
     /// Whether a proposal is a configuration change that the crate would drop now, but accept once the previous one is
     /// applied.
-    fn must_wait(&self, proposal: &Message) -> bool {
+    fn must_defer_conf_change(&self, proposal: &Message) -> bool {
         let raft = &self.raw.raft;
-        self.led_term().is_some()
+        self.leader_term().is_some()
             && raft.has_pending_conf()
             && raft.pending_conf_index <= raft.raft_log.committed
             && self.waiting_changes.len() < WAITING_CHANGES_MAX
@@ -539,22 +541,22 @@ impl Node {
         if self.waiting_changes.is_empty() || self.raw.raft.has_pending_conf() {
             return;
         }
-        if self.led_term().is_none() {
+        if self.leader_term().is_none() {
             self.waiting_changes.clear();
         } else if let Some(proposal) = self.waiting_changes.pop_front() {
             // If it is refused now, it counts as lost in transit.
             let _ = self.raw.step(proposal);
-            self.proposed_by_others = Index(self.raw.raft.raft_log.last_index());
+            self.last_forwarded_index = Index(self.raw.raft.raft_log.last_index());
         }
     }
 
     /// Drops applied entries up to `upto` from memory, except those that an active follower still needs. Returns the
     /// index of the last dropped entry. Without the exception, a follower that was sent a snapshot would need another
-    /// one after it. The entries kept for followers are limited by [`LOG_BYTES_KEPT_FOR_LAGGARDS`].
+    /// one after it. The entries kept for followers are limited by [`LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS`].
     pub fn compact_log(&mut self, upto: Index) -> Index {
-        let needed = self.needed_above();
+        let needed = self.min_follower_index();
         let log = self.raw.mut_store();
-        let upto = match log.bytes() <= LOG_BYTES_KEPT_FOR_LAGGARDS {
+        let upto = match log.bytes() <= LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS {
             true => upto.min(needed),
             false => upto,
         };
@@ -580,7 +582,7 @@ impl Node {
             applied: Index(raft.raft_log.applied),
             persisted: Index(raft.raft_log.persisted),
             last_index: Index(raft.raft_log.last_index()),
-            first_index: self.raw.store().first_held(),
+            first_index: self.raw.store().first_retained_index(),
             log_bytes: self.raw.store().bytes(),
             voters,
             learners,
@@ -595,7 +597,7 @@ impl Node {
             data,
             ..Default::default()
         };
-        veil(&mut entry);
+        hide_conf_change(&mut entry);
         let mut message = eraftpb::Message {
             msg_type: MessageType::MsgPropose,
             from: self.raw.raft.id,
@@ -607,9 +609,9 @@ impl Node {
             .raft
             .step(message)
             .map_err(|_| ProposeError::Dropped)?;
-        if self.led_term().is_some() {
+        if self.leader_term().is_some() {
             // The entry is being sent to the followers together with the commit index.
-            self.told_commit = self.committed();
+            self.broadcast_commit_index = self.committed();
         }
         Ok(())
     }
@@ -631,7 +633,7 @@ impl Node {
         }
         let bytes = self.unapplied_bytes();
         if bytes > UNAPPLIED_BYTES_MAX {
-            return Err(ProposeError::TooMuchUnapplied { bytes });
+            return Err(ProposeError::TooManyUnappliedBytes { bytes });
         }
         Ok(())
     }
@@ -643,7 +645,7 @@ impl Node {
 
     /// Whether the committed but unapplied entries exceed [`UNAPPLIED_BYTES_MAX`]. Uncommitted entries do not count,
     /// because the entries of the message may replace them.
-    fn is_behind_in_applying(&self) -> bool {
+    fn is_apply_backlogged(&self) -> bool {
         let committed = Index(self.raw.raft.raft_log.committed);
         let log = self.raw.store();
         log.unapplied_bytes() > UNAPPLIED_BYTES_MAX
@@ -652,7 +654,7 @@ impl Node {
 
     /// Whether this member is the only voter and has entries that are not durable yet. It would win an election at
     /// once, so it must wait for its disk first.
-    fn would_lead_unwritten(&self) -> bool {
+    fn is_sole_voter_with_unsynced_log(&self) -> bool {
         let raft = &self.raw.raft;
         raft.promotable()
             && raft.prs().is_singleton()
@@ -661,18 +663,19 @@ impl Node {
 
     /// Whether a leader's snapshot was accepted but is not applied yet. In an election the raft crate would then search
     /// entries covered by the snapshot for configuration changes, and fail because they are not in the log.
-    fn awaits_state(&self) -> bool {
+    fn has_pending_snapshot(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        log.unstable.snapshot.is_some() || self.raw.store().first_held().0 > log.applied + 1
+        log.unstable.snapshot.is_some()
+            || self.raw.store().first_retained_index().0 > log.applied + 1
     }
 
-    fn must_not_stand(&self) -> bool {
-        self.would_lead_unwritten() || self.awaits_state()
+    fn must_not_campaign(&self) -> bool {
+        self.is_sole_voter_with_unsynced_log() || self.has_pending_snapshot()
     }
 
     /// Whether this member is the leader and the only member. Only a leader knows that no unapplied entry adds another
     /// one.
-    fn leads_alone(&self) -> bool {
+    fn is_sole_leader(&self) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader && raft.prs().iter().nth(1).is_none()
     }
@@ -683,19 +686,19 @@ impl Node {
     pub fn sole_leader_commit(&self) -> Option<Index> {
         let raft = &self.raw.raft;
         let is_sole =
-            self.leads_alone() && !raft.has_pending_conf() && raft.commit_to_current_term();
+            self.is_sole_leader() && !raft.has_pending_conf() && raft.commit_to_current_term();
         is_sole.then(|| self.committed())
     }
 
     /// The term in which this member is the leader, if it is.
-    fn led_term(&self) -> Option<u64> {
+    fn leader_term(&self) -> Option<u64> {
         let raft = &self.raw.raft;
         (raft.state == StateRole::Leader).then_some(raft.term)
     }
 
     /// Active followers may still need the entries above this index.
-    fn needed_above(&self) -> Index {
-        if self.led_term().is_none() {
+    fn min_follower_index(&self) -> Index {
+        if self.leader_term().is_none() {
             return INDEX_NEVER;
         }
         let active = self.raw.raft.prs().iter();
@@ -710,32 +713,32 @@ impl Node {
     }
 
     fn confirm_reads(&mut self) {
-        self.reads.lead(self.led_term());
+        self.reads.set_leader_term(self.leader_term());
         let confirmed = std::mem::take(&mut self.raw.raft.read_states);
         self.reads.confirm(confirmed);
     }
 
-    fn seal_all(&mut self, messages: Vec<eraftpb::Message>) -> Vec<Envelope> {
-        let mut sealed = Vec::with_capacity(messages.len());
+    fn make_envelopes(&mut self, messages: Vec<eraftpb::Message>) -> Vec<Envelope> {
+        let mut envelopes = Vec::with_capacity(messages.len());
         for mut message in messages {
             let is_sent = match message.msg_type {
-                MessageType::MsgReadIndexResp => self.reads.restore(&mut message),
-                MessageType::MsgAppend => self.mend_start(&mut message),
+                MessageType::MsgReadIndexResp => self.reads.restore_context(&mut message),
+                MessageType::MsgAppend => self.fix_previous_index(&mut message),
                 _ => true,
             };
             if is_sent {
-                let pieces = Envelope::split(message).into_iter();
-                sealed.extend(pieces.map(Envelope::seal));
+                let chunks = Envelope::split(message).into_iter();
+                envelopes.extend(chunks.map(Envelope::outgoing));
             }
         }
-        sealed
+        envelopes
     }
 
     /// Makes an append's index and log term refer to the entry before its first one. Returns whether it can be sent.
     ///
     /// The raft crate batches entries into a queued empty append, even if the member has since turned out to need
     /// earlier ones. An etcd member would then acknowledge an entry that it does not have.
-    fn mend_start(&self, message: &mut eraftpb::Message) -> bool {
+    fn fix_previous_index(&self, message: &mut eraftpb::Message) -> bool {
         let before = match message.entries.first() {
             Some(first) if first.index != message.index + 1 => first.index - 1,
             _ => return true,
@@ -753,18 +756,20 @@ impl Node {
 
     /// Replaces the random election timeout, which the raft crate chooses whenever its role or term changes, with a
     /// reproducible one.
-    fn draw_election_timeout(&mut self) {
+    fn randomize_election_timeout(&mut self) {
         let raft = &mut self.raw.raft;
-        let draw = [raft.id, raft.term, raft.state as u64]
+        let random = [raft.id, raft.term, raft.state as u64]
             .into_iter()
-            .fold(self.seed, |state, word| scramble(state ^ scramble(word)));
-        let extra = (draw % self.election_ticks as u64) as usize;
+            .fold(self.seed, |state, word| {
+                splitmix64(state ^ splitmix64(word))
+            });
+        let extra = (random % self.election_ticks as u64) as usize;
         raft.set_randomized_election_timeout(self.election_ticks + extra);
     }
 }
 
 /// The finalizer of splitmix64.
-fn scramble(word: u64) -> u64 {
+fn splitmix64(word: u64) -> u64 {
     let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -791,7 +796,7 @@ fn raft_config(options: &Options) -> raft::Config {
         min_election_tick: options.election_ticks,
         max_election_tick: 2 * options.election_ticks,
         applied: options.applied.0,
-        max_size_per_msg: BYTES_TOGETHER_MAX as u64,
+        max_size_per_msg: APPEND_BYTES_MAX as u64,
         max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
         max_committed_size_per_ready: COMMITTED_BYTES_MAX,
         check_quorum: true,
@@ -808,7 +813,7 @@ fn check_options(options: &Options) -> Result<(), ConsensusError> {
     }
     let (election, heartbeat) = (options.election_ticks, options.heartbeat_ticks);
     if heartbeat == 0 || election <= heartbeat || election > u32::MAX as usize {
-        return Err(ConsensusError::Ticks {
+        return Err(ConsensusError::InvalidTicks {
             election,
             heartbeat,
         });
@@ -816,8 +821,8 @@ fn check_options(options: &Options) -> Result<(), ConsensusError> {
     Ok(())
 }
 
-fn check_initial(options: &Options, initial: &Initial) -> Result<(), ConsensusError> {
-    let Initial {
+fn check_initial(options: &Options, initial: &InitialState) -> Result<(), ConsensusError> {
+    let InitialState {
         hard_state,
         snapshot,
         entries,
@@ -848,7 +853,7 @@ fn check_initial(options: &Options, initial: &Initial) -> Result<(), ConsensusEr
     }
     let commit = hard_state.commit;
     if commit < snapshot.index || commit > last {
-        return Err(ConsensusError::Commit {
+        return Err(ConsensusError::CommitOutOfRange {
             commit,
             snapshot: snapshot.index,
             last,
@@ -856,7 +861,7 @@ fn check_initial(options: &Options, initial: &Initial) -> Result<(), ConsensusEr
     }
     let applied = options.applied;
     if applied < snapshot.index || applied > last {
-        return Err(ConsensusError::Applied {
+        return Err(ConsensusError::AppliedOutOfRange {
             applied,
             snapshot: snapshot.index,
             last,
@@ -866,19 +871,19 @@ fn check_initial(options: &Options, initial: &Initial) -> Result<(), ConsensusEr
 }
 
 fn check_members(index: Index, members: &ConfState) -> Result<(), ConsensusError> {
-    if let Some(reason) = members.fault() {
-        return Err(ConsensusError::Members { index, reason });
+    if let Some(reason) = members.validation_error() {
+        return Err(ConsensusError::InvalidMembers { index, reason });
     }
     if index > Index(0) && members.voters.is_empty() {
         let reason = "it has no voter".to_owned();
-        return Err(ConsensusError::Members { index, reason });
+        return Err(ConsensusError::InvalidMembers { index, reason });
     }
     Ok(())
 }
 
 /// Checks that no configuration change is skipped: without the configuration at the applied index, it must be derived
 /// from entries that are still delivered.
-fn check_skipped(options: &Options, initial: &Initial) -> Result<(), ConsensusError> {
+fn check_skipped(options: &Options, initial: &InitialState) -> Result<(), ConsensusError> {
     let applied = options.applied;
     let mut skipped = initial
         .entries
@@ -904,7 +909,7 @@ pub enum ConsensusError {
         "invalid election timeout ({election} ticks) or heartbeat interval ({heartbeat} ticks); \
          the interval needs at least 1 tick, the timeout more than the interval"
     )]
-    Ticks {
+    InvalidTicks {
         /// Election timeout in ticks.
         election: usize,
         /// Heartbeat interval in ticks.
@@ -912,7 +917,7 @@ pub enum ConsensusError {
     },
     /// The configuration stored with a snapshot or with the database is invalid.
     #[error("the configuration stored with the state at index {index} is invalid: {reason}")]
-    Members {
+    InvalidMembers {
         /// Index of the last entry in that state.
         index: Index,
         /// What is wrong.
@@ -947,7 +952,7 @@ pub enum ConsensusError {
         "commit index {commit} is outside the log, which has {snapshot} (snapshot) to {last}; \
          part of the log is missing: restore this member from its peers or from a backup"
     )]
-    Commit {
+    CommitOutOfRange {
         /// Commit index of the hard state.
         commit: Index,
         /// Index of the snapshot.
@@ -960,7 +965,7 @@ pub enum ConsensusError {
         "the state machine has applied index {applied}, but the log has {snapshot} (snapshot) to \
          {last}; the database and the log do not match, or part of one is missing"
     )]
-    Applied {
+    AppliedOutOfRange {
         /// Index that the state machine has applied.
         applied: Index,
         /// Index of the snapshot.
@@ -978,7 +983,7 @@ pub enum ConsensusError {
     },
     /// An error of the raft crate.
     #[error("{0}")]
-    Refused(String),
+    Raft(String),
 }
 
 /// Why a proposal was refused.
@@ -1007,7 +1012,7 @@ pub enum ProposeError {
     },
     /// The unapplied entries take more than [`UNAPPLIED_BYTES_MAX`].
     #[error("{bytes} bytes are not committed and applied yet; try again later")]
-    TooMuchUnapplied {
+    TooManyUnappliedBytes {
         /// How many.
         bytes: usize,
     },
@@ -1021,7 +1026,7 @@ pub enum ProposeError {
 
 impl ProposeError {
     /// Whether the proposal failed only because there is no leader that accepts it.
-    pub fn wants_leader(&self) -> bool {
+    pub fn needs_leader(&self) -> bool {
         matches!(self, ProposeError::NoLeader | ProposeError::Dropped)
     }
 }

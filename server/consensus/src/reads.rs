@@ -15,59 +15,59 @@ use crate::work::{ReadContext, ReadReady};
 
 /// Maximum number of unconfirmed requests. Members send one at a time and retry if they get no response. Further
 /// requests are dropped.
-const QUESTIONS_MAX: usize = 4096;
+const PENDING_READS_MAX: usize = 4096;
 
 /// Unconfirmed and confirmed reads.
 #[derive(Debug, Default)]
-pub(crate) struct Reads {
-    next: u64,
+pub(crate) struct ReadIndexTracker {
+    last_context: u64,
     /// Requests of the leader's current term, by their assigned contexts.
-    asked: HashMap<u64, Asker>,
-    led_term: Option<u64>,
+    pending: HashMap<u64, ReadOrigin>,
+    leader_term: Option<u64>,
     ready: Vec<ReadReady>,
 }
 
 #[derive(Debug)]
-enum Asker {
-    Shell(ReadContext),
-    Member(Bytes),
+enum ReadOrigin {
+    Local(ReadContext),
+    Peer(Bytes),
 }
 
-impl Reads {
+impl ReadIndexTracker {
     /// Sets the term in which this member is the leader, if it is, and drops the requests of other terms. The raft
     /// crate has dropped them, too.
-    pub(crate) fn lead(&mut self, term: Option<u64>) {
-        if self.led_term != term {
-            self.asked.clear();
-            self.led_term = term;
+    pub(crate) fn set_leader_term(&mut self, term: Option<u64>) {
+        if self.leader_term != term {
+            self.pending.clear();
+            self.leader_term = term;
         }
     }
 
     /// Assigns a context to a local request on the leader.
-    pub(crate) fn ask(&mut self, context: ReadContext) -> Vec<u8> {
-        self.enter(Asker::Shell(context))
+    pub(crate) fn register_local(&mut self, context: ReadContext) -> Vec<u8> {
+        self.register(ReadOrigin::Local(context))
     }
 
     /// Assigns a context to another member's request on the leader. Returns false if the request must be dropped.
-    pub(crate) fn rename(&mut self, question: &mut eraftpb::Message) -> bool {
-        if self.asked.len() >= QUESTIONS_MAX {
+    pub(crate) fn register_remote(&mut self, request: &mut eraftpb::Message) -> bool {
+        if self.pending.len() >= PENDING_READS_MAX {
             return false;
         }
-        let [entry] = &mut *question.entries else {
+        let [entry] = &mut *request.entries else {
             return false;
         };
         let original = std::mem::take(&mut entry.data);
-        entry.data = self.enter(Asker::Member(original)).into();
+        entry.data = self.register(ReadOrigin::Peer(original)).into();
         true
     }
 
     /// Restores the original context in a response. Returns false if there is no such request.
-    pub(crate) fn restore(&mut self, answer: &mut eraftpb::Message) -> bool {
-        let [entry] = &mut *answer.entries else {
+    pub(crate) fn restore_context(&mut self, response: &mut eraftpb::Message) -> bool {
+        let [entry] = &mut *response.entries else {
             return false;
         };
-        match number(&entry.data).and_then(|context| self.asked.remove(&context)) {
-            Some(Asker::Member(original)) => {
+        match parse_context(&entry.data).and_then(|context| self.pending.remove(&context)) {
+            Some(ReadOrigin::Peer(original)) => {
                 entry.data = original;
                 true
             }
@@ -79,13 +79,13 @@ impl Reads {
     /// from the leader.
     pub(crate) fn confirm(&mut self, confirmed: Vec<raft::ReadState>) {
         for state in confirmed {
-            let Some(context) = number(&state.request_ctx) else {
+            let Some(context) = parse_context(&state.request_ctx) else {
                 continue;
             };
-            let context = match self.led_term {
+            let context = match self.leader_term {
                 None => Some(ReadContext(context)),
-                Some(_) => match self.asked.remove(&context) {
-                    Some(Asker::Shell(context)) => Some(context),
+                Some(_) => match self.pending.remove(&context) {
+                    Some(ReadOrigin::Local(context)) => Some(context),
                     _ => None,
                 },
             };
@@ -104,13 +104,13 @@ impl Reads {
         std::mem::take(&mut self.ready)
     }
 
-    fn enter(&mut self, asker: Asker) -> Vec<u8> {
-        self.next += 1;
-        self.asked.insert(self.next, asker);
-        self.next.to_be_bytes().to_vec()
+    fn register(&mut self, origin: ReadOrigin) -> Vec<u8> {
+        self.last_context += 1;
+        self.pending.insert(self.last_context, origin);
+        self.last_context.to_be_bytes().to_vec()
     }
 }
 
-fn number(context: &[u8]) -> Option<u64> {
+fn parse_context(context: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(context.try_into().ok()?))
 }

@@ -105,7 +105,7 @@ struct ConfState {
 pub enum MalformedMessage {
     /// The data is not a valid protobuf message.
     #[error("not a raft message: {0}")]
-    Form(String),
+    InvalidProtobuf(String),
     /// The message type does not exist.
     #[error("a raft message of unknown type {0}")]
     Kind(i32),
@@ -128,7 +128,7 @@ pub enum MalformedMessage {
 
 impl From<DecodeError> for MalformedMessage {
     fn from(error: DecodeError) -> MalformedMessage {
-        MalformedMessage::Form(error.to_string())
+        MalformedMessage::InvalidProtobuf(error.to_string())
     }
 }
 
@@ -143,7 +143,7 @@ impl Envelope {
     /// # Errors
     /// If the data is not a valid message.
     pub fn decode(bytes: Bytes) -> Result<Envelope, MalformedMessage> {
-        check_entries(entries_in(&bytes)?)?;
+        check_entries(count_entries(&bytes)?)?;
         let message = Message::decode(bytes)?;
         Ok(Envelope::received(from_wire(message)?))
     }
@@ -157,7 +157,7 @@ fn check_entries(count: u64) -> Result<(), MalformedMessage> {
 }
 
 /// Counts the entries of an encoded [`Message`] without decoding them.
-fn entries_in(mut message: &[u8]) -> Result<u64, DecodeError> {
+fn count_entries(mut message: &[u8]) -> Result<u64, DecodeError> {
     const ENTRIES: u32 = 7;
     let mut count = 0;
     while !message.is_empty() {
@@ -169,19 +169,19 @@ fn entries_in(mut message: &[u8]) -> Result<u64, DecodeError> {
 }
 
 fn to_wire(message: &eraftpb::Message) -> Message {
-    let number = |value: u64| (value != 0).then_some(value);
+    let non_zero = |value: u64| (value != 0).then_some(value);
     Message {
         kind: Some(message.msg_type as i32),
         to: Some(message.to),
         from: Some(message.from),
         term: Some(message.term),
-        log_term: number(message.log_term),
-        index: number(message.index),
+        log_term: non_zero(message.log_term),
+        index: non_zero(message.index),
         entries: message.entries.iter().map(entry_to_wire).collect(),
-        commit: number(message.commit),
+        commit: non_zero(message.commit),
         snapshot: message.snapshot.as_ref().map(snapshot_to_wire),
         reject: message.reject.then_some(true),
-        reject_hint: number(message.reject_hint),
+        reject_hint: non_zero(message.reject_hint),
         context: (!message.context.is_empty()).then(|| message.context.clone()),
     }
 }
@@ -382,15 +382,15 @@ pub struct AppendReader {
     term: u64,
     index: u64,
     /// The incomplete frame with entries at the start of the received data.
-    begun: Option<Begun>,
+    partial: Option<PartialFrame>,
 }
 
 /// Progress in an incomplete frame with entries.
 #[derive(Debug, Clone, Copy)]
-struct Begun {
+struct PartialFrame {
     count: u64,
     /// Number of entries that are complete.
-    seen: u64,
+    complete_entries: u64,
     /// End of the last complete entry.
     end: usize,
 }
@@ -403,7 +403,7 @@ impl AppendReader {
             to,
             term: 0,
             index: 0,
-            begun: None,
+            partial: None,
         }
     }
 
@@ -421,7 +421,7 @@ impl AppendReader {
             }
             Some(&FRAME_ENTRIES) => self.read_entries(received),
             Some(&FRAME_MESSAGE) => {
-                let Some(body) = sized(received, 1)? else {
+                let Some(body) = peek_length_prefix(received, 1)? else {
                     return Ok(None);
                 };
                 received.advance(1);
@@ -444,10 +444,10 @@ impl AppendReader {
         let Some((count, end)) = self.end_of_entries(received)? else {
             return Ok(None);
         };
-        let Some(commit) = number(received, end) else {
+        let Some(commit) = peek_u64(received, end) else {
             return Ok(None);
         };
-        self.begun = None;
+        self.partial = None;
         let mut frame = received.split_to(end + size_of::<u64>()).freeze();
         frame.advance(1 + size_of::<u64>());
         let mut entries = Vec::new();
@@ -477,42 +477,42 @@ impl AppendReader {
         &mut self,
         received: &[u8],
     ) -> Result<Option<(u64, usize)>, MalformedMessage> {
-        if self.begun.is_none() {
-            let Some(count) = number(received, 1) else {
+        if self.partial.is_none() {
+            let Some(count) = peek_u64(received, 1) else {
                 return Ok(None);
             };
             check_entries(count)?;
             let end = 1 + size_of::<u64>();
-            self.begun = Some(Begun {
+            self.partial = Some(PartialFrame {
                 count,
-                seen: 0,
+                complete_entries: 0,
                 end,
             });
         }
-        let begun = self.begun.as_mut().expect("just set");
-        while begun.seen < begun.count {
-            let Some(size) = sized(received, begun.end)? else {
+        let partial = self.partial.as_mut().expect("just set");
+        while partial.complete_entries < partial.count {
+            let Some(size) = peek_length_prefix(received, partial.end)? else {
                 return Ok(None);
             };
-            begun.seen += 1;
-            begun.end += size_of::<u64>() + size;
-            if begun.end as u64 > MESSAGE_BYTES_MAX {
-                return Err(MalformedMessage::TooLarge(begun.end as u64));
+            partial.complete_entries += 1;
+            partial.end += size_of::<u64>() + size;
+            if partial.end as u64 > MESSAGE_BYTES_MAX {
+                return Err(MalformedMessage::TooLarge(partial.end as u64));
             }
         }
-        Ok(Some((begun.count, begun.end)))
+        Ok(Some((partial.count, partial.end)))
     }
 }
 
 /// Encodes a message for the message stream or the head of a snapshot: `u64 size, Message`.
-pub fn write_sized(envelope: &Envelope, out: &mut BytesMut) {
+pub fn write_length_prefixed(envelope: &Envelope, out: &mut BytesMut) {
     let message = to_wire(envelope.message());
     out.put_u64(message.encoded_len() as u64);
     message.encode(out).expect("the buffer grows");
 }
 
 /// Encodes the keepalive message of the message stream: a heartbeat without a sender.
-pub fn write_sized_heartbeat(out: &mut BytesMut) {
+pub fn write_length_prefixed_heartbeat(out: &mut BytesMut) {
     let message = Message {
         kind: Some(MessageType::MsgHeartbeat as i32),
         to: Some(0),
@@ -527,23 +527,23 @@ pub fn write_sized_heartbeat(out: &mut BytesMut) {
 ///
 /// # Errors
 /// If the data is invalid. The connection must then be closed.
-pub fn read_sized(received: &mut BytesMut) -> Result<Option<Frame>, MalformedMessage> {
-    let Some(body) = sized(received, 0)? else {
+pub fn read_length_prefixed(received: &mut BytesMut) -> Result<Option<Frame>, MalformedMessage> {
+    let Some(body) = peek_length_prefix(received, 0)? else {
         return Ok(None);
     };
     received.advance(size_of::<u64>());
     let envelope = Envelope::decode(received.split_to(body).freeze())?;
     let message = envelope.message();
-    let is_sign_of_life = message.msg_type == MessageType::MsgHeartbeat && message.from == 0;
-    Ok(Some(match is_sign_of_life {
+    let is_keepalive = message.msg_type == MessageType::MsgHeartbeat && message.from == 0;
+    Ok(Some(match is_keepalive {
         true => Frame::Heartbeat,
         false => Frame::Envelope(envelope),
     }))
 }
 
 /// The size at offset `at`, if the data that it refers to is complete.
-fn sized(received: &[u8], at: usize) -> Result<Option<usize>, MalformedMessage> {
-    let Some(size) = number(received, at) else {
+fn peek_length_prefix(received: &[u8], at: usize) -> Result<Option<usize>, MalformedMessage> {
+    let Some(size) = peek_u64(received, at) else {
         return Ok(None);
     };
     if size > MESSAGE_BYTES_MAX {
@@ -553,7 +553,7 @@ fn sized(received: &[u8], at: usize) -> Result<Option<usize>, MalformedMessage> 
     Ok((received.len() >= end).then_some(size as usize))
 }
 
-fn number(received: &[u8], at: usize) -> Option<u64> {
+fn peek_u64(received: &[u8], at: usize) -> Option<u64> {
     let bytes = received.get(at..at + size_of::<u64>())?;
     Some(u64::from_be_bytes(
         bytes.try_into().expect("the slice has eight bytes"),
@@ -642,17 +642,20 @@ mod tests {
 
     /// Bytes that etcd 3.5.30 sent.
     #[test]
-    fn etcds_sign_of_life_on_the_message_stream_is_read() {
+    fn etcd_message_stream_keepalive_is_decoded() {
         let sent = "000000000000001e 0808 1000 1800 2000 2800 3000 4000
             4a0a12080a0228001000180050005800";
         let mut received = BytesMut::from(&hex(sent)[..]);
-        assert_eq!(read_sized(&mut received), Ok(Some(Frame::Heartbeat)));
+        assert_eq!(
+            read_length_prefixed(&mut received),
+            Ok(Some(Frame::Heartbeat))
+        );
         assert!(received.is_empty());
     }
 
     /// Bytes that etcd 3.5.30 sent after a full message at index 9 with entry 10.
     #[test]
-    fn commits_and_entries_of_etcd_follow_the_message_before() {
+    fn etcd_entries_frame_continues_previous_message() {
         let mut first = eraftpb::Message {
             msg_type: MessageType::MsgAppend,
             from: 2,
@@ -681,10 +684,10 @@ mod tests {
     }
 
     #[test]
-    fn impossible_sizes_are_refused_before_anything_is_read() {
+    fn invalid_frame_headers_are_rejected_early() {
         let mut huge = BytesMut::from(&hex("ffffffffffffffff")[..]);
         assert_eq!(
-            read_sized(&mut huge),
+            read_length_prefixed(&mut huge),
             Err(MalformedMessage::TooLarge(u64::MAX))
         );
         let mut reader = AppendReader::new(NodeId(2), NodeId(1));
@@ -693,7 +696,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_room_for_what_leaders_send_and_not_for_many_empty_entries() {
+    fn entry_count_per_message_is_limited() {
         let frame = |count: u64| {
             let mut frame = BytesMut::new();
             frame.put_u8(FRAME_ENTRIES);
@@ -715,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_seen_of_an_unfinished_frame_is_not_looked_at_again() {
+    fn partial_frame_is_not_rescanned() {
         let mut reader = AppendReader::new(NodeId(2), NodeId(1));
         let mut received = BytesMut::from(&hex("01 0000000000000002 0000000000000000")[..]);
         assert_eq!(reader.read(&mut received), Ok(None));
@@ -723,8 +726,8 @@ mod tests {
         received[9..17].fill(0xff);
         received.put_u64(0);
         assert_eq!(reader.read(&mut received), Ok(None));
-        let seen = reader.begun.expect("a frame has begun");
-        assert_eq!((seen.seen, seen.end), (2, received.len()));
+        let partial = reader.partial.expect("a frame has begun");
+        assert_eq!((partial.complete_entries, partial.end), (2, received.len()));
     }
 
     fn entry(term: u64, index: u64, data: &'static [u8]) -> eraftpb::Entry {
@@ -765,8 +768,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_a_writer_wrote_is_read_in_pieces_of_any_size(
-            sent in appends(), piece in 1..40usize,
+        fn append_stream_round_trips_in_any_chunk_size(
+            sent in appends(), chunk in 1..40usize,
         ) {
             let (mut writer, mut bytes) = (AppendWriter::default(), BytesMut::new());
             for envelope in &sent {
@@ -775,8 +778,8 @@ mod tests {
             }
             let mut reader = AppendReader::new(NodeId(2), NodeId(1));
             let (mut received, mut read) = (BytesMut::new(), Vec::new());
-            for piece in bytes.chunks(piece) {
-                received.extend_from_slice(piece);
+            for chunk in bytes.chunks(chunk) {
+                received.extend_from_slice(chunk);
                 while let Some(frame) = reader.read(&mut received).expect("whole frames") {
                     if let Frame::Envelope(envelope) = frame {
                         read.push(envelope);
@@ -788,10 +791,10 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_cause_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = Envelope::decode(bytes.clone().into());
             let mut received = BytesMut::from(&bytes[..]);
-            while let Ok(Some(_)) = read_sized(&mut received) {}
+            while let Ok(Some(_)) = read_length_prefixed(&mut received) {}
             let mut received = BytesMut::from(&bytes[..]);
             let mut reader = AppendReader::new(NodeId(2), NodeId(1));
             while let Ok(Some(_)) = reader.read(&mut received) {}

@@ -8,19 +8,22 @@ use consensus::{
     ConfState, ConfigurationChange, Entry, EntryKind, Envelope, NodeId, SnapshotMark,
     SnapshotReceived,
 };
-use mvcc::{Changed, CompactionState, CompactionStep, RECENT_BYTES_MAX, Revision, Scanned};
+use mvcc::{
+    CompactionState, CompactionStep, RECENT_BYTES_MAX, Revision, RevisionEvents, ScanResult,
+};
 use state_machine::{
-    Answer, Applied, AuthChange, Authored, CommandError, Fault, LeaseChange, MemberChange,
-    MemberId, Members, Position, Refusal, RequestId, Settings, StateMachine, member_change,
+    AppliedEntry, AuthChange, AuthoredRevisions, CommandError, CommandResult, LeaseChange,
+    LogPosition, MemberChange, MemberId, Members, RequestError, RequestId, StateMachine,
+    StateMachineError, StateMachineSettings, decode_member_change,
 };
 use storage::raft_snapshot::RaftSnapshot;
 use storage::{Batch, Committed, wal};
 
-use crate::log_form::{recount_members, to_log_configuration};
+use crate::log_form::{rebuild_members, to_wal_conf_state};
 
 /// When to commit, and how fast to compact.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub struct ApplyOptions {
     /// Longest time that a change waits for its commit.
     pub commit_interval: Duration,
     /// Number of changes that triggers a commit at once.
@@ -34,24 +37,24 @@ pub struct Pace {
 }
 
 /// The state that the apply loop starts from.
-pub struct Beginning {
+pub struct ApplyStartState {
     /// The state found at startup.
     pub machine: StateMachine,
     /// The settings to open a state with.
-    pub settings: Settings,
+    pub settings: StateMachineSettings,
     /// Consensus' configuration as of the last applied entry.
     pub configuration: ConfState,
     /// The index of the last raft snapshot.
     pub snapshot_index: u64,
     /// Whether the log after it holds requests of etcd's v2 API.
-    pub has_old_requests: bool,
+    pub has_v2_requests: bool,
 }
 
 /// Whether a raft snapshot must truncate the log early. At startup, etcd reads its log from the last snapshot on. An
 /// older version exits if it finds the newer cluster version there; from 3.6 on, etcd exits if it finds requests of the
 /// v2 API, which 3.5 logs at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Cut {
+enum LogTruncation {
     Unneeded,
     /// When the member stops, before another program opens the log: such requests can be frequent.
     AtStop,
@@ -66,8 +69,8 @@ enum Cut {
 /// arbitrary epoch.
 pub struct ApplyLoop<W> {
     machine: StateMachine,
-    settings: Settings,
-    pace: Pace,
+    settings: StateMachineSettings,
+    options: ApplyOptions,
     /// Consensus' configuration as of the last applied entry.
     configuration: ConfState,
     /// Index of the last raft snapshot, finished or in progress.
@@ -75,7 +78,7 @@ pub struct ApplyLoop<W> {
     /// The cluster version after the last batch of entries.
     version: Option<(u64, u64)>,
     /// Whether the log since that snapshot holds something that another version of etcd cannot read.
-    cut: Cut,
+    truncation: LogTruncation,
     /// When the oldest uncommitted change must be committed.
     commit_due: Option<Duration>,
     compaction_due: Option<Duration>,
@@ -88,9 +91,9 @@ pub struct ApplyLoop<W> {
 }
 
 /// The outcome of applying an entry.
-pub enum Step {
+pub enum ApplyOutcome {
     /// It was applied. There is no result if it had been applied before.
-    Applied(Option<Applied>),
+    Applied(Option<AppliedEntry>),
     /// A membership change: pass [`PendingChange::change`] to consensus, and the resulting configuration to
     /// [`ApplyLoop::finish_member_change`].
     Configure(PendingChange),
@@ -103,23 +106,23 @@ pub struct PendingChange {
     id: RequestId,
     is_new: bool,
     members: MemberChange,
-    result: Result<(), Refusal>,
+    result: Result<(), RequestError>,
 }
 
 /// The changes made by a batch of entries, for the components that track the state.
-pub struct Changes {
+pub struct AppliedChanges {
     /// Leases that were granted, renewed or revoked.
     pub leases: Vec<LeaseChange>,
     /// Tokens that were issued or invalidated.
     pub auth: Vec<AuthChange>,
     /// Keys, by revision.
-    pub keys: Vec<Changed>,
+    pub keys: Vec<RevisionEvents>,
     /// The users that made the changes.
-    pub authors: Vec<Authored>,
+    pub authors: Vec<AuthoredRevisions>,
 }
 
 /// Changes for the disk.
-pub struct Commit<W> {
+pub struct PendingCommit<W> {
     /// The changes.
     pub batch: Batch,
     /// Actions to take once they are durable.
@@ -133,31 +136,31 @@ pub struct AfterCommit<W> {
     /// Save this raft snapshot, and remove the log before it.
     pub snapshot: Option<RaftSnapshot>,
     /// Callers that receive the committed state.
-    pub waiting: Vec<W>,
+    pub waiters: Vec<W>,
 }
 
 impl<W> AfterCommit<W> {
     /// Whether a snapshot message or a waiting caller will copy the committed state.
     #[must_use]
-    pub fn is_copied(&self) -> bool {
-        !self.to_send.is_empty() || !self.waiting.is_empty()
+    pub fn has_readers(&self) -> bool {
+        !self.to_send.is_empty() || !self.waiters.is_empty()
     }
 }
 
 /// The next action that a compaction needs.
-pub enum Compaction {
+pub enum CompactionAction {
     /// Nothing now.
-    Waits,
+    Idle,
     /// Part of the index was compacted at this revision. Publish the state: the previous one keeps the old index in
     /// memory.
-    Forgot(Revision),
+    IndexCompacted(Revision),
     /// Call [`CompactionStep::read`], which reads from disk, and pass the result to
     /// [`ApplyLoop::finish_compaction_step`].
-    Reads(CompactionStep),
+    Scan(CompactionStep),
 }
 
 /// The result of a step that has deleted records.
-pub struct Deleted {
+pub struct CompactionProgress {
     /// The revision of the compaction.
     pub at: Revision,
     /// The number of records.
@@ -167,7 +170,7 @@ pub struct Deleted {
 }
 
 /// The state before a leader's snapshot replaced it.
-pub struct Replaced {
+pub struct ReplacedState {
     /// Its revision. Later changes were not published to watchers.
     pub revision: Revision,
     /// Its members.
@@ -177,27 +180,27 @@ pub struct Replaced {
 impl<W> ApplyLoop<W> {
     /// Starts with the state found at startup.
     #[must_use]
-    pub fn new(beginning: Beginning, pace: Pace) -> ApplyLoop<W> {
-        let Beginning {
+    pub fn new(start: ApplyStartState, options: ApplyOptions) -> ApplyLoop<W> {
+        let ApplyStartState {
             machine,
             settings,
             configuration,
             snapshot_index,
-            has_old_requests,
-        } = beginning;
+            has_v2_requests,
+        } = start;
         // The member may have stopped before it made the raft snapshot that a lower version needs.
-        let cut = match has_old_requests || machine.downgrade().enabled {
-            true => Cut::Now,
-            false => Cut::Unneeded,
+        let truncation = match has_v2_requests || machine.downgrade().enabled {
+            true => LogTruncation::Now,
+            false => LogTruncation::Unneeded,
         };
         ApplyLoop {
             version: machine.members().version_numbers(),
             machine,
             settings,
-            pace,
+            options,
             configuration,
             snapshot_index,
-            cut,
+            truncation,
             commit_due: None,
             // An interrupted compaction resumes at once; the next input may be hours away.
             compaction_due: Some(Duration::ZERO),
@@ -220,7 +223,7 @@ impl<W> ApplyLoop<W> {
 
     /// The last applied entry.
     #[must_use]
-    pub fn applied(&self) -> Position {
+    pub fn applied(&self) -> LogPosition {
         self.machine.applied()
     }
 
@@ -240,41 +243,41 @@ impl<W> ApplyLoop<W> {
     ///
     /// # Errors
     /// When it cannot be applied, or the disk fails. The member must stop.
-    pub fn apply(&mut self, entry: &Entry) -> Result<Step, Fault> {
-        let position = Position {
+    pub fn apply(&mut self, entry: &Entry) -> Result<ApplyOutcome, StateMachineError> {
+        let position = LogPosition {
             index: entry.index.0,
             term: entry.term.0,
         };
-        let fault = |source| Fault::Entry {
+        let entry_error = |source| StateMachineError::Entry {
             index: position.index,
             source,
         };
         match entry.kind {
             EntryKind::Normal => {
                 let applied = self.machine.apply(position, &entry.data)?;
-                Ok(Step::Applied(applied))
+                Ok(ApplyOutcome::Applied(applied))
             }
             EntryKind::ConfigurationChange => {
                 let change = ConfigurationChange::decode(&entry.data)
-                    .map_err(|error| fault(CommandError::Malformed(error.to_string())))?;
+                    .map_err(|error| entry_error(CommandError::Malformed(error.to_string())))?;
                 self.change_members(position, change)
-                    .map(Step::Configure)
-                    .map_err(fault)
+                    .map(ApplyOutcome::Configure)
+                    .map_err(entry_error)
             }
-            EntryKind::ConfigurationChangeV2 => {
-                Err(fault(CommandError::Unsupported("configuration change V2")))
-            }
+            EntryKind::ConfigurationChangeV2 => Err(entry_error(CommandError::Unsupported(
+                "configuration change V2",
+            ))),
         }
     }
 
     /// A change applies to the members first, if it is valid, then to consensus.
     fn change_members(
         &mut self,
-        position: Position,
+        position: LogPosition,
         change: ConfigurationChange,
     ) -> Result<PendingChange, CommandError> {
         let context = change.context.clone().unwrap_or_default();
-        let members = member_change(change.kind as i32, change.node_id.0, &context)?;
+        let members = decode_member_change(change.kind as i32, change.node_id.0, &context)?;
         let is_new = position.index > self.machine.members_applied();
         let result = self.machine.apply_member_change(position, members.clone());
         Ok(PendingChange {
@@ -287,11 +290,11 @@ impl<W> ApplyLoop<W> {
     }
 
     /// Continues after a change of the members. Returns its result, and the change if it had an effect.
-    pub fn configured(
+    pub fn finish_member_change(
         &mut self,
         pending: PendingChange,
         configuration: ConfState,
-    ) -> (Applied, Option<MemberChange>) {
+    ) -> (AppliedEntry, Option<MemberChange>) {
         self.configuration = configuration;
         let is_effective = pending.is_new && pending.result.is_ok();
         if is_effective {
@@ -301,19 +304,19 @@ impl<W> ApplyLoop<W> {
             } = &self.configuration;
             self.machine.set_configuration(&ids(voters), &ids(learners));
         }
-        let applied = Applied {
+        let applied = AppliedEntry {
             id: pending.id,
             operation: None,
-            result: pending.result.map(|()| Answer::Done),
+            result: pending.result.map(|()| CommandResult::Done),
             revision: self.machine.store().revision(),
         };
         (applied, is_effective.then_some(pending.members))
     }
 
     /// Ends a batch of entries and returns their changes.
-    pub fn take_changes(&mut self) -> Changes {
-        self.look_at_log();
-        Changes {
+    pub fn take_changes(&mut self) -> AppliedChanges {
+        self.check_log_truncation();
+        AppliedChanges {
             leases: self.machine.take_lease_changes(),
             auth: self.machine.take_auth_changes(),
             keys: self.machine.take_changes(),
@@ -322,14 +325,14 @@ impl<W> ApplyLoop<W> {
     }
 
     /// Checks whether the applied entries require a raft snapshot.
-    fn look_at_log(&mut self) {
-        if self.machine.take_old_requests() {
-            self.cut = self.cut.max(Cut::AtStop);
+    fn check_log_truncation(&mut self) {
+        if self.machine.take_v2_request_flag() {
+            self.truncation = self.truncation.max(LogTruncation::AtStop);
         }
         let version = self.machine.members().version_numbers();
         let before = std::mem::replace(&mut self.version, version);
         if before.is_some() && before != version {
-            self.cut = Cut::Now;
+            self.truncation = LogTruncation::Now;
         }
     }
 
@@ -339,30 +342,30 @@ impl<W> ApplyLoop<W> {
     }
 
     /// Gives this caller the state of the next commit.
-    pub fn flush(&mut self, waiting: W) {
-        self.flushes.push(waiting);
+    pub fn flush(&mut self, waiter: W) {
+        self.flushes.push(waiter);
     }
 
     /// Truncates the log if another version of etcd would exit on it; otherwise drops the waiter. `is_truncating` says
     /// whether the commit in progress truncates it.
-    pub fn cut_log(&mut self, waiting: W, is_cutting: bool) {
-        self.look_at_log();
-        if self.cut > Cut::Unneeded {
-            self.cut = Cut::Now;
-            self.flushes.push(waiting);
-        } else if is_cutting {
-            self.flushes.push(waiting);
+    pub fn truncate_log(&mut self, waiter: W, is_truncating: bool) {
+        self.check_log_truncation();
+        if self.truncation > LogTruncation::Unneeded {
+            self.truncation = LogTruncation::Now;
+            self.flushes.push(waiter);
+        } else if is_truncating {
+            self.flushes.push(waiter);
         }
     }
 
     /// Makes this caller wait until the compaction at this revision has durably deleted everything.
-    pub fn await_compaction(&mut self, at: Revision, waiting: W) {
-        self.compactions.push((at, waiting));
+    pub fn await_compaction(&mut self, at: Revision, waiter: W) {
+        self.compactions.push((at, waiter));
     }
 
     /// Removes and returns the waiters whose compactions have finished.
     pub fn take_compacted(&mut self) -> Vec<W> {
-        let finished = self.machine.store().compaction_finished();
+        let finished = self.machine.store().last_finished_compaction();
         let ended = self
             .compactions
             .extract_if(.., |(at, _)| Some(*at) <= finished);
@@ -380,9 +383,9 @@ impl<W> ApplyLoop<W> {
     }
 
     /// The next commit, if one is due and the disk is idle.
-    pub fn next_commit(&mut self, now: Duration, is_disk_busy: bool) -> Option<Commit<W>> {
+    pub fn next_commit(&mut self, now: Duration, is_disk_busy: bool) -> Option<PendingCommit<W>> {
         if self.commit_due.is_none() && self.machine.has_batch() {
-            self.commit_due = Some(now + self.pace.commit_interval);
+            self.commit_due = Some(now + self.options.commit_interval);
         }
         let is_due = !is_disk_busy && self.is_commit_due(now);
         is_due.then(|| self.commit())
@@ -390,63 +393,67 @@ impl<W> ApplyLoop<W> {
 
     fn is_commit_due(&mut self, now: Duration) -> bool {
         // At once, so that a raft snapshot has the members as of the entry at which etcd would create it.
-        let is_cut_due = self.is_cut_due() || self.is_log_long(self.machine.applied());
+        let is_truncation_due =
+            self.is_truncation_due() || self.is_log_long(self.machine.applied());
         let store = self.machine.store();
-        is_cut_due
+        is_truncation_due
             || !self.flushes.is_empty()
             || !self.snapshots_to_send.is_empty()
             || store.wants_commit()
-            || store.batch().operations() as u64 >= self.pace.commit_operations
-            || store.compaction_state() == CompactionState::WaitsForCommit
-            || (store.compaction_finishes() && !self.compactions.is_empty())
+            || store.batch().operations() as u64 >= self.options.commit_operations
+            || store.compaction_state() == CompactionState::AwaitingCommit
+            || (store.is_compaction_finishing() && !self.compactions.is_empty())
             || self.commit_due.is_some_and(|due| due <= now)
     }
 
     /// Everything applied so far, as a commit.
-    pub fn commit(&mut self) -> Commit<W> {
+    pub fn commit(&mut self) -> PendingCommit<W> {
         let position = self.machine.applied();
         let snapshot = self.is_snapshot_due(position).then(|| {
             self.snapshot_index = position.index;
             RaftSnapshot {
                 index: wal::Index(position.index),
                 term: wal::Term(position.term),
-                conf_state: to_log_configuration(&self.configuration),
+                conf_state: to_wal_conf_state(&self.configuration),
                 data: self.machine.members().to_v2_tree(position.index),
             }
         });
         self.commit_due = None;
-        Commit {
+        PendingCommit {
             after: AfterCommit {
-                to_send: self.snapshots_of(position),
+                to_send: self.take_snapshot_messages(position),
                 snapshot,
-                waiting: std::mem::take(&mut self.flushes),
+                waiters: std::mem::take(&mut self.flushes),
             },
             batch: self.machine.take_batch(),
         }
     }
 
     /// Whether the log must be truncated now, and has entries to truncate.
-    fn is_cut_due(&self) -> bool {
-        self.cut == Cut::Now && self.machine.applied().index > self.snapshot_index
+    fn is_truncation_due(&self) -> bool {
+        self.truncation == LogTruncation::Now && self.machine.applied().index > self.snapshot_index
     }
 
     /// Whether the log after the last raft snapshot is longer than it should be.
-    fn is_log_long(&self, position: Position) -> bool {
-        position.index > self.snapshot_index.saturating_add(self.pace.snapshot_count)
+    fn is_log_long(&self, position: LogPosition) -> bool {
+        position.index
+            > self
+                .snapshot_index
+                .saturating_add(self.options.snapshot_count)
     }
 
-    fn is_snapshot_due(&mut self, position: Position) -> bool {
+    fn is_snapshot_due(&mut self, position: LogPosition) -> bool {
         // A database received from a leader is still ahead of the log.
         let has_gap = self.machine.members_applied() < position.index;
-        let is_due = !has_gap && (self.is_log_long(position) || self.is_cut_due());
+        let is_due = !has_gap && (self.is_log_long(position) || self.is_truncation_due());
         if is_due {
-            self.cut = Cut::Unneeded;
+            self.truncation = LogTruncation::Unneeded;
         }
         is_due
     }
 
     /// Attaches the current snapshot to the queued snapshot messages and returns them.
-    fn snapshots_of(&mut self, position: Position) -> Vec<Envelope> {
+    fn take_snapshot_messages(&mut self, position: LogPosition) -> Vec<Envelope> {
         let waiting = std::mem::take(&mut self.snapshots_to_send);
         if waiting.is_empty() {
             return waiting;
@@ -465,7 +472,7 @@ impl<W> ApplyLoop<W> {
     ///
     /// # Errors
     /// When the disk fails. The member must stop.
-    pub fn committed(&mut self, committed: Committed) -> Result<(), Fault> {
+    pub fn committed(&mut self, committed: Committed) -> Result<(), StateMachineError> {
         Ok(self.machine.store().batch_committed(committed)?)
     }
 
@@ -473,7 +480,7 @@ impl<W> ApplyLoop<W> {
     ///
     /// # Errors
     /// When the disk fails. The member must stop.
-    pub fn rewritten(&mut self, committed: Committed) -> Result<(), Fault> {
+    pub fn rewritten(&mut self, committed: Committed) -> Result<(), StateMachineError> {
         Ok(self.machine.store().file_rewritten(committed)?)
     }
 
@@ -486,44 +493,48 @@ impl<W> ApplyLoop<W> {
     ///
     /// # Errors
     /// When the disk fails. The member must stop.
-    pub fn compact(&mut self, now: Duration) -> Result<Compaction, Fault> {
+    pub fn compact(&mut self, now: Duration) -> Result<CompactionAction, StateMachineError> {
         let store = self.machine.store();
-        if store.compaction_state() != CompactionState::Runs {
+        if store.compaction_state() != CompactionState::Runnable {
             self.compaction_due = None;
-            return Ok(Compaction::Waits);
+            return Ok(CompactionAction::Idle);
         }
         if self.compaction_due.is_some_and(|due| due > now) {
-            return Ok(Compaction::Waits);
+            return Ok(CompactionAction::Idle);
         }
-        let at = store.compacting().unwrap_or_default();
-        match store.begin_compact_step(self.pace.compaction_step)? {
+        let at = store.compacting_revision().unwrap_or_default();
+        match store.begin_compact_step(self.options.compaction_step)? {
             Some(step) => {
                 self.compaction_due = None;
-                Ok(Compaction::Reads(step))
+                Ok(CompactionAction::Scan(step))
             }
             None => {
-                self.compaction_due = Some(now + self.pace.compaction_pause);
-                Ok(Compaction::Forgot(at))
+                self.compaction_due = Some(now + self.options.compaction_pause);
+                Ok(CompactionAction::IndexCompacted(at))
             }
         }
     }
 
     /// Deletes the records that [`CompactionStep::read`] found.
-    pub fn compacted(&mut self, found: Scanned, now: Duration) -> Deleted {
-        self.compaction_due = Some(now + self.pace.compaction_pause);
+    pub fn finish_compaction_step(
+        &mut self,
+        scanned: ScanResult,
+        now: Duration,
+    ) -> CompactionProgress {
+        self.compaction_due = Some(now + self.options.compaction_pause);
         let store = self.machine.store();
-        let deleted = Deleted {
-            at: store.compacting().unwrap_or_default(),
-            records: found.deletions(),
-            is_last: found.is_last(),
+        let deleted = CompactionProgress {
+            at: store.compacting_revision().unwrap_or_default(),
+            records: scanned.deletions(),
+            is_last: scanned.is_last(),
         };
-        store.end_compact_step(found);
+        store.end_compact_step(scanned);
         deleted
     }
 
     /// Whether a [`CompactionStep`] of this state is being read.
     pub fn is_compaction_reading(&mut self) -> bool {
-        self.machine.store().compaction_state() == CompactionState::Reads
+        self.machine.store().compaction_state() == CompactionState::Scanning
     }
 
     /// Continues from a leader's snapshot, which is now the database. Nothing applied here is lost: the leader has
@@ -531,26 +542,26 @@ impl<W> ApplyLoop<W> {
     ///
     /// # Errors
     /// When the database cannot be used. The member must stop.
-    pub fn replace(
+    pub fn install_snapshot(
         &mut self,
         received: &SnapshotReceived,
         committed: Committed,
-    ) -> Result<Replaced, Fault> {
+    ) -> Result<ReplacedState, StateMachineError> {
         let SnapshotReceived { mark, data } = received;
-        let replaced = Replaced {
+        let replaced = ReplacedState {
             revision: self.machine.view().revision(),
             members: self.machine.members(),
         };
         self.machine = StateMachine::open(committed, self.settings)?;
-        self.machine.begin_at(Position {
+        self.machine.start_at(LogPosition {
             index: mark.index.0,
             term: mark.term.0,
         });
-        recount_members(&mut self.machine, &mark.conf_state, data, []);
+        rebuild_members(&mut self.machine, &mark.conf_state, data, []);
         self.configuration = mark.conf_state.clone();
         self.snapshot_index = mark.index.0;
         self.version = self.machine.members().version_numbers();
-        self.cut = Cut::Unneeded;
+        self.truncation = LogTruncation::Unneeded;
         self.commit_due = None;
         self.compaction_due = None;
         Ok(replaced)

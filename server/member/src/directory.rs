@@ -14,36 +14,39 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use consensus::{ConfState, ConfigurationChange, Entry, HardState, Initial, NodeId, SnapshotMark};
+use consensus::{
+    ConfState, ConfigurationChange, Entry, HardState, InitialState, NodeId, SnapshotMark,
+};
 use state_machine::{
-    Command, CommandError, MemberId, Position, Settings, StateMachine, schema, version_numbers,
+    Command, CommandError, LogPosition, MemberId, StateMachine, StateMachineSettings, schema,
+    version_numbers,
 };
 use storage::disk::{Disk, parent_dir};
 use storage::raft_snapshot;
-use storage::{Fault, Store, wal};
+use storage::{StorageError, Store, wal};
 
 use crate::log_form::{
-    from_log_entry, from_log_state, recount_members, to_log_entry, to_log_state, to_mark,
+    from_wal_entry, from_wal_state, rebuild_members, to_snapshot_mark, to_wal_entry, to_wal_state,
 };
 use crate::received;
 
 /// Why a member cannot start on a data directory.
 #[derive(Debug, thiserror::Error)]
-pub enum DirectoryError {
+pub enum DataDirError {
     /// An I/O error or corrupt data.
     #[error(transparent)]
-    Storage(#[from] Fault),
+    Storage(#[from] StorageError),
     /// The content of the database.
     #[error("cannot use {}: {source}", path.display())]
     Database {
         /// The database file.
         path: PathBuf,
         /// What is wrong.
-        source: state_machine::Fault,
+        source: state_machine::StateMachineError,
     },
     /// The directory as a whole.
     #[error("cannot use the data directory {}: {what}", path.display())]
-    Refused {
+    Unusable {
         /// The directory or file.
         path: PathBuf,
         /// The reason, and what to do about it.
@@ -53,7 +56,7 @@ pub enum DirectoryError {
 
 /// The paths in a data directory.
 #[derive(Debug, Clone)]
-pub struct Paths {
+pub struct DataDirPaths {
     /// The directory itself.
     pub data: PathBuf,
     /// The folder of database and raft snapshots.
@@ -64,13 +67,13 @@ pub struct Paths {
     pub wal: PathBuf,
 }
 
-impl Paths {
+impl DataDirPaths {
     /// The paths in a directory; the log may be elsewhere.
     #[must_use]
-    pub fn in_dir(data: &Path, wal_dir: Option<&Path>) -> Paths {
+    pub fn in_dir(data: &Path, wal_dir: Option<&Path>) -> DataDirPaths {
         let member = data.join("member");
         let snap = member.join("snap");
-        Paths {
+        DataDirPaths {
             data: data.to_owned(),
             db: snap.join("db"),
             snap,
@@ -80,7 +83,7 @@ impl Paths {
 }
 
 /// The freshly created data of a new member.
-pub struct Created {
+pub struct CreatedDataDir {
     /// The database file.
     pub store: Store,
     /// The state in it.
@@ -88,7 +91,7 @@ pub struct Created {
     /// The log.
     pub log: wal::Log,
     /// The initial raft state in the log.
-    pub initial: Initial,
+    pub initial: InitialState,
 }
 
 /// Creates the folders, the database and the log of a new member. An earlier start may have been interrupted in this:
@@ -101,17 +104,17 @@ pub struct Created {
 /// If the disk fails.
 pub fn create(
     disk: &Arc<dyn Disk>,
-    paths: &Paths,
-    settings: Settings,
+    paths: &DataDirPaths,
+    settings: StateMachineSettings,
     metadata: wal::Metadata,
     entries: Vec<Entry>,
     options: wal::Options,
-) -> Result<Created, DirectoryError> {
+) -> Result<CreatedDataDir, DataDirError> {
     let log_parent = paths.wal.parent();
     let member = paths.data.join("member");
-    let folders = [&paths.data, &member, &paths.snap].map(PathBuf::as_path);
-    for folder in folders.into_iter().chain(log_parent) {
-        make_folder(&**disk, folder)?;
+    let dirs = [&paths.data, &member, &paths.snap].map(PathBuf::as_path);
+    for dir in dirs.into_iter().chain(log_parent) {
+        create_dir_durably(&**disk, dir)?;
     }
     let store = open_store(disk, paths)?;
     let machine = open_machine(&store, settings)?;
@@ -120,16 +123,16 @@ pub fn create(
         vote: 0,
         commit: last.index,
     });
-    let first = entries.iter().map(to_log_entry).map(wal::Record::Entry);
-    let state = hard_state.map(to_log_state).map(wal::Record::State);
+    let first = entries.iter().map(to_wal_entry).map(wal::Record::Entry);
+    let state = hard_state.map(to_wal_state).map(wal::Record::State);
     let first: Vec<wal::Record> = first.chain(state).collect();
     let log = wal::Log::create(disk.clone(), &paths.wal, metadata, &first, options)?;
-    let initial = Initial {
+    let initial = InitialState {
         hard_state: hard_state.unwrap_or_default(),
         snapshot: SnapshotMark::default(),
         entries,
     };
-    Ok(Created {
+    Ok(CreatedDataDir {
         store,
         machine,
         log,
@@ -137,7 +140,7 @@ pub fn create(
     })
 }
 
-fn open_store(disk: &Arc<dyn Disk>, paths: &Paths) -> Result<Store, Fault> {
+fn open_store(disk: &Arc<dyn Disk>, paths: &DataDirPaths) -> Result<Store, StorageError> {
     if Store::exists(&**disk, &paths.db)? {
         Store::open(disk.clone(), &paths.db)
     } else {
@@ -145,59 +148,65 @@ fn open_store(disk: &Arc<dyn Disk>, paths: &Paths) -> Result<Store, Fault> {
     }
 }
 
-fn open_machine(store: &Store, settings: Settings) -> Result<StateMachine, DirectoryError> {
+fn open_machine(
+    store: &Store,
+    settings: StateMachineSettings,
+) -> Result<StateMachine, DataDirError> {
     let machine = StateMachine::open(store.committed().clone(), settings);
-    machine.map_err(|source| DirectoryError::Database {
+    machine.map_err(|source| DataDirError::Database {
         path: store.path().to_owned(),
         source,
     })
 }
 
 /// The errors from syncing a directory that belongs to another user, or whose file system does not support syncs.
-const NOT_OURS: [io::ErrorKind; 2] = [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
+const IGNORED_SYNC_ERRORS: [io::ErrorKind; 2] =
+    [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
 
 /// Creates a folder and its parents, unless they exist. Its name is durable afterwards in any case: the process
 /// that created it may have ended before the sync.
 ///
 /// # Errors
 /// If the disk fails.
-pub fn make_folder(disk: &dyn Disk, folder: &Path) -> Result<(), Fault> {
-    let Some(parent) = folder.parent() else {
+pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+    let Some(parent) = dir.parent() else {
         return Ok(());
     };
-    let existed = disk.exists(folder).map_err(Fault::io("look for", folder))?;
+    let existed = disk
+        .exists(dir)
+        .map_err(StorageError::io("look for", dir))?;
     if !existed {
-        make_folder(disk, parent)?;
-        disk.create_dir(folder)
-            .map_err(Fault::io("create", folder))?;
+        create_dir_durably(disk, parent)?;
+        disk.create_dir(dir)
+            .map_err(StorageError::io("create", dir))?;
     }
-    let parent = parent_dir(folder);
+    let parent = parent_dir(dir);
     match disk.sync_dir(parent) {
         // If this user may not read the folder above, or it cannot be synced at all, no earlier start has created
         // this one.
-        Err(error) if existed && NOT_OURS.contains(&error.kind()) => Ok(()),
-        synced => synced.map_err(Fault::io("sync", parent)),
+        Err(error) if existed && IGNORED_SYNC_ERRORS.contains(&error.kind()) => Ok(()),
+        synced => synced.map_err(StorageError::io("sync", parent)),
     }
 }
 
 /// A startup event to report to the operator.
 #[derive(Debug)]
-pub enum Notice<'n> {
+pub enum StartupNotice<'n> {
     /// A raft snapshot was skipped.
     UnreadableSnapshot {
         /// Its file.
         path: &'n Path,
         /// What is wrong with it.
-        why: &'n str,
+        reason: &'n str,
     },
     /// The database received from a leader is in use now.
-    TookReceived(wal::Index),
+    AdoptedSnapshotDb(wal::Index),
     /// The database's members differed from the log's and were corrected.
     CorrectedMembers,
 }
 
 /// The recovered data of an existing member.
-pub struct Reopened {
+pub struct RecoveredDataDir {
     /// The database file.
     pub store: Store,
     /// The state in it.
@@ -205,18 +214,18 @@ pub struct Reopened {
     /// The last raft snapshot, and the configuration there.
     pub snapshot: SnapshotMark,
     /// The log after it, not changed yet.
-    pub log: wal::ReadLog,
+    pub log: wal::LockedLog,
 }
 
-impl Reopened {
+impl RecoveredDataDir {
     /// The initial state for consensus.
     #[must_use]
-    pub fn initial(&self) -> Initial {
+    pub fn initial(&self) -> InitialState {
         let recovered = self.log.recovered();
-        Initial {
-            hard_state: from_log_state(recovered.hard_state),
+        InitialState {
+            hard_state: from_wal_state(recovered.hard_state),
             snapshot: self.snapshot.clone(),
-            entries: recovered.entries.iter().map(from_log_entry).collect(),
+            entries: recovered.entries.iter().map(from_wal_entry).collect(),
         }
     }
 }
@@ -225,20 +234,20 @@ impl Reopened {
 /// version that this binary can read.
 pub fn reopen(
     disk: &Arc<dyn Disk>,
-    paths: &Paths,
-    settings: Settings,
+    paths: &DataDirPaths,
+    settings: StateMachineSettings,
     supported: &str,
-    mut tell: impl FnMut(&Notice<'_>),
-) -> Result<Reopened, DirectoryError> {
+    mut notify: impl FnMut(&StartupNotice<'_>),
+) -> Result<RecoveredDataDir, DataDirError> {
     // 1. The start of the log: the newest snapshot that both the log and a file have.
     let snapshots = raft_snapshot::list(&**disk, &paths.snap)?;
     let oldest = snapshots.first().map_or(wal::Index(0), |name| name.index);
     let marks = wal::valid_snapshots_from(&**disk, &paths.wal, oldest)?;
     let loaded = raft_snapshot::load_newest(&**disk, &paths.snap, &marks)?;
-    for (path, why) in &loaded.unreadable {
-        tell(&Notice::UnreadableSnapshot { path, why });
+    for (path, reason) in &loaded.unreadable {
+        notify(&StartupNotice::UnreadableSnapshot { path, reason });
     }
-    let snapshot = to_mark(loaded.snapshot.as_ref());
+    let snapshot = to_snapshot_mark(loaded.snapshot.as_ref());
     let start = wal::SnapshotPoint {
         index: wal::Index(snapshot.index.0),
         term: wal::Term(snapshot.term.0),
@@ -251,39 +260,39 @@ pub fn reopen(
     // 3. The database; the one of the snapshot, if it was received and the member stopped before using it.
     let adopted = received::adopt(&**disk, paths, start.index)?;
     if adopted {
-        tell(&Notice::TookReceived(start.index));
+        notify(&StartupNotice::AdoptedSnapshotDb(start.index));
     }
     if !Store::exists(&**disk, &paths.db)? {
         // Only a log that is complete from its first entry can rebuild the database.
         if start.index.0 > 0 {
-            return Err(DirectoryError::Refused {
+            return Err(DataDirError::Unusable {
                 path: paths.db.clone(),
                 what: format!(
-                    "the database is missing or empty, and the log starts at entry {}; {RENEW}",
+                    "the database is missing or empty, and the log starts at entry {}; {RECOVERY_HINT}",
                     start.index.0
                 ),
             });
         }
-        make_folder(&**disk, &paths.snap)?;
+        create_dir_durably(&**disk, &paths.snap)?;
     }
     let store = open_store(disk, paths)?;
     let mut machine = open_machine(&store, settings)?;
-    let own = NodeId(recovered.metadata.node_id.0);
-    refuse_newer(paths, &store, &machine, supported)?;
-    refuse_mismatch(paths, &machine, own, &snapshot, recovered)?;
-    refuse_undecodable(paths, machine.applied(), &recovered.entries)?;
-    take_term(paths, &mut machine, &snapshot, &recovered.entries)?;
+    let own_id = NodeId(recovered.metadata.node_id.0);
+    check_storage_version(paths, &store, &machine, supported)?;
+    check_db_matches_wal(paths, &machine, own_id, &snapshot, recovered)?;
+    check_entries_decode(paths, machine.applied(), &recovered.entries)?;
+    recover_applied_term(paths, &mut machine, &snapshot, &recovered.entries)?;
     let tree = loaded.snapshot.as_ref().map_or(&[][..], |it| &it.data);
     let applied = machine.applied().index;
-    let passed = recovered.entries.iter();
-    let passed = passed.take_while(|entry| entry.index.0 <= applied);
-    if recount_members(&mut machine, &snapshot.conf_state, tree, passed) {
-        tell(&Notice::CorrectedMembers);
+    let applied_entries = recovered.entries.iter();
+    let applied_entries = applied_entries.take_while(|entry| entry.index.0 <= applied);
+    if rebuild_members(&mut machine, &snapshot.conf_state, tree, applied_entries) {
+        notify(&StartupNotice::CorrectedMembers);
     }
-    if let Some(position) = position_of_log(&snapshot, &recovered.entries, applied) {
-        machine.begin_at(position);
+    if let Some(position) = log_end_if_behind_db(&snapshot, &recovered.entries, applied) {
+        machine.start_at(position);
     }
-    Ok(Reopened {
+    Ok(RecoveredDataDir {
         store,
         machine,
         snapshot,
@@ -292,17 +301,17 @@ pub fn reopen(
 }
 
 /// Advice for a member whose data is incomplete.
-const RENEW: &str = "restore this member from a backup, or remove it from its cluster and add it again \
+const RECOVERY_HINT: &str = "restore this member from a backup, or remove it from its cluster and add it again \
                      with an empty data directory";
 
 /// Refuses data of a later version: it may hold records that this version does not know and would leave out.
-fn refuse_newer(
-    paths: &Paths,
+fn check_storage_version(
+    paths: &DataDirPaths,
     store: &Store,
     machine: &StateMachine,
     supported: &str,
-) -> Result<(), DirectoryError> {
-    let own = version_numbers(supported);
+) -> Result<(), DataDirError> {
+    let supported_version = version_numbers(supported);
     let file = store.committed().bucket(schema::META)?;
     let file = file
         .map(|meta| meta.get(schema::STORAGE_VERSION))
@@ -317,28 +326,30 @@ fn refuse_newer(
         .flatten()
         .max_by_key(|text| version_numbers(text));
     match newest {
-        Some(newest) if version_numbers(newest) > own => Err(DirectoryError::Refused {
-            path: paths.data.clone(),
-            what: format!(
-                "its version is {newest}, but this program supports versions up to {supported}; start it with \
+        Some(newest) if version_numbers(newest) > supported_version => {
+            Err(DataDirError::Unusable {
+                path: paths.data.clone(),
+                what: format!(
+                    "its version is {newest}, but this program supports versions up to {supported}; start it with \
                  the program that was used last, or use that one to downgrade the cluster first \
                  (etcdctl downgrade enable)"
-            ),
-        }),
+                ),
+            })
+        }
         _ => Ok(()),
     }
 }
 
 /// Refuses a database and a log that belong to different members, or that have a gap between them.
-fn refuse_mismatch(
-    paths: &Paths,
+fn check_db_matches_wal(
+    paths: &DataDirPaths,
     machine: &StateMachine,
-    own: NodeId,
+    own_id: NodeId,
     snapshot: &SnapshotMark,
     recovered: &wal::Recovered,
-) -> Result<(), DirectoryError> {
+) -> Result<(), DataDirError> {
     let refused = |what: String| {
-        Err(DirectoryError::Refused {
+        Err(DataDirError::Unusable {
             path: paths.data.clone(),
             what,
         })
@@ -347,24 +358,24 @@ fn refuse_mismatch(
     let applied = machine.applied().index;
     // The raft snapshot is stored with the database, and may be more current: see `rebuild_members`.
     let ConfState { voters, learners } = &snapshot.conf_state;
-    let known = members.get(MemberId(own.0)).is_some()
-        || members.is_removed(MemberId(own.0))
-        || voters.contains(&own)
-        || learners.contains(&own);
-    let added = entered_at(own, snapshot, &recovered.entries);
+    let known = members.get(MemberId(own_id.0)).is_some()
+        || members.is_removed(MemberId(own_id.0))
+        || voters.contains(&own_id)
+        || learners.contains(&own_id);
+    let added = member_added_index(own_id, snapshot, &recovered.entries);
     if !known && added.is_some_and(|added| added <= applied) && applied > 0 {
         return refused(format!(
             "the log in {} belongs to member {}, which is unknown to the database {}; \
              they belong to different clusters, so put the matching ones together",
             paths.wal.display(),
-            MemberId(own.0),
+            MemberId(own_id.0),
             paths.db.display()
         ));
     }
     if applied < snapshot.index.0 {
         return refused(format!(
             "failed to find database snapshot file (snap: snapshot file doesn't exist): the database holds entries \
-             up to {applied}, but the log starts after snapshot {}; {RENEW}",
+             up to {applied}, but the log starts after snapshot {}; {RECOVERY_HINT}",
             snapshot.index.0
         ));
     }
@@ -374,47 +385,47 @@ fn refuse_mismatch(
         .map_or(snapshot.index.0, |entry| entry.index.0);
     // A database that came with a leader's snapshot may be ahead of the log: see `StateMachine::start_at`. A single
     // member never receives the missing entries.
-    let gets_more = recovered.entries.is_empty() && voters.iter().any(|it| *it != own);
-    if applied > last && !gets_more {
+    let can_catch_up = recovered.entries.is_empty() && voters.iter().any(|it| *it != own_id);
+    if applied > last && !can_catch_up {
         return refused(format!(
             "the database holds entries up to {applied}, but the log ends at {last} \
              (etcd says: adjusted commit index is ahead of the last WAL entry); \
-             the log has lost entries: {RENEW}"
+             the log has lost entries: {RECOVERY_HINT}"
         ));
     }
     Ok(())
 }
 
 /// The end of the log, if the database is ahead of it.
-fn position_of_log(
+fn log_end_if_behind_db(
     snapshot: &SnapshotMark,
     entries: &[wal::Entry],
     applied: u64,
-) -> Option<Position> {
+) -> Option<LogPosition> {
     let (index, term) = match entries.last() {
         Some(last) => (last.index.0, last.term.0),
         None => (snapshot.index.0, snapshot.term.0),
     };
-    (applied > index).then_some(Position { index, term })
+    (applied > index).then_some(LogPosition { index, term })
 }
 
 /// etcd before 3.5 does not store the term of the applied position, which the next raft snapshot needs.
-fn take_term(
-    paths: &Paths,
+fn recover_applied_term(
+    paths: &DataDirPaths,
     machine: &mut StateMachine,
     snapshot: &SnapshotMark,
     entries: &[wal::Entry],
-) -> Result<(), DirectoryError> {
+) -> Result<(), DataDirError> {
     let index = machine.applied().index;
-    let at_it = entries.iter().find(|entry| entry.index.0 == index);
-    let term = match at_it {
+    let applied_entry = entries.iter().find(|entry| entry.index.0 == index);
+    let term = match applied_entry {
         Some(entry) => entry.term.0,
         None if snapshot.index.0 == index => snapshot.term.0,
         None => return Ok(()),
     };
     machine
-        .set_applied(Position { index, term })
-        .map_err(|source| DirectoryError::Database {
+        .set_applied(LogPosition { index, term })
+        .map_err(|source| DataDirError::Database {
             path: paths.db.clone(),
             source,
         })
@@ -422,25 +433,29 @@ fn take_term(
 
 /// The entry that adds this member to the cluster, according to the log. A member that has joined may have applied
 /// entries from before it was added.
-fn entered_at(own: NodeId, snapshot: &SnapshotMark, entries: &[wal::Entry]) -> Option<u64> {
+fn member_added_index(
+    own_id: NodeId,
+    snapshot: &SnapshotMark,
+    entries: &[wal::Entry],
+) -> Option<u64> {
     let ConfState { voters, learners } = &snapshot.conf_state;
-    if voters.contains(&own) || learners.contains(&own) {
+    if voters.contains(&own_id) || learners.contains(&own_id) {
         return Some(snapshot.index.0);
     }
     let adds_it = |entry: &&wal::Entry| {
         entry.kind == wal::EntryKind::ConfChange
-            && ConfigurationChange::decode(&entry.data).is_ok_and(|change| change.node_id == own)
+            && ConfigurationChange::decode(&entry.data).is_ok_and(|change| change.node_id == own_id)
     };
     entries.iter().find(adds_it).map(|entry| entry.index.0)
 }
 
 /// Refuses entries that this version does not know: none may be skipped.
-fn refuse_undecodable(
-    paths: &Paths,
-    applied: Position,
+fn check_entries_decode(
+    paths: &DataDirPaths,
+    applied: LogPosition,
     entries: &[wal::Entry],
-) -> Result<(), DirectoryError> {
-    let refused = |index: wal::Index, error: CommandError| DirectoryError::Refused {
+) -> Result<(), DataDirError> {
+    let refused = |index: wal::Index, error: CommandError| DataDirError::Unusable {
         path: paths.data.clone(),
         what: format!("entry {} of the log: {error}", index.0),
     };
@@ -467,11 +482,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_folder_is_used_though_the_file_system_above_it_has_no_syncs() {
+    fn existing_dir_works_if_parent_cannot_be_synced() {
         let above = Path::new("/proc");
         let kind = RealDisk.sync_dir(above).unwrap_err().kind();
-        assert!(NOT_OURS.contains(&kind), "{kind:?}");
-        make_folder(&RealDisk, &above.join("self")).unwrap();
-        assert!(make_folder(&RealDisk, &above.join("new")).is_err());
+        assert!(IGNORED_SYNC_ERRORS.contains(&kind), "{kind:?}");
+        create_dir_durably(&RealDisk, &above.join("self")).unwrap();
+        assert!(create_dir_durably(&RealDisk, &above.join("new")).is_err());
     }
 }

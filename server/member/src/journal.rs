@@ -6,17 +6,17 @@ use std::sync::Arc;
 use consensus::{HardState, Index, SnapshotReceived, Work};
 use storage::disk::Disk;
 use storage::raft_snapshot::{self, RaftSnapshot, SaveStep};
-use storage::{Fault, wal};
+use storage::{StorageError, wal};
 
-use crate::log_form::{to_log_configuration, to_log_entry, to_log_state};
+use crate::log_form::{to_wal_conf_state, to_wal_entry, to_wal_state};
 
 /// The location and retention of WAL segments and raft snapshots.
 #[derive(Clone)]
-pub struct KeptFiles {
+pub struct RetentionOptions {
     /// The disk.
     pub disk: Arc<dyn Disk>,
     /// Folder of the raft snapshots.
-    pub snapshot_folder: PathBuf,
+    pub snapshot_dir: PathBuf,
     /// Log segments kept; 0 keeps all.
     pub segments_max: usize,
     /// Entries before a raft snapshot that stay in memory, for members that lag slightly.
@@ -28,7 +28,7 @@ pub struct KeptFiles {
 /// The log of a member and its raft snapshots.
 pub struct Journal {
     log: wal::Log,
-    files: KeptFiles,
+    files: RetentionOptions,
     /// A commit index that is not in the log yet; it is written with the next entries.
     unwritten: Option<HardState>,
 }
@@ -36,7 +36,7 @@ pub struct Journal {
 impl Journal {
     /// Continues a log.
     #[must_use]
-    pub fn new(log: wal::Log, files: KeptFiles) -> Journal {
+    pub fn new(log: wal::Log, files: RetentionOptions) -> Journal {
         Journal {
             log,
             files,
@@ -46,7 +46,7 @@ impl Journal {
 
     /// The retention options.
     #[must_use]
-    pub fn files(&self) -> &KeptFiles {
+    pub fn files(&self) -> &RetentionOptions {
         &self.files
     }
 
@@ -61,18 +61,22 @@ impl Journal {
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn write(&mut self, work: &Work, told: impl FnMut(SaveStep)) -> Result<bool, Fault> {
+    pub fn write(
+        &mut self,
+        work: &Work,
+        on_step: impl FnMut(SaveStep),
+    ) -> Result<bool, StorageError> {
         if let Some(state) = work.hard_state {
             self.unwritten = Some(state);
         }
         if let Some(received) = &work.snapshot {
-            self.save_received(received, told)?;
+            self.save_received(received, on_step)?;
         }
         if work.entries.is_empty() && !work.must_sync {
             return Ok(false);
         }
-        let entries: Vec<wal::Entry> = work.entries.iter().map(to_log_entry).collect();
-        let state = self.unwritten.take().map(to_log_state);
+        let entries: Vec<wal::Entry> = work.entries.iter().map(to_wal_entry).collect();
+        let state = self.unwritten.take().map(to_wal_state);
         self.log.append(&entries, state.as_ref())?;
         Ok(true)
     }
@@ -81,7 +85,7 @@ impl Journal {
     ///
     /// # Errors
     /// When the disk fails. Nothing may be acknowledged afterwards.
-    pub fn sync(&mut self) -> Result<(), Fault> {
+    pub fn sync(&mut self) -> Result<(), StorageError> {
         self.log.sync()
     }
 
@@ -89,9 +93,9 @@ impl Journal {
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn write_commit(&mut self) -> Result<(), Fault> {
+    pub fn write_commit(&mut self) -> Result<(), StorageError> {
         match self.unwritten.take() {
-            Some(state) => self.log.append(&[], Some(&to_log_state(state))),
+            Some(state) => self.log.append(&[], Some(&to_wal_state(state))),
             None => Ok(()),
         }
     }
@@ -101,22 +105,22 @@ impl Journal {
     fn save_received(
         &mut self,
         received: &SnapshotReceived,
-        told: impl FnMut(SaveStep),
-    ) -> Result<(), Fault> {
+        on_step: impl FnMut(SaveStep),
+    ) -> Result<(), StorageError> {
         let mark = &received.mark;
         let snapshot = RaftSnapshot {
             index: wal::Index(mark.index.0),
             term: wal::Term(mark.term.0),
-            conf_state: to_log_configuration(&mark.conf_state),
+            conf_state: to_wal_conf_state(&mark.conf_state),
             data: received.data.clone(),
         };
-        self.save(&snapshot, told)?;
+        self.save(&snapshot, on_step)?;
         // The mark takes effect once the commit index has reached it. That index must be in the log before any entry
         // after the mark, but must not commit those entries.
         if let Some(state) = self.unwritten {
             let commit = state.commit.min(mark.index);
             let state = HardState { commit, ..state };
-            self.log.append(&[], Some(&to_log_state(state)))?;
+            self.log.append(&[], Some(&to_wal_state(state)))?;
         }
         self.log.release_to(snapshot.index);
         Ok(())
@@ -130,12 +134,12 @@ impl Journal {
     pub fn save_snapshot(
         &mut self,
         snapshot: &RaftSnapshot,
-        told: impl FnMut(SaveStep),
-    ) -> Result<Index, Fault> {
+        on_step: impl FnMut(SaveStep),
+    ) -> Result<Index, StorageError> {
         // Startup skips snapshot marks beyond the commit index in the log, and the segments that they replace may be
         // purged by then.
         self.write_commit()?;
-        self.save(snapshot, told)?;
+        self.save(snapshot, on_step)?;
         self.log.release_to(snapshot.index);
         self.log.purge(self.files.segments_max)?;
         let needed_from = snapshot.index.0.saturating_sub(self.files.entries_kept);
@@ -143,13 +147,15 @@ impl Journal {
     }
 
     /// Writes the file, and its mark in the log.
-    fn save(&mut self, snapshot: &RaftSnapshot, told: impl FnMut(SaveStep)) -> Result<(), Fault> {
-        let KeptFiles {
-            disk,
-            snapshot_folder,
-            ..
+    fn save(
+        &mut self,
+        snapshot: &RaftSnapshot,
+        on_step: impl FnMut(SaveStep),
+    ) -> Result<(), StorageError> {
+        let RetentionOptions {
+            disk, snapshot_dir, ..
         } = &self.files;
-        snapshot.save_telling(&**disk, snapshot_folder, told)?;
+        snapshot.save_with_progress(&**disk, snapshot_dir, on_step)?;
         self.log.save_snapshot(&snapshot.mark())
     }
 
@@ -157,13 +163,13 @@ impl Journal {
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn purge_snapshots(&self) -> Result<(), Fault> {
-        let KeptFiles {
+    pub fn purge_snapshots(&self) -> Result<(), StorageError> {
+        let RetentionOptions {
             disk,
-            snapshot_folder,
+            snapshot_dir,
             snapshots_max,
             ..
         } = &self.files;
-        raft_snapshot::purge(&**disk, snapshot_folder, *snapshots_max).map(drop)
+        raft_snapshot::purge(&**disk, snapshot_dir, *snapshots_max).map(drop)
     }
 }

@@ -24,20 +24,24 @@ mod received;
 mod start;
 
 pub use apply_loop::{
-    AfterCommit, ApplyLoop, Beginning, Changes, Commit, Compaction, Deleted, Pace, PendingChange,
-    Replaced, Step,
+    AfterCommit, AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState,
+    CompactionAction, CompactionProgress, PendingChange, PendingCommit, ReplacedState,
 };
 pub use directory::{
-    Created, DirectoryError, Notice, Paths, Reopened, create, make_folder, reopen,
+    CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, StartupNotice, create,
+    create_dir_durably, reopen,
 };
-pub use journal::{Journal, KeptFiles};
+pub use journal::{Journal, RetentionOptions};
 pub use log_form::{
-    configuration, from_log_entry, from_log_state, recount_members, to_log_configuration,
-    to_log_entry, to_log_state, to_mark,
+    from_wal_entry, from_wal_state, rebuild_members, to_conf_state, to_snapshot_mark,
+    to_wal_conf_state, to_wal_entry, to_wal_state,
 };
-pub use raft_loop::{Content, Effect, Effects, IsWaiting, Proposal, RaftLoop, Refusal};
-pub use reads::Reads;
+pub use raft_loop::{
+    Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop,
+};
+pub use reads::ReadBatcher;
 pub use received::{
-    DEFRAGMENTED_PREFIX, Receiving, clean_snapshot_folder, received_name, remove_received,
+    DEFRAGMENTED_PREFIX, IncomingSnapshot, clean_snapshot_dir, remove_stale_snapshot_dbs,
+    snapshot_db_name,
 };
 pub use start::start_consensus;

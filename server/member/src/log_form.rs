@@ -3,13 +3,13 @@
 use consensus::{
     ConfState, ConfigurationChange, Entry, EntryKind, HardState, NodeId, SnapshotMark,
 };
-use state_machine::{LogBeginning, LoggedEntry, MemberId, Members, StateMachine, member_change};
+use state_machine::{LogStart, LoggedEntry, MemberId, Members, StateMachine, decode_member_change};
 use storage::raft_snapshot::RaftSnapshot;
 use storage::wal;
 
 /// Converts an entry to the log's format.
 #[must_use]
-pub fn to_log_entry(entry: &Entry) -> wal::Entry {
+pub fn to_wal_entry(entry: &Entry) -> wal::Entry {
     wal::Entry {
         kind: match entry.kind {
             EntryKind::Normal => wal::EntryKind::Normal,
@@ -24,7 +24,7 @@ pub fn to_log_entry(entry: &Entry) -> wal::Entry {
 
 /// Converts an entry of the log.
 #[must_use]
-pub fn from_log_entry(entry: &wal::Entry) -> Entry {
+pub fn from_wal_entry(entry: &wal::Entry) -> Entry {
     Entry {
         kind: match entry.kind {
             wal::EntryKind::Normal => EntryKind::Normal,
@@ -39,7 +39,7 @@ pub fn from_log_entry(entry: &wal::Entry) -> Entry {
 
 /// Converts a hard state to the log's format.
 #[must_use]
-pub fn to_log_state(state: HardState) -> wal::HardState {
+pub fn to_wal_state(state: HardState) -> wal::HardState {
     wal::HardState {
         term: wal::Term(state.term.0),
         vote: wal::NodeId(state.vote),
@@ -49,7 +49,7 @@ pub fn to_log_state(state: HardState) -> wal::HardState {
 
 /// Converts a hard state of the log.
 #[must_use]
-pub fn from_log_state(state: wal::HardState) -> HardState {
+pub fn from_wal_state(state: wal::HardState) -> HardState {
     HardState {
         term: consensus::Term(state.term.0),
         vote: state.vote.0,
@@ -59,7 +59,7 @@ pub fn from_log_state(state: wal::HardState) -> HardState {
 
 /// Converts a configuration to the log's format.
 #[must_use]
-pub fn to_log_configuration(configuration: &ConfState) -> wal::ConfState {
+pub fn to_wal_conf_state(configuration: &ConfState) -> wal::ConfState {
     let ids = |ids: &[NodeId]| ids.iter().map(|id| wal::NodeId(id.0)).collect();
     wal::ConfState {
         voters: ids(&configuration.voters),
@@ -70,7 +70,7 @@ pub fn to_log_configuration(configuration: &ConfState) -> wal::ConfState {
 
 /// The position of a raft snapshot in the log, and the configuration there.
 #[must_use]
-pub fn to_mark(snapshot: Option<&RaftSnapshot>) -> SnapshotMark {
+pub fn to_snapshot_mark(snapshot: Option<&RaftSnapshot>) -> SnapshotMark {
     let Some(snapshot) = snapshot else {
         return SnapshotMark::default();
     };
@@ -87,7 +87,7 @@ pub fn to_mark(snapshot: Option<&RaftSnapshot>) -> SnapshotMark {
 
 /// The voters and the learners.
 #[must_use]
-pub fn configuration(members: &Members) -> ConfState {
+pub fn to_conf_state(members: &Members) -> ConfState {
     let ids = |learner| {
         let members = members.iter().filter(|member| member.learner == learner);
         members.map(|member| NodeId(member.id.0)).collect()
@@ -100,14 +100,14 @@ pub fn configuration(members: &Members) -> ConfState {
 
 /// Corrects the machine's members from a raft snapshot and the entries after it; see [`StateMachine::rebuild_members`].
 /// Returns whether they were different.
-pub fn recount_members<'e>(
+pub fn rebuild_members<'e>(
     machine: &mut StateMachine,
     snapshot: &ConfState,
     tree: &[u8],
     entries: impl IntoIterator<Item = &'e wal::Entry>,
 ) -> bool {
     let ids = |ids: &[NodeId]| ids.iter().map(|id| MemberId(id.0)).collect::<Vec<_>>();
-    let beginning = LogBeginning {
+    let log_start = LogStart {
         voters: &ids(&snapshot.voters),
         learners: &ids(&snapshot.learners),
         tree,
@@ -117,10 +117,11 @@ pub fn recount_members<'e>(
         wal::EntryKind::ConfChange => {
             let change = ConfigurationChange::decode(&entry.data).ok()?;
             let context = change.context.unwrap_or_default();
-            let change = member_change(change.kind as i32, change.node_id.0, &context).ok()?;
+            let change =
+                decode_member_change(change.kind as i32, change.node_id.0, &context).ok()?;
             Some(LoggedEntry::MemberChange(change))
         }
         wal::EntryKind::ConfChangeV2 => None,
     });
-    machine.recount_members(&beginning, entries)
+    machine.rebuild_members(&log_start, entries)
 }

@@ -5,29 +5,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{
-    ConfState, ConfigurationChange, ConsensusError, Entry, Envelope, EnvelopeKind, EnvelopeRefusal,
+    ConfState, ConfigurationChange, ConsensusError, Entry, Envelope, EnvelopeError, EnvelopeKind,
     Index, Node, NodeId, Progress, ProposeError, Role, SnapshotReceived, Status, Term, Work,
 };
 use state_machine::RequestId;
 
 use crate::in_flight::InFlightProposals;
-use crate::reads::Reads;
+use crate::reads::ReadBatcher;
 
 /// A proposed log entry. `T` is the request's trace.
 pub struct Proposal<T> {
     /// The request that waits for it.
     pub id: RequestId,
     /// The content of the entry.
-    pub content: Content,
+    pub content: ProposalContent,
     /// The term in which this member must lead, for requests that only a leader may make. If it does not, the proposal
     /// is refused, and not forwarded to another leader.
-    pub as_leader_in: Option<Term>,
+    pub required_leader_term: Option<Term>,
     /// Returned in [`Effect::Proposed`].
     pub trace: Option<T>,
 }
 
 /// The payload of a proposal.
-pub enum Content {
+pub enum ProposalContent {
     /// An encoded request.
     Request(Bytes),
     /// A change of the members.
@@ -36,17 +36,17 @@ pub enum Content {
 
 /// Why a proposal gets no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum ProposalFailure {
     /// The proposal requires the leader of a certain term, and this member is not that leader.
-    NotLeading,
+    NotLeader,
     /// There was no leader to take it.
     NoLeader,
     /// It is too large for an entry.
     TooLarge,
     /// Too many entries are not applied yet.
-    TooMany,
+    TooManyUnapplied,
     /// Another change of the members is in progress.
-    MembersChanging,
+    ConfChangePending,
     /// The leader that had it is gone, and the new one started without it; it may still be applied.
     LeaderFailed,
 }
@@ -62,14 +62,14 @@ pub enum Effect<R, T> {
     /// Install a leader's snapshot.
     Install(SnapshotReceived),
     /// Notify these readers of their read index.
-    Readable(Vec<R>, Index),
+    ReadIndexReady(Vec<R>, Index),
     /// From now on, a state that has applied this index serves linearizable reads without ReadIndex; with `None`, no state
     /// does. It precedes the messages that carry a membership change.
     LocalReads(Option<Index>),
     /// A traced request was given to consensus.
     Proposed(T),
     /// Fail this request.
-    Refuse(RequestId, Refusal),
+    Reject(RequestId, ProposalFailure),
     /// Publish the status of consensus; `before` is the leader that was known until now.
     Status {
         /// The status.
@@ -88,7 +88,7 @@ pub type IsWaiting<'w> = &'w dyn Fn(RequestId) -> bool;
 /// Consensus, and everything that waits for it.
 pub struct RaftLoop<R, T> {
     node: Node,
-    reads: Reads<R>,
+    reads: ReadBatcher<R>,
     /// Proposals that may be lost in a change of leaders.
     in_flight: InFlightProposals,
     /// Proposals that wait for a leader, or for the end of a leadership transfer.
@@ -103,7 +103,7 @@ pub struct RaftLoop<R, T> {
 impl<R, T> RaftLoop<R, T> {
     /// At most `held_max` proposals wait for a leader. The only voter starts an election at once.
     #[must_use]
-    pub fn new(node: Node, reads: Reads<R>, held_max: usize) -> RaftLoop<R, T> {
+    pub fn new(node: Node, reads: ReadBatcher<R>, held_max: usize) -> RaftLoop<R, T> {
         let mut raft = RaftLoop {
             node,
             reads,
@@ -137,10 +137,10 @@ impl<R, T> RaftLoop<R, T> {
         effects: &mut Effects<R, T>,
     ) {
         if proposal
-            .as_leader_in
+            .required_leader_term
             .is_some_and(|term| !self.leads_in(term))
         {
-            effects.push(Effect::Refuse(proposal.id, Refusal::NotLeading));
+            effects.push(Effect::Reject(proposal.id, ProposalFailure::NotLeader));
             return;
         }
         if self.leader.is_none() {
@@ -148,16 +148,16 @@ impl<R, T> RaftLoop<R, T> {
             return;
         }
         let proposed = match &proposal.content {
-            Content::Request(data) => self.node.propose(data.clone()),
-            Content::Configuration(change) => self.node.propose_configuration(change),
+            ProposalContent::Request(data) => self.node.propose(data.clone()),
+            ProposalContent::Configuration(change) => self.node.propose_configuration(change),
         };
         match proposed {
             Ok(()) => {
                 effects.extend(proposal.trace.map(Effect::Proposed));
-                self.in_flight.given(proposal.id, is_waiting);
+                self.in_flight.record(proposal.id, is_waiting);
             }
-            Err(error) if error.wants_leader() => self.hold(proposal, &error, effects),
-            Err(error) => effects.push(refuse(proposal.id, &error)),
+            Err(error) if error.needs_leader() => self.hold(proposal, &error, effects),
+            Err(error) => effects.push(reject(proposal.id, &error)),
         }
     }
 
@@ -175,7 +175,7 @@ impl<R, T> RaftLoop<R, T> {
     fn hold(&mut self, proposal: Proposal<T>, reason: &ProposeError, effects: &mut Effects<R, T>) {
         match self.held.len() < self.held_max {
             true => self.held.push_back(proposal),
-            false => effects.push(refuse(proposal.id, reason)),
+            false => effects.push(reject(proposal.id, reason)),
         }
     }
 
@@ -193,25 +193,25 @@ impl<R, T> RaftLoop<R, T> {
 
     /// Queues a linearizable read for the next ReadIndex request.
     pub fn read(&mut self, reader: R) {
-        self.reads.wait(reader);
+        self.reads.enqueue(reader);
     }
 
     /// Takes a message of another member.
     ///
     /// # Errors
     /// When the message is not valid, or not for this member.
-    pub fn step(&mut self, envelope: Envelope) -> Result<(), EnvelopeRefusal> {
+    pub fn step(&mut self, envelope: Envelope) -> Result<(), EnvelopeError> {
         self.node.step(envelope)
     }
 
     /// A message to this member could not be delivered.
-    pub fn unreachable(&mut self, id: NodeId) {
+    pub fn report_unreachable(&mut self, id: NodeId) {
         self.node.report_unreachable(id);
     }
 
     /// This member's host reports that no server listens there any more.
-    pub fn gone(&mut self, id: NodeId) {
-        self.node.report_gone(id);
+    pub fn report_dead(&mut self, id: NodeId) {
+        self.node.report_dead(id);
     }
 
     /// A snapshot for this member was delivered, or failed.
@@ -220,15 +220,15 @@ impl<R, T> RaftLoop<R, T> {
     }
 
     /// Transfers leadership to this member.
-    pub fn hand_over(&mut self, to: NodeId) {
+    pub fn transfer_leader(&mut self, to: NodeId) {
         self.node.transfer_leader(to);
     }
 
     /// Reports that everything up to this index was applied and its responses were sent.
     pub fn applied(&mut self, index: Index, effects: &mut Effects<R, T>) {
         self.node.applied(index);
-        let lost = self.in_flight.lost(index).into_iter();
-        effects.extend(lost.map(|id| Effect::Refuse(id, Refusal::LeaderFailed)));
+        let lost = self.in_flight.take_lost(index).into_iter();
+        effects.extend(lost.map(|id| Effect::Reject(id, ProposalFailure::LeaderFailed)));
         if self.leader.is_none() {
             // At startup the members come out of the log, and only then can a leader be elected.
             self.campaign_if_alone();
@@ -275,18 +275,18 @@ impl<R, T> RaftLoop<R, T> {
 
     /// Whether other members do not know yet that an entry is committed.
     #[must_use]
-    pub fn owes_commit(&self) -> bool {
-        self.node.owes_commit()
+    pub fn has_unsent_commit(&self) -> bool {
+        self.node.has_unsent_commit()
     }
 
     /// Sends the commit index to the followers.
-    pub fn tell_commit(&mut self) {
-        self.node.tell_commit();
+    pub fn broadcast_commit(&mut self) {
+        self.node.broadcast_commit();
     }
 
     /// The next work that must be written; `None` if there is none. Execute the effects in either case, before the work
     /// is written.
-    pub fn work(
+    pub fn next_work(
         &mut self,
         now: Duration,
         is_waiting: IsWaiting<'_>,
@@ -300,8 +300,8 @@ impl<R, T> RaftLoop<R, T> {
             }
             // Runs after each work too: it may have completed the ReadIndex request in flight, and the reads that
             // arrived meanwhile wait for the next one.
-            self.reads.ask(&mut self.node, now);
-            if let Some(mut work) = self.node.work() {
+            self.reads.send_request(&mut self.node, now);
+            if let Some(mut work) = self.node.next_work() {
                 send(std::mem::take(&mut work.messages), effects);
                 let committed = std::mem::take(&mut work.committed);
                 if !committed.is_empty() {
@@ -310,10 +310,10 @@ impl<R, T> RaftLoop<R, T> {
                 }
                 return Some(work);
             }
-            if !self.note_status(effects) {
+            if !self.publish_status(effects) {
                 return None;
             }
-            self.reads.give_up();
+            self.reads.abandon_request();
             self.propose_held(is_waiting, effects);
         }
     }
@@ -323,12 +323,12 @@ impl<R, T> RaftLoop<R, T> {
         self.node.persisted(work.number);
         effects.extend(work.snapshot.map(Effect::Install));
         send(work.messages_after_sync, effects);
-        let answered = self.reads.answered(&work.reads);
-        effects.extend(answered.map(|(readers, index)| Effect::Readable(readers, index)));
+        let confirmed = self.reads.take_confirmed(&work.reads);
+        effects.extend(confirmed.map(|(readers, index)| Effect::ReadIndexReady(readers, index)));
     }
 
     /// Publishes the status; returns whether the leader has changed.
-    fn note_status(&mut self, effects: &mut Effects<R, T>) -> bool {
+    fn publish_status(&mut self, effects: &mut Effects<R, T>) -> bool {
         let status = self.node.status();
         let before = std::mem::replace(&mut self.leader, status.leader);
         let has_changed = before != status.leader;
@@ -343,15 +343,15 @@ impl<R, T> RaftLoop<R, T> {
     }
 }
 
-fn refuse<R, T>(id: RequestId, error: &ProposeError) -> Effect<R, T> {
+fn reject<R, T>(id: RequestId, error: &ProposeError) -> Effect<R, T> {
     let reason = match error {
-        ProposeError::NoLeader => Refusal::NoLeader,
-        ProposeError::TooLarge { .. } => Refusal::TooLarge,
+        ProposeError::NoLeader => ProposalFailure::NoLeader,
+        ProposeError::TooLarge { .. } => ProposalFailure::TooLarge,
         // A change was checked against the current members, so it must not follow another pending change.
-        ProposeError::ConfigurationPending => Refusal::MembersChanging,
-        _ => Refusal::TooMany,
+        ProposeError::ConfigurationPending => ProposalFailure::ConfChangePending,
+        _ => ProposalFailure::TooManyUnapplied,
     };
-    Effect::Refuse(id, reason)
+    Effect::Reject(id, reason)
 }
 
 /// Snapshot messages go through the apply loop, which owns the state that they carry.

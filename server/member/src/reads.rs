@@ -8,74 +8,80 @@ use std::time::Duration;
 use consensus::{Index, Node, ReadContext, ReadReady};
 
 /// How long a request waits for its response before it is repeated; etcd's value.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The waiting reads. `R` is the handle that notifies a reader of its index.
-pub struct Reads<R> {
+pub struct ReadBatcher<R> {
     /// Returns a new number at each call. No two requests in a cluster have the same.
-    contexts: Box<dyn FnMut() -> u64 + Send>,
+    next_context: Box<dyn FnMut() -> u64 + Send>,
     /// Reads for the next request.
     waiting: Vec<R>,
-    asked: Option<Asked<R>>,
+    in_flight: Option<InFlightRequest<R>>,
 }
 
-struct Asked<R> {
+struct InFlightRequest<R> {
     context: ReadContext,
     waiting: Vec<R>,
-    again: Duration,
+    retry_at: Duration,
 }
 
-impl<R> Reads<R> {
+impl<R> ReadBatcher<R> {
     /// `next_context` returns a number that is unique in the cluster, even across restarts.
-    pub fn new(contexts: Box<dyn FnMut() -> u64 + Send>) -> Reads<R> {
-        Reads {
-            contexts,
+    pub fn new(next_context: Box<dyn FnMut() -> u64 + Send>) -> ReadBatcher<R> {
+        ReadBatcher {
+            next_context,
             waiting: Vec::new(),
-            asked: None,
+            in_flight: None,
         }
     }
 
     /// Adds a read to the next request.
-    pub fn wait(&mut self, reader: R) {
+    pub fn enqueue(&mut self, reader: R) {
         self.waiting.push(reader);
     }
 
     /// Sends a request for all waiting reads, unless one is in flight. Times are relative to an arbitrary epoch.
-    pub fn ask(&mut self, node: &mut Node, now: Duration) {
-        if self.asked.is_some() || self.waiting.is_empty() {
+    pub fn send_request(&mut self, node: &mut Node, now: Duration) {
+        if self.in_flight.is_some() || self.waiting.is_empty() {
             return;
         }
-        let context = ReadContext((self.contexts)());
+        let context = ReadContext((self.next_context)());
         // Without a leader, or before it has committed an entry, they keep waiting.
-        if node.read(context).is_ok() {
-            self.asked = Some(Asked {
+        if node.read_index(context).is_ok() {
+            self.in_flight = Some(InFlightRequest {
                 context,
                 waiting: std::mem::take(&mut self.waiting),
-                again: now + ASK_AGAIN,
+                retry_at: now + RETRY_INTERVAL,
             });
         }
     }
 
     /// The readers whose request has its response, and the index that they must see.
-    pub fn answered(&mut self, ready: &[ReadReady]) -> Option<(Vec<R>, Index)> {
+    pub fn take_confirmed(&mut self, ready: &[ReadReady]) -> Option<(Vec<R>, Index)> {
         // At most one request is in flight; other responses are for abandoned ones.
         ready.iter().find_map(|ready| {
-            let asked = self.asked.take_if(|asked| asked.context == ready.context)?;
-            Some((asked.waiting, ready.index))
+            let in_flight = self
+                .in_flight
+                .take_if(|in_flight| in_flight.context == ready.context)?;
+            Some((in_flight.waiting, ready.index))
         })
     }
 
     /// Abandons a request that gets no response; [`ReadBatcher::send_request`] sends a new one.
     pub fn tick(&mut self, now: Duration) {
-        if self.asked.as_ref().is_some_and(|asked| asked.again <= now) {
-            self.give_up();
+        if self
+            .in_flight
+            .as_ref()
+            .is_some_and(|in_flight| in_flight.retry_at <= now)
+        {
+            self.abandon_request();
         }
     }
 
     /// Abandons the request in flight: after a change of leaders, it gets no response.
-    pub fn give_up(&mut self) {
-        if let Some(asked) = self.asked.take() {
-            self.waiting.extend(asked.waiting);
+    pub fn abandon_request(&mut self) {
+        if let Some(in_flight) = self.in_flight.take() {
+            self.waiting.extend(in_flight.waiting);
         }
     }
 

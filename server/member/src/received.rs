@@ -11,47 +11,51 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use state_machine::read_position;
-use storage::disk::{Disk, File, Lock, Open, parent_dir};
+use storage::disk::{Disk, File, LockKind, OpenMode, parent_dir};
 use storage::wal::Index;
-use storage::{Fault, read_only};
+use storage::{StorageError, open_read_only};
 
-use crate::directory::{DirectoryError, Paths};
+use crate::directory::{DataDirError, DataDirPaths};
 
 const SUFFIX: &str = ".snap.db";
 /// File name prefix of a database that is being received.
-const UNFINISHED_PREFIX: &str = "tmp";
+const TEMP_PREFIX: &str = "tmp";
 /// Files that were being written when the member, or `holdfast defrag`, stopped.
-const UNFINISHED_PREFIXES: [&str; 2] = [UNFINISHED_PREFIX, DEFRAGMENTED_PREFIX];
+const TEMP_PREFIXES: [&str; 2] = [TEMP_PREFIX, DEFRAGMENTED_PREFIX];
 /// File name prefix of a defragmented database until it replaces the original.
 pub const DEFRAGMENTED_PREFIX: &str = "db.tmp";
 
 /// The name of the database that was received with the snapshot at `index`.
 #[must_use]
-pub fn received_name(index: Index) -> String {
+pub fn snapshot_db_name(index: Index) -> String {
     format!("{:016x}{SUFFIX}", index.0)
 }
 
 /// A database that is arriving. An incomplete one is removed on drop.
-pub struct Receiving {
+pub struct IncomingSnapshot {
     disk: Arc<dyn Disk>,
     file: Arc<dyn File>,
-    aside: PathBuf,
+    temp_path: PathBuf,
     size: u64,
     is_finished: bool,
 }
 
-impl Receiving {
+impl IncomingSnapshot {
     /// Creates a file in the database's directory. `number` must be unique within one run of the member.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn begin(disk: Arc<dyn Disk>, folder: &Path, number: u64) -> Result<Receiving, Fault> {
-        let aside = folder.join(format!("{UNFINISHED_PREFIX}{number}"));
-        let opened = disk.open(&aside, Open::Create);
-        Ok(Receiving {
-            file: opened.map_err(Fault::io("create", &aside))?,
+    pub fn create(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        number: u64,
+    ) -> Result<IncomingSnapshot, StorageError> {
+        let temp_path = dir.join(format!("{TEMP_PREFIX}{number}"));
+        let opened = disk.open(&temp_path, OpenMode::Create);
+        Ok(IncomingSnapshot {
+            file: opened.map_err(StorageError::io("create", &temp_path))?,
             disk,
-            aside,
+            temp_path,
             size: 0,
             is_finished: false,
         })
@@ -61,10 +65,10 @@ impl Receiving {
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn write(&mut self, piece: &[u8]) -> Result<(), Fault> {
-        let written = self.file.write_at(piece, self.size);
-        written.map_err(Fault::io("write", &self.aside))?;
-        self.size += piece.len() as u64;
+    pub fn write(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
+        let written = self.file.write_at(chunk, self.size);
+        written.map_err(StorageError::io("write", &self.temp_path))?;
+        self.size += chunk.len() as u64;
         Ok(())
     }
 
@@ -72,8 +76,10 @@ impl Receiving {
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn sync(&self) -> Result<(), Fault> {
-        self.file.sync().map_err(Fault::io("sync", &self.aside))
+    pub fn sync(&self) -> Result<(), StorageError> {
+        self.file
+            .sync()
+            .map_err(StorageError::io("sync", &self.temp_path))
     }
 
     /// Renames the synced file to the name under which the snapshot at `index` finds it. Returns its size. Only then
@@ -81,23 +87,23 @@ impl Receiving {
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn finish(mut self, index: Index) -> Result<u64, Fault> {
-        let path = self.aside.with_file_name(received_name(index));
-        let renamed = self.disk.rename(&self.aside, &path);
-        renamed.map_err(Fault::io("rename", &self.aside))?;
+    pub fn finish(mut self, index: Index) -> Result<u64, StorageError> {
+        let path = self.temp_path.with_file_name(snapshot_db_name(index));
+        let renamed = self.disk.rename(&self.temp_path, &path);
+        renamed.map_err(StorageError::io("rename", &self.temp_path))?;
         self.is_finished = true;
-        let folder = parent_dir(&path);
-        let synced = self.disk.sync_dir(folder);
-        synced.map_err(Fault::io("sync", folder))?;
+        let dir = parent_dir(&path);
+        let synced = self.disk.sync_dir(dir);
+        synced.map_err(StorageError::io("sync", dir))?;
         Ok(self.size)
     }
 }
 
-impl Drop for Receiving {
+impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         if !self.is_finished {
             // If this fails, the next start removes the file.
-            let _ = self.disk.remove(&self.aside);
+            let _ = self.disk.remove(&self.temp_path);
         }
     }
 }
@@ -105,26 +111,33 @@ impl Drop for Receiving {
 fn index_of(name: &str) -> Option<Index> {
     let digits = name.strip_suffix(SUFFIX)?;
     let index = u64::from_str_radix(digits, 16).ok()?;
-    (received_name(Index(index)) == name).then_some(Index(index))
+    (snapshot_db_name(Index(index)) == name).then_some(Index(index))
 }
 
 /// Replaces the member's database with the one received with the snapshot at `index`, if the member's own lacks entries
 /// before it. Returns whether it did.
-pub(crate) fn adopt(disk: &dyn Disk, paths: &Paths, index: Index) -> Result<bool, DirectoryError> {
-    let received = paths.snap.join(received_name(index));
-    let exists = |path: &Path| disk.exists(path).map_err(Fault::io("look for", path));
+pub(crate) fn adopt(
+    disk: &dyn Disk,
+    paths: &DataDirPaths,
+    index: Index,
+) -> Result<bool, DataDirError> {
+    let received = paths.snap.join(snapshot_db_name(index));
+    let exists = |path: &Path| {
+        disk.exists(path)
+            .map_err(StorageError::io("look for", path))
+    };
     if index.0 == 0 || !exists(&received)? {
         return Ok(false);
     }
-    if exists(&paths.db)? && position(disk, &paths.db)? >= index.0 {
+    if exists(&paths.db)? && read_applied_index(disk, &paths.db)? >= index.0 {
         return Ok(false);
     }
-    let holds = position(disk, &received)?;
-    if holds < index.0 {
-        return Err(DirectoryError::Refused {
+    let received_index = read_applied_index(disk, &received)?;
+    if received_index < index.0 {
+        return Err(DataDirError::Unusable {
             path: received,
             what: format!(
-                "it was received with the snapshot at entry {}, but holds entries up to {holds}; \
+                "it was received with the snapshot at entry {}, but holds entries up to {received_index}; \
                  remove this member from the cluster and add it again with an empty data directory",
                 index.0
             ),
@@ -135,32 +148,32 @@ pub(crate) fn adopt(disk: &dyn Disk, paths: &Paths, index: Index) -> Result<bool
         false => None,
     };
     disk.rename(&received, &paths.db)
-        .map_err(Fault::io("rename", &received))?;
+        .map_err(StorageError::io("rename", &received))?;
     disk.sync_dir(&paths.snap)
-        .map_err(Fault::io("sync", &paths.snap))?;
+        .map_err(StorageError::io("sync", &paths.snap))?;
     Ok(true)
 }
 
 /// The last entry that the database at `path` has applied.
-fn position(disk: &dyn Disk, path: &Path) -> Result<u64, DirectoryError> {
-    let (committed, _lock) = read_only(disk, path)?;
-    let position = read_position(&committed).map_err(|source| DirectoryError::Database {
+fn read_applied_index(disk: &dyn Disk, path: &Path) -> Result<u64, DataDirError> {
+    let (committed, _lock) = open_read_only(disk, path)?;
+    let position = read_position(&committed).map_err(|source| DataDirError::Database {
         path: path.to_owned(),
         source,
     })?;
     Ok(position.index)
 }
 
-fn lock(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, Fault> {
+fn lock(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
     let file = disk
-        .open(path, Open::Write)
-        .map_err(Fault::io("open", path))?;
+        .open(path, OpenMode::Write)
+        .map_err(StorageError::io("open", path))?;
     match file
-        .lock(Lock::Exclusive)
-        .map_err(Fault::io("lock", path))?
+        .lock(LockKind::Exclusive)
+        .map_err(StorageError::io("lock", path))?
     {
         true => Ok(file),
-        false => Err(Fault::Locked {
+        false => Err(StorageError::Locked {
             path: path.to_owned(),
         }),
     }
@@ -171,14 +184,14 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, Fault> {
 ///
 /// # Errors
 /// If the disk fails.
-pub fn clean_snapshot_folder(
+pub fn clean_snapshot_dir(
     disk: &dyn Disk,
-    folder: &Path,
+    dir: &Path,
     applied: Index,
-) -> Result<Vec<PathBuf>, Fault> {
-    let is_unfinished = |name: &str| UNFINISHED_PREFIXES.iter().any(|it| name.starts_with(it));
-    remove(disk, folder, |name| {
-        has_passed(name, applied) || is_unfinished(name)
+) -> Result<Vec<PathBuf>, StorageError> {
+    let is_unfinished = |name: &str| TEMP_PREFIXES.iter().any(|it| name.starts_with(it));
+    remove(disk, dir, |name| {
+        is_stale(name, applied) || is_unfinished(name)
     })
 }
 
@@ -187,32 +200,33 @@ pub fn clean_snapshot_folder(
 ///
 /// # Errors
 /// If the disk fails.
-pub fn remove_received(
+pub fn remove_stale_snapshot_dbs(
     disk: &dyn Disk,
-    folder: &Path,
+    dir: &Path,
     applied: Index,
-) -> Result<Vec<PathBuf>, Fault> {
-    remove(disk, folder, |name| has_passed(name, applied))
+) -> Result<Vec<PathBuf>, StorageError> {
+    remove(disk, dir, |name| is_stale(name, applied))
 }
 
-fn has_passed(name: &str, applied: Index) -> bool {
+fn is_stale(name: &str, applied: Index) -> bool {
     index_of(name).is_some_and(|index| index <= applied)
 }
 
 fn remove(
     disk: &dyn Disk,
-    folder: &Path,
+    dir: &Path,
     is_old: impl Fn(&str) -> bool,
-) -> Result<Vec<PathBuf>, Fault> {
-    let names = disk.list(folder).map_err(Fault::io("list", folder))?;
+) -> Result<Vec<PathBuf>, StorageError> {
+    let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
     let mut removed = Vec::new();
     for name in names.iter().filter(|name| is_old(name)) {
-        let path = folder.join(name);
-        disk.remove(&path).map_err(Fault::io("remove", &path))?;
+        let path = dir.join(name);
+        disk.remove(&path)
+            .map_err(StorageError::io("remove", &path))?;
         removed.push(path);
     }
     if !removed.is_empty() {
-        disk.sync_dir(folder).map_err(Fault::io("sync", folder))?;
+        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
     }
     Ok(removed)
 }

@@ -1,9 +1,9 @@
 //! Starts consensus from the contents of a data directory.
 
-use consensus::{ConfState, ConsensusError, Index, Initial, Node, Options};
+use consensus::{ConfState, ConsensusError, Index, InitialState, Node, Options};
 use state_machine::StateMachine;
 
-use crate::log_form::configuration;
+use crate::log_form::to_conf_state;
 
 /// Starts consensus after the last entry in the database, whatever `options.applied` is. Also returns the members at
 /// that point.
@@ -12,13 +12,13 @@ use crate::log_form::configuration;
 /// When the log is inconsistent.
 pub fn start_consensus(
     mut options: Options,
-    initial: Initial,
+    initial: InitialState,
     machine: &StateMachine,
 ) -> Result<(Node, ConfState), ConsensusError> {
     let snapshot = initial.snapshot.index;
     options.applied = Index(machine.members_applied()).max(snapshot);
     if options.applied > snapshot {
-        let members = configuration(&machine.members());
+        let members = to_conf_state(&machine.members());
         let node = Node::resume(&options, initial, &members)?;
         return Ok((node, members));
     }

@@ -53,10 +53,10 @@ impl CalendarTime {
 
     fn add_word(&mut self, word: &str) -> Option<()> {
         if let Some(month) = number_of(word, MONTHS) {
-            return set(&mut self.month, month);
+            return set_once(&mut self.month, month);
         }
         if let Some(weekday) = number_of(word, WEEKDAYS) {
-            return set(&mut self.weekday, weekday);
+            return set_once(&mut self.weekday, weekday);
         }
         // klog writes the severity, the month and the day: E1222.
         if let Some(date) = word.strip_prefix(['i', 'w', 'e', 'f'])
@@ -67,22 +67,22 @@ impl CalendarTime {
         }
         match word {
             "" | "at" => Some(()),
-            "today" | "yesterday" => set(&mut self.is_yesterday, word == "yesterday"),
-            "am" | "pm" => set(&mut self.is_pm, word == "pm"),
+            "today" | "yesterday" => set_once(&mut self.is_yesterday, word == "yesterday"),
+            "am" | "pm" => set_once(&mut self.is_pm, word == "pm"),
             // Go writes "+0000 UTC".
             "z" | "utc" | "gmt" => {
                 (*self.offset.get_or_insert(Offset::UTC) == Offset::UTC).then_some(())
             }
-            _ if word.starts_with(['+', '-']) => set(&mut self.offset, offset(word)?),
+            _ if word.starts_with(['+', '-']) => set_once(&mut self.offset, parse_offset(word)?),
             _ if word.starts_with(|first: char| first.is_ascii_digit()) => self.add_digits(word),
             _ if word.contains(['/', '[']) => {
-                set(&mut self.zone, word.trim_matches(['[', ']']).to_owned())
+                set_once(&mut self.zone, word.trim_matches(['[', ']']).to_owned())
             }
             _ if (3..=5).contains(&word.len())
                 && word != "ago"
                 && word.chars().all(char::is_alphabetic) =>
             {
-                set(&mut self.abbreviation, word.to_ascii_uppercase())
+                set_once(&mut self.abbreviation, word.to_ascii_uppercase())
             }
             _ => None,
         }
@@ -95,7 +95,7 @@ impl CalendarTime {
         let is_separator = |index| matches!(date.as_bytes()[index], b'-' | b'/');
         let is_date = date.len() == 8 || date.len() == 10 && is_separator(4) && is_separator(7);
         if is_date && digits.len() == 8 && is_number(&digits) {
-            set(&mut self.year, digits[..4].parse().ok()?)?;
+            set_once(&mut self.year, digits[..4].parse().ok()?)?;
             self.set_day(&digits[4..6], &digits[6..])?;
             return if time.is_empty() {
                 Some(())
@@ -104,8 +104,8 @@ impl CalendarTime {
             };
         }
         match word.len() {
-            1 | 2 if is_number(word) => set(&mut self.day, word.parse().ok()?),
-            4 if is_number(word) => set(&mut self.year, word.parse().ok()?),
+            1 | 2 if is_number(word) => set_once(&mut self.day, word.parse().ok()?),
+            4 if is_number(word) => set_once(&mut self.year, word.parse().ok()?),
             _ if word.contains(':') || word.ends_with('m') => self.add_time(word),
             _ => None,
         }
@@ -119,13 +119,13 @@ impl CalendarTime {
         let padding = if has_short_hour { "0" } else { "" };
         let time: Time = format!("{padding}{time}").parse().ok()?;
         let whole_seconds = time.with().subsec_nanosecond(0).build().ok()?;
-        set(&mut self.time, whole_seconds)?;
+        set_once(&mut self.time, whole_seconds)?;
         self.add_word(suffix)
     }
 
     fn set_day(&mut self, month: &str, day: &str) -> Option<()> {
-        set(&mut self.month, month.parse().ok()?)?;
-        set(&mut self.day, day.parse().ok()?)
+        set_once(&mut self.month, month.parse().ok()?)?;
+        set_once(&mut self.day, day.parse().ok()?)
     }
 
     /// Resolves the fields to an unambiguous timestamp. `local` returns the zone of this host.
@@ -156,12 +156,12 @@ impl CalendarTime {
             }
             (None, Some(zone), None) => {
                 let time = self.date_time(now, &zone)?;
-                (time, only_offset(time, &zone)?)
+                (time, unambiguous_offset(time, &zone)?)
             }
             (None, None, None) => {
                 let zone = local()?;
                 let time = self.date_time(now, &zone)?;
-                let offset = only_offset(time, &zone)?;
+                let offset = unambiguous_offset(time, &zone)?;
                 if offset != Offset::UTC {
                     return Err(format!(
                         "the time has no zone, and this host is not in UTC; write {}Z for UTC, or {} for local time",
@@ -211,7 +211,7 @@ pub(crate) fn named_zone(name: &str) -> Option<TimeZone> {
 }
 
 /// The offset of a time in `zone`, unless a clock change skips or repeats that time.
-fn only_offset(time: DateTime, zone: &TimeZone) -> Result<Offset, String> {
+fn unambiguous_offset(time: DateTime, zone: &TimeZone) -> Result<Offset, String> {
     let (problem, before, after) = match zone.to_ambiguous_timestamp(time).offset() {
         AmbiguousOffset::Unambiguous { offset } => return Ok(offset),
         AmbiguousOffset::Gap { before, after } => ("was skipped", before, after),
@@ -246,7 +246,7 @@ fn abbreviated_offset(
             "{abbreviation} is not the zone of this host at that time, and abbreviations are ambiguous; write an \
              offset such as -06:00, or a name such as America/Chicago"
         )),
-        _ => only_offset(time, zone),
+        _ => unambiguous_offset(time, zone),
     }
 }
 
@@ -260,7 +260,7 @@ fn with_offset(time: DateTime, offset: Offset) -> String {
 }
 
 /// Parses `+01`, `+0100` or `+01:00`.
-fn offset(word: &str) -> Option<Offset> {
+fn parse_offset(word: &str) -> Option<Offset> {
     let epoch: Timestamp = format!("1970-01-01T00:00:00{word}").parse().ok()?;
     Offset::from_seconds(i32::try_from(-epoch.as_second()).ok()?).ok()
 }
@@ -273,6 +273,6 @@ fn number_of(word: &str, names: &str) -> Option<i8> {
 }
 
 /// Sets a field; `None` if it was already set.
-fn set<T>(field: &mut Option<T>, value: T) -> Option<()> {
+fn set_once<T>(field: &mut Option<T>, value: T) -> Option<()> {
     field.replace(value).is_none().then_some(())
 }

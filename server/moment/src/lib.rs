@@ -34,8 +34,8 @@ fn parse_in(text: &str, now: u64, local: impl Fn() -> Option<TimeZone>) -> Resul
     match u64::try_from(time.as_second()) {
         Ok(second) if second > now => Err(format!(
             "{} is in the future; it is now {}",
-            shown(second),
-            shown(now)
+            format_utc(second),
+            format_utc(now)
         )),
         Ok(second) => Ok(second),
         Err(_) => Err("this is before 1970".to_owned()),
@@ -103,7 +103,7 @@ fn is_number(text: &str) -> bool {
 
 /// Formats Unix seconds as RFC 3339 in UTC.
 #[must_use]
-pub fn shown(second: u64) -> String {
+pub fn format_utc(second: u64) -> String {
     let time = i64::try_from(second).map(Timestamp::from_second);
     match time {
         Ok(Ok(time)) => time.to_string(),
@@ -119,7 +119,7 @@ mod tests {
     const NOW: u64 = 1_766_404_800;
 
     fn parsed(text: &str, host: &str) -> Result<String, String> {
-        parse_in(text, NOW, || calendar::named_zone(host)).map(shown)
+        parse_in(text, NOW, || calendar::named_zone(host)).map(format_utc)
     }
 
     #[track_caller]
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn check_refused(host: &str, text: &str, parts: &[&str]) {
+    fn check_rejected(host: &str, text: &str, parts: &[&str]) {
         let error = parsed(text, host).expect_err(text);
         for part in parts {
             assert!(error.contains(part), "{text}: {error}");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn times_with_a_zone_and_relative_times_are_the_same_on_every_host() {
+    fn zoned_and_relative_times_ignore_host_zone() {
         for host in ["UTC", "Asia/Tokyo", "unknown"] {
             let texts = [
                 "1h",
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn times_without_a_zone_need_a_host_in_utc() {
+    fn times_without_zone_require_utc_host() {
         let texts = [
             "11:00",
             "11:00:00",
@@ -195,45 +195,45 @@ mod tests {
         check("Europe/London", &texts, "2025-12-22T11:00:00Z");
         for text in texts {
             let readings = ["2025-12-22T11:00:00Z", "2025-12-22T11:00:00+01:00"];
-            check_refused("Europe/Berlin", text, &readings);
-            check_refused("unknown", text, &["add a zone"]);
+            check_rejected("Europe/Berlin", text, &readings);
+            check_rejected("unknown", text, &["add a zone"]);
         }
         check("UTC", &["2025-12-20", "20251220"], "2025-12-20T00:00:00Z");
         check("UTC", &["yesterday 18:43"], "2025-12-21T18:43:00Z");
     }
 
     #[test]
-    fn abbreviations_are_those_of_the_host() {
+    fn zone_abbreviation_must_match_host_zone() {
         let date = "Mon Dec 22 05:00:00 CST 2025";
         check("America/Chicago", &[date], "2025-12-22T11:00:00Z");
-        check_refused("UTC", date, &["CST", "offset"]);
-        check_refused("Europe/Berlin", "2025-12-22 11:00 CEST", &["CEST"]);
+        check_rejected("UTC", date, &["CST", "offset"]);
+        check_rejected("Europe/Berlin", "2025-12-22 11:00 CEST", &["CEST"]);
     }
 
     #[test]
-    fn clock_changes_are_refused_unless_the_offset_is_known() {
+    fn dst_transition_times_require_an_offset() {
         let both = ["02:30:00+02:00", "02:30:00+01:00"];
-        check_refused("UTC", "2025-10-26 02:30 Europe/Berlin", &both);
-        check_refused("UTC", "2025-03-30 02:30 Europe/Berlin", &both);
-        check_refused("Europe/London", "2025-10-26 01:30", &["twice"]);
+        check_rejected("UTC", "2025-10-26 02:30 Europe/Berlin", &both);
+        check_rejected("UTC", "2025-03-30 02:30 Europe/Berlin", &both);
+        check_rejected("Europe/London", "2025-10-26 01:30", &["twice"]);
         let host = "Europe/Berlin";
         check(host, &["2025-10-26 02:30 CEST"], "2025-10-26T00:30:00Z");
         check(host, &["2025-10-26 02:30 CET"], "2025-10-26T01:30:00Z");
     }
 
     #[test]
-    fn future_times_are_not_moved_into_the_past() {
-        check_refused("UTC", "18:43:21", &["in the future", "yesterday"]);
-        check_refused("UTC", "Dec 22 13:00:00", &["in the future"]);
-        check_refused("UTC", "2100-01-01", &["in the future"]);
+    fn future_times_are_rejected() {
+        check_rejected("UTC", "18:43:21", &["in the future", "yesterday"]);
+        check_rejected("UTC", "Dec 22 13:00:00", &["in the future"]);
+        check_rejected("UTC", "2100-01-01", &["in the future"]);
         // A log line from just before the new year.
         let january = NOW + 11 * 24 * 3600;
         let time = parse_in("Dec 31 23:00:00", january, || Some(TimeZone::UTC));
-        assert_eq!(time.map(shown).as_deref(), Ok("2025-12-31T23:00:00Z"));
+        assert_eq!(time.map(format_utc).as_deref(), Ok("2025-12-31T23:00:00Z"));
     }
 
     #[test]
-    fn unclear_texts_are_refused() {
+    fn ambiguous_or_invalid_times_are_rejected() {
         for text in [
             "",
             "10",
@@ -250,17 +250,17 @@ mod tests {
             "yesterday 2025-12-20 11:00",
             "2025-12-2ä 11:00",
         ] {
-            check_refused("UTC", text, &["expected a time such as"]);
+            check_rejected("UTC", text, &["expected a time such as"]);
         }
-        check_refused("UTC", "10M", &["months"]);
-        check_refused("UTC", "11:00 Mars/Olympus", &["unknown time zone"]);
-        check_refused("UTC", "Sun 2025-12-22 11:00", &["Monday"]);
-        check_refused("UTC", "2025-02-30 11:00", &["does not exist"]);
-        check_refused("UTC", "2025-12-22T11:00+03:00[Europe/Berlin]", &["offset"]);
+        check_rejected("UTC", "10M", &["months"]);
+        check_rejected("UTC", "11:00 Mars/Olympus", &["unknown time zone"]);
+        check_rejected("UTC", "Sun 2025-12-22 11:00", &["Monday"]);
+        check_rejected("UTC", "2025-02-30 11:00", &["does not exist"]);
+        check_rejected("UTC", "2025-12-22T11:00+03:00[Europe/Berlin]", &["offset"]);
     }
 
     #[test]
-    fn file_names_need_neither_clock_nor_zone() {
+    fn compact_utc_time_needs_no_clock_or_zone() {
         let time = parse_in("20251222T120000Z", u64::MAX, || unreachable!());
         assert_eq!(time, Ok(NOW));
     }

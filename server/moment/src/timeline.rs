@@ -32,7 +32,7 @@ impl ClockId {
 
     /// The clock of the leader of `term` after a number of steps.
     #[must_use]
-    pub fn of_leader(term: u64, steps: u32) -> ClockId {
+    pub fn for_leader(term: u64, steps: u32) -> ClockId {
         ClockId(term << STEP_BITS | u64::from(steps) & ((1 << STEP_BITS) - 1))
     }
 
@@ -43,24 +43,24 @@ impl ClockId {
 
 /// The timestamp of one or more entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reading {
+pub struct ClockReading {
     /// The clock that was read.
     pub clock: ClockId,
     /// Unix time.
     pub second: u64,
 }
 
-impl Reading {
+impl ClockReading {
     /// Whether this reading is in the same period as the one before it.
     #[must_use]
-    pub fn continues(self, before: Reading) -> bool {
+    pub fn continues(self, before: ClockReading) -> bool {
         self.clock == before.clock && self.second >= before.second
     }
 }
 
 /// Why a second has no position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unknown {
+pub enum LocateError {
     /// It is before the first reading, or there is none.
     Before,
     /// It is after the last reading, and the log may be incomplete there.
@@ -72,25 +72,25 @@ pub enum Unknown {
 }
 
 #[derive(Clone, Debug)]
-struct Period {
+struct ClockPeriod {
     first: u64,
-    last: Reading,
+    last: ClockReading,
     /// The numbers of its readings.
     readings: Range<usize>,
     /// Why the seconds between the previous period and this one have no position.
-    separation: Option<Unknown>,
+    separation: Option<LocateError>,
 }
 
 /// The seconds in `(after, until]`, and their position in the log.
-struct Claim {
+struct TimeInterval {
     after: u64,
     until: u64,
-    position: Result<Range<usize>, Unknown>,
+    position: Result<Range<usize>, LocateError>,
     /// Whether a clock showed these seconds, so that no other interval may contain them.
     is_exclusive: bool,
 }
 
-impl Claim {
+impl TimeInterval {
     fn contains(&self, second: u64) -> bool {
         self.after < second && second <= self.until
     }
@@ -99,29 +99,29 @@ impl Claim {
 /// The readings of a log, in the order of its entries. They are numbered from 0.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
-    periods: Vec<Period>,
+    periods: Vec<ClockPeriod>,
     is_interrupted: bool,
 }
 
 impl Timeline {
     /// Adds the next reading.
-    pub fn push(&mut self, reading: Reading) {
+    pub fn push(&mut self, reading: ClockReading) {
         let is_interrupted = std::mem::take(&mut self.is_interrupted);
-        let number = self.readings();
+        let number = self.reading_count();
         let separation = match self.periods.last_mut() {
-            None => Some(Unknown::Before),
-            Some(_) if is_interrupted => Some(Unknown::Gap),
+            None => Some(LocateError::Before),
+            Some(_) if is_interrupted => Some(LocateError::Gap),
             Some(period) if reading.continues(period.last) => {
                 period.last = reading;
                 period.readings.end += 1;
                 return;
             }
             Some(period) if reading.clock.term() == period.last.clock.term() => {
-                Some(Unknown::ClockStep)
+                Some(LocateError::ClockStep)
             }
             Some(_) => None,
         };
-        self.periods.push(Period {
+        self.periods.push(ClockPeriod {
             first: reading.second,
             last: reading,
             readings: number..number + 1,
@@ -136,14 +136,14 @@ impl Timeline {
 
     /// The number of readings.
     #[must_use]
-    pub fn readings(&self) -> usize {
+    pub fn reading_count(&self) -> usize {
         self.periods.last().map_or(0, |period| period.readings.end)
     }
 
     /// Whether every reading is at or after `second`, and no clock contradicts that.
     #[must_use]
     pub fn begins_after(&self, second: u64) -> bool {
-        let ascends = |pair: &[Period]| pair[1].first + SKEW >= pair[0].last.second;
+        let ascends = |pair: &[ClockPeriod]| pair[1].first + SKEW >= pair[0].last.second;
         !self.periods.is_empty()
             && self.periods.iter().all(|period| period.first >= second)
             && self.periods.windows(2).all(ascends)
@@ -153,57 +153,67 @@ impl Timeline {
     /// `second`. They ascend. If there are none, it is the end of the log.
     ///
     /// `complete_until` is a second before which no further entry was committed, or 0.
-    pub fn locate(&self, second: u64, complete_until: u64) -> Result<Range<usize>, Unknown> {
-        self.resolve(&self.claims(complete_until), second)
+    pub fn locate(&self, second: u64, complete_until: u64) -> Result<Range<usize>, LocateError> {
+        self.resolve(&self.intervals(complete_until), second)
     }
 
     /// The seconds for which [`Timeline::locate`] succeeds, ascending.
     #[must_use]
     pub fn spans(&self, complete_until: u64) -> Vec<RangeInclusive<u64>> {
-        let claims = self.claims(complete_until);
-        let bounds = claims.iter().flat_map(|claim| [claim.after, claim.until]);
+        let intervals = self.intervals(complete_until);
+        let bounds = intervals
+            .iter()
+            .flat_map(|interval| [interval.after, interval.until]);
         let mut bounds: Vec<u64> = bounds.collect();
         bounds.sort_unstable();
         bounds.dedup();
         let known = bounds.windows(2);
-        let known = known.filter(|pair| self.resolve(&claims, pair[1]).is_ok());
+        let known = known.filter(|pair| self.resolve(&intervals, pair[1]).is_ok());
         merge(known.map(|pair| pair[0] + 1..=pair[1]))
     }
 
-    fn resolve(&self, claims: &[Claim], second: u64) -> Result<Range<usize>, Unknown> {
-        let matching = || claims.iter().filter(|claim| claim.contains(second));
-        let mut exclusive = matching().filter(|claim| claim.is_exclusive);
+    fn resolve(
+        &self,
+        intervals: &[TimeInterval],
+        second: u64,
+    ) -> Result<Range<usize>, LocateError> {
+        let matching = || {
+            intervals
+                .iter()
+                .filter(|interval| interval.contains(second))
+        };
+        let mut exclusive = matching().filter(|interval| interval.is_exclusive);
         match (exclusive.next(), exclusive.next()) {
             (Some(only), None) => only.position.clone(),
-            (Some(_), Some(_)) => Err(Unknown::ClockStep),
+            (Some(_), Some(_)) => Err(LocateError::ClockStep),
             (None, _) => match matching().next() {
-                Some(claim) => claim.position.clone(),
+                Some(interval) => interval.position.clone(),
                 None if self.periods.iter().all(|period| period.first >= second) => {
                     Err(if self.begins_after(second) || self.periods.is_empty() {
-                        Unknown::Before
+                        LocateError::Before
                     } else {
-                        Unknown::ClockStep
+                        LocateError::ClockStep
                     })
                 }
-                None => Err(Unknown::After),
+                None => Err(LocateError::After),
             },
         }
     }
 
-    fn claims(&self, complete_until: u64) -> Vec<Claim> {
-        let mut claims = Vec::new();
+    fn intervals(&self, complete_until: u64) -> Vec<TimeInterval> {
+        let mut intervals = Vec::new();
         let mut previous = None;
         for period in &self.periods {
             if let Some(after) = previous {
-                let position = self.between(after, period.first, period.separation);
-                claims.push(Claim {
+                let position = self.check_gap(after, period.first, period.separation);
+                intervals.push(TimeInterval {
                     after,
                     until: period.first,
                     is_exclusive: position.is_ok(),
                     position: position.map(|()| period.readings.clone()),
                 });
             }
-            claims.push(Claim {
+            intervals.push(TimeInterval {
                 after: period.first,
                 until: period.last.second,
                 position: Ok(period.readings.clone()),
@@ -212,26 +222,31 @@ impl Timeline {
             previous = Some(period.last.second);
         }
         if let Some(after) = previous {
-            let separation = self.is_interrupted.then_some(Unknown::Gap);
-            let position = self.between(after, complete_until, separation);
-            claims.push(Claim {
+            let separation = self.is_interrupted.then_some(LocateError::Gap);
+            let position = self.check_gap(after, complete_until, separation);
+            intervals.push(TimeInterval {
                 after,
                 until: complete_until,
-                position: position.map(|()| self.readings()..self.readings()),
+                position: position.map(|()| self.reading_count()..self.reading_count()),
                 is_exclusive: true,
             });
         }
-        claims.retain(|claim| claim.after < claim.until);
-        claims
+        intervals.retain(|interval| interval.after < interval.until);
+        intervals
     }
 
     /// Checks that nothing was committed between two consecutive readings.
-    fn between(&self, after: u64, until: u64, separation: Option<Unknown>) -> Result<(), Unknown> {
+    fn check_gap(
+        &self,
+        after: u64,
+        until: u64,
+        separation: Option<LocateError>,
+    ) -> Result<(), LocateError> {
         let overlaps =
-            |period: &Period| period.last.second > after + SKEW && period.first + SKEW < until;
+            |period: &ClockPeriod| period.last.second > after + SKEW && period.first + SKEW < until;
         match separation {
             Some(why) => Err(why),
-            None if self.periods.iter().any(overlaps) => Err(Unknown::ClockStep),
+            None if self.periods.iter().any(overlaps) => Err(LocateError::ClockStep),
             None => Ok(()),
         }
     }
@@ -255,7 +270,7 @@ pub fn merge(spans: impl IntoIterator<Item = RangeInclusive<u64>>) -> Vec<RangeI
 
 /// Describes the restorable times nearest to `second`, which is outside the ascending `spans`.
 #[must_use]
-pub fn nearest(spans: &[RangeInclusive<u64>], second: u64) -> String {
+pub fn describe_nearest(spans: &[RangeInclusive<u64>], second: u64) -> String {
     let before = spans
         .iter()
         .map(RangeInclusive::end)
@@ -265,8 +280,8 @@ pub fn nearest(spans: &[RangeInclusive<u64>], second: u64) -> String {
         .map(RangeInclusive::start)
         .find(|start| **start > second);
     match (
-        before.map(|it| crate::shown(*it)),
-        after.map(|it| crate::shown(*it)),
+        before.map(|it| crate::format_utc(*it)),
+        after.map(|it| crate::format_utc(*it)),
     ) {
         (Some(before), Some(after)) => {
             format!("the nearest restorable times are {before} and {after}")
@@ -287,8 +302,8 @@ mod tests {
             if term == 0 {
                 timeline.interrupt();
             } else {
-                let clock = ClockId::of_leader(term, steps);
-                timeline.push(Reading { clock, second });
+                let clock = ClockId::for_leader(term, steps);
+                timeline.push(ClockReading { clock, second });
             }
         }
         timeline
@@ -312,11 +327,11 @@ mod tests {
         check(&readings, 300, &[(101, 300)]);
         check(&readings, 0, &[(101, 200)]);
         let timeline = timeline(&readings);
-        assert_eq!(timeline.locate(100, 300), Err(Unknown::Before));
+        assert_eq!(timeline.locate(100, 300), Err(LocateError::Before));
         assert_eq!(timeline.locate(140, 300), Ok(0..2));
         assert_eq!(timeline.locate(141, 300), Ok(2..4));
         assert_eq!(timeline.locate(201, 300), Ok(4..4));
-        assert_eq!(timeline.locate(301, 300), Err(Unknown::After));
+        assert_eq!(timeline.locate(301, 300), Err(LocateError::After));
     }
 
     #[test]
@@ -324,7 +339,7 @@ mod tests {
         let readings = [(2, 0, 100), (2, 0, 110), (0, 0, 0), (4, 0, 150)];
         check(&readings, 160, &[(101, 110), (151, 160)]);
         check(&readings[..3], 160, &[(101, 110)]);
-        assert_eq!(timeline(&readings).locate(120, 160), Err(Unknown::Gap));
+        assert_eq!(timeline(&readings).locate(120, 160), Err(LocateError::Gap));
     }
 
     #[test]
@@ -348,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_with_a_wrong_clock_does_not_cover_the_true_time() {
+    fn restart_with_wrong_clock_leaves_a_gap() {
         let before = [(2, 0, 500), (2, 0, 600)];
         let with = |more: &[(u64, u32, u64)]| [&before, more].concat();
         let ahead = with(&[(3, 0, 1_100), (3, 0, 1_110), (4, 0, 620)]);
@@ -358,15 +373,15 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_began_with_a_fast_clock_was_not_empty_before() {
+    fn fast_initial_clock_makes_earlier_times_unknown() {
         assert!(timeline(&[(2, 0, 100), (3, 0, 110)]).begins_after(50));
         let corrected = timeline(&[(2, 0, 1_100), (2, 1, 110)]);
         assert!(!corrected.begins_after(105));
-        assert_eq!(corrected.locate(105, 120), Err(Unknown::ClockStep));
+        assert_eq!(corrected.locate(105, 120), Err(LocateError::ClockStep));
     }
 
     #[test]
-    fn leaders_that_differ_by_a_second_cost_at_most_that_second() {
+    fn one_second_leader_skew_loses_at_most_one_second() {
         let readings = [(2, 0, 90), (2, 0, 100), (3, 0, 99), (4, 0, 150)];
         check(&readings, 160, &[(91, 99), (101, 160)]);
     }

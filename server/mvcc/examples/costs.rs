@@ -20,7 +20,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const KEYS_DEFAULT: u64 = 1_000_000;
 const VALUE: [u8; 100] = [b'v'; 100];
 
-struct Member {
+struct Bench {
     keys: u64,
     file: storage::Store,
     store: Store,
@@ -29,15 +29,15 @@ struct Member {
 }
 
 fn main() {
-    let asked = std::env::args().nth(1);
-    let keys = asked.map_or(KEYS_DEFAULT, |keys| keys.parse().expect("a number of keys"));
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = folder.path().join("db");
+    let argument = std::env::args().nth(1);
+    let keys = argument.map_or(KEYS_DEFAULT, |keys| keys.parse().expect("a number of keys"));
+    let dir = tempfile::tempdir().expect("a temporary folder");
+    let path = dir.path().join("db");
     let file = storage::Store::create(Arc::new(RealDisk), &path).expect("a new file");
     let store = Store::open(file.committed().clone())
         .expect("an empty store")
         .store;
-    let mut member = Member {
+    let mut bench = Bench {
         keys,
         file,
         published: store.view(),
@@ -45,14 +45,14 @@ fn main() {
     };
 
     for batch in [1, 64, 1000] {
-        member.puts(
+        bench.puts(
             &format!("put of a new key, with a view every {batch} puts"),
             keys / 3,
             batch,
             0,
         );
     }
-    member.puts(
+    bench.puts(
         "put of an existing key, with a view every 64 puts",
         keys / 3,
         64,
@@ -60,20 +60,20 @@ fn main() {
     );
     println!(
         "{:>10} bytes of index per key, as written",
-        member.index_bytes_per_key()
+        bench.index_bytes_per_key()
     );
-    let revision = member.store.revision();
-    member.compact(revision);
+    let revision = bench.store.revision();
+    bench.compact(revision);
     println!(
         "{:>10} bytes of index per key, compacted",
-        member.index_bytes_per_key()
+        bench.index_bytes_per_key()
     );
-    member.commit();
-    member.reads();
+    bench.commit();
+    bench.reads();
 
-    let committed = member.file.committed().clone();
-    drop(member);
-    let start = now();
+    let committed = bench.file.committed().clone();
+    drop(bench);
+    let start = cpu_time();
     let store = Store::open(committed)
         .expect("the store that was written")
         .store;
@@ -85,35 +85,35 @@ fn main() {
     );
 }
 
-impl Member {
-    fn puts(&mut self, what: &str, count: u64, batch: u64, first: u64) {
-        let first = first + self.offset(what);
+impl Bench {
+    fn puts(&mut self, label: &str, count: u64, batch: u64, first: u64) {
+        let first = first + self.offset(label);
         let mut spent = Duration::ZERO;
         let mut left = count;
         while left > 0 {
             let now_written = left.min(5_000);
-            let start = now();
+            let start = cpu_time();
             for number in 0..now_written {
                 let key = key((first + count - left + number) % self.keys);
-                let mut change = self.store.change();
+                let mut change = self.store.write_txn();
                 change.put(&key, &VALUE, None);
                 change.finish().expect("a put changes something");
                 if number % batch == 0 {
                     self.published = self.store.view();
                 }
             }
-            spent += now() - start;
+            spent += cpu_time() - start;
             left -= now_written;
             self.commit();
         }
         println!(
-            "{:>10} ns for each {what}",
+            "{:>10} ns for each {label}",
             spent.as_nanos() / u128::from(count)
         );
     }
 
-    fn offset(&self, what: &str) -> u64 {
-        if what.contains("exists") {
+    fn offset(&self, label: &str) -> u64 {
+        if label.contains("exists") {
             0
         } else {
             self.store.view().live_keys()
@@ -137,22 +137,22 @@ impl Member {
         // Time during which the writer is blocked, and time that another thread can spend.
         let (mut longest_own, mut longest_read) = (Duration::ZERO, Duration::ZERO);
         loop {
-            let start = now();
+            let start = cpu_time();
             let step = self.store.begin_compact_step(1000);
-            let mut own = now() - start;
+            let mut own = cpu_time() - start;
             if let Some(step) = step.expect("a readable file") {
-                let start = now();
-                let found = step.read(1000).expect("a readable file");
-                let read = now();
+                let start = cpu_time();
+                let scanned = step.read(1000).expect("a readable file");
+                let read = cpu_time();
                 longest_read = longest_read.max(read - start);
-                self.store.end_compact_step(found);
-                own += now() - read;
+                self.store.end_compact_step(scanned);
+                own += cpu_time() - read;
             }
             longest_own = longest_own.max(own);
             steps += 1;
             match self.store.compaction_state() {
-                CompactionState::Runs | CompactionState::Reads => {}
-                CompactionState::WaitsForCommit => self.commit(),
+                CompactionState::Runnable | CompactionState::Scanning => {}
+                CompactionState::AwaitingCommit => self.commit(),
                 CompactionState::Idle => break,
             }
         }
@@ -170,7 +170,7 @@ impl Member {
 
     fn reads(&self) {
         let view = &self.published;
-        let start = now();
+        let start = cpu_time();
         for number in 0..300_000 {
             let key = key(number * 7919 % (self.keys / 3));
             assert!(view.get(&key, None).expect("a readable file").is_some());
@@ -182,13 +182,13 @@ impl Member {
             limit: NonZeroUsize::new(500),
             ..all.clone()
         };
-        let start = now();
+        let start = cpu_time();
         for _ in 0..1000 {
             assert_eq!(view.range(&page).expect("a readable file").pairs.len(), 500);
         }
         report("page of 500 of all keys", start, 1000);
 
-        let start = now();
+        let start = cpu_time();
         for _ in 0..1000 {
             assert!(view.count(&some_keys(), None).expect("current") > 1000);
         }
@@ -196,14 +196,14 @@ impl Member {
 
         let past = Some(Revision(view.revision().0 - 1));
         if view.compact_revision() < past {
-            let start = now();
+            let start = cpu_time();
             for _ in 0..1000 {
                 assert!(view.count(&some_keys(), past).expect("kept") > 1000);
             }
             report("count of half the keys, one revision back", start, 1000);
         }
 
-        let start = now();
+        let start = cpu_time();
         view.hash(None).expect("a readable file");
         report("record hashed", start, self.keys);
     }
@@ -222,15 +222,15 @@ fn key(number: u64) -> Vec<u8> {
     format!("/registry/pods/{scattered:016x}").into_bytes()
 }
 
-fn report(what: &str, start: Duration, count: u64) {
+fn report(label: &str, start: Duration, count: u64) {
     println!(
-        "{:>10} ns for each {what}",
-        (now() - start).as_nanos() / u128::from(count)
+        "{:>10} ns for each {label}",
+        (cpu_time() - start).as_nanos() / u128::from(count)
     );
 }
 
 /// CPU time of this thread, so that other load on the machine has no effect.
-fn now() -> Duration {
+fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
         .expect("Linux has this clock")
         .into()

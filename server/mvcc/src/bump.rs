@@ -8,15 +8,15 @@ use bytes::Bytes;
 use storage::{Batch, Committed};
 
 use crate::compaction::{META_BUCKET, SCHEDULED_MARK};
-use crate::refusal::Fault;
-use crate::revision::{Position, RecordKey, Revision, encode_mark};
+use crate::refusal::MvccError;
+use crate::revision::{ChangePosition, RecordKey, Revision, encode_mark};
 use crate::state::{KEY_BUCKET, decode_record_key};
 
 /// The revision of the newest record of a file; 0 if there is none.
 ///
 /// # Errors
 /// When the file cannot be read, or the record's key is not a revision.
-pub fn last_recorded(committed: &Committed) -> Result<Revision, Fault> {
+pub fn last_record_revision(committed: &Committed) -> Result<Revision, MvccError> {
     let Some(records) = committed.bucket(KEY_BUCKET)? else {
         return Ok(Revision(0));
     };
@@ -27,8 +27,8 @@ pub fn last_recorded(committed: &Committed) -> Result<Revision, Fault> {
 }
 
 /// Makes `revision`, which must be higher than all others, the current one and schedules a compaction at it.
-pub fn bump(revision: Revision, batch: &mut Batch) {
-    let (key, length) = RecordKey::live(Position::first(revision)).encode();
+pub fn bump_revision(revision: Revision, batch: &mut Batch) {
+    let (key, length) = RecordKey::live(ChangePosition::first(revision)).encode();
     batch.put(
         KEY_BUCKET,
         Bytes::copy_from_slice(&key[..length]),

@@ -2,22 +2,22 @@
 
 use bytes::Bytes;
 
-use crate::range::{KeyRange, RangeAnswer, RangeQuery};
-use crate::record::{Fields, KeyValue, LeaseId, NewRecord};
-use crate::refusal::{Fault, ReadError};
-use crate::revision::{Position, RecordKey, Revision};
+use crate::range::{KeyRange, RangeQuery, RangeResult};
+use crate::record::{KeyValue, LeaseId, NewRecord, RecordFields};
+use crate::refusal::{MvccError, ReadError};
+use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::KEY_BUCKET;
 use crate::store::Store;
 
 /// Keys deleted per acquisition of the index lock, which blocks readers for a few microseconds.
-const DELETED_AT_ONCE: usize = 64;
+const DELETE_BATCH_KEYS: usize = 64;
 
 /// A write transaction. Its changes share one revision, and later operations see earlier ones. A transaction without
 /// changes creates no revision.
 ///
 /// It cannot be rolled back: the caller must check everything before the first change. A transaction with changes must
 /// be finished; dropping it panics.
-pub struct Change<'a> {
+pub struct WriteTxn<'a> {
     store: &'a mut Store,
     events: Vec<Event>,
 }
@@ -26,7 +26,7 @@ pub struct Change<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     /// The position of the change in the history.
-    pub position: Position,
+    pub position: ChangePosition,
     /// Put or deleted.
     pub kind: EventKind,
     /// The pair after the change. For a deleted key only the key and `mod_revision` are set.
@@ -44,9 +44,9 @@ pub enum EventKind {
 
 /// The result of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PutAnswer {
+pub struct PutInfo {
     /// Position of the previous value, for [`WriteTxn::pair`]; `None` if the key is new.
-    pub previous: Option<Position>,
+    pub previous: Option<ChangePosition>,
     /// The revision that created the key.
     pub create_revision: Revision,
     /// Number of changes since its creation, including this one.
@@ -55,25 +55,25 @@ pub struct PutAnswer {
 
 /// A deleted key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Removed {
+pub struct DeletedKey {
     /// The key.
     pub key: Bytes,
     /// Position of its last value, for [`WriteTxn::pair`].
-    pub previous: Position,
+    pub previous: ChangePosition,
 }
 
 /// A finished transaction that changed something.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Changed {
+pub struct RevisionEvents {
     /// The revision that it created.
     pub revision: Revision,
     /// Its changes, in order.
     pub events: Vec<Event>,
 }
 
-impl<'a> Change<'a> {
-    pub(crate) fn new(store: &'a mut Store) -> Change<'a> {
-        Change {
+impl<'a> WriteTxn<'a> {
+    pub(crate) fn new(store: &'a mut Store) -> WriteTxn<'a> {
+        WriteTxn {
             store,
             events: Vec::new(),
         }
@@ -93,10 +93,10 @@ impl<'a> Change<'a> {
     }
 
     /// Sets the value of `key` and attaches it to a lease, or to none. The caller must have rejected an empty key.
-    pub fn put(&mut self, key: &[u8], value: &[u8], lease: Option<LeaseId>) -> PutAnswer {
+    pub fn put(&mut self, key: &[u8], value: &[u8], lease: Option<LeaseId>) -> PutInfo {
         let position = self.next_position();
         let outcome = self.store.state.index.put(key, position);
-        let fields = Fields {
+        let fields = RecordFields {
             key,
             value,
             create_revision: outcome.created,
@@ -106,15 +106,15 @@ impl<'a> Change<'a> {
         };
         let at = RecordKey::live(position);
         self.add(at, NewRecord::live(at, &fields));
-        PutAnswer {
-            previous: outcome.previous.map(|life| life.position),
+        PutInfo {
+            previous: outcome.previous.map(|metadata| metadata.position),
             create_revision: outcome.created,
             version: outcome.version,
         }
     }
 
     /// Deletes all keys of a range and returns them in key order.
-    pub fn delete_range(&mut self, range: &KeyRange) -> Vec<Removed> {
+    pub fn delete_range(&mut self, range: &KeyRange) -> Vec<DeletedKey> {
         let count = self.store.state.index.count(range, self.revision());
         let count = usize::try_from(count).expect("the keys are in memory");
         let mut removed = Vec::with_capacity(count);
@@ -126,7 +126,7 @@ impl<'a> Change<'a> {
         while removed.len() < count {
             let (first, keys_max) = (
                 self.next_position(),
-                DELETED_AT_ONCE.min(count - removed.len()),
+                DELETE_BATCH_KEYS.min(count - removed.len()),
             );
             let keys = self
                 .store
@@ -137,7 +137,7 @@ impl<'a> Change<'a> {
             for (key, previous) in keys {
                 let at = RecordKey::tombstone(self.next_position());
                 let record = NewRecord::tombstone(at, &key);
-                removed.push(Removed {
+                removed.push(DeletedKey {
                     key: record.pair.key_bytes(),
                     previous,
                 });
@@ -152,7 +152,7 @@ impl<'a> Change<'a> {
     ///
     /// # Errors
     /// See [`View::range`](crate::View::range).
-    pub fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, ReadError> {
+    pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
         self.store.state.range(query, self.revision())
     }
 
@@ -160,7 +160,7 @@ impl<'a> Change<'a> {
     ///
     /// # Errors
     /// When the record cannot be read.
-    pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, Fault> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, MvccError> {
         self.store.state.get(key, self.revision())
     }
 
@@ -178,28 +178,28 @@ impl<'a> Change<'a> {
     ///
     /// # Errors
     /// When the record cannot be read.
-    pub fn pair(&self, position: Position) -> Result<KeyValue, Fault> {
+    pub fn pair(&self, position: ChangePosition) -> Result<KeyValue, MvccError> {
         self.store.state.pair(position)
     }
 
     /// Ends the transaction and returns its changes, or `None` if there are none.
-    pub fn finish(mut self) -> Option<Changed> {
+    pub fn finish(mut self) -> Option<RevisionEvents> {
         let events = std::mem::take(&mut self.events);
         if events.is_empty() {
             return None;
         }
         let revision = self.new_revision();
         self.store.state.revision = revision;
-        Some(Changed { revision, events })
+        Some(RevisionEvents { revision, events })
     }
 
     fn new_revision(&self) -> Revision {
         self.store.revision().next()
     }
 
-    fn next_position(&self) -> Position {
+    fn next_position(&self) -> ChangePosition {
         let sub = u32::try_from(self.events.len()).expect("fewer changes than SUB_MAX");
-        Position {
+        ChangePosition {
             revision: self.new_revision(),
             sub,
         }
@@ -219,7 +219,7 @@ impl<'a> Change<'a> {
     }
 }
 
-impl Drop for Change<'_> {
+impl Drop for WriteTxn<'_> {
     fn drop(&mut self) {
         assert!(
             self.events.is_empty() || std::thread::panicking(),
@@ -249,10 +249,10 @@ impl Event {
         }
     }
 
-    pub(crate) fn from_record(at: RecordKey, record: Bytes) -> Result<Event, Fault> {
+    pub(crate) fn from_record(at: RecordKey, record: Bytes) -> Result<Event, MvccError> {
         let position = at.position;
-        let mut pair =
-            KeyValue::decode(record).map_err(|source| Fault::Record { position, source })?;
+        let mut pair = KeyValue::decode(record)
+            .map_err(|source| MvccError::InvalidRecord { position, source })?;
         if at.tombstone {
             pair.mod_revision = position.revision;
         }

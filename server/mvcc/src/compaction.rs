@@ -19,11 +19,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::hash::{Digest, HASHES_MAX, KeyHash};
-use crate::history::{Change, record_stays};
+use crate::history::{KeyChange, record_survives};
 use crate::record::KeyValue;
-use crate::refusal::{Fault, Refusal};
-use crate::revision::{Position, RECORD_KEY_BYTES, RecordKey, Revision, encode_mark};
-use crate::state::{KEY_BUCKET, State, decode_record_key};
+use crate::refusal::{MvccError, RevisionError};
+use crate::revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, encode_mark};
+use crate::state::{KEY_BUCKET, StoreState, decode_record_key};
 use crate::store::Store;
 
 /// The bucket of the compaction marks.
@@ -38,53 +38,53 @@ const STEP_BYTES_MAX: usize = 4 << 20;
 /// Progress of the compactions of a store.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Compaction {
-    running: Option<Job>,
+    running: Option<CompactionJob>,
     /// Starts when the running one ends. A later request replaces a waiting one, because it deletes everything that the
     /// earlier one would.
-    waiting: Option<Job>,
+    waiting: Option<CompactionJob>,
     /// Revision and batch of the last compaction, if its finished mark is not durable yet.
     finishing: Option<(Revision, u64)>,
     finished: Option<Revision>,
 }
 
 #[derive(Debug, Clone)]
-struct Job {
+struct CompactionJob {
     at: Revision,
     /// The batch with the scheduled mark.
     batch: u64,
     /// The previous compaction, which the hash refers to. `None` if no hash is stored, because the previous one had not
     /// finished when this one was scheduled.
     hash_after: Option<Option<Revision>>,
-    progress: Progress,
+    progress: CompactionPhase,
 }
 
 #[derive(Debug, Clone)]
-enum Progress {
+enum CompactionPhase {
     /// Compacting the index, from this key on.
     Index(Vec<u8>),
     /// Reading the records, from this position on.
-    Records(Position, Option<Digest>),
+    Records(ChangePosition, Option<Digest>),
     /// The caller is reading the records of the next step.
     Reading,
 }
 
 /// A compaction step that reads records.
 pub struct CompactionStep {
-    state: Box<State>,
+    state: Box<StoreState>,
     at: Revision,
-    from: Position,
+    from: ChangePosition,
     digest: Option<Digest>,
 }
 
 /// The result of a compaction step.
-pub struct Scanned {
+pub struct ScanResult {
     deletions: Vec<Bytes>,
     /// Start of the next step; `None` if all records up to the compaction revision were read.
-    next: Option<Position>,
+    next: Option<ChangePosition>,
     digest: Option<Digest>,
 }
 
-impl Scanned {
+impl ScanResult {
     /// Number of records to delete.
     pub fn deletions(&self) -> usize {
         self.deletions.len()
@@ -103,11 +103,11 @@ pub enum CompactionState {
     Idle,
     /// Commit the batch: the compaction's mark must be durable before anything is deleted, and the number of pending
     /// deletions is bounded.
-    WaitsForCommit,
+    AwaitingCommit,
     /// Call [`Store::compact_step`] until it returns another state.
-    Runs,
+    Runnable,
     /// Pass the result of the step from [`Store::begin_compact_step`] to [`Store::end_compact_step`].
-    Reads,
+    Scanning,
 }
 
 impl Store {
@@ -116,25 +116,25 @@ impl Store {
     ///
     /// # Errors
     /// If `at` is not above the last compaction, or is above the current revision.
-    pub fn schedule_compaction(&mut self, at: Revision) -> Result<(), Refusal> {
+    pub fn schedule_compaction(&mut self, at: Revision) -> Result<(), RevisionError> {
         let before = self.state.compacted;
         if let Some(oldest) = before.filter(|oldest| at <= *oldest) {
-            return Err(Refusal::Compacted { oldest });
+            return Err(RevisionError::Compacted { oldest });
         }
         if at > self.state.revision {
-            return Err(Refusal::FutureRevision {
+            return Err(RevisionError::FutureRevision {
                 current: self.state.revision,
             });
         }
-        let job = Job {
+        let job = CompactionJob {
             at,
-            batch: self.batches.gathering,
+            batch: self.batches.current,
             hash_after: self.compaction.is_idle().then_some(before),
-            progress: Progress::Index(Vec::new()),
+            progress: CompactionPhase::Index(Vec::new()),
         };
         self.put_mark(SCHEDULED_MARK, at);
         self.state.compacted = Some(at);
-        self.state.index.part_from_views();
+        self.state.index.detach_from_views();
         match self.compaction.running {
             None => self.compaction.running = Some(job),
             Some(_) => self.compaction.waiting = Some(job),
@@ -146,25 +146,27 @@ impl Store {
     pub fn compaction_state(&self) -> CompactionState {
         match &self.compaction.running {
             None => CompactionState::Idle,
-            Some(job) if matches!(job.progress, Progress::Reading) => CompactionState::Reads,
-            Some(job) if job.batch > self.batches.durable() => CompactionState::WaitsForCommit,
-            Some(_) if self.wants_commit() => CompactionState::WaitsForCommit,
-            Some(_) => CompactionState::Runs,
+            Some(job) if matches!(job.progress, CompactionPhase::Reading) => {
+                CompactionState::Scanning
+            }
+            Some(job) if job.batch > self.batches.durable() => CompactionState::AwaitingCommit,
+            Some(_) if self.wants_commit() => CompactionState::AwaitingCommit,
+            Some(_) => CompactionState::Runnable,
         }
     }
 
     /// The revision of the current compaction, if any.
-    pub fn compacting(&self) -> Option<Revision> {
+    pub fn compacting_revision(&self) -> Option<Revision> {
         self.compaction.running.as_ref().map(|job| job.at)
     }
 
     /// The revision of the last compaction whose deletions are all durable.
-    pub fn compaction_finished(&self) -> Option<Revision> {
+    pub fn last_finished_compaction(&self) -> Option<Revision> {
         self.compaction.finished
     }
 
     /// Whether a compaction has ended but its last deletions are not durable yet.
-    pub fn compaction_finishes(&self) -> bool {
+    pub fn is_compaction_finishing(&self) -> bool {
         self.compaction.finishing.is_some()
     }
 
@@ -173,7 +175,7 @@ impl Store {
     ///
     /// # Errors
     /// When a record cannot be read.
-    pub fn compact_step(&mut self, entries_max: usize) -> Result<CompactionState, Fault> {
+    pub fn compact_step(&mut self, entries_max: usize) -> Result<CompactionState, MvccError> {
         if let Some(step) = self.begin_compact_step(entries_max)? {
             self.end_compact_step(step.read(entries_max)?);
         }
@@ -187,18 +189,18 @@ impl Store {
     pub fn begin_compact_step(
         &mut self,
         entries_max: usize,
-    ) -> Result<Option<CompactionStep>, Fault> {
-        if self.compaction_state() != CompactionState::Runs {
+    ) -> Result<Option<CompactionStep>, MvccError> {
+        if self.compaction_state() != CompactionState::Runnable {
             return Ok(None);
         }
         let mut job = self.compaction.running.take().expect("a compaction runs");
         let step = match job.progress {
-            Progress::Index(from) => {
+            CompactionPhase::Index(from) => {
                 job.progress = self.compact_index(job.at, &from, job.hash_after, entries_max)?;
                 None
             }
-            Progress::Records(from, digest) => {
-                job.progress = Progress::Reading;
+            CompactionPhase::Records(from, digest) => {
+                job.progress = CompactionPhase::Reading;
                 Some(CompactionStep {
                     state: Box::new(self.state.view()),
                     at: job.at,
@@ -206,7 +208,7 @@ impl Store {
                     digest,
                 })
             }
-            Progress::Reading => unreachable!("checked above"),
+            CompactionPhase::Reading => unreachable!("checked above"),
         };
         self.compaction.running = Some(job);
         Ok(step)
@@ -216,11 +218,11 @@ impl Store {
     ///
     /// # Panics
     /// When no step of this store is in progress.
-    pub fn end_compact_step(&mut self, scanned: Scanned) {
+    pub fn end_compact_step(&mut self, scanned: ScanResult) {
         let running = self.compaction.running.take();
         let mut job = running.expect("a compaction runs");
         assert!(
-            matches!(job.progress, Progress::Reading),
+            matches!(job.progress, CompactionPhase::Reading),
             "no compaction step is in progress"
         );
         for key in scanned.deletions {
@@ -228,7 +230,7 @@ impl Store {
         }
         match scanned.next {
             Some(next) => {
-                job.progress = Progress::Records(next, scanned.digest);
+                job.progress = CompactionPhase::Records(next, scanned.digest);
                 self.compaction.running = Some(job);
             }
             None => {
@@ -244,22 +246,25 @@ impl Store {
         from: &[u8],
         hash_after: Option<Option<Revision>>,
         keys_max: usize,
-    ) -> Result<Progress, Fault> {
+    ) -> Result<CompactionPhase, MvccError> {
         if let Some(next) = self.state.index.compact(from, at, keys_max) {
-            return Ok(Progress::Index(next));
+            return Ok(CompactionPhase::Index(next));
         }
         let digest = match hash_after {
-            Some(before) => Some(Digest::new(before, any_record_stays(&self.state, at)?)),
+            Some(before) => Some(Digest::new(before, any_record_survives(&self.state, at)?)),
             None => None,
         };
-        Ok(Progress::Records(Position::first(Revision(0)), digest))
+        Ok(CompactionPhase::Records(
+            ChangePosition::first(Revision(0)),
+            digest,
+        ))
     }
 
     fn finish_compaction(&mut self, at: Revision, digest: Option<Digest>) {
         self.put_mark(FINISHED_MARK, at);
-        self.compaction.finishing = Some((at, self.batches.gathering));
+        self.compaction.finishing = Some((at, self.batches.current));
         if let Some(digest) = digest {
-            remember(&mut self.state.hashes, digest.finish(at));
+            record_hash(&mut self.state.hashes, digest.finish(at));
         }
     }
 
@@ -275,11 +280,11 @@ impl Compaction {
     pub(crate) fn resume(scheduled: Option<Revision>, finished: Option<Revision>) -> Compaction {
         let running = scheduled
             .filter(|scheduled| Some(*scheduled) > finished)
-            .map(|at| Job {
+            .map(|at| CompactionJob {
                 at,
                 batch: 0,
                 hash_after: None,
-                progress: Progress::Index(Vec::new()),
+                progress: CompactionPhase::Index(Vec::new()),
             });
         Compaction {
             running,
@@ -305,11 +310,11 @@ impl Compaction {
 
 /// Whether any record remains after a compaction at `at`: that of a key that exists at this revision, or a tombstone of
 /// exactly this revision.
-fn any_record_stays(state: &State, at: Revision) -> Result<bool, Fault> {
-    if state.index.holds_any(at) {
+fn any_record_survives(state: &StoreState, at: Revision) -> Result<bool, MvccError> {
+    if state.index.has_any_key(at) {
         return Ok(true);
     }
-    for record in state.records_from(Position::first(at))? {
+    for record in state.records_from(ChangePosition::first(at))? {
         let (key, _) = record?;
         if key.position.revision > at {
             break;
@@ -326,7 +331,7 @@ impl CompactionStep {
     ///
     /// # Errors
     /// When a record cannot be read.
-    pub fn read(self, records_max: usize) -> Result<Scanned, Fault> {
+    pub fn read(self, records_max: usize) -> Result<ScanResult, MvccError> {
         let CompactionStep {
             state,
             at,
@@ -354,18 +359,18 @@ impl CompactionStep {
             }
             bytes += record.len();
             let pair = KeyValue::decode(record.clone())
-                .map_err(|source| Fault::Record { position, source })?;
+                .map_err(|source| MvccError::InvalidRecord { position, source })?;
             let last = state.index.last_change(pair.key(), at);
-            let stays = record_stays(Change::new(position, key.tombstone), last, at);
+            let survives = record_survives(KeyChange::new(position, key.tombstone), last, at);
             if let Some(digest) = &mut digest {
-                digest.add(key, &record, |any_stays| Ok(stays || !any_stays))?;
+                digest.add(key, &record, |any_survives| Ok(survives || !any_survives))?;
             }
-            if !stays {
+            if !survives {
                 // Copy the key, so that the deletion does not keep the old state of the file alive.
                 deletions.push(Bytes::copy_from_slice(&stored_key));
             }
         }
-        Ok(Scanned {
+        Ok(ScanResult {
             deletions,
             next,
             digest,
@@ -373,7 +378,7 @@ impl CompactionStep {
     }
 }
 
-fn remember(hashes: &mut Arc<Vec<KeyHash>>, hash: KeyHash) {
+fn record_hash(hashes: &mut Arc<Vec<KeyHash>>, hash: KeyHash) {
     let hashes = Arc::make_mut(hashes);
     hashes.push(hash);
     hashes.sort_by_key(|hash| hash.revision);

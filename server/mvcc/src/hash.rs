@@ -1,11 +1,11 @@
 //! The hash of the records that members compare: a CRC-32C over the bucket's name, then the key and value of each
 //! included record, in order.
 
-use crate::history::{Change, record_stays};
+use crate::history::{KeyChange, record_survives};
 use crate::record::KeyValue;
-use crate::refusal::{Fault, ReadError};
-use crate::revision::{Position, RecordKey, Revision};
-use crate::state::{KEY_BUCKET, State};
+use crate::refusal::{MvccError, ReadError};
+use crate::revision::{ChangePosition, RecordKey, Revision};
+use crate::state::{KEY_BUCKET, StoreState};
 
 /// Number of compaction hashes that are kept: those of the highest revisions. etcd keeps as many, and members compare
 /// the hashes that both have.
@@ -23,32 +23,34 @@ pub struct KeyHash {
 }
 
 /// Returns the hash at a revision.
-pub(crate) fn hash(state: &State, asked: Option<Revision>) -> Result<KeyHash, ReadError> {
+pub(crate) fn hash(state: &StoreState, requested: Option<Revision>) -> Result<KeyHash, ReadError> {
     let cached = state
         .hashes
         .iter()
-        .find(|hash| Some(hash.revision) == asked);
+        .find(|hash| Some(hash.revision) == requested);
     if let Some(cached) = cached {
         return Ok(*cached);
     }
-    let revision = state.readable(asked, state.revision)?;
-    let mut digest = Digest::new(state.compacted, state.index.holds_any(revision));
-    for record in state.records_from(Position::first(Revision(0)))? {
+    let revision = state.resolve_revision(requested, state.revision)?;
+    let mut digest = Digest::new(state.compacted, state.index.has_any_key(revision));
+    for record in state.records_from(ChangePosition::first(Revision(0)))? {
         let (key, record) = record?;
         if key.position.revision > revision {
             break;
         }
-        digest.add(key, &record, |any_stays| {
-            let change = Change::new(key.position, key.tombstone);
-            let pair = KeyValue::decode(record.clone()).map_err(|source| Fault::Record {
-                position: key.position,
-                source,
-            })?;
-            let stays_at = |at| record_stays(change, state.index.last_change(pair.key(), at), at);
-            match (any_stays, state.compacted) {
+        digest.add(key, &record, |any_survives| {
+            let change = KeyChange::new(key.position, key.tombstone);
+            let pair =
+                KeyValue::decode(record.clone()).map_err(|source| MvccError::InvalidRecord {
+                    position: key.position,
+                    source,
+                })?;
+            let survives_at =
+                |at| record_survives(change, state.index.last_change(pair.key(), at), at);
+            match (any_survives, state.compacted) {
                 // Exclude records that the last compaction deletes, even if it has not deleted them yet.
-                (false, Some(compacted)) => Ok(stays_at(compacted)),
-                _ => Ok(!key.tombstone && stays_at(revision)),
+                (false, Some(compacted)) => Ok(survives_at(compacted)),
+                _ => Ok(!key.tombstone && survives_at(revision)),
             }
         })?;
     }
@@ -62,15 +64,15 @@ pub(crate) struct Digest {
     compacted: Option<Revision>,
     /// Whether any record remains after a compaction at the hash's revision. If not, etcd includes all records that the
     /// last compaction kept.
-    any_stays: bool,
+    any_survives: bool,
 }
 
 impl Digest {
-    pub(crate) fn new(compacted: Option<Revision>, any_stays: bool) -> Digest {
+    pub(crate) fn new(compacted: Option<Revision>, any_survives: bool) -> Digest {
         Digest {
             hash: crc32c::crc32c(KEY_BUCKET.as_bytes()),
             compacted,
-            any_stays,
+            any_survives,
         }
     }
 
@@ -81,13 +83,13 @@ impl Digest {
         &mut self,
         key: RecordKey,
         record: &[u8],
-        counts: impl FnOnce(bool) -> Result<bool, Fault>,
-    ) -> Result<(), Fault> {
+        is_included: impl FnOnce(bool) -> Result<bool, MvccError>,
+    ) -> Result<(), MvccError> {
         if let Some(compacted) = self.compacted
             && key.position.revision <= compacted
         {
-            let tombstone_there = key.tombstone && key.position.revision == compacted;
-            if tombstone_there || !counts(self.any_stays)? {
+            let is_tombstone_at_compaction = key.tombstone && key.position.revision == compacted;
+            if is_tombstone_at_compaction || !is_included(self.any_survives)? {
                 return Ok(());
             }
         }

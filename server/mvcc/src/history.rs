@@ -12,86 +12,86 @@
 
 use std::sync::Arc;
 
-use crate::revision::{Position, Revision, SUB_MAX};
+use crate::revision::{ChangePosition, Revision, SUB_MAX};
 
 /// Maximum number of changes in a segment of a key's history. A segment that readers hold is copied before the key's
 /// next change (copy-on-write); 64 changes take 1 KiB.
-const PIECE_LENGTH: usize = 64;
+const SEGMENT_LENGTH: usize = 64;
 
 /// A change, in 16 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Change {
+pub(crate) struct KeyChange {
     revision: Revision,
     /// The number within the revision, and the tombstone flag in the top bit.
-    place: u32,
+    sub_and_flag: u32,
 }
 
 const TOMBSTONE: u32 = 1 << 31;
 
-impl Change {
-    pub(crate) fn new(position: Position, tombstone: bool) -> Change {
+impl KeyChange {
+    pub(crate) fn new(position: ChangePosition, tombstone: bool) -> KeyChange {
         assert!(
             position.sub <= SUB_MAX,
             "a transaction has fewer than 2^31 changes"
         );
         let flag = if tombstone { TOMBSTONE } else { 0 };
-        Change {
+        KeyChange {
             revision: position.revision,
-            place: position.sub | flag,
+            sub_and_flag: position.sub | flag,
         }
     }
 
-    pub(crate) fn position(self) -> Position {
-        Position {
+    pub(crate) fn position(self) -> ChangePosition {
+        ChangePosition {
             revision: self.revision,
-            sub: self.place & SUB_MAX,
+            sub: self.sub_and_flag & SUB_MAX,
         }
     }
 
     pub(crate) fn tombstone(self) -> bool {
-        self.place & TOMBSTONE != 0
+        self.sub_and_flag & TOMBSTONE != 0
     }
 
-    fn live(self) -> Option<Position> {
+    fn live(self) -> Option<ChangePosition> {
         (!self.tombstone()).then(|| self.position())
     }
 }
 
 /// The changes of a key that no compaction has removed; at least one.
 #[derive(Debug, Clone)]
-pub(crate) struct History {
+pub(crate) struct KeyHistory {
     /// The newest change, split into fields so that `older_length` fills the alignment gap.
     newest_revision: Revision,
-    newest_place: u32,
+    newest_sub_and_flag: u32,
     /// Number of changes in `older`.
     older_length: u32,
     /// The revision that created the key, if it exists.
     created: Revision,
     version: i64,
-    older: Option<Arc<Piece>>,
+    older: Option<Arc<HistorySegment>>,
 }
 
 /// Consecutive changes of a key, at least one, and a link to earlier ones.
 #[derive(Debug, Clone)]
-struct Piece {
-    changes: Vec<Change>,
-    before: Option<Arc<Piece>>,
+struct HistorySegment {
+    changes: Vec<KeyChange>,
+    before: Option<Arc<HistorySegment>>,
 }
 
 /// The metadata of an existing key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Life {
-    pub(crate) position: Position,
+pub(crate) struct KeyMetadata {
+    pub(crate) position: ChangePosition,
     pub(crate) created: Revision,
     pub(crate) version: i64,
 }
 
-impl History {
+impl KeyHistory {
     /// The history of a new key.
-    pub(crate) fn new(newest: Change, created: Revision, version: i64) -> History {
-        History {
+    pub(crate) fn new(newest: KeyChange, created: Revision, version: i64) -> KeyHistory {
+        KeyHistory {
             newest_revision: newest.revision,
-            newest_place: newest.place,
+            newest_sub_and_flag: newest.sub_and_flag,
             older_length: 0,
             created,
             version,
@@ -99,10 +99,10 @@ impl History {
         }
     }
 
-    pub(crate) fn newest(&self) -> Change {
-        Change {
+    pub(crate) fn newest(&self) -> KeyChange {
+        KeyChange {
             revision: self.newest_revision,
-            place: self.newest_place,
+            sub_and_flag: self.newest_sub_and_flag,
         }
     }
 
@@ -111,9 +111,9 @@ impl History {
     }
 
     /// The key's current metadata, if it exists.
-    pub(crate) fn life(&self) -> Option<Life> {
+    pub(crate) fn metadata(&self) -> Option<KeyMetadata> {
         let position = self.newest().live()?;
-        Some(Life {
+        Some(KeyMetadata {
             position,
             created: self.created,
             version: self.version,
@@ -121,124 +121,124 @@ impl History {
     }
 
     /// Number of changes that a compaction could remove: all except the current value.
-    pub(crate) fn spare(&self) -> u64 {
+    pub(crate) fn compactable(&self) -> u64 {
         u64::from(self.older_length) + u64::from(!self.is_live())
     }
 
     /// All changes, in order.
-    pub(crate) fn changes(&self) -> Vec<Change> {
+    pub(crate) fn changes(&self) -> Vec<KeyChange> {
         let mut changes = vec![self.newest()];
-        let mut piece = self.older.as_ref();
-        while let Some(current) = piece {
+        let mut segment = self.older.as_ref();
+        while let Some(current) = segment {
             changes.extend(current.changes.iter().rev());
-            piece = current.before.as_ref();
+            segment = current.before.as_ref();
         }
         changes.reverse();
         changes
     }
 
     /// The key's last change up to and including `revision`.
-    pub(crate) fn last_change(&self, revision: Revision) -> Option<Change> {
+    pub(crate) fn last_change(&self, revision: Revision) -> Option<KeyChange> {
         if self.newest_revision <= revision {
             return Some(self.newest());
         }
-        let mut piece = self.older.as_ref();
-        while let Some(at) = piece {
+        let mut segment = self.older.as_ref();
+        while let Some(at) = segment {
             if at.changes[0].revision <= revision {
                 let end = at
                     .changes
                     .partition_point(|change| change.revision <= revision);
                 return Some(at.changes[end - 1]);
             }
-            piece = at.before.as_ref();
+            segment = at.before.as_ref();
         }
         None
     }
 
     /// Position of the key's value at `revision`.
-    pub(crate) fn at(&self, revision: Revision) -> Option<Position> {
+    pub(crate) fn at(&self, revision: Revision) -> Option<ChangePosition> {
         self.last_change(revision)?.live()
     }
 
     /// Appends a change, which must be later than all others.
-    pub(crate) fn push(&mut self, change: Change, created: Revision, version: i64) {
+    pub(crate) fn push(&mut self, change: KeyChange, created: Revision, version: i64) {
         assert!(
             change.position() > self.newest().position(),
             "changes of a key must be in order"
         );
         let newest = self.newest();
         match &mut self.older {
-            Some(piece) if piece.changes.len() < PIECE_LENGTH => {
-                Arc::make_mut(piece).changes.push(newest);
+            Some(segment) if segment.changes.len() < SEGMENT_LENGTH => {
+                Arc::make_mut(segment).changes.push(newest);
             }
             older => {
-                let piece = Piece {
+                let segment = HistorySegment {
                     changes: vec![newest],
                     before: older.take(),
                 };
-                *older = Some(Arc::new(piece));
+                *older = Some(Arc::new(segment));
             }
         }
         self.older_length += 1;
         self.newest_revision = change.revision;
-        self.newest_place = change.place;
+        self.newest_sub_and_flag = change.sub_and_flag;
         self.created = created;
         self.version = version;
     }
 
     /// Whether [`KeyHistory::compact`] would change anything.
     pub(crate) fn can_compact(&self, at: Revision) -> bool {
-        self.is_gone(at) || self.stays_below(at) != self.older_length
+        self.is_fully_compacted(at) || self.older_survivors(at) != self.older_length
     }
 
     /// Removes the changes that are unreadable once `at` is the oldest readable revision. Returns false if nothing of
     /// the key remains.
     pub(crate) fn compact(&mut self, at: Revision) -> bool {
-        if self.is_gone(at) {
+        if self.is_fully_compacted(at) {
             return false;
         }
-        let stays = self.stays_below(at);
-        if stays != self.older_length {
-            self.keep_last(stays);
+        let survivors = self.older_survivors(at);
+        if survivors != self.older_length {
+            self.keep_last(survivors);
         }
         true
     }
 
-    fn is_gone(&self, at: Revision) -> bool {
+    fn is_fully_compacted(&self, at: Revision) -> bool {
         self.newest().tombstone() && self.newest_revision < at
     }
 
     /// Number of the latest changes in `older` that remain after a compaction at `at`: those above it and the last one
     /// before them, unless that is a tombstone below `at`.
-    fn stays_below(&self, at: Revision) -> u32 {
-        let mut stays = 0;
-        let mut piece = self.older.as_ref().filter(|_| self.newest_revision > at);
-        while let Some(current) = piece {
+    fn older_survivors(&self, at: Revision) -> u32 {
+        let mut survivors = 0;
+        let mut segment = self.older.as_ref().filter(|_| self.newest_revision > at);
+        while let Some(current) = segment {
             let above = current
                 .changes
                 .partition_point(|change| change.revision <= at);
-            stays += current.changes.len() - above;
+            survivors += current.changes.len() - above;
             if let Some(last) = current.changes[..above].last() {
-                stays += usize::from(!last.tombstone() || last.revision == at);
+                survivors += usize::from(!last.tombstone() || last.revision == at);
                 break;
             }
-            piece = current.before.as_ref();
+            segment = current.before.as_ref();
         }
-        u32::try_from(stays).expect("not more than older_length")
+        u32::try_from(survivors).expect("not more than older_length")
     }
 
     fn keep_last(&mut self, count: u32) {
         let mut left = count as usize;
-        let mut rebuilt: Vec<Vec<Change>> = Vec::new();
-        let mut piece = self.older.as_ref();
-        while let Some(current) = piece.filter(|_| left > 0) {
+        let mut rebuilt: Vec<Vec<KeyChange>> = Vec::new();
+        let mut segment = self.older.as_ref();
+        while let Some(current) = segment.filter(|_| left > 0) {
             let taken = left.min(current.changes.len());
             rebuilt.push(current.changes[current.changes.len() - taken..].to_vec());
             left -= taken;
-            piece = current.before.as_ref();
+            segment = current.before.as_ref();
         }
         self.older = rebuilt.into_iter().rev().fold(None, |before, changes| {
-            Some(Arc::new(Piece { changes, before }))
+            Some(Arc::new(HistorySegment { changes, before }))
         });
         self.older_length = count;
     }
@@ -246,11 +246,11 @@ impl History {
     /// Heap memory in bytes. Shared segments are counted in full.
     pub(crate) fn heap_bytes(&self) -> usize {
         let mut bytes = 0;
-        let mut piece = self.older.as_ref();
-        while let Some(current) = piece {
-            bytes += size_of::<Piece>() + 2 * size_of::<usize>();
-            bytes += current.changes.capacity() * size_of::<Change>();
-            piece = current.before.as_ref();
+        let mut segment = self.older.as_ref();
+        while let Some(current) = segment {
+            bytes += size_of::<HistorySegment>() + 2 * size_of::<usize>();
+            bytes += current.changes.capacity() * size_of::<KeyChange>();
+            segment = current.before.as_ref();
         }
         bytes
     }
@@ -260,7 +260,7 @@ impl History {
 /// `at` according to the index; readers at `at` see it. A tombstone of exactly `at` is an event that a watcher starting
 /// there must receive, even if the same transaction created the key again, in which case the index does not need the
 /// tombstone.
-pub(crate) fn record_stays(change: Change, last: Option<Change>, at: Revision) -> bool {
+pub(crate) fn record_survives(change: KeyChange, last: Option<KeyChange>, at: Revision) -> bool {
     change.revision > at
         || match change.tombstone() {
             true => change.revision == at,
@@ -268,13 +268,13 @@ pub(crate) fn record_stays(change: Change, last: Option<Change>, at: Revision) -
         }
 }
 
-impl Drop for Piece {
+impl Drop for HistorySegment {
     /// Frees the chain of segments in a loop. A key with a million changes has a long chain, and the default drop would
     /// recurse once per segment.
     fn drop(&mut self) {
         let mut next = self.before.take();
-        while let Some(piece) = next {
-            next = Arc::into_inner(piece).and_then(|mut piece| piece.before.take());
+        while let Some(segment) = next {
+            next = Arc::into_inner(segment).and_then(|mut segment| segment.before.take());
         }
     }
 }
@@ -284,12 +284,12 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn build(changes: &[(i64, u32, bool)]) -> Option<(History, Vec<Change>)> {
-        let list: Vec<Change> = changes
+    fn build(changes: &[(i64, u32, bool)]) -> Option<(KeyHistory, Vec<KeyChange>)> {
+        let list: Vec<KeyChange> = changes
             .iter()
             .map(|&(revision, sub, tombstone)| {
-                Change::new(
-                    Position {
+                KeyChange::new(
+                    ChangePosition {
                         revision: Revision(revision),
                         sub,
                     },
@@ -298,7 +298,7 @@ mod tests {
             })
             .collect();
         let (first, rest) = list.split_first()?;
-        let mut history = History::new(*first, first.revision, 1);
+        let mut history = KeyHistory::new(*first, first.revision, 1);
         for change in rest {
             history.push(*change, change.revision, 1);
         }
@@ -306,17 +306,17 @@ mod tests {
     }
 
     #[test]
-    fn a_key_takes_forty_bytes_in_a_node() {
-        assert_eq!(size_of::<History>(), 40);
+    fn key_history_takes_40_bytes() {
+        assert_eq!(size_of::<KeyHistory>(), 40);
     }
 
     #[test]
     fn a_key_changed_a_million_times_is_freed_without_recursion() {
-        let position = |revision| Position::first(Revision(revision));
-        let mut history = History::new(Change::new(position(1), false), Revision(1), 1);
+        let position = |revision| ChangePosition::first(Revision(revision));
+        let mut history = KeyHistory::new(KeyChange::new(position(1), false), Revision(1), 1);
         for revision in 2..1_000_000 {
             history.push(
-                Change::new(position(revision), false),
+                KeyChange::new(position(revision), false),
                 Revision(1),
                 revision,
             );
@@ -329,7 +329,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn history_answers_and_compacts_like_a_plain_list(
+        fn history_matches_list_model(
             steps in prop::collection::vec((0_i64..3, any::<bool>()), 1..200),
             compactions in prop::collection::vec(0_i64..300, 0..3),
         ) {
@@ -343,28 +343,28 @@ mod tests {
             let before = history.clone();
             for at in compactions.into_iter().map(Revision) {
                 let last = list.iter().rev().find(|change| change.revision <= at).copied();
-                let stays: Vec<_> = list
+                let survivors: Vec<_> = list
                     .iter()
                     .copied()
-                    .filter(|change| change.position() >= last.map_or(change.position(), Change::position))
-                    .filter(|change| record_stays(*change, last, at))
+                    .filter(|change| change.position() >= last.map_or(change.position(), KeyChange::position))
+                    .filter(|change| record_survives(*change, last, at))
                     .collect();
-                prop_assert_eq!(history.can_compact(at), stays != list);
-                prop_assert_eq!(history.compact(at), !stays.is_empty());
-                list = stays;
+                prop_assert_eq!(history.can_compact(at), survivors != list);
+                prop_assert_eq!(history.compact(at), !survivors.is_empty());
+                list = survivors;
                 if list.is_empty() {
                     break;
                 }
                 prop_assert_eq!(&history.changes(), &list);
-                prop_assert_eq!(history.spare() as usize,
+                prop_assert_eq!(history.compactable() as usize,
                     list.len() - usize::from(history.is_live()));
                 prop_assert!(!history.can_compact(at));
             }
-            for asked in (0..revision + 2).map(Revision) {
-                if let Some(last) = list.iter().rev().find(|change| change.revision <= asked) {
-                    prop_assert_eq!(history.last_change(asked), Some(*last));
+            for requested in (0..revision + 2).map(Revision) {
+                if let Some(last) = list.iter().rev().find(|change| change.revision <= requested) {
+                    prop_assert_eq!(history.last_change(requested), Some(*last));
                 } else if !list.is_empty() {
-                    prop_assert_eq!(history.last_change(asked), None);
+                    prop_assert_eq!(history.last_change(requested), None);
                 }
             }
             let untouched: Vec<_> = before.changes().iter().map(|change| change.position()).collect();

@@ -14,11 +14,11 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::history::Change;
+use crate::history::KeyChange;
 use crate::key_block::KeyParts;
-use crate::key_index::{KeyIndex, PutOutcome, Towards};
+use crate::key_index::{Direction, KeyIndex, PutOutcome};
 use crate::range::KeyRange;
-use crate::revision::{Position, Revision};
+use crate::revision::{ChangePosition, Revision};
 
 /// Reads of a view under the lock, before it gets a snapshot. The resulting copy-on-write costs as much as a few
 /// hundred reads.
@@ -29,15 +29,15 @@ const LOCKED_REVISIONS_MAX: i64 = 10_000;
 
 /// The index, of the writer or of a view.
 #[derive(Debug)]
-pub(crate) struct Index {
+pub(crate) struct SharedIndex {
     shared: Arc<RwLock<KeyIndex>>,
     /// `None` for the writer.
-    seen: Option<Seen>,
+    view_state: Option<IndexView>,
 }
 
 /// A view's state of the index.
 #[derive(Debug)]
-struct Seen {
+struct IndexView {
     revision: Revision,
     /// Number of existing keys.
     live: u64,
@@ -45,20 +45,20 @@ struct Seen {
     snapshot: OnceLock<KeyIndex>,
 }
 
-impl Index {
+impl SharedIndex {
     /// Creates the writer's handle.
-    pub(crate) fn new(index: KeyIndex) -> Index {
-        Index {
+    pub(crate) fn new(index: KeyIndex) -> SharedIndex {
+        SharedIndex {
             shared: Arc::new(RwLock::new(index)),
-            seen: None,
+            view_state: None,
         }
     }
 
     /// Creates the handle for a view of this revision, which must be the newest one.
-    pub(crate) fn view(&self, revision: Revision) -> Index {
-        Index {
+    pub(crate) fn view(&self, revision: Revision) -> SharedIndex {
+        SharedIndex {
             shared: self.shared.clone(),
-            seen: Some(Seen {
+            view_state: Some(IndexView {
                 revision,
                 live: self.live(),
                 locked_reads: AtomicU32::new(0),
@@ -68,13 +68,13 @@ impl Index {
     }
 
     /// Leaves existing views with the current index, because a compaction is about to remove entries.
-    pub(crate) fn part_from_views(&mut self) {
+    pub(crate) fn detach_from_views(&mut self) {
         let index = self.read().clone();
         self.shared = Arc::new(RwLock::new(index));
     }
 
     /// Sets the position of the new value of `key`. It must be later than all others.
-    pub(crate) fn put(&mut self, key: &[u8], position: Position) -> PutOutcome {
+    pub(crate) fn put(&mut self, key: &[u8], position: ChangePosition) -> PutOutcome {
         self.write().put(key, position)
     }
 
@@ -82,9 +82,9 @@ impl Index {
     pub(crate) fn tombstone_range(
         &mut self,
         range: &KeyRange,
-        first: Position,
+        first: ChangePosition,
         keys_max: usize,
-    ) -> Vec<(Vec<u8>, Position)> {
+    ) -> Vec<(Vec<u8>, ChangePosition)> {
         self.write().tombstone_range(range, first, keys_max)
     }
 
@@ -100,30 +100,30 @@ impl Index {
 
     /// Number of existing keys, including the empty key.
     pub(crate) fn live(&self) -> u64 {
-        match &self.seen {
-            Some(seen) => seen.live,
+        match &self.view_state {
+            Some(view_state) => view_state.live,
             None => self.read().live(),
         }
     }
 
     /// Whether `key` exists, for the writer.
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
-        self.read().life(key).is_some()
+        self.read().metadata(key).is_some()
     }
 
     /// Position of the value of `key` at `revision`.
-    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Option<Position> {
-        self.look_at_key(revision, |index| index.get(key, revision))
+    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Option<ChangePosition> {
+        self.point_read(revision, |index| index.get(key, revision))
     }
 
     /// The last change of `key` up to and including `revision`.
-    pub(crate) fn last_change(&self, key: &[u8], revision: Revision) -> Option<Change> {
-        self.look_at_key(revision, |index| index.last_change(key, revision))
+    pub(crate) fn last_change(&self, key: &[u8], revision: Revision) -> Option<KeyChange> {
+        self.point_read(revision, |index| index.last_change(key, revision))
     }
 
     /// All changes of `key` up to and including `revision`, in order.
-    pub(crate) fn changes(&self, key: &[u8], revision: Revision) -> Vec<Change> {
-        let mut changes = self.look(|index| index.changes(key));
+    pub(crate) fn changes(&self, key: &[u8], revision: Revision) -> Vec<KeyChange> {
+        let mut changes = self.scan(|index| index.changes(key));
         changes.retain(|change| change.position().revision <= revision);
         changes
     }
@@ -132,13 +132,13 @@ impl Index {
     pub(crate) fn count(&self, range: &KeyRange, revision: Revision) -> u64 {
         match range {
             KeyRange::Single(key) => u64::from(self.get(key, revision).is_some()),
-            _ => self.look(|index| index.count(range, revision)),
+            _ => self.scan(|index| index.count(range, revision)),
         }
     }
 
     /// Whether any key existed at `revision`, including the empty key.
-    pub(crate) fn holds_any(&self, revision: Revision) -> bool {
-        self.look(|index| index.holds_any(revision))
+    pub(crate) fn has_any_key(&self, revision: Revision) -> bool {
+        self.scan(|index| index.has_any_key(revision))
     }
 
     /// See [`KeyIndex::walk`].
@@ -146,36 +146,38 @@ impl Index {
         &self,
         range: &KeyRange,
         revision: Revision,
-        towards: Towards,
-        visit: impl FnMut(KeyParts<'_>, Position) -> ControlFlow<()>,
+        direction: Direction,
+        visit: impl FnMut(KeyParts<'_>, ChangePosition) -> ControlFlow<()>,
     ) {
-        self.look(|index| index.walk(range, revision, towards, visit));
+        self.scan(|index| index.walk(range, revision, direction, visit));
     }
 
     /// Heap memory of the index in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        self.look(KeyIndex::heap_bytes)
+        self.scan(KeyIndex::heap_bytes)
     }
 
     /// Runs a lookup of one key at a revision.
-    fn look_at_key<T>(&self, revision: Revision, look: impl FnOnce(&KeyIndex) -> T) -> T {
-        match &self.seen {
-            Some(seen) if seen.needs_snapshot(revision) => look(self.snapshot(seen)),
-            _ => look(&self.read()),
+    fn point_read<T>(&self, revision: Revision, query: impl FnOnce(&KeyIndex) -> T) -> T {
+        match &self.view_state {
+            Some(view_state) if view_state.needs_snapshot(revision) => {
+                query(self.snapshot(view_state))
+            }
+            _ => query(&self.read()),
         }
     }
 
     /// Runs a read of any part of the index. Views use a snapshot; the writer takes the lock, since it cannot block
     /// itself.
-    fn look<T>(&self, look: impl FnOnce(&KeyIndex) -> T) -> T {
-        match &self.seen {
-            Some(seen) => look(self.snapshot(seen)),
+    fn scan<T>(&self, look: impl FnOnce(&KeyIndex) -> T) -> T {
+        match &self.view_state {
+            Some(view_state) => look(self.snapshot(view_state)),
             None => look(&self.read()),
         }
     }
 
-    fn snapshot<'s>(&self, seen: &'s Seen) -> &'s KeyIndex {
-        seen.snapshot.get_or_init(|| self.read().clone())
+    fn snapshot<'s>(&self, view_state: &'s IndexView) -> &'s KeyIndex {
+        view_state.snapshot.get_or_init(|| self.read().clone())
     }
 
     fn read(&self) -> RwLockReadGuard<'_, KeyIndex> {
@@ -187,7 +189,7 @@ impl Index {
     }
 }
 
-impl Seen {
+impl IndexView {
     fn needs_snapshot(&self, revision: Revision) -> bool {
         self.snapshot.get().is_some()
             || revision.0 < self.revision.0 - LOCKED_REVISIONS_MAX

@@ -55,11 +55,11 @@ impl KeyBlock {
             Ordering::Equal => {}
         }
         let suffix = &key[shared..];
-        let number = storage::beginning(suffix);
+        let leading = storage::key_prefix(suffix);
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = (low + high) / 2;
-            match self.compare(middle, suffix, number) {
+            match self.compare(middle, suffix, leading) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
@@ -69,14 +69,14 @@ impl KeyBlock {
     }
 
     /// Compares a suffix with `other`, whose first eight bytes are `leading`. Most suffixes differ within those.
-    fn compare(&self, place: usize, other: &[u8], number: u64) -> Ordering {
-        let (start, end) = (self.start(place), self.ends[place] as usize);
+    fn compare(&self, slot: usize, other: &[u8], leading: u64) -> Ordering {
+        let (start, end) = (self.start(slot), self.ends[slot] as usize);
         if let Some(bytes) = self.bytes[start..].first_chunk() {
             // Mask out the bytes of the following suffixes.
-            let foreign = u64::BITS - 8 * (end - start).min(8) as u32;
-            let own = u64::from_be_bytes(*bytes) & u64::MAX.checked_shl(foreign).unwrap_or(0);
-            if own != number {
-                return own.cmp(&number);
+            let excess_bits = u64::BITS - 8 * (end - start).min(8) as u32;
+            let own = u64::from_be_bytes(*bytes) & u64::MAX.checked_shl(excess_bits).unwrap_or(0);
+            if own != leading {
+                return own.cmp(&leading);
             }
         }
         self.bytes[start..end].cmp(other)
@@ -85,13 +85,13 @@ impl KeyBlock {
     /// Number of keys that are less than or equal to `key`.
     pub(crate) fn count_up_to(&self, key: &[u8]) -> usize {
         match self.search(key) {
-            Ok(place) => place + 1,
-            Err(place) => place,
+            Ok(slot) => slot + 1,
+            Err(slot) => slot,
         }
     }
 
     /// Inserts `key` at `slot`, as returned by [`KeyBlock::search`].
-    pub(crate) fn insert(&mut self, place: usize, key: &[u8]) {
+    pub(crate) fn insert(&mut self, slot: usize, key: &[u8]) {
         assert!(
             key.len() <= KEY_BYTES_MAX,
             "a key of {} bytes reached the index",
@@ -109,27 +109,27 @@ impl KeyBlock {
             self.shorten_prefix(shared);
         }
         let suffix = &key[shared..];
-        let at = self.start(place);
+        let at = self.start(slot);
         let old_length = self.bytes.len();
         self.bytes.resize(old_length + suffix.len(), 0);
         self.bytes.copy_within(at..old_length, at + suffix.len());
         self.bytes[at..at + suffix.len()].copy_from_slice(suffix);
-        self.ends.insert(place, at as u32);
-        for end in &mut self.ends[place..] {
+        self.ends.insert(slot, at as u32);
+        for end in &mut self.ends[slot..] {
             *end += suffix.len() as u32;
         }
     }
 
     /// Removes the keys at the positions for which `keep` returns false.
-    pub(crate) fn retain(&mut self, mut stay: impl FnMut(usize) -> bool) {
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(usize) -> bool) {
         let mut kept = KeyBlock {
             bytes: self.prefix().to_vec(),
             prefix: self.prefix,
             ends: Vec::with_capacity(self.len()),
         };
-        for place in 0..self.len() {
-            if stay(place) {
-                kept.bytes.extend_from_slice(self.suffix(place));
+        for slot in 0..self.len() {
+            if keep(slot) {
+                kept.bytes.extend_from_slice(self.suffix(slot));
                 kept.ends.push(kept.bytes.len() as u32);
             }
         }
@@ -138,20 +138,20 @@ impl KeyBlock {
     }
 
     /// Moves the keys from `slot` on to a new block.
-    pub(crate) fn split_off(&mut self, place: usize) -> KeyBlock {
+    pub(crate) fn split_off(&mut self, slot: usize) -> KeyBlock {
         let mut right = KeyBlock {
             bytes: self.prefix().to_vec(),
             prefix: self.prefix,
             ends: vec![],
         };
-        let (start, prefix) = (self.start(place), self.prefix as usize);
+        let (start, prefix) = (self.start(slot), self.prefix as usize);
         right.bytes.extend_from_slice(&self.bytes[start..]);
         let shift = (start - prefix) as u32;
         right
             .ends
-            .extend(self.ends[place..].iter().map(|end| end - shift));
+            .extend(self.ends[slot..].iter().map(|end| end - shift));
         self.bytes.truncate(start);
-        self.ends.truncate(place);
+        self.ends.truncate(slot);
         right.lengthen_prefix();
         self.lengthen_prefix();
         right
@@ -160,8 +160,8 @@ impl KeyBlock {
     /// Appends the keys of `right`, which must all be greater than those in this block.
     pub(crate) fn append(&mut self, right: &KeyBlock) {
         let mut key = Vec::new();
-        for place in 0..right.len() {
-            right.key(place).copy_to(&mut key);
+        for slot in 0..right.len() {
+            right.key(slot).copy_to(&mut key);
             self.insert(self.len(), &key);
         }
     }
@@ -176,14 +176,14 @@ impl KeyBlock {
         &self.bytes[..self.prefix as usize]
     }
 
-    fn suffix(&self, place: usize) -> &[u8] {
-        &self.bytes[self.start(place)..self.ends[place] as usize]
+    fn suffix(&self, slot: usize) -> &[u8] {
+        &self.bytes[self.start(slot)..self.ends[slot] as usize]
     }
 
-    fn start(&self, place: usize) -> usize {
-        match place {
+    fn start(&self, slot: usize) -> usize {
+        match slot {
             0 => self.prefix as usize,
-            _ => self.ends[place - 1] as usize,
+            _ => self.ends[slot - 1] as usize,
         }
     }
 
@@ -193,9 +193,9 @@ impl KeyBlock {
         );
         rebuilt.extend_from_slice(&self.bytes[..length]);
         let mut ends = Vec::with_capacity(self.ends.len() + 1);
-        for place in 0..self.len() {
+        for slot in 0..self.len() {
             rebuilt.extend_from_slice(&self.prefix()[length..]);
-            rebuilt.extend_from_slice(self.suffix(place));
+            rebuilt.extend_from_slice(self.suffix(slot));
             ends.push(rebuilt.len() as u32);
         }
         *self = KeyBlock {
@@ -218,8 +218,8 @@ impl KeyBlock {
         rebuilt.extend_from_slice(self.prefix());
         rebuilt.extend_from_slice(&self.suffix(0)[..more]);
         let mut ends = Vec::with_capacity(self.len());
-        for place in 0..self.len() {
-            rebuilt.extend_from_slice(&self.suffix(place)[more..]);
+        for slot in 0..self.len() {
+            rebuilt.extend_from_slice(&self.suffix(slot)[more..]);
             ends.push(rebuilt.len() as u32);
         }
         *self = KeyBlock {
@@ -271,52 +271,52 @@ mod tests {
         prop::collection::vec(0_u8..3, 0..6)
     }
 
-    fn listed(block: &KeyBlock) -> Vec<Vec<u8>> {
+    fn keys_of(block: &KeyBlock) -> Vec<Vec<u8>> {
         (0..block.len())
-            .map(|place| block.key(place).to_vec())
+            .map(|slot| block.key(slot).to_vec())
             .collect()
     }
 
     proptest! {
         #[test]
-        fn a_block_holds_what_a_sorted_list_holds(
+        fn block_matches_sorted_list_model(
             inserted in prop::collection::vec(keys(), 0..40),
-            asked in keys(),
+            probe in keys(),
             cut in 0_usize..40,
         ) {
             let mut block = KeyBlock::default();
             let mut model: Vec<Vec<u8>> = Vec::new();
             for key in &inserted {
                 prop_assert_eq!(block.search(key), model.binary_search(key));
-                if let Err(place) = block.search(key) {
-                    block.insert(place, key);
-                    model.insert(place, key.clone());
+                if let Err(slot) = block.search(key) {
+                    block.insert(slot, key);
+                    model.insert(slot, key.clone());
                 }
-                prop_assert_eq!(&listed(&block), &model);
+                prop_assert_eq!(&keys_of(&block), &model);
             }
-            prop_assert_eq!(block.search(&asked), model.binary_search(&asked));
+            prop_assert_eq!(block.search(&probe), model.binary_search(&probe));
             prop_assert_eq!(
-                block.count_up_to(&asked),
-                model.iter().filter(|key| **key <= asked).count()
+                block.count_up_to(&probe),
+                model.iter().filter(|key| **key <= probe).count()
             );
 
             let cut = cut.min(model.len());
             let right = block.split_off(cut);
-            prop_assert_eq!(&listed(&block), &model[..cut]);
-            prop_assert_eq!(&listed(&right), &model[cut..]);
-            prop_assert_eq!(right.search(&asked), model[cut..].binary_search(&asked));
+            prop_assert_eq!(&keys_of(&block), &model[..cut]);
+            prop_assert_eq!(&keys_of(&right), &model[cut..]);
+            prop_assert_eq!(right.search(&probe), model[cut..].binary_search(&probe));
             block.append(&right);
-            prop_assert_eq!(&listed(&block), &model);
+            prop_assert_eq!(&keys_of(&block), &model);
 
-            block.retain(|place| place % 3 != 1);
+            block.retain(|slot| slot % 3 != 1);
             let model: Vec<_> =
                 model.into_iter().enumerate().filter(|(at, _)| at % 3 != 1).map(|(_, key)| key).collect();
-            prop_assert_eq!(&listed(&block), &model);
-            prop_assert_eq!(block.search(&asked), model.binary_search(&asked));
+            prop_assert_eq!(&keys_of(&block), &model);
+            prop_assert_eq!(block.search(&probe), model.binary_search(&probe));
         }
 
         #[test]
-        fn a_separator_parts_its_neighbours(one in keys(), other in keys()) {
+        fn separator_lies_between_its_keys(one in keys(), other in keys()) {
             prop_assume!(one != other);
             let (left, right) = if one < other { (one, other) } else { (other, one) };
             let between = separator(&left, &right);

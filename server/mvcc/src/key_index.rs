@@ -13,10 +13,10 @@ use std::iter::Peekable;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use crate::history::{Change, History, Life};
+use crate::history::{KeyChange, KeyHistory, KeyMetadata};
 use crate::key_block::{KeyBlock, KeyParts, separator};
 use crate::range::KeyRange;
-use crate::revision::{Position, Revision};
+use crate::revision::{ChangePosition, Revision};
 
 /// Maximum number of keys in a leaf. A leaf that readers hold is copied before it changes: 32 keys of usual length take
 /// about 2 KiB. With a million keys, 64 or 128 saved four to six bytes per key and did not speed up puts
@@ -32,7 +32,7 @@ const CHILDREN_MAX: usize = 16;
 const NODE_KEY_BYTES_MAX: usize = 16 << 10;
 
 /// A node that is less than a quarter full is merged with a neighbour, if the result is at most three quarters full.
-const JOIN_DIVISOR: usize = 4;
+const MERGE_DIVISOR: usize = 4;
 
 /// The index. A clone is a snapshot.
 #[derive(Debug, Clone, Default)]
@@ -50,7 +50,7 @@ enum Node {
 #[derive(Debug, Clone, Default)]
 struct Leaf {
     keys: KeyBlock,
-    histories: Vec<History>,
+    histories: Vec<KeyHistory>,
 }
 
 /// `bounds[i]` separates child `i` from child `i + 1`, whose keys are greater than or equal to it.
@@ -71,31 +71,31 @@ struct Child {
 struct Summary {
     live: u64,
     newest: Revision,
-    spare: u64,
+    compactable: u64,
 }
 
 /// The result of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PutOutcome {
     /// The key's previous metadata, if it existed.
-    pub(crate) previous: Option<Life>,
+    pub(crate) previous: Option<KeyMetadata>,
     pub(crate) created: Revision,
     pub(crate) version: i64,
 }
 
 /// A record read while the store opens.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Restored {
-    pub(crate) change: Change,
+pub(crate) struct IndexRecord {
+    pub(crate) change: KeyChange,
     pub(crate) created: Revision,
     pub(crate) version: i64,
 }
 
 /// Direction of a walk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Towards {
-    Greater,
-    Smaller,
+pub(crate) enum Direction {
+    Ascending,
+    Descending,
 }
 
 impl KeyIndex {
@@ -105,23 +105,23 @@ impl KeyIndex {
     }
 
     /// The key's current metadata, if it exists.
-    pub(crate) fn life(&self, key: &[u8]) -> Option<Life> {
-        self.history(key)?.life()
+    pub(crate) fn metadata(&self, key: &[u8]) -> Option<KeyMetadata> {
+        self.history(key)?.metadata()
     }
 
     /// Position of the value of `key` at `revision`.
-    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Option<Position> {
+    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Option<ChangePosition> {
         self.history(key)?.at(revision)
     }
 
     /// The last change of `key` up to and including `revision`.
-    pub(crate) fn last_change(&self, key: &[u8], revision: Revision) -> Option<Change> {
+    pub(crate) fn last_change(&self, key: &[u8], revision: Revision) -> Option<KeyChange> {
         self.history(key)?.last_change(revision)
     }
 
     /// All changes of `key`, in order.
-    pub(crate) fn changes(&self, key: &[u8]) -> Vec<Change> {
-        self.history(key).map_or_else(Vec::new, History::changes)
+    pub(crate) fn changes(&self, key: &[u8]) -> Vec<KeyChange> {
+        self.history(key).map_or_else(Vec::new, KeyHistory::changes)
     }
 
     /// Number of keys in `range` that existed at `revision`.
@@ -129,7 +129,7 @@ impl KeyIndex {
         if let KeyRange::Single(key) = range {
             return u64::from(self.get(key, revision).is_some());
         }
-        let bounds = Bounds::of(range);
+        let bounds = Bounds::from_range(range);
         if bounds.is_empty() {
             return 0;
         }
@@ -137,14 +137,14 @@ impl KeyIndex {
     }
 
     /// Whether any key existed at `revision`, including the empty key.
-    pub(crate) fn holds_any(&self, revision: Revision) -> bool {
+    pub(crate) fn has_any_key(&self, revision: Revision) -> bool {
         let everything = Bounds {
             from: None,
             to: None,
         };
         let found = self
             .root
-            .walk(everything, revision, Towards::Greater, &mut |_, _| {
+            .walk(everything, revision, Direction::Ascending, &mut |_, _| {
                 ControlFlow::Break(())
             });
         found.is_break()
@@ -155,33 +155,33 @@ impl KeyIndex {
         &self,
         range: &KeyRange,
         revision: Revision,
-        towards: Towards,
-        mut visit: impl FnMut(KeyParts<'_>, Position) -> ControlFlow<()>,
+        direction: Direction,
+        mut visit: impl FnMut(KeyParts<'_>, ChangePosition) -> ControlFlow<()>,
     ) {
-        let bounds = Bounds::of(range);
+        let bounds = Bounds::from_range(range);
         if !bounds.is_empty() {
             // A break only means that the caller needs no more keys.
-            let _ = self.root.walk(bounds, revision, towards, &mut visit);
+            let _ = self.root.walk(bounds, revision, direction, &mut visit);
         }
     }
 
     /// Sets the position of the new value of `key`. It must be later than all others.
-    pub(crate) fn put(&mut self, key: &[u8], position: Position) -> PutOutcome {
+    pub(crate) fn put(&mut self, key: &[u8], position: ChangePosition) -> PutOutcome {
         let mut outcome = PutOutcome {
             previous: None,
             created: position.revision,
             version: 1,
         };
         self.update(key, |existing| {
-            if let Some(life) = existing.as_ref().and_then(|history| history.life()) {
+            if let Some(metadata) = existing.as_ref().and_then(|history| history.metadata()) {
                 outcome = PutOutcome {
-                    previous: Some(life),
-                    created: life.created,
-                    version: life.version.saturating_add(1),
+                    previous: Some(metadata),
+                    created: metadata.created,
+                    version: metadata.version.saturating_add(1),
                 };
             }
-            Restored {
-                change: Change::new(position, false),
+            IndexRecord {
+                change: KeyChange::new(position, false),
                 created: outcome.created,
                 version: outcome.version,
             }
@@ -194,10 +194,10 @@ impl KeyIndex {
     pub(crate) fn tombstone_range(
         &mut self,
         range: &KeyRange,
-        first: Position,
+        first: ChangePosition,
         keys_max: usize,
-    ) -> Vec<(Vec<u8>, Position)> {
-        let bounds = Bounds::of(range);
+    ) -> Vec<(Vec<u8>, ChangePosition)> {
+        let bounds = Bounds::from_range(range);
         let mut step = DeleteStep {
             next: first,
             keys_max,
@@ -211,30 +211,30 @@ impl KeyIndex {
 
     /// Deletes `key`, which must exist, at `position`.
     #[cfg(test)]
-    pub(crate) fn tombstone(&mut self, key: &[u8], position: Position) {
+    pub(crate) fn tombstone(&mut self, key: &[u8], position: ChangePosition) {
         let key = KeyRange::Single(key.to_vec().into());
         assert_eq!(self.tombstone_range(&key, position, 1).len(), 1);
     }
 
     /// Adds records of the file. They must be sorted by key and then position, and be later than all changes in the
     /// index. Rebuilds the whole tree with well-filled nodes and frees the old nodes as it goes.
-    pub(crate) fn merge<'a>(&mut self, records: impl Iterator<Item = (&'a [u8], Restored)>) {
+    pub(crate) fn merge<'a>(&mut self, records: impl Iterator<Item = (&'a [u8], IndexRecord)>) {
         let mut records = records.peekable();
-        let mut packer = Packer::default();
+        let mut loader = BulkLoader::default();
         let old = std::mem::take(self);
         Node::drain(old.root, &mut Vec::new(), &mut |key, mut history| {
             while let Some((new, record)) = records.next_if(|(new, _)| *new < key) {
-                packer.push(new, new_history(new, record, &mut records));
+                loader.push(new, new_history(new, record, &mut records));
             }
             while let Some((_, record)) = records.next_if(|(new, _)| *new == key) {
                 history.push(record.change, record.created, record.version);
             }
-            packer.push(key, history);
+            loader.push(key, history);
         });
         while let Some((new, record)) = records.next() {
-            packer.push(new, new_history(new, record, &mut records));
+            loader.push(new, new_history(new, record, &mut records));
         }
-        *self = packer.finish();
+        *self = loader.finish();
     }
 
     /// Compacts at most `keys_max` keys from `from` on at revision `at`. A subtree with nothing to remove counts as one
@@ -251,7 +251,7 @@ impl KeyIndex {
             resume: None,
         };
         compact_node(&mut self.root, from, &mut self.summary, &mut step);
-        self.drop_thin_root();
+        self.collapse_root();
         step.resume
     }
 
@@ -260,20 +260,20 @@ impl KeyIndex {
         self.root.heap_bytes()
     }
 
-    fn history(&self, key: &[u8]) -> Option<&History> {
+    fn history(&self, key: &[u8]) -> Option<&KeyHistory> {
         let mut node = &self.root;
         loop {
             match &**node {
                 Node::Inner(inner) => node = &inner.children[inner.bounds.count_up_to(key)].node,
                 Node::Leaf(leaf) => {
-                    let place = leaf.keys.search(key).ok()?;
-                    return Some(&leaf.histories[place]);
+                    let slot = leaf.keys.search(key).ok()?;
+                    return Some(&leaf.histories[slot]);
                 }
             }
         }
     }
 
-    fn update(&mut self, key: &[u8], change: impl FnOnce(Option<&History>) -> Restored) {
+    fn update(&mut self, key: &[u8], change: impl FnOnce(Option<&KeyHistory>) -> IndexRecord) {
         let (summary, split) = update_node(&mut self.root, self.summary, key, change);
         self.summary = summary;
         if let Some(split) = split {
@@ -288,7 +288,7 @@ impl KeyIndex {
         }
     }
 
-    fn drop_thin_root(&mut self) {
+    fn collapse_root(&mut self) {
         while let Node::Inner(inner) = &*self.root {
             match &inner.children[..] {
                 [] => self.root = Arc::default(),
@@ -309,25 +309,25 @@ impl Default for Node {
 #[derive(Debug, Clone, Copy)]
 struct Bounds<'a> {
     from: Option<&'a [u8]>,
-    to: Option<End<'a>>,
+    to: Option<UpperBound<'a>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum End<'a> {
-    Before(&'a [u8]),
-    With(&'a [u8]),
+enum UpperBound<'a> {
+    Excluded(&'a [u8]),
+    Included(&'a [u8]),
 }
 
 impl<'a> Bounds<'a> {
-    fn of(range: &'a KeyRange) -> Bounds<'a> {
+    fn from_range(range: &'a KeyRange) -> Bounds<'a> {
         match range {
             KeyRange::Single(key) => Bounds {
                 from: Some(key),
-                to: Some(End::With(key)),
+                to: Some(UpperBound::Included(key)),
             },
             KeyRange::Range { from, to } => Bounds {
                 from: Some(from),
-                to: Some(End::Before(to)),
+                to: Some(UpperBound::Excluded(to)),
             },
             KeyRange::From(from) => Bounds {
                 from: Some(from),
@@ -342,13 +342,13 @@ impl<'a> Bounds<'a> {
 
     fn is_empty(self) -> bool {
         match (self.from, self.to) {
-            (Some(from), Some(End::Before(to))) => from >= to,
-            (Some(from), Some(End::With(to))) => from > to,
+            (Some(from), Some(UpperBound::Excluded(to))) => from >= to,
+            (Some(from), Some(UpperBound::Included(to))) => from > to,
             _ => false,
         }
     }
 
-    fn is_open(self) -> bool {
+    fn is_unbounded(self) -> bool {
         self.from.is_none() && self.to.is_none()
     }
 
@@ -357,23 +357,23 @@ impl<'a> Bounds<'a> {
         let first = self.from.map_or(0, |key| bounds.count_up_to(key));
         let last = match self.to {
             None => bounds.len(),
-            Some(End::With(key)) => bounds.count_up_to(key),
-            Some(End::Before(key)) => match bounds.search(key) {
-                Ok(place) | Err(place) => place,
+            Some(UpperBound::Included(key)) => bounds.count_up_to(key),
+            Some(UpperBound::Excluded(key)) => match bounds.search(key) {
+                Ok(slot) | Err(slot) => slot,
             },
         };
         (first, last.max(first))
     }
 
     /// The keys of a leaf in the range, as start (inclusive) and end (exclusive).
-    fn places(self, keys: &KeyBlock) -> (usize, usize) {
+    fn leaf_range(self, keys: &KeyBlock) -> (usize, usize) {
         let first = self
             .from
-            .map_or(0, |key| keys.search(key).unwrap_or_else(|place| place));
+            .map_or(0, |key| keys.search(key).unwrap_or_else(|slot| slot));
         let end = match self.to {
             None => keys.len(),
-            Some(End::With(key)) => keys.count_up_to(key),
-            Some(End::Before(key)) => keys.search(key).unwrap_or_else(|place| place),
+            Some(UpperBound::Included(key)) => keys.count_up_to(key),
+            Some(UpperBound::Excluded(key)) => keys.search(key).unwrap_or_else(|slot| slot),
         };
         (first, end.max(first))
     }
@@ -389,7 +389,7 @@ impl<'a> Bounds<'a> {
 
 impl Node {
     fn count(&self, bounds: Bounds<'_>, revision: Revision, summary: Summary) -> u64 {
-        if bounds.is_open() && summary.newest <= revision {
+        if bounds.is_unbounded() && summary.newest <= revision {
             return summary.live;
         }
         match self {
@@ -405,7 +405,7 @@ impl Node {
                     .sum()
             }
             Node::Leaf(leaf) => {
-                let (first, end) = bounds.places(&leaf.keys);
+                let (first, end) = bounds.leaf_range(&leaf.keys);
                 let histories = &leaf.histories[first..end];
                 histories
                     .iter()
@@ -419,8 +419,8 @@ impl Node {
         &self,
         bounds: Bounds<'_>,
         revision: Revision,
-        towards: Towards,
-        visit: &mut impl FnMut(KeyParts<'_>, Position) -> ControlFlow<()>,
+        direction: Direction,
+        visit: &mut impl FnMut(KeyParts<'_>, ChangePosition) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self {
             Node::Inner(inner) => {
@@ -430,24 +430,27 @@ impl Node {
                     if child.summary.live == 0 && child.summary.newest <= revision {
                         return ControlFlow::Continue(());
                     }
-                    child
-                        .node
-                        .walk(bounds.for_child(at, first, last), revision, towards, visit)
+                    child.node.walk(
+                        bounds.for_child(at, first, last),
+                        revision,
+                        direction,
+                        visit,
+                    )
                 };
-                match towards {
-                    Towards::Greater => (first..=last).try_for_each(&mut enter),
-                    Towards::Smaller => (first..=last).rev().try_for_each(&mut enter),
+                match direction {
+                    Direction::Ascending => (first..=last).try_for_each(&mut enter),
+                    Direction::Descending => (first..=last).rev().try_for_each(&mut enter),
                 }
             }
             Node::Leaf(leaf) => {
-                let (first, end) = bounds.places(&leaf.keys);
-                let mut show = |at: usize| match leaf.histories[at].at(revision) {
+                let (first, end) = bounds.leaf_range(&leaf.keys);
+                let mut visit_slot = |at: usize| match leaf.histories[at].at(revision) {
                     Some(position) => visit(leaf.keys.key(at), position),
                     None => ControlFlow::Continue(()),
                 };
-                match towards {
-                    Towards::Greater => (first..end).try_for_each(&mut show),
-                    Towards::Smaller => (first..end).rev().try_for_each(&mut show),
+                match direction {
+                    Direction::Ascending => (first..end).try_for_each(&mut visit_slot),
+                    Direction::Descending => (first..end).rev().try_for_each(&mut visit_slot),
                 }
             }
         }
@@ -457,13 +460,13 @@ impl Node {
         match self {
             Node::Inner(inner) => {
                 let children = inner.children.iter().map(|child| child.summary);
-                children.fold(Summary::default(), Summary::with)
+                children.fold(Summary::default(), Summary::combine)
             }
             Node::Leaf(leaf) => leaf
                 .histories
                 .iter()
-                .map(Summary::of)
-                .fold(Summary::default(), Summary::with),
+                .map(Summary::from_history)
+                .fold(Summary::default(), Summary::combine),
         }
     }
 
@@ -513,7 +516,7 @@ impl Node {
             Node::Inner(inner) => {
                 let bounds = inner.bounds.split_off(at);
                 let bound = inner.bounds.key(at - 1).to_vec();
-                inner.bounds.retain(|place| place != at - 1);
+                inner.bounds.retain(|slot| slot != at - 1);
                 let children = inner.children.split_off(at);
                 (bound, Node::Inner(Inner { bounds, children }))
             }
@@ -521,7 +524,7 @@ impl Node {
     }
 
     /// Passes all keys to `take` in order and frees the nodes as it goes.
-    fn drain(node: Arc<Node>, key: &mut Vec<u8>, take: &mut impl FnMut(&[u8], History)) {
+    fn drain(node: Arc<Node>, key: &mut Vec<u8>, take: &mut impl FnMut(&[u8], KeyHistory)) {
         match Arc::unwrap_or_clone(node) {
             Node::Inner(inner) => {
                 inner
@@ -530,8 +533,8 @@ impl Node {
                     .for_each(|child| Node::drain(child.node, key, take));
             }
             Node::Leaf(leaf) => {
-                for (place, history) in leaf.histories.into_iter().enumerate() {
-                    leaf.keys.key(place).copy_to(key);
+                for (slot, history) in leaf.histories.into_iter().enumerate() {
+                    leaf.keys.key(slot).copy_to(key);
                     take(key, history);
                 }
             }
@@ -550,11 +553,11 @@ impl Node {
                         .sum::<usize>()
             }
             Node::Leaf(leaf) => {
-                leaf.histories.capacity() * size_of::<History>()
+                leaf.histories.capacity() * size_of::<KeyHistory>()
                     + leaf
                         .histories
                         .iter()
-                        .map(History::heap_bytes)
+                        .map(KeyHistory::heap_bytes)
                         .sum::<usize>()
             }
         }
@@ -562,19 +565,19 @@ impl Node {
 }
 
 impl Summary {
-    fn of(history: &History) -> Summary {
+    fn from_history(history: &KeyHistory) -> Summary {
         Summary {
             live: u64::from(history.is_live()),
             newest: history.newest().position().revision,
-            spare: history.spare(),
+            compactable: history.compactable(),
         }
     }
 
-    fn with(self, other: Summary) -> Summary {
+    fn combine(self, other: Summary) -> Summary {
         Summary {
             live: self.live + other.live,
             newest: self.newest.max(other.newest),
-            spare: self.spare + other.spare,
+            compactable: self.compactable + other.compactable,
         }
     }
 
@@ -583,16 +586,16 @@ impl Summary {
         Summary {
             live: self.live + after.live - before.live,
             newest: self.newest.max(after.newest),
-            spare: self.spare + after.spare - before.spare,
+            compactable: self.compactable + after.compactable - before.compactable,
         }
     }
 }
 
 /// The progress of [`KeyIndex::tombstone_range`].
 struct DeleteStep {
-    next: Position,
+    next: ChangePosition,
     keys_max: usize,
-    deleted: Vec<(Vec<u8>, Position)>,
+    deleted: Vec<(Vec<u8>, ChangePosition)>,
 }
 
 impl DeleteStep {
@@ -611,17 +614,17 @@ impl DeleteStep {
                 }
             }
             Node::Leaf(leaf) => {
-                let (first, end) = bounds.places(&leaf.keys);
+                let (first, end) = bounds.leaf_range(&leaf.keys);
                 for at in first..end {
                     let history = &mut leaf.histories[at];
-                    if let Some(life) = history.life()
+                    if let Some(metadata) = history.metadata()
                         && self.deleted.len() < self.keys_max
                     {
-                        let before = Summary::of(history);
-                        history.push(Change::new(self.next, true), Revision(0), 0);
-                        *summary = summary.replace(before, Summary::of(history));
+                        let before = Summary::from_history(history);
+                        history.push(KeyChange::new(self.next, true), Revision(0), 0);
+                        *summary = summary.replace(before, Summary::from_history(history));
                         self.deleted
-                            .push((leaf.keys.key(at).to_vec(), life.position));
+                            .push((leaf.keys.key(at).to_vec(), metadata.position));
                         self.next.sub += 1;
                     }
                 }
@@ -643,7 +646,7 @@ fn update_node(
     node: &mut Arc<Node>,
     summary: Summary,
     key: &[u8],
-    change: impl FnOnce(Option<&History>) -> Restored,
+    change: impl FnOnce(Option<&KeyHistory>) -> IndexRecord,
 ) -> (Summary, Option<Split>) {
     let node = Arc::make_mut(node);
     let summary = match node {
@@ -696,31 +699,31 @@ impl Leaf {
         &mut self,
         key: &[u8],
         summary: Summary,
-        change: impl FnOnce(Option<&History>) -> Restored,
+        change: impl FnOnce(Option<&KeyHistory>) -> IndexRecord,
     ) -> Summary {
         match self.keys.search(key) {
-            Ok(place) => {
-                let history = &mut self.histories[place];
-                let before = Summary::of(history);
-                let Restored {
+            Ok(slot) => {
+                let history = &mut self.histories[slot];
+                let before = Summary::from_history(history);
+                let IndexRecord {
                     change,
                     created,
                     version,
                 } = change(Some(history));
                 history.push(change, created, version);
-                summary.replace(before, Summary::of(history))
+                summary.replace(before, Summary::from_history(history))
             }
-            Err(place) => {
-                let Restored {
+            Err(slot) => {
+                let IndexRecord {
                     change,
                     created,
                     version,
                 } = change(None);
-                let history = History::new(change, created, version);
-                let after = Summary::of(&history);
-                self.keys.insert(place, key);
-                self.histories.insert(place, history);
-                summary.with(after)
+                let history = KeyHistory::new(change, created, version);
+                let after = Summary::from_history(&history);
+                self.keys.insert(slot, key);
+                self.histories.insert(slot, history);
+                summary.combine(after)
             }
         }
     }
@@ -735,7 +738,9 @@ struct CompactStep {
 /// Compacts the subtree of `node` from `from` on until the step's limit is reached.
 fn compact_node(node: &mut Arc<Node>, from: &[u8], summary: &mut Summary, step: &mut CompactStep) {
     match &**node {
-        Node::Leaf(leaf) => compact_leaf_if_needed(node, leaf_places(leaf, from), summary, step),
+        Node::Leaf(leaf) => {
+            compact_leaf_if_needed(node, first_slot_from(leaf, from), summary, step);
+        }
         Node::Inner(inner) => {
             let first = inner.bounds.count_up_to(from);
             compact_children(node, first, from, summary, step);
@@ -743,8 +748,8 @@ fn compact_node(node: &mut Arc<Node>, from: &[u8], summary: &mut Summary, step: 
     }
 }
 
-fn leaf_places(leaf: &Leaf, from: &[u8]) -> usize {
-    leaf.keys.search(from).unwrap_or_else(|place| place)
+fn first_slot_from(leaf: &Leaf, from: &[u8]) -> usize {
+    leaf.keys.search(from).unwrap_or_else(|slot| slot)
 }
 
 fn compact_leaf_if_needed(
@@ -771,16 +776,16 @@ fn compact_leaf_if_needed(
     let Node::Leaf(leaf) = Arc::make_mut(node) else {
         unreachable!("called for leaves")
     };
-    let mut stays = vec![true; leaf.histories.len()];
-    for (place, history) in leaf.histories.iter_mut().enumerate().take(end).skip(first) {
-        stays[place] = history.compact(at);
+    let mut survives = vec![true; leaf.histories.len()];
+    for (slot, history) in leaf.histories.iter_mut().enumerate().take(end).skip(first) {
+        survives[slot] = history.compact(at);
     }
-    if stays.contains(&false) {
-        leaf.keys.retain(|place| stays[place]);
-        let mut place = 0;
+    if survives.contains(&false) {
+        leaf.keys.retain(|slot| survives[slot]);
+        let mut slot = 0;
         leaf.histories.retain(|_| {
-            place += 1;
-            stays[place - 1]
+            slot += 1;
+            survives[slot - 1]
         });
         leaf.histories.shrink_to_fit();
     }
@@ -812,7 +817,7 @@ fn compact_children(
             break;
         }
         let child = &inner.children[at];
-        if child.summary.spare == 0 {
+        if child.summary.compactable == 0 {
             step.left -= 1;
             continue;
         }
@@ -835,7 +840,7 @@ fn compact_children(
     let Node::Inner(inner) = Arc::make_mut(node) else {
         unreachable!("an inner node")
     };
-    inner.mend();
+    inner.rebalance();
     let newest = summary.newest;
     *summary = Summary {
         newest,
@@ -845,37 +850,37 @@ fn compact_children(
 
 impl Inner {
     /// Removes children without keys and merges underfilled ones with a neighbour.
-    fn mend(&mut self) {
+    fn rebalance(&mut self) {
         let mut at = 0;
         while at < self.children.len() && self.children.len() > 1 {
-            if self.children[at].node.is_hollow() {
+            if self.children[at].node.is_empty_subtree() {
                 self.children.remove(at);
                 let bound = at.saturating_sub(1);
-                self.bounds.retain(|place| place != bound);
-            } else if at + 1 < self.children.len() && self.can_join(at) {
-                self.join(at);
+                self.bounds.retain(|slot| slot != bound);
+            } else if at + 1 < self.children.len() && self.can_merge(at) {
+                self.merge_children(at);
             } else {
                 at += 1;
             }
         }
     }
 
-    fn can_join(&self, at: usize) -> bool {
+    fn can_merge(&self, at: usize) -> bool {
         let (left, right) = (&*self.children[at].node, &*self.children[at + 1].node);
-        let thin = left.len_max() / JOIN_DIVISOR;
+        let underfull = left.len_max() / MERGE_DIVISOR;
         let bytes = left.keys().bytes() + right.keys().bytes() + self.bounds.bytes();
         // The merged block may lose its common prefix, which is then stored with every key.
-        let spread = bytes.saturating_mul(2);
-        (left.len() < thin || right.len() < thin)
+        let uncompressed_bytes = bytes.saturating_mul(2);
+        (left.len() < underfull || right.len() < underfull)
             && left.len() + right.len() <= left.len_max() * 3 / 4
-            && spread <= NODE_KEY_BYTES_MAX
+            && uncompressed_bytes <= NODE_KEY_BYTES_MAX
     }
 
     /// Merges child `at + 1` into child `at`.
-    fn join(&mut self, at: usize) {
+    fn merge_children(&mut self, at: usize) {
         let right = self.children.remove(at + 1);
         let bound = self.bounds.key(at).to_vec();
-        self.bounds.retain(|place| place != at);
+        self.bounds.retain(|slot| slot != at);
         let left = &mut self.children[at];
         match (Arc::make_mut(&mut left.node), &*right.node) {
             (Node::Leaf(left), Node::Leaf(right)) => {
@@ -889,18 +894,18 @@ impl Inner {
             }
             _ => unreachable!("neighbours have the same height"),
         }
-        left.summary = left.summary.with(right.summary);
+        left.summary = left.summary.combine(right.summary);
     }
 }
 
 impl Node {
     /// Whether the subtree has no keys.
-    fn is_hollow(&self) -> bool {
+    fn is_empty_subtree(&self) -> bool {
         match self {
             Node::Leaf(leaf) => leaf.histories.is_empty(),
             Node::Inner(inner) => match &inner.children[..] {
                 [] => true,
-                [only] => only.node.is_hollow(),
+                [only] => only.node.is_empty_subtree(),
                 _ => false,
             },
         }
@@ -910,10 +915,10 @@ impl Node {
 /// Builds the history of a key from `first` and the following records of the same key.
 fn new_history<'a>(
     key: &[u8],
-    first: Restored,
-    records: &mut Peekable<impl Iterator<Item = (&'a [u8], Restored)>>,
-) -> History {
-    let mut history = History::new(first.change, first.created, first.version);
+    first: IndexRecord,
+    records: &mut Peekable<impl Iterator<Item = (&'a [u8], IndexRecord)>>,
+) -> KeyHistory {
+    let mut history = KeyHistory::new(first.change, first.created, first.version);
     while let Some((_, record)) = records.next_if(|(new, _)| *new == key) {
         history.push(record.change, record.created, record.version);
     }
@@ -922,7 +927,7 @@ fn new_history<'a>(
 
 /// Builds a tree of well-filled nodes from keys in ascending order.
 #[derive(Default)]
-struct Packer {
+struct BulkLoader {
     /// Finished leaves, each with the bound that separates it from the previous one.
     leaves: Vec<(Vec<u8>, Child)>,
     leaf: Leaf,
@@ -930,20 +935,20 @@ struct Packer {
     last_key: Vec<u8>,
 }
 
-impl Packer {
+impl BulkLoader {
     /// Number of entries per node. It is less than the maximum, so that the first change does not split a node.
     fn fill(len_max: usize) -> usize {
         len_max * 9 / 10
     }
 
-    fn push(&mut self, key: &[u8], history: History) {
-        let full = self.leaf.histories.len() >= Packer::fill(LEAF_KEYS_MAX)
+    fn push(&mut self, key: &[u8], history: KeyHistory) {
+        let full = self.leaf.histories.len() >= BulkLoader::fill(LEAF_KEYS_MAX)
             || self.leaf.keys.bytes() + key.len() > NODE_KEY_BYTES_MAX;
         if full && !self.leaf.histories.is_empty() {
             self.finish_leaf();
         }
-        let place = self.leaf.keys.len();
-        self.leaf.keys.insert(place, key);
+        let slot = self.leaf.keys.len();
+        self.leaf.keys.insert(slot, key);
         self.leaf.histories.push(history);
     }
 
@@ -973,7 +978,7 @@ impl Packer {
         self.finish_leaf();
         let mut level = self.leaves;
         while level.len() > 1 {
-            level = Packer::level_above(level);
+            level = BulkLoader::level_above(level);
         }
         match level.pop() {
             Some((_, Child { node, summary })) => KeyIndex {
@@ -985,7 +990,7 @@ impl Packer {
     }
 
     fn level_above(below: Vec<(Vec<u8>, Child)>) -> Vec<(Vec<u8>, Child)> {
-        let fill = Packer::fill(CHILDREN_MAX);
+        let fill = BulkLoader::fill(CHILDREN_MAX);
         // Distribute the children evenly, so that the last node is not underfilled.
         let nodes = below.len().div_ceil(fill);
         let mut above = Vec::with_capacity(nodes);
@@ -997,10 +1002,10 @@ impl Packer {
             let mut own_bound = Vec::new();
             let mut bounds = KeyBlock::default();
             let mut children = Vec::with_capacity(children_in_node);
-            for (place, (bound, child)) in below.by_ref().take(children_in_node).enumerate() {
-                match place {
+            for (slot, (bound, child)) in below.by_ref().take(children_in_node).enumerate() {
+                match slot {
                     0 => own_bound = bound,
-                    _ => bounds.insert(place - 1, &bound),
+                    _ => bounds.insert(slot - 1, &bound),
                 }
                 children.push(child);
             }
@@ -1028,7 +1033,7 @@ mod tests {
     use super::*;
 
     /// A map of the existing keys for each revision.
-    type Model = Vec<BTreeMap<Vec<u8>, Position>>;
+    type Model = Vec<BTreeMap<Vec<u8>, ChangePosition>>;
 
     impl KeyIndex {
         /// Checks every summary, bound and size. Returns the keys in order.
@@ -1057,14 +1062,17 @@ mod tests {
     ) {
         let own = node.summary();
         // After a compaction `newest` may refer to a removed change, but it is never too low.
-        assert_eq!((own.live, own.spare), (summary.live, summary.spare));
+        assert_eq!(
+            (own.live, own.compactable),
+            (summary.live, summary.compactable)
+        );
         assert!(own.newest <= summary.newest);
         match node {
             Node::Leaf(leaf) => {
                 depths.push(depth);
                 assert_eq!(leaf.keys.len(), leaf.histories.len());
                 assert!(leaf.histories.len() <= LEAF_KEYS_MAX);
-                keys.extend((0..leaf.keys.len()).map(|place| leaf.keys.key(place).to_vec()));
+                keys.extend((0..leaf.keys.len()).map(|slot| leaf.keys.key(slot).to_vec()));
             }
             Node::Inner(inner) => {
                 assert_eq!(inner.bounds.len() + 1, inner.children.len());
@@ -1126,14 +1134,14 @@ mod tests {
         ]
     }
 
-    fn listed(
+    fn collect_keys(
         index: &KeyIndex,
         range: &KeyRange,
         revision: Revision,
-        towards: Towards,
-    ) -> Vec<(Vec<u8>, Position)> {
+        direction: Direction,
+    ) -> Vec<(Vec<u8>, ChangePosition)> {
         let mut found = Vec::new();
-        index.walk(range, revision, towards, |key, position| {
+        index.walk(range, revision, direction, |key, position| {
             found.push((key.to_vec(), position));
             ControlFlow::Continue(())
         });
@@ -1144,7 +1152,7 @@ mod tests {
         index.check();
         for (revision, map) in model.iter().enumerate().skip(from as usize) {
             let revision = Revision(revision as i64);
-            assert_eq!(index.holds_any(revision), !map.is_empty());
+            assert_eq!(index.has_any_key(revision), !map.is_empty());
             for range in ranges {
                 let mut expected: Vec<_> = map
                     .iter()
@@ -1152,16 +1160,22 @@ mod tests {
                     .map(|(key, position)| (key.clone(), *position))
                     .collect();
                 assert_eq!(index.count(range, revision), expected.len() as u64);
-                assert_eq!(listed(index, range, revision, Towards::Greater), expected);
+                assert_eq!(
+                    collect_keys(index, range, revision, Direction::Ascending),
+                    expected
+                );
                 expected.reverse();
-                assert_eq!(listed(index, range, revision, Towards::Smaller), expected);
+                assert_eq!(
+                    collect_keys(index, range, revision, Direction::Descending),
+                    expected
+                );
             }
         }
     }
 
     proptest! {
         #[test]
-        fn the_index_answers_like_one_map_per_revision(
+        fn index_matches_map_per_revision_model(
             steps in prop::collection::vec(step(), 1..400),
             ranges in prop::collection::vec(range(), 3),
         ) {
@@ -1171,13 +1185,13 @@ mod tests {
             let mut snapshots = Vec::new();
             for step in steps {
                 let current = model.len() as i64 - 1;
-                let next = Position::first(Revision(current + 1));
+                let next = ChangePosition::first(Revision(current + 1));
                 let mut map = model[current as usize].clone();
                 match step {
                     Step::Put(key) => {
                         let outcome = index.put(&key, next);
                         prop_assert_eq!(
-                            outcome.previous.map(|life| life.position),
+                            outcome.previous.map(|metadata| metadata.position),
                             map.insert(key, next)
                         );
                         model.push(map);
@@ -1187,11 +1201,11 @@ mod tests {
                         map.remove(&key);
                         model.push(map);
                     }
-                    Step::Delete(key) => prop_assert!(index.life(&key).is_none()),
+                    Step::Delete(key) => prop_assert!(index.metadata(&key).is_none()),
                     Step::DeleteRange(range) => {
-                        let found = listed(&index, &range, Revision(current), Towards::Greater);
+                        let found = collect_keys(&index, &range, Revision(current), Direction::Ascending);
                         for (sub, (key, _)) in found.iter().enumerate() {
-                            index.tombstone(key, Position { sub: sub as u32, ..next });
+                            index.tombstone(key, ChangePosition { sub: sub as u32, ..next });
                             map.remove(key);
                         }
                         if !found.is_empty() {
@@ -1224,7 +1238,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_index_merged_from_sorted_runs_equals_one_that_grew(
+        fn bulk_loaded_index_equals_incremental_index(
             puts in prop::collection::vec((key(), any::<bool>()), 1..300),
             run_length in 1..200_usize,
             ranges in prop::collection::vec(range(), 3),
@@ -1234,7 +1248,7 @@ mod tests {
             let mut records = Vec::new();
             for (key, delete) in puts {
                 let mut map = model.last().expect("never empty").clone();
-                let position = Position::first(Revision(model.len() as i64));
+                let position = ChangePosition::first(Revision(model.len() as i64));
                 let (created, version) = match delete && map.remove(&key).is_some() {
                     true => {
                         grown.tombstone(&key, position);
@@ -1246,8 +1260,8 @@ mod tests {
                         (outcome.created, outcome.version)
                     }
                 };
-                let change = Change::new(position, version == 0);
-                records.push((key, Restored { change, created, version }));
+                let change = KeyChange::new(position, version == 0);
+                records.push((key, IndexRecord { change, created, version }));
                 model.push(map);
             }
             let mut merged = KeyIndex::default();
@@ -1260,7 +1274,7 @@ mod tests {
             prop_assert_eq!(merged.summary, grown.summary);
             compare(&merged, &model, 0, &ranges);
             for (key, _) in &records {
-                prop_assert_eq!(merged.life(key), grown.life(key));
+                prop_assert_eq!(merged.metadata(key), grown.metadata(key));
             }
         }
     }
@@ -1273,12 +1287,12 @@ mod tests {
             .collect();
         let mut revision = 2;
         for key in &keys {
-            index.put(key.as_bytes(), Position::first(Revision(revision)));
+            index.put(key.as_bytes(), ChangePosition::first(Revision(revision)));
             revision += 1;
         }
         let full = index.heap_bytes();
         for (sub, key) in keys.iter().enumerate() {
-            let position = Position {
+            let position = ChangePosition {
                 revision: Revision(revision),
                 sub: sub as u32,
             };
@@ -1292,7 +1306,7 @@ mod tests {
             steps += 1;
         }
         assert_eq!(
-            (index.check().len(), index.live(), index.summary.spare),
+            (index.check().len(), index.live(), index.summary.compactable),
             (0, 0, 0)
         );
         assert!(steps >= keys.len() / 100, "{steps} steps");

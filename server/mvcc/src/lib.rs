@@ -27,15 +27,20 @@ mod usage;
 mod versions;
 mod view;
 
-pub use bump::{bump, last_recorded};
-pub use change::{Change, Changed, Event, EventKind, PutAnswer, Removed};
-pub use compaction::{CompactionState, CompactionStep, Scanned};
+pub use bump::{bump_revision, last_record_revision};
+pub use change::{DeletedKey, Event, EventKind, PutInfo, RevisionEvents, WriteTxn};
+pub use compaction::{CompactionState, CompactionStep, ScanResult};
 pub use hash::KeyHash;
 pub use key_block::KEY_BYTES_MAX;
-pub use range::{Content, Filters, KeyRange, Order, RangeAnswer, RangeQuery, RecordList, SortBy};
-pub use record::{KeyValue, LeaseId, Malformed};
-pub use refusal::{Fault, ReadError, Refusal};
-pub use revision::{Position, RECORD_KEY_BYTES, RecordKey, Revision, SUB_MAX, TOMBSTONE_KEY_BYTES};
-pub use store::{BATCH_BYTES, BATCH_OPERATIONS, Opened, RECENT_BYTES_MAX, Store};
-pub use usage::Stored;
+pub use range::{
+    KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters,
+    SortBy,
+};
+pub use record::{KeyValue, LeaseId, MalformedRecord};
+pub use refusal::{MvccError, ReadError, RevisionError};
+pub use revision::{
+    ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, SUB_MAX, TOMBSTONE_KEY_BYTES,
+};
+pub use store::{BATCH_BYTES, BATCH_OPERATIONS, OpenedStore, RECENT_BYTES_MAX, Store};
+pub use usage::StoredRecord;
 pub use view::View;

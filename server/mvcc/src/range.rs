@@ -47,13 +47,13 @@ pub struct RangeQuery {
     /// Maximum number of pairs to return.
     pub limit: Option<NonZeroUsize>,
     /// What to return.
-    pub content: Content,
+    pub content: RangeContent,
     /// Which pairs to leave out.
-    pub filters: Filters,
+    pub filters: RevisionFilters,
     /// The field to sort by.
     pub sort_by: SortBy,
     /// The sort order.
-    pub order: Order,
+    pub order: RangeOrder,
 }
 
 impl RangeQuery {
@@ -63,26 +63,26 @@ impl RangeQuery {
             keys,
             revision: None,
             limit: None,
-            content: Content::Pairs,
-            filters: Filters::default(),
+            content: RangeContent::Pairs,
+            filters: RevisionFilters::default(),
             sort_by: SortBy::Key,
-            order: Order::Unspecified,
+            order: RangeOrder::Unspecified,
         }
     }
 
     /// Whether it requests the pairs of a multi-key range, unfiltered and in key order.
     pub fn is_list(&self) -> bool {
         !matches!(self.keys, KeyRange::Single(_))
-            && self.content == Content::Pairs
+            && self.content == RangeContent::Pairs
             && !self.filters.is_set()
             && self.sort_by == SortBy::Key
-            && self.order != Order::Descending
+            && self.order != RangeOrder::Descending
     }
 }
 
 /// What a range query returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Content {
+pub enum RangeContent {
     /// Pairs with their values.
     #[default]
     Pairs,
@@ -94,7 +94,7 @@ pub enum Content {
 
 /// Bounds on a pair's revisions. Pairs outside are not returned, but still counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Filters {
+pub struct RevisionFilters {
     /// Minimum revision of the last change.
     pub mod_revision_min: Option<Revision>,
     /// Maximum revision of the last change.
@@ -105,14 +105,14 @@ pub struct Filters {
     pub create_revision_max: Option<Revision>,
 }
 
-impl Filters {
+impl RevisionFilters {
     /// Whether any bound is set.
     pub fn is_set(&self) -> bool {
-        *self != Filters::default()
+        *self != RevisionFilters::default()
     }
 
     /// Whether a pair is inside all bounds.
-    pub fn admit(&self, pair: &KeyValue) -> bool {
+    pub fn matches(&self, pair: &KeyValue) -> bool {
         let inside = |value, min: Option<Revision>, max: Option<Revision>| {
             min.is_none_or(|min| value >= min) && max.is_none_or(|max| value <= max)
         };
@@ -146,7 +146,7 @@ pub enum SortBy {
 
 /// The order of the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Order {
+pub enum RangeOrder {
     /// Ascending. With a limit, no filter, and a sort field other than the key, only the first `limit + 1` pairs by key
     /// are sorted and then truncated.
     #[default]
@@ -159,7 +159,7 @@ pub enum Order {
 
 /// The result of a [`RangeQuery`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RangeAnswer {
+pub struct RangeResult {
     /// The pairs, in the requested order.
     pub pairs: Vec<KeyValue>,
     /// Number of keys in the range, regardless of limit and filters.

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::revision::{Position, RecordKey, Revision};
+use crate::revision::{ChangePosition, RecordKey, Revision};
 
 /// Number of records in a segment. A segment takes 64 KiB without its records. Publishing a view copies only a pointer,
 /// unless a segment was added.
@@ -23,7 +23,7 @@ pub(crate) struct RecentRecord {
 
 /// The uncommitted records. A clone is a snapshot.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Recent {
+pub(crate) struct RecentRecords {
     segments: Arc<Vec<Arc<Segment>>>,
     /// Number of records in all segments.
     length: usize,
@@ -35,22 +35,25 @@ struct Segment {
     slots: Box<[OnceLock<RecentRecord>]>,
 }
 
-impl Recent {
+impl RecentRecords {
     /// Size of the records and their keys in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The record at `position`.
-    pub(crate) fn get(&self, position: Position) -> Option<&RecentRecord> {
-        let at = self.first_from(position);
+    pub(crate) fn get(&self, position: ChangePosition) -> Option<&RecentRecord> {
+        let at = self.lower_bound(position);
         let found = self.record(at)?;
         (found.key.position == position).then_some(found)
     }
 
     /// The records from `position` on, in order.
-    pub(crate) fn from(&self, position: Position) -> impl Iterator<Item = &RecentRecord> {
-        (self.first_from(position)..self.length).map_while(|at| self.record(at))
+    pub(crate) fn iter_from(
+        &self,
+        position: ChangePosition,
+    ) -> impl Iterator<Item = &RecentRecord> {
+        (self.lower_bound(position)..self.length).map_while(|at| self.record(at))
     }
 
     /// Appends a record, which must be later than all others.
@@ -78,7 +81,7 @@ impl Recent {
     /// Drops segments without records newer than `revision`.
     pub(crate) fn drop_up_to(&mut self, revision: Revision) {
         if self.record_is_old(self.length.checked_sub(1), revision) {
-            *self = Recent::default();
+            *self = RecentRecords::default();
             return;
         }
         let full = self.length / SEGMENT_RECORDS;
@@ -113,7 +116,7 @@ impl Recent {
     }
 
     /// The index of the first record at or after `position`.
-    fn first_from(&self, position: Position) -> usize {
+    fn lower_bound(&self, position: ChangePosition) -> usize {
         let (mut low, mut high) = (0, self.length);
         while low < high {
             let middle = (low + high) / 2;
@@ -135,8 +138,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn position(number: usize) -> Position {
-        Position {
+    fn position(number: usize) -> ChangePosition {
+        ChangePosition {
             revision: Revision(2 + number as i64 / 3),
             sub: (number % 3) as u32,
         }
@@ -148,10 +151,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn snapshots_keep_what_they_saw_while_the_buffer_moves_on(
+        fn snapshots_are_unaffected_by_later_changes(
             rounds in prop::collection::vec((0_usize..1500, 0_usize..4000), 1..8)
         ) {
-            let mut recent = Recent::default();
+            let mut recent = RecentRecords::default();
             let mut written = 0;
             let mut dropped_up_to = Revision(0);
             let mut snapshots = Vec::new();
@@ -174,7 +177,7 @@ mod tests {
                         prop_assert_eq!(&found.expect("still held").record, &record(number));
                     }
                 }
-                let held: Vec<_> = snapshot.from(position(0)).collect();
+                let held: Vec<_> = snapshot.iter_from(position(0)).collect();
                 let bytes: usize = held.iter().map(|record| held_bytes(&record.record)).sum();
                 prop_assert_eq!(snapshot.bytes(), bytes);
                 prop_assert!(held.is_sorted_by_key(|record| record.key.position));

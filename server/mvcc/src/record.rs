@@ -67,7 +67,7 @@ impl KeyValue {
 
     /// The same pair with an empty value. Does not keep the memory of the value alive.
     pub fn without_value(&self) -> KeyValue {
-        let fields = Fields {
+        let fields = RecordFields {
             key: self.key(),
             value: b"",
             create_revision: self.create_revision,
@@ -89,8 +89,8 @@ impl KeyValue {
     ///
     /// # Errors
     /// When the bytes are not a valid `mvccpb.KeyValue`.
-    pub fn decode(record: Bytes) -> Result<KeyValue, Malformed> {
-        let fields = Fields::decode(&record)?;
+    pub fn decode(record: Bytes) -> Result<KeyValue, MalformedRecord> {
+        let fields = RecordFields::decode(&record)?;
         Ok(KeyValue {
             key: Span::within(&record, fields.key),
             value: Span::within(&record, fields.value),
@@ -133,7 +133,7 @@ impl fmt::Debug for KeyValue {
 /// The reason why a record is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Malformed(pub &'static str);
+pub struct MalformedRecord(pub &'static str);
 
 /// A new record for the storage batch: its key in bucket `key`, and the pair whose [`KeyValue::record`] is the value.
 /// Both share one allocation.
@@ -144,7 +144,7 @@ pub(crate) struct NewRecord {
 
 impl NewRecord {
     /// The record of a put.
-    pub(crate) fn live(at: RecordKey, fields: &Fields<'_>) -> NewRecord {
+    pub(crate) fn live(at: RecordKey, fields: &RecordFields<'_>) -> NewRecord {
         debug_assert!(!at.tombstone);
         let (stored_key, length) = at.encode();
         let mut buffer = BytesMut::with_capacity(length + fields.encoded_bytes());
@@ -167,7 +167,7 @@ impl NewRecord {
     pub(crate) fn tombstone(at: RecordKey, key: &[u8]) -> NewRecord {
         debug_assert!(at.tombstone);
         let (stored_key, length) = at.encode();
-        let fields = Fields {
+        let fields = RecordFields {
             key,
             value: b"",
             create_revision: Revision(0),
@@ -193,7 +193,7 @@ impl NewRecord {
 }
 
 /// The fields of a record.
-pub(crate) struct Fields<'a> {
+pub(crate) struct RecordFields<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) value: &'a [u8],
     pub(crate) create_revision: Revision,
@@ -202,10 +202,10 @@ pub(crate) struct Fields<'a> {
     pub(crate) lease: Option<LeaseId>,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> RecordFields<'a> {
     /// Decodes a record in place; see [`KeyValue::decode`].
-    pub(crate) fn decode(record: &'a [u8]) -> Result<Fields<'a>, Malformed> {
-        let mut fields = Fields {
+    pub(crate) fn decode(record: &'a [u8]) -> Result<RecordFields<'a>, MalformedRecord> {
+        let mut fields = RecordFields {
             key: b"",
             value: b"",
             create_revision: Revision(0),
@@ -214,19 +214,19 @@ impl<'a> Fields<'a> {
             lease: None,
         };
         if u32::try_from(record.len()).is_err() {
-            return Err(Malformed("the record is longer than 4 GiB"));
+            return Err(MalformedRecord("the record is longer than 4 GiB"));
         }
         let mut rest = Cursor(record);
         while let Some(tag) = rest.0.first() {
             // etcd's tags are one byte long.
             match u64::from(*tag) {
-                KEY => fields.key = rest.field()?.block()?,
-                CREATE_REVISION => fields.create_revision = Revision(rest.field()?.number()?),
-                MOD_REVISION => fields.mod_revision = Revision(rest.field()?.number()?),
-                VERSION => fields.version = rest.field()?.number()?,
-                VALUE => fields.value = rest.field()?.block()?,
+                KEY => fields.key = rest.skip_tag()?.length_delimited()?,
+                CREATE_REVISION => fields.create_revision = Revision(rest.skip_tag()?.number()?),
+                MOD_REVISION => fields.mod_revision = Revision(rest.skip_tag()?.number()?),
+                VERSION => fields.version = rest.skip_tag()?.number()?,
+                VALUE => fields.value = rest.skip_tag()?.length_delimited()?,
                 LEASE => {
-                    let id = rest.field()?.number()?;
+                    let id = rest.skip_tag()?.number()?;
                     fields.lease = Some(id).filter(|id| *id != 0).map(LeaseId);
                 }
                 _ => rest.skip_unknown()?,
@@ -237,10 +237,10 @@ impl<'a> Fields<'a> {
 
     /// Checks that a record can be decoded. Records from a correct writer take a fast path of a few instructions.
     #[inline]
-    pub(crate) fn check(record: &[u8]) -> Result<(), Malformed> {
-        match Cursor(record).passes_usual() {
+    pub(crate) fn check(record: &[u8]) -> Result<(), MalformedRecord> {
+        match Cursor(record).skip_common_layout() {
             Some(()) => Ok(()),
-            None => Fields::decode(record).map(drop),
+            None => RecordFields::decode(record).map(drop),
         }
     }
 
@@ -373,20 +373,20 @@ struct Cursor<'a>(&'a [u8]);
 impl<'a> Cursor<'a> {
     /// Skips a whole record with a key, three numbers, a value and an optional lease; `None` if it has another layout.
     #[inline]
-    fn passes_usual(&mut self) -> Option<()> {
-        self.pass_tag(KEY)?.block().ok()?;
+    fn skip_common_layout(&mut self) -> Option<()> {
+        self.expect_tag(KEY)?.length_delimited().ok()?;
         for tag in [CREATE_REVISION, MOD_REVISION, VERSION] {
-            self.pass_tag(tag)?.pass_number()?;
+            self.expect_tag(tag)?.skip_varint()?;
         }
-        self.pass_tag(VALUE)?.block().ok()?;
+        self.expect_tag(VALUE)?.length_delimited().ok()?;
         if !self.0.is_empty() {
-            self.pass_tag(LEASE)?.varint().ok()?;
+            self.expect_tag(LEASE)?.varint().ok()?;
         }
         self.0.is_empty().then_some(())
     }
 
     #[inline]
-    fn pass_tag(&mut self, tag: u64) -> Option<&mut Self> {
+    fn expect_tag(&mut self, tag: u64) -> Option<&mut Self> {
         let (first, rest) = self.0.split_first()?;
         self.0 = rest;
         (u64::from(*first) == tag).then_some(self)
@@ -394,7 +394,7 @@ impl<'a> Cursor<'a> {
 
     /// Skips a varint of up to eight bytes. The record must have eight bytes left.
     #[inline]
-    fn pass_number(&mut self) -> Option<()> {
+    fn skip_varint(&mut self) -> Option<()> {
         const HAS_NEXT: u64 = 0x8080_8080_8080_8080;
         let bytes = u64::from_le_bytes(*self.0.first_chunk()?);
         let last = (!bytes & HAS_NEXT).trailing_zeros() as usize / 8;
@@ -404,18 +404,18 @@ impl<'a> Cursor<'a> {
 
     /// Skips a one-byte tag.
     #[inline]
-    fn field(&mut self) -> Result<&mut Self, Malformed> {
-        self.0 = self.0.get(1..).ok_or(CUT_NUMBER)?;
+    fn skip_tag(&mut self) -> Result<&mut Self, MalformedRecord> {
+        self.0 = self.0.get(1..).ok_or(TRUNCATED_VARINT)?;
         Ok(self)
     }
 
     #[inline]
-    fn number(&mut self) -> Result<i64, Malformed> {
+    fn number(&mut self) -> Result<i64, MalformedRecord> {
         self.varint().map(u64::cast_signed)
     }
 
     #[inline]
-    fn varint(&mut self) -> Result<u64, Malformed> {
+    fn varint(&mut self) -> Result<u64, MalformedRecord> {
         match self.0.split_first() {
             // Lengths and versions mostly have one byte.
             Some((byte, rest)) if *byte < 0x80 => {
@@ -426,7 +426,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn long_varint(&mut self) -> Result<u64, Malformed> {
+    fn long_varint(&mut self) -> Result<u64, MalformedRecord> {
         let mut value = 0;
         let mut shift = 0;
         while let Some((byte, rest)) = self.0.split_first() {
@@ -437,55 +437,58 @@ impl<'a> Cursor<'a> {
             }
             shift += 7;
             if shift >= u64::BITS {
-                return Err(Malformed("a number has more than ten bytes"));
+                return Err(MalformedRecord("a number has more than ten bytes"));
             }
         }
-        Err(CUT_NUMBER)
+        Err(TRUNCATED_VARINT)
     }
 
     #[inline]
-    fn block(&mut self) -> Result<&'a [u8], Malformed> {
+    fn length_delimited(&mut self) -> Result<&'a [u8], MalformedRecord> {
         let length = usize::try_from(self.varint()?).ok();
         let parts = length.and_then(|length| self.0.split_at_checked(length));
-        let (block, rest) = parts.ok_or(LONG_FIELD)?;
+        let (block, rest) = parts.ok_or(FIELD_TOO_LONG)?;
         self.0 = rest;
         Ok(block)
     }
 
-    fn skip_unknown(&mut self) -> Result<(), Malformed> {
+    fn skip_unknown(&mut self) -> Result<(), MalformedRecord> {
         let tag = self.varint()?;
         let length = match (tag >> 3, tag & 7) {
-            (0, _) => return Err(Malformed("a field has the number 0")),
-            (1..=6, _) => return Err(Malformed("a field has a different type than in etcd")),
+            (0, _) => return Err(MalformedRecord("a field has the number 0")),
+            (1..=6, _) => return Err(MalformedRecord("a field has a different type than in etcd")),
             (_, WIRE_VARINT) => return self.varint().map(drop),
-            (_, WIRE_BYTES) => return self.block().map(drop),
+            (_, WIRE_BYTES) => return self.length_delimited().map(drop),
             (_, WIRE_FIXED64) => 8,
             (_, WIRE_FIXED32) => 4,
-            _ => return Err(Malformed("a field has an unknown wire type")),
+            _ => return Err(MalformedRecord("a field has an unknown wire type")),
         };
-        self.0 = self.0.get(length..).ok_or(LONG_FIELD)?;
+        self.0 = self.0.get(length..).ok_or(FIELD_TOO_LONG)?;
         Ok(())
     }
 }
 
-const CUT_NUMBER: Malformed = Malformed("the record ends inside a number");
-const LONG_FIELD: Malformed = Malformed("a field is longer than the record");
+const TRUNCATED_VARINT: MalformedRecord = MalformedRecord("the record ends inside a number");
+const FIELD_TOO_LONG: MalformedRecord = MalformedRecord("a field is longer than the record");
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::revision::Position;
+    use crate::revision::ChangePosition;
     use proptest::prelude::*;
 
-    fn live(revision: i64, fields: &Fields<'_>) -> NewRecord {
-        NewRecord::live(RecordKey::live(Position::first(Revision(revision))), fields)
+    fn live(revision: i64, fields: &RecordFields<'_>) -> NewRecord {
+        NewRecord::live(
+            RecordKey::live(ChangePosition::first(Revision(revision))),
+            fields,
+        )
     }
 
     #[test]
-    fn the_first_put_has_the_bytes_that_etcd_stores() {
+    fn put_record_matches_etcd_encoding() {
         let record = live(
             2,
-            &Fields {
+            &RecordFields {
                 key: b"foo",
                 value: b"bar",
                 create_revision: Revision(2),
@@ -505,15 +508,15 @@ mod tests {
     }
 
     #[test]
-    fn a_tombstone_holds_its_key_alone() {
-        let at = RecordKey::tombstone(Position::first(Revision(3)));
+    fn tombstone_contains_only_the_key() {
+        let at = RecordKey::tombstone(ChangePosition::first(Revision(3)));
         let record = NewRecord::tombstone(at, b"foo");
         assert_eq!(record.pair.record().as_ref(), b"\x0a\x03foo");
         assert_eq!(record.pair.mod_revision, Revision(3));
     }
 
     #[test]
-    fn a_record_of_no_bytes_reads_as_the_empty_key() {
+    fn empty_record_decodes_to_empty_key() {
         let pair = KeyValue::decode(Bytes::new()).unwrap();
         assert_eq!(
             (pair.key(), pair.create_revision, pair.version),
@@ -554,7 +557,7 @@ mod tests {
             numbers in any::<(i64, i64, i64, i64)>(),
         ) {
             let (create, modified, version, lease) = numbers;
-            let fields = Fields {
+            let fields = RecordFields {
                 key: &key,
                 value: &value,
                 create_revision: Revision(create),
@@ -568,21 +571,21 @@ mod tests {
             prop_assert_eq!(&read, &written);
             prop_assert_eq!(read.key(), &key[..]);
             prop_assert_eq!(read.value(), &value[..]);
-            prop_assert_eq!(Fields::check(written.record()), Ok(()));
+            prop_assert_eq!(RecordFields::check(written.record()), Ok(()));
             let blank = read.without_value();
             prop_assert_eq!(&KeyValue::decode(blank.record().clone()).unwrap(), &blank);
             prop_assert!(blank.value().is_empty() && blank.lease == read.lease);
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused_without_panic(
+        fn decoding_arbitrary_bytes_never_panics(
             bytes in prop::collection::vec(any::<u8>(), 0..64)
         ) {
             let _ = KeyValue::decode(Bytes::from(bytes));
         }
 
         #[test]
-        fn damaged_records_are_checked_as_they_are_decoded(
+        fn check_agrees_with_decode_on_damaged_records(
             key in prop::collection::vec(any::<u8>(), 0..20),
             numbers in any::<(i64, i64, i64, i64)>(),
             shifts in prop::collection::vec(0..64, 4),
@@ -590,7 +593,7 @@ mod tests {
             cut in any::<prop::sample::Index>(),
         ) {
             let (create, modified, version, lease) = numbers;
-            let fields = Fields {
+            let fields = RecordFields {
                 key: &key,
                 value: &key,
                 create_revision: Revision(create >> shifts[0]),
@@ -599,15 +602,15 @@ mod tests {
                 lease: Some(lease >> shifts[3]).filter(|id| *id != 0).map(LeaseId),
             };
             let mut record = live(5, &fields).pair.record().to_vec();
-            for (place, byte) in damage {
+            for (offset, byte) in damage {
                 if !record.is_empty() {
-                    let at = place.index(record.len());
+                    let at = offset.index(record.len());
                     record[at] = byte;
                 }
             }
             for record in [&record[..cut.index(record.len() + 1)], &record] {
                 let decoded = KeyValue::decode(Bytes::copy_from_slice(record));
-                prop_assert_eq!(Fields::check(record).is_ok(), decoded.is_ok());
+                prop_assert_eq!(RecordFields::check(record).is_ok(), decoded.is_ok());
             }
         }
     }

@@ -1,11 +1,11 @@
 //! Errors: unreadable revisions and store failures.
 
-use crate::record::Malformed;
-use crate::revision::{Position, Revision};
+use crate::record::MalformedRecord;
+use crate::revision::{ChangePosition, Revision};
 
 /// The requested revision cannot be read. The messages are etcd's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum RevisionError {
     /// The revision is older than the last compaction, or was compacted already.
     #[error("mvcc: required revision has been compacted")]
     Compacted {
@@ -22,16 +22,16 @@ pub enum Refusal {
 
 /// The store failed: the file cannot be read, or holds data that no correct writer produces.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub enum MvccError {
     /// The storage failed.
     #[error(transparent)]
-    Storage(#[from] storage::Fault),
+    Storage(#[from] storage::StorageError),
     /// A key of bucket `key` or a compaction mark of bucket `meta` is invalid.
     #[error(
         "bucket {bucket} contains the entry {entry}, which {what}; \
          restore this member from a backup or replace it"
     )]
-    Entry {
+    InvalidEntry {
         /// The bucket.
         bucket: &'static str,
         /// The entry's key, in printable form.
@@ -44,20 +44,20 @@ pub enum Fault {
         "the record at revision {position} cannot be read: {source}; \
          restore this member from a backup or replace it"
     )]
-    Record {
+    InvalidRecord {
         /// Position of the record in the history.
-        position: Position,
+        position: ChangePosition,
         /// What is wrong with it.
-        source: Malformed,
+        source: MalformedRecord,
     },
     /// The index refers to a record that does not exist.
     #[error(
         "the record at revision {position} is missing; \
          restore this member from a backup or replace it"
     )]
-    Missing {
+    MissingRecord {
         /// Position of the missing record in the history.
-        position: Position,
+        position: ChangePosition,
     },
 }
 
@@ -66,14 +66,14 @@ pub enum Fault {
 pub enum ReadError {
     /// The request was rejected.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] RevisionError),
     /// The store failed.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    Fatal(#[from] MvccError),
 }
 
-impl From<storage::Fault> for ReadError {
-    fn from(fault: storage::Fault) -> ReadError {
-        ReadError::Fault(fault.into())
+impl From<storage::StorageError> for ReadError {
+    fn from(error: storage::StorageError) -> ReadError {
+        ReadError::Fatal(error.into())
     }
 }

@@ -15,12 +15,12 @@ use bytes::Bytes;
 use storage::Bucket;
 
 use crate::compaction::META_BUCKET;
-use crate::history::Change;
+use crate::history::KeyChange;
 use crate::key_block::KEY_BYTES_MAX;
-use crate::key_index::{KeyIndex, Restored};
-use crate::record::{Fields, LeaseId, Malformed};
-use crate::refusal::Fault;
-use crate::revision::{Position, RecordKey, Revision};
+use crate::key_index::{IndexRecord, KeyIndex};
+use crate::record::{LeaseId, MalformedRecord, RecordFields};
+use crate::refusal::MvccError;
+use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::{KEY_BUCKET, decode_record_key};
 
 /// Number of records in the first chunk: about 20 MiB with keys of usual length.
@@ -42,7 +42,7 @@ pub(crate) struct RestoredHistory {
 }
 
 /// Reads all records. One thread reads and sorts chunks while another merges them, which takes about as long.
-pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, Fault> {
+pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, MvccError> {
     let Some(records) = records else {
         return Ok(RestoredHistory {
             index: KeyIndex::default(),
@@ -52,7 +52,7 @@ pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, Fault
     };
     thread::scope(|scope| {
         // A full chunk waits until the previous one is merged, so at most two are in memory.
-        let (full, chunks) = sync_channel::<Sorted>(0);
+        let (sender, chunks) = sync_channel::<SortedChunk>(0);
         let merging = scope.spawn(move || {
             let mut index = KeyIndex::default();
             for chunk in chunks {
@@ -60,8 +60,8 @@ pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, Fault
             }
             index
         });
-        let read = read(records, &full);
-        drop(full);
+        let read = read_chunks(records, &sender);
+        drop(sender);
         let index = match merging.join() {
             Ok(index) => index,
             Err(panic) => resume_unwind(panic),
@@ -75,12 +75,15 @@ pub(crate) fn restore(records: Option<&Bucket>) -> Result<RestoredHistory, Fault
     })
 }
 
-type Attached = HashMap<Bytes, LeaseId>;
+type LeaseByKey = HashMap<Bytes, LeaseId>;
 
-fn read(records: &Bucket, full: &SyncSender<Sorted>) -> Result<(Revision, Attached), Fault> {
+fn read_chunks(
+    records: &Bucket,
+    sender: &SyncSender<SortedChunk>,
+) -> Result<(Revision, LeaseByKey), MvccError> {
     let mut attached = HashMap::new();
     let mut chunk = Chunk::after(0, 0);
-    let mut gathered = 0;
+    let mut total_records = 0;
     let mut last = None;
     records.visit(|stored_key, record| {
         let at = decode_record_key(stored_key)?;
@@ -90,19 +93,19 @@ fn read(records: &Bucket, full: &SyncSender<Sorted>) -> Result<(Revision, Attach
         attach(&mut attached, at, &record);
         chunk.push(at, &record);
         if chunk.is_full() {
-            gathered += chunk.records.len() as u64;
-            let next = Chunk::after(gathered, chunk.keys.len());
+            total_records += chunk.records.len() as u64;
+            let next = Chunk::after(total_records, chunk.keys.len());
             // Sending fails only if the merging thread panicked, which is propagated later.
-            let _ = full.send(std::mem::replace(&mut chunk, next).sort());
+            let _ = sender.send(std::mem::replace(&mut chunk, next).sort());
         }
-        Ok::<(), Fault>(())
+        Ok::<(), MvccError>(())
     })?;
-    let _ = full.send(chunk.sort());
-    let last = last.map_or(Revision(0), |position: Position| position.revision);
+    let _ = sender.send(chunk.sort());
+    let last = last.map_or(Revision(0), |position: ChangePosition| position.revision);
     Ok((last, attached))
 }
 
-fn attach(attached: &mut Attached, at: RecordKey, record: &Fields<'_>) {
+fn attach(attached: &mut LeaseByKey, at: RecordKey, record: &RecordFields<'_>) {
     match record.lease.filter(|_| !at.tombstone) {
         Some(lease) => drop(attached.insert(Bytes::copy_from_slice(record.key), lease)),
         None if attached.is_empty() => {}
@@ -111,23 +114,23 @@ fn attach(attached: &mut Attached, at: RecordKey, record: &Fields<'_>) {
 }
 
 /// A live record and a tombstone must not have the same position, although both keys could be stored.
-fn check_order(last: Option<Position>, position: Position) -> Result<(), Fault> {
+fn check_order(last: Option<ChangePosition>, position: ChangePosition) -> Result<(), MvccError> {
     if last < Some(position) {
         return Ok(());
     }
-    Err(Fault::Entry {
+    Err(MvccError::InvalidEntry {
         bucket: KEY_BUCKET,
         entry: position.to_string(),
         what: "exists twice",
     })
 }
 
-fn decode(position: Position, record: &[u8]) -> Result<Fields<'_>, Fault> {
-    let fault = |source| Fault::Record { position, source };
-    let fields = Fields::decode(record).map_err(fault)?;
+fn decode(position: ChangePosition, record: &[u8]) -> Result<RecordFields<'_>, MvccError> {
+    let record_error = |source| MvccError::InvalidRecord { position, source };
+    let fields = RecordFields::decode(record).map_err(record_error)?;
     match fields.key.len() <= KEY_BYTES_MAX {
         true => Ok(fields),
-        false => Err(fault(Malformed(
+        false => Err(record_error(MalformedRecord(
             "the key is longer than any request allows",
         ))),
     }
@@ -136,14 +139,14 @@ fn decode(position: Position, record: &[u8]) -> Result<Fields<'_>, Fault> {
 /// Records that are not in the index yet.
 struct Chunk {
     keys: Vec<u8>,
-    records: Vec<Gathered>,
+    records: Vec<ChunkRecord>,
     records_max: usize,
 }
 
-struct Gathered {
+struct ChunkRecord {
     start: u32,
     end: u32,
-    record: Restored,
+    record: IndexRecord,
 }
 
 impl Chunk {
@@ -159,15 +162,15 @@ impl Chunk {
         }
     }
 
-    fn push(&mut self, at: RecordKey, fields: &Fields<'_>) {
+    fn push(&mut self, at: RecordKey, fields: &RecordFields<'_>) {
         let start = self.offset();
         self.keys.extend_from_slice(fields.key);
-        let record = Restored {
-            change: Change::new(at.position, at.tombstone),
+        let record = IndexRecord {
+            change: KeyChange::new(at.position, at.tombstone),
             created: fields.create_revision,
             version: fields.version,
         };
-        self.records.push(Gathered {
+        self.records.push(ChunkRecord {
             start,
             end: self.offset(),
             record,
@@ -183,30 +186,27 @@ impl Chunk {
         self.records.len() >= self.records_max || self.keys.len() >= CHUNK_KEY_BYTES
     }
 
-    fn key(&self, gathered: &Gathered) -> &[u8] {
-        &self.keys[gathered.start as usize..gathered.end as usize]
+    fn key(&self, entry: &ChunkRecord) -> &[u8] {
+        &self.keys[entry.start as usize..entry.end as usize]
     }
 
-    fn sort(self) -> Sorted {
+    fn sort(self) -> SortedChunk {
         let shared = self.shared_prefix();
         let mut order: Vec<(u64, u32)> = (0..)
             .zip(&self.records)
-            .map(|(place, gathered)| (leading_number(&self.key(gathered)[shared..]), place))
+            .map(|(slot, entry)| (key_prefix(&self.key(entry)[shared..]), slot))
             .collect();
         // Keys with equal numbers may still differ after the eight bytes, or in trailing zeros. Compare them in full.
         // Records of one key are already in order of position.
         order.sort_unstable_by(|left, right| {
             left.0.cmp(&right.0).then_with(|| {
-                let key = |place: u32| self.key(&self.records[place as usize]);
+                let key = |slot: u32| self.key(&self.records[slot as usize]);
                 let keys: Ordering = key(left.1).cmp(key(right.1));
                 keys.then(left.1.cmp(&right.1))
             })
         });
-        let places = order.into_iter().map(|(_, place)| place).collect();
-        Sorted {
-            chunk: self,
-            places,
-        }
+        let slots = order.into_iter().map(|(_, slot)| slot).collect();
+        SortedChunk { chunk: self, slots }
     }
 
     /// Length of the common prefix of all keys.
@@ -215,8 +215,8 @@ impl Chunk {
             return 0;
         };
         let first = self.key(first);
-        self.records.iter().fold(first.len(), |shared, gathered| {
-            let key = self.key(gathered);
+        self.records.iter().fold(first.len(), |shared, entry| {
+            let key = self.key(entry);
             match key.starts_with(&first[..shared]) {
                 true => shared,
                 false => key
@@ -230,25 +230,25 @@ impl Chunk {
 }
 
 /// A chunk and the order of its records, by key and then by position.
-struct Sorted {
+struct SortedChunk {
     chunk: Chunk,
-    places: Vec<u32>,
+    slots: Vec<u32>,
 }
 
-impl Sorted {
+impl SortedChunk {
     fn move_into(self, index: &mut KeyIndex) {
-        if self.places.is_empty() {
+        if self.slots.is_empty() {
             return;
         }
-        index.merge(self.places.iter().map(|place| {
-            let gathered = &self.chunk.records[*place as usize];
-            (self.chunk.key(gathered), gathered.record)
+        index.merge(self.slots.iter().map(|slot| {
+            let entry = &self.chunk.records[*slot as usize];
+            (self.chunk.key(entry), entry.record)
         }));
     }
 }
 
 /// The first eight bytes as a number with the same sort order.
-fn leading_number(bytes: &[u8]) -> u64 {
+fn key_prefix(bytes: &[u8]) -> u64 {
     let mut leading = [0; 8];
     let length = bytes.len().min(8);
     leading[..length].copy_from_slice(&bytes[..length]);
@@ -259,14 +259,14 @@ fn leading_number(bytes: &[u8]) -> u64 {
 pub(crate) fn read_mark(
     meta: Option<&Bucket>,
     name: &'static str,
-) -> Result<Option<Revision>, Fault> {
+) -> Result<Option<Revision>, MvccError> {
     let Some(meta) = meta else { return Ok(None) };
     let Some(mark) = meta.get(name.as_bytes())? else {
         return Ok(None);
     };
     match RecordKey::decode(&mark) {
         Some(key) => Ok(Some(key.position.revision)),
-        None => Err(Fault::Entry {
+        None => Err(MvccError::InvalidEntry {
             bucket: META_BUCKET,
             entry: name.to_owned(),
             what: "does not hold a revision",

@@ -25,27 +25,27 @@ impl fmt::Display for Revision {
 
 /// The position of a change in the history: its revision, and its number within the revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Position {
+pub struct ChangePosition {
     /// The revision of the change.
     pub revision: Revision,
     /// The number within the revision, in order of execution, starting at 0.
     pub sub: u32,
 }
 
-impl Position {
+impl ChangePosition {
     /// The position of the first change of `revision`.
-    pub fn first(revision: Revision) -> Position {
-        Position { revision, sub: 0 }
+    pub fn first(revision: Revision) -> ChangePosition {
+        ChangePosition { revision, sub: 0 }
     }
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for ChangePosition {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}_{}", self.revision, self.sub)
     }
 }
 
-/// Maximum of [`Position::sub`]. The index stores it in 31 bits. The request size and the number of existing keys limit
+/// Maximum of [`ChangePosition::sub`]. The index stores it in 31 bits. The request size and the number of existing keys limit
 /// a transaction to far fewer changes.
 pub const SUB_MAX: u32 = (1 << 31) - 1;
 
@@ -69,14 +69,14 @@ const TOMBSTONE_MARK: u8 = b't';
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordKey {
     /// The position of the change in the history.
-    pub position: Position,
+    pub position: ChangePosition,
     /// Whether the change deleted its key.
     pub tombstone: bool,
 }
 
 impl RecordKey {
     /// The key of a change that wrote a value.
-    pub fn live(position: Position) -> RecordKey {
+    pub fn live(position: ChangePosition) -> RecordKey {
         RecordKey {
             position,
             tombstone: false,
@@ -84,7 +84,7 @@ impl RecordKey {
     }
 
     /// The key of a deletion.
-    pub fn tombstone(position: Position) -> RecordKey {
+    pub fn tombstone(position: ChangePosition) -> RecordKey {
         RecordKey {
             position,
             tombstone: true,
@@ -122,7 +122,7 @@ impl RecordKey {
             return None;
         }
         Some(RecordKey {
-            position: Position {
+            position: ChangePosition {
                 revision: Revision(revision),
                 sub,
             },
@@ -133,11 +133,11 @@ impl RecordKey {
 
 /// Encodes a compaction mark of bucket `meta`, which has the form of the key of a revision's first live record.
 pub(crate) fn encode_mark(revision: Revision) -> [u8; RECORD_KEY_BYTES] {
-    encode_live(Position::first(revision))
+    encode_live(ChangePosition::first(revision))
 }
 
 /// The key of the record of a value.
-pub(crate) fn encode_live(position: Position) -> [u8; RECORD_KEY_BYTES] {
+pub(crate) fn encode_live(position: ChangePosition) -> [u8; RECORD_KEY_BYTES] {
     let (bytes, _) = RecordKey::live(position).encode();
     let mut key = [0; RECORD_KEY_BYTES];
     key.copy_from_slice(&bytes[..RECORD_KEY_BYTES]);
@@ -150,8 +150,8 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_record_key_has_the_bytes_that_etcd_stores() {
-        let position = Position {
+    fn record_key_matches_etcd_encoding() {
+        let position = ChangePosition {
             revision: Revision(2),
             sub: 0,
         };
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_record_key_are_told_apart() {
+    fn invalid_record_keys_are_rejected() {
         let good = b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\x01t";
         assert!(RecordKey::decode(good).is_some());
         assert!(RecordKey::decode(&good[..17]).is_some());
@@ -181,7 +181,7 @@ mod tests {
             right in (0..i64::MAX, 0..=SUB_MAX, any::<bool>()),
         ) {
             let key = |(revision, sub, tombstone)| RecordKey {
-                position: Position { revision: Revision(revision), sub },
+                position: ChangePosition { revision: Revision(revision), sub },
                 tombstone,
             };
             let (left, right) = (key(left), key(right));

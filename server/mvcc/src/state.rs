@@ -5,26 +5,27 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use storage::{Bucket, Committed, Value};
+use storage::{Bucket, Committed, ValueRef};
 
 use crate::hash::KeyHash;
-use crate::index::Index;
-use crate::key_index::Towards;
+use crate::index::SharedIndex;
+use crate::key_index::Direction;
 use crate::range::{
-    Content, Filters, KeyRange, Order, RangeAnswer, RangeQuery, RecordList, SortBy,
+    KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters,
+    SortBy,
 };
-use crate::recent::Recent;
-use crate::record::{Fields, KeyValue};
-use crate::refusal::{Fault, ReadError, Refusal};
-use crate::revision::{Position, RECORD_KEY_BYTES, RecordKey, Revision, encode_live};
+use crate::recent::RecentRecords;
+use crate::record::{KeyValue, RecordFields};
+use crate::refusal::{MvccError, ReadError, RevisionError};
+use crate::revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, encode_live};
 
 /// The bucket of the records.
 pub(crate) const KEY_BUCKET: &str = "key";
 
 /// A state of the store: the writer's or a view's. They share all their parts.
-pub(crate) struct State {
-    pub(crate) index: Index,
-    pub(crate) recent: Recent,
+pub(crate) struct StoreState {
+    pub(crate) index: SharedIndex,
+    pub(crate) recent: RecentRecords,
     pub(crate) committed: Committed,
     pub(crate) records: Option<Bucket>,
     /// Records up to this revision are in `records`, later ones in `recent`.
@@ -35,10 +36,10 @@ pub(crate) struct State {
     pub(crate) hashes: Arc<Vec<KeyHash>>,
 }
 
-impl State {
+impl StoreState {
     /// An immutable snapshot of the current state, for readers.
-    pub(crate) fn view(&self) -> State {
-        State {
+    pub(crate) fn view(&self) -> StoreState {
+        StoreState {
             index: self.index.view(self.revision),
             recent: self.recent.clone(),
             committed: self.committed.clone(),
@@ -54,7 +55,7 @@ impl State {
         &mut self,
         committed: Committed,
         revision: Revision,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), MvccError> {
         self.records = committed.bucket(KEY_BUCKET)?;
         self.committed = committed;
         self.committed_revision = revision;
@@ -63,22 +64,26 @@ impl State {
     }
 
     /// The revision to read for a request, if it is readable. `current` is the current revision.
-    pub(crate) fn readable(
+    pub(crate) fn resolve_revision(
         &self,
-        asked: Option<Revision>,
+        requested: Option<Revision>,
         current: Revision,
-    ) -> Result<Revision, Refusal> {
-        let revision = asked.unwrap_or(current);
+    ) -> Result<Revision, RevisionError> {
+        let revision = requested.unwrap_or(current);
         if revision > current {
-            return Err(Refusal::FutureRevision { current });
+            return Err(RevisionError::FutureRevision { current });
         }
         match self.compacted {
-            Some(oldest) if revision < oldest => Err(Refusal::Compacted { oldest }),
+            Some(oldest) if revision < oldest => Err(RevisionError::Compacted { oldest }),
             _ => Ok(revision),
         }
     }
 
-    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KeyValue>, Fault> {
+    pub(crate) fn get(
+        &self,
+        key: &[u8],
+        revision: Revision,
+    ) -> Result<Option<KeyValue>, MvccError> {
         self.index
             .get(key, revision)
             .map(|position| self.pair(position))
@@ -86,7 +91,7 @@ impl State {
     }
 
     /// The pair whose record is at `position`, which must come from the index.
-    pub(crate) fn pair(&self, position: Position) -> Result<KeyValue, Fault> {
+    pub(crate) fn pair(&self, position: ChangePosition) -> Result<KeyValue, MvccError> {
         let record = if position.revision > self.committed_revision {
             self.recent.get(position).map(|found| found.record.clone())
         } else if let Some(records) = &self.records {
@@ -101,13 +106,13 @@ impl State {
         &self,
         query: &RangeQuery,
         current: Revision,
-    ) -> Result<RangeAnswer, ReadError> {
-        let at = self.readable(query.revision, current)?;
-        if let (KeyRange::Single(key), Content::Pairs, false) =
+    ) -> Result<RangeResult, ReadError> {
+        let at = self.resolve_revision(query.revision, current)?;
+        if let (KeyRange::Single(key), RangeContent::Pairs, false) =
             (&query.keys, query.content, query.filters.is_set())
         {
             let pair = self.get(key, at)?;
-            return Ok(RangeAnswer {
+            return Ok(RangeResult {
                 count: u64::from(pair.is_some()),
                 pairs: pair.into_iter().collect(),
                 more: false,
@@ -115,27 +120,27 @@ impl State {
             });
         }
         let count = self.index.count(&query.keys, at);
-        let mut answer = RangeAnswer {
+        let mut result = RangeResult {
             pairs: Vec::new(),
             count,
             more: false,
             revision: current,
         };
-        if query.content == Content::CountOnly || count == 0 {
-            return Ok(answer);
+        if query.content == RangeContent::CountOnly || count == 0 {
+            return Ok(result);
         }
-        (answer.pairs, answer.more) = match Plan::of(query) {
-            Plan::FirstByKey(towards) => self.first_by_key(query, at, towards, count)?,
-            Plan::SortFirstByKey => self.sort_first_by_key(query, at, count)?,
-            Plan::SortAll => self.sort_all(query, at, count)?,
+        (result.pairs, result.more) = match QueryPlan::for_query(query) {
+            QueryPlan::FirstByKey(direction) => self.first_by_key(query, at, direction, count)?,
+            QueryPlan::SortFirstByKey => self.sort_first_by_key(query, at, count)?,
+            QueryPlan::SortAll => self.sort_all(query, at, count)?,
         };
-        if query.content == Content::KeysOnly {
-            answer
+        if query.content == RangeContent::KeysOnly {
+            result
                 .pairs
                 .iter_mut()
                 .for_each(|pair| *pair = pair.without_value());
         }
-        Ok(answer)
+        Ok(result)
     }
 
     /// For a result in key order. Reads only the records that are returned.
@@ -143,20 +148,20 @@ impl State {
         &self,
         query: &RangeQuery,
         at: Revision,
-        towards: Towards,
+        direction: Direction,
         count: u64,
-    ) -> Result<(Vec<KeyValue>, bool), Fault> {
+    ) -> Result<(Vec<KeyValue>, bool), MvccError> {
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
         if !query.filters.is_set() {
-            let positions = self.positions(&query.keys, at, towards, limit.min(as_usize(count)));
+            let positions = self.positions(&query.keys, at, direction, limit.min(as_usize(count)));
             return Ok((self.pairs(&positions)?, count > limit as u64));
         }
-        let mut positions = self.positions(&query.keys, at, towards, as_usize(count));
-        positions.retain(|position| admits_change(&query.filters, *position));
+        let mut positions = self.positions(&query.keys, at, direction, as_usize(count));
+        positions.retain(|position| matches_mod_revision(&query.filters, *position));
         let mut pairs = Vec::new();
         for position in positions {
             let pair = self.pair(position)?;
-            if !query.filters.admit(&pair) {
+            if !query.filters.matches(&pair) {
                 continue;
             }
             if pairs.len() == limit {
@@ -174,12 +179,12 @@ impl State {
         query: &RangeQuery,
         at: Revision,
         count: u64,
-    ) -> Result<(Vec<KeyValue>, bool), Fault> {
+    ) -> Result<(Vec<KeyValue>, bool), MvccError> {
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
         let taken = limit.saturating_add(1).min(as_usize(count));
-        let positions = self.positions(&query.keys, at, Towards::Greater, taken);
+        let positions = self.positions(&query.keys, at, Direction::Ascending, taken);
         let mut pairs = self.pairs(&positions)?;
-        sort(&mut pairs, query.sort_by, Order::Ascending);
+        sort(&mut pairs, query.sort_by, RangeOrder::Ascending);
         pairs.truncate(limit);
         Ok((pairs, count > limit as u64))
     }
@@ -189,12 +194,12 @@ impl State {
         query: &RangeQuery,
         at: Revision,
         count: u64,
-    ) -> Result<(Vec<KeyValue>, bool), Fault> {
+    ) -> Result<(Vec<KeyValue>, bool), MvccError> {
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
-        let mut positions = self.positions(&query.keys, at, Towards::Greater, as_usize(count));
-        positions.retain(|position| admits_change(&query.filters, *position));
+        let mut positions = self.positions(&query.keys, at, Direction::Ascending, as_usize(count));
+        positions.retain(|position| matches_mod_revision(&query.filters, *position));
         let mut pairs = self.pairs(&positions)?;
-        pairs.retain(|pair| query.filters.admit(pair));
+        pairs.retain(|pair| query.filters.matches(pair));
         sort(&mut pairs, query.sort_by, query.order);
         let more = pairs.len() > limit;
         pairs.truncate(limit);
@@ -206,16 +211,16 @@ impl State {
         &self,
         keys: &KeyRange,
         at: Revision,
-        towards: Towards,
-        most: usize,
-    ) -> Vec<Position> {
-        if most == 0 {
+        direction: Direction,
+        limit_keys: usize,
+    ) -> Vec<ChangePosition> {
+        if limit_keys == 0 {
             return Vec::new();
         }
-        let mut positions = Vec::with_capacity(most);
-        self.index.walk(keys, at, towards, |_, position| {
+        let mut positions = Vec::with_capacity(limit_keys);
+        self.index.walk(keys, at, direction, |_, position| {
             positions.push(position);
-            match positions.len() < most {
+            match positions.len() < limit_keys {
                 true => ControlFlow::Continue(()),
                 false => ControlFlow::Break(()),
             }
@@ -229,14 +234,15 @@ impl State {
         query: &RangeQuery,
         current: Revision,
     ) -> Result<RecordList<'_>, ReadError> {
-        let at = self.readable(query.revision, current)?;
+        let at = self.resolve_revision(query.revision, current)?;
         let count = self.index.count(&query.keys, at);
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
-        let most = limit.min(as_usize(count));
-        let positions = self.positions(&query.keys, at, Towards::Greater, most);
+        let limit_keys = limit.min(as_usize(count));
+        let positions = self.positions(&query.keys, at, Direction::Ascending, limit_keys);
         let records = self.read_each(&positions, |position, record| {
             let bytes = record.bytes();
-            Fields::check(bytes).map_err(|source| Fault::Record { position, source })?;
+            RecordFields::check(bytes)
+                .map_err(|source| MvccError::InvalidRecord { position, source })?;
             Ok(bytes)
         })?;
         Ok(RecordList {
@@ -247,7 +253,7 @@ impl State {
         })
     }
 
-    fn pairs(&self, positions: &[Position]) -> Result<Vec<KeyValue>, Fault> {
+    fn pairs(&self, positions: &[ChangePosition]) -> Result<Vec<KeyValue>, MvccError> {
         self.read_each(positions, |position, record| {
             decode_pair(position, Some(record.share()))
         })
@@ -256,9 +262,9 @@ impl State {
     /// Reads the records at these positions.
     fn read_each<'s, T>(
         &'s self,
-        positions: &[Position],
-        read: impl Fn(Position, Record<'s>) -> Result<T, Fault>,
-    ) -> Result<Vec<T>, Fault> {
+        positions: &[ChangePosition],
+        read: impl Fn(ChangePosition, RecordRef<'s>) -> Result<T, MvccError>,
+    ) -> Result<Vec<T>, MvccError> {
         // The file stores records in revision order, so read them in that order.
         let numbered = positions.iter().enumerate();
         let mut order: Vec<(Revision, usize)> = numbered
@@ -273,20 +279,20 @@ impl State {
         all.resize_with(positions.len(), || None);
         if let Some(records) = &self.records {
             let keys = stored.iter().map(|(_, at)| encode_live(positions[*at]));
-            let mut places = stored.iter().map(|(_, at)| *at);
+            let mut slots = stored.iter().map(|(_, at)| *at);
             records.get_each(keys, |record| {
-                let at = places.next().expect("one for each key");
+                let at = slots.next().expect("one for each key");
                 let position = positions[at];
-                let record = record.ok_or(Fault::Missing { position })?;
-                all[at] = Some(read(position, Record::Stored(record))?);
-                Ok::<_, Fault>(())
+                let record = record.ok_or(MvccError::MissingRecord { position })?;
+                all[at] = Some(read(position, RecordRef::Stored(record))?);
+                Ok::<_, MvccError>(())
             })?;
         }
         for (_, at) in others {
             let position = positions[*at];
             let found = self.recent.get(position);
-            let found = found.ok_or(Fault::Missing { position })?;
-            all[*at] = Some(read(position, Record::Recent(&found.record))?);
+            let found = found.ok_or(MvccError::MissingRecord { position })?;
+            all[*at] = Some(read(position, RecordRef::Recent(&found.record))?);
         }
         let all = all.into_iter();
         Ok(all.map(|one| one.expect("each has its turn")).collect())
@@ -295,8 +301,8 @@ impl State {
     /// All existing records from `from` on, in order: first the committed ones, then the recent ones.
     pub(crate) fn records_from(
         &self,
-        from: Position,
-    ) -> Result<impl Iterator<Item = Result<(RecordKey, Bytes), Fault>> + '_, Fault> {
+        from: ChangePosition,
+    ) -> Result<impl Iterator<Item = Result<(RecordKey, Bytes), MvccError>> + '_, MvccError> {
         let (start, _) = RecordKey::live(from).encode();
         let committed = match &self.records {
             Some(records) if from.revision <= self.committed_revision => {
@@ -308,43 +314,43 @@ impl State {
             let (key, record) = entry?;
             Ok((decode_record_key(&key)?, record))
         });
-        let first_recent = from.max(Position::first(self.committed_revision.next()));
-        let recent = self.recent.from(first_recent);
+        let first_recent = from.max(ChangePosition::first(self.committed_revision.next()));
+        let recent = self.recent.iter_from(first_recent);
         Ok(committed.chain(recent.map(|found| Ok((found.key, found.record.clone())))))
     }
 }
 
 /// A record borrowed from the file or from the uncommitted records.
-enum Record<'s> {
-    Stored(Value<'s>),
+enum RecordRef<'s> {
+    Stored(ValueRef<'s>),
     Recent(&'s Bytes),
 }
 
-impl<'s> Record<'s> {
+impl<'s> RecordRef<'s> {
     fn bytes(&self) -> &'s [u8] {
         match self {
-            Record::Stored(value) => value.bytes(),
-            Record::Recent(bytes) => bytes,
+            RecordRef::Stored(value) => value.bytes(),
+            RecordRef::Recent(bytes) => bytes,
         }
     }
 
     fn share(&self) -> Bytes {
         match self {
-            Record::Stored(value) => value.share(),
-            Record::Recent(bytes) => (*bytes).clone(),
+            RecordRef::Stored(value) => value.to_shared(),
+            RecordRef::Recent(bytes) => (*bytes).clone(),
         }
     }
 }
 
 /// The pair in a record that must exist.
-fn decode_pair(position: Position, record: Option<Bytes>) -> Result<KeyValue, Fault> {
-    let record = record.ok_or(Fault::Missing { position })?;
-    KeyValue::decode(record).map_err(|source| Fault::Record { position, source })
+fn decode_pair(position: ChangePosition, record: Option<Bytes>) -> Result<KeyValue, MvccError> {
+    let record = record.ok_or(MvccError::MissingRecord { position })?;
+    KeyValue::decode(record).map_err(|source| MvccError::InvalidRecord { position, source })
 }
 
 /// Decodes a key of bucket `key`.
-pub(crate) fn decode_record_key(key: &[u8]) -> Result<RecordKey, Fault> {
-    RecordKey::decode(key).ok_or_else(|| Fault::Entry {
+pub(crate) fn decode_record_key(key: &[u8]) -> Result<RecordKey, MvccError> {
+    RecordKey::decode(key).ok_or_else(|| MvccError::InvalidEntry {
         bucket: KEY_BUCKET,
         entry: key.escape_ascii().to_string(),
         what: "is not a revision",
@@ -352,27 +358,27 @@ pub(crate) fn decode_record_key(key: &[u8]) -> Result<RecordKey, Fault> {
 }
 
 /// How much of a range must be read for a query.
-enum Plan {
-    FirstByKey(Towards),
+enum QueryPlan {
+    FirstByKey(Direction),
     SortFirstByKey,
     SortAll,
 }
 
-impl Plan {
-    fn of(query: &RangeQuery) -> Plan {
+impl QueryPlan {
+    fn for_query(query: &RangeQuery) -> QueryPlan {
         match (query.sort_by, query.order) {
-            (SortBy::Key, Order::Descending) => Plan::FirstByKey(Towards::Smaller),
-            (SortBy::Key, _) => Plan::FirstByKey(Towards::Greater),
-            (_, Order::Unspecified) if query.limit.is_some() && !query.filters.is_set() => {
-                Plan::SortFirstByKey
+            (SortBy::Key, RangeOrder::Descending) => QueryPlan::FirstByKey(Direction::Descending),
+            (SortBy::Key, _) => QueryPlan::FirstByKey(Direction::Ascending),
+            (_, RangeOrder::Unspecified) if query.limit.is_some() && !query.filters.is_set() => {
+                QueryPlan::SortFirstByKey
             }
-            _ => Plan::SortAll,
+            _ => QueryPlan::SortAll,
         }
     }
 }
 
 /// Whether a pair passes the filters on the last change. This is known without reading its record.
-fn admits_change(filters: &Filters, position: Position) -> bool {
+fn matches_mod_revision(filters: &RevisionFilters, position: ChangePosition) -> bool {
     filters
         .mod_revision_min
         .is_none_or(|min| position.revision >= min)
@@ -381,7 +387,7 @@ fn admits_change(filters: &Filters, position: Position) -> bool {
             .is_none_or(|max| position.revision <= max)
 }
 
-fn sort(pairs: &mut [KeyValue], by: SortBy, order: Order) {
+fn sort(pairs: &mut [KeyValue], by: SortBy, order: RangeOrder) {
     let compare = |left: &KeyValue, right: &KeyValue| -> Ordering {
         match by {
             SortBy::Key => left.key().cmp(right.key()),
@@ -392,7 +398,7 @@ fn sort(pairs: &mut [KeyValue], by: SortBy, order: Order) {
         }
     };
     match order {
-        Order::Descending => pairs.sort_by(|left, right| compare(right, left)),
+        RangeOrder::Descending => pairs.sort_by(|left, right| compare(right, left)),
         _ => pairs.sort_by(compare),
     }
 }

@@ -13,16 +13,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use storage::{Batch, Committed};
 
-use crate::change::Change;
+use crate::change::WriteTxn;
 use crate::compaction::{Compaction, FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
-use crate::index::Index;
-use crate::range::{RangeAnswer, RangeQuery};
-use crate::recent::Recent;
+use crate::index::SharedIndex;
+use crate::range::{RangeQuery, RangeResult};
+use crate::recent::RecentRecords;
 use crate::record::{KeyValue, LeaseId};
-use crate::refusal::{Fault, ReadError};
+use crate::refusal::{MvccError, ReadError};
 use crate::restore::{read_mark, restore};
 use crate::revision::Revision;
-use crate::state::{KEY_BUCKET, State};
+use crate::state::{KEY_BUCKET, StoreState};
 use crate::view::View;
 
 /// A batch with this many operations is committed at once. etcd has the same limit.
@@ -37,30 +37,30 @@ pub const RECENT_BYTES_MAX: usize = 256 << 20;
 
 /// A multi-version key-value store, open for writing. See the module documentation.
 pub struct Store {
-    pub(crate) state: State,
+    pub(crate) state: StoreState,
     pub(crate) batch: Batch,
-    pub(crate) batches: Batches,
+    pub(crate) batches: BatchTracker,
     pub(crate) compaction: Compaction,
 }
 
 /// The state of the batches.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Batches {
+pub(crate) struct BatchTracker {
     /// Number of the current batch.
-    pub(crate) gathering: u64,
+    pub(crate) current: u64,
     /// The last revision of the batch that is being committed.
-    under_way: Option<Revision>,
+    in_flight: Option<Revision>,
 }
 
-impl Batches {
+impl BatchTracker {
     /// Number of the last durable batch.
     pub(crate) fn durable(self) -> u64 {
-        self.gathering - if self.under_way.is_some() { 2 } else { 1 }
+        self.current - if self.in_flight.is_some() { 2 } else { 1 }
     }
 }
 
 /// A newly opened store.
-pub struct Opened {
+pub struct OpenedStore {
     /// The store.
     pub store: Store,
     /// The keys that are attached to a lease.
@@ -73,7 +73,7 @@ impl Store {
     ///
     /// # Errors
     /// When the file cannot be read or contains invalid data.
-    pub fn open(committed: Committed) -> Result<Opened, Fault> {
+    pub fn open(committed: Committed) -> Result<OpenedStore, MvccError> {
         let mut batch = Batch::new();
         let records = committed.bucket(KEY_BUCKET)?;
         let meta = committed.bucket(META_BUCKET)?;
@@ -85,13 +85,13 @@ impl Store {
         let scheduled = read_mark(meta.as_ref(), SCHEDULED_MARK)?;
         let finished = read_mark(meta.as_ref(), FINISHED_MARK)?;
         let restored = restore(records.as_ref())?;
-        committed.let_go();
+        committed.release_resident_pages();
         let compacted = scheduled.max(finished);
         let marks = compacted.unwrap_or(Revision::FIRST);
         let revision = restored.last.max(Revision::FIRST).max(marks);
-        let state = State {
-            index: Index::new(restored.index),
-            recent: Recent::default(),
+        let state = StoreState {
+            index: SharedIndex::new(restored.index),
+            recent: RecentRecords::default(),
             committed,
             records,
             committed_revision: revision,
@@ -102,13 +102,13 @@ impl Store {
         let store = Store {
             state,
             batch,
-            batches: Batches {
-                gathering: 1,
-                under_way: None,
+            batches: BatchTracker {
+                current: 1,
+                in_flight: None,
             },
             compaction: Compaction::resume(scheduled, finished),
         };
-        Ok(Opened {
+        Ok(OpenedStore {
             store,
             attached: restored.attached.into_iter().collect(),
         })
@@ -132,15 +132,15 @@ impl Store {
     }
 
     /// Begins a write transaction.
-    pub fn change(&mut self) -> Change<'_> {
-        Change::new(self)
+    pub fn write_txn(&mut self) -> WriteTxn<'_> {
+        WriteTxn::new(self)
     }
 
     /// Reads a range of the current state, without the cost of creating a view.
     ///
     /// # Errors
     /// See [`View::range`].
-    pub fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, ReadError> {
+    pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
         self.state.range(query, self.state.revision)
     }
 
@@ -148,7 +148,7 @@ impl Store {
     ///
     /// # Errors
     /// When the record cannot be read.
-    pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, Fault> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, MvccError> {
         self.state.get(key, self.state.revision)
     }
 
@@ -191,11 +191,11 @@ impl Store {
     /// [`Store::batch_committed`] before taking the next.
     pub fn take_batch(&mut self) -> Batch {
         assert!(
-            self.batches.under_way.is_none(),
+            self.batches.in_flight.is_none(),
             "another batch is being committed"
         );
-        self.batches.under_way = Some(self.state.revision);
-        self.batches.gathering += 1;
+        self.batches.in_flight = Some(self.state.revision);
+        self.batches.current += 1;
         std::mem::take(&mut self.batch)
     }
 
@@ -203,10 +203,10 @@ impl Store {
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn batch_committed(&mut self, committed: Committed) -> Result<(), Fault> {
+    pub fn batch_committed(&mut self, committed: Committed) -> Result<(), MvccError> {
         let revision = self
             .batches
-            .under_way
+            .in_flight
             .take()
             .expect("a batch is being committed");
         self.state.set_committed(committed, revision)?;
@@ -219,9 +219,9 @@ impl Store {
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn file_rewritten(&mut self, committed: Committed) -> Result<(), Fault> {
+    pub fn file_rewritten(&mut self, committed: Committed) -> Result<(), MvccError> {
         assert!(
-            self.batches.under_way.is_none(),
+            self.batches.in_flight.is_none(),
             "the file must be rewritten between commits"
         );
         let revision = self.state.committed_revision;

@@ -1,13 +1,13 @@
 //! The size of each record, for space usage reports.
 
-use crate::record::Fields;
-use crate::refusal::Fault;
-use crate::revision::{Position, Revision};
+use crate::record::RecordFields;
+use crate::refusal::MvccError;
+use crate::revision::{ChangePosition, Revision};
 use crate::view::View;
 
 /// A change of a key that no compaction has removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stored<'a> {
+pub struct StoredRecord<'a> {
     /// The key.
     pub key: &'a [u8],
     /// The size of key and value.
@@ -26,22 +26,25 @@ impl View {
     ///
     /// # Errors
     /// When a record cannot be read.
-    pub fn look_through(
+    pub fn for_each_record(
         &self,
         prefix: &[u8],
-        mut look: impl FnMut(Stored<'_>),
-    ) -> Result<(), Fault> {
-        for entry in self.state.records_from(Position::first(Revision(0)))? {
+        mut visit: impl FnMut(StoredRecord<'_>),
+    ) -> Result<(), MvccError> {
+        for entry in self
+            .state
+            .records_from(ChangePosition::first(Revision(0)))?
+        {
             let (at, record) = entry?;
             let position = at.position;
-            let fields = Fields::decode(&record);
-            let fields = fields.map_err(|source| Fault::Record { position, source })?;
+            let fields = RecordFields::decode(&record);
+            let fields = fields.map_err(|source| MvccError::InvalidRecord { position, source })?;
             // A revision bump leaves a record without a key.
             if fields.key.is_empty() || !fields.key.starts_with(prefix) {
                 continue;
             }
             let current = self.state.index.get(fields.key, self.state.revision);
-            look(Stored {
+            visit(StoredRecord {
                 key: fields.key,
                 bytes: (fields.key.len() + fields.value.len()) as u64,
                 revision: position.revision,

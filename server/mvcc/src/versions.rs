@@ -1,25 +1,25 @@
 //! The versions of keys that can still be read, for history queries.
 
 use crate::change::Event;
-use crate::history::{Change, record_stays};
+use crate::history::{KeyChange, record_survives};
 use crate::range::KeyRange;
-use crate::refusal::Fault;
-use crate::revision::{Position, Revision};
+use crate::refusal::MvccError;
+use crate::revision::{ChangePosition, Revision};
 use crate::view::View;
 
 impl View {
     /// The positions of the changes that [`View::versions`] returns for one key.
-    pub fn places(&self, key: &[u8]) -> Vec<Position> {
+    pub fn version_positions(&self, key: &[u8]) -> Vec<ChangePosition> {
         let changes = self.state.index.changes(key, self.revision()).into_iter();
-        let stays = changes.filter(|change| self.stays(*change, key));
-        stays.map(Change::position).collect()
+        let surviving = changes.filter(|change| self.survives_compaction(*change, key));
+        surviving.map(KeyChange::position).collect()
     }
 
     /// Whether a change survives the last compaction, which may not have reached it yet.
-    fn stays(&self, change: Change, key: &[u8]) -> bool {
+    fn survives_compaction(&self, change: KeyChange, key: &[u8]) -> bool {
         let compacted = self.compact_revision().unwrap_or(Revision(0));
         let last = self.state.index.last_change(key, compacted);
-        record_stays(change, last, compacted)
+        record_survives(change, last, compacted)
     }
 
     /// The changes of keys from a position on, in order: those since the last compaction, and before them the ones that
@@ -31,17 +31,17 @@ impl View {
     pub fn versions<'a>(
         &'a self,
         keys: &'a KeyRange,
-        from: Position,
-    ) -> Result<Box<dyn Iterator<Item = Result<Event, Fault>> + 'a>, Fault> {
+        from: ChangePosition,
+    ) -> Result<Box<dyn Iterator<Item = Result<Event, MvccError>> + 'a>, MvccError> {
         if let KeyRange::Single(key) = keys {
-            let places = self.places(key).into_iter();
-            let places = places.filter(move |position| *position >= from);
-            return Ok(Box::new(places.map(|position| {
+            let positions = self.version_positions(key).into_iter();
+            let positions = positions.filter(move |position| *position >= from);
+            return Ok(Box::new(positions.map(|position| {
                 let mut records = self.state.records_from(position)?;
                 let found = records.next().transpose()?;
                 let (at, record) = found
                     .filter(|(at, _)| at.position == position)
-                    .ok_or(Fault::Missing { position })?;
+                    .ok_or(MvccError::MissingRecord { position })?;
                 Event::from_record(at, record)
             })));
         }
@@ -53,13 +53,13 @@ impl View {
         Ok(Box::new(events.filter_map(move |event| {
             let (at, event) = match event {
                 Ok(found) => found,
-                Err(fault) => return Some(Err(fault)),
+                Err(error) => return Some(Err(error)),
             };
             let key = event.pair.key();
             // A revision bump leaves a record without a key.
-            let is_wanted = !key.is_empty() && keys.contains(key);
-            let change = Change::new(at.position, at.tombstone);
-            (is_wanted && self.stays(change, key)).then_some(Ok(event))
+            let is_in_range = !key.is_empty() && keys.contains(key);
+            let change = KeyChange::new(at.position, at.tombstone);
+            (is_in_range && self.survives_compaction(change, key)).then_some(Ok(event))
         })))
     }
 }

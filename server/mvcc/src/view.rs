@@ -6,11 +6,11 @@ use storage::Committed;
 
 use crate::change::Event;
 use crate::hash::{self, KeyHash};
-use crate::range::{KeyRange, RangeAnswer, RangeQuery, RecordList};
+use crate::range::{KeyRange, RangeQuery, RangeResult, RecordList};
 use crate::record::KeyValue;
-use crate::refusal::{Fault, ReadError};
-use crate::revision::{Position, Revision};
-use crate::state::State;
+use crate::refusal::{MvccError, ReadError};
+use crate::revision::{ChangePosition, Revision};
+use crate::state::StoreState;
 
 /// A snapshot of the store: immutable, cheap to clone, and readable from any thread. Later writes, commits and
 /// compactions do not affect it.
@@ -19,7 +19,7 @@ use crate::state::State;
 /// reclaimed.
 #[derive(Clone)]
 pub struct View {
-    pub(crate) state: Arc<State>,
+    pub(crate) state: Arc<StoreState>,
 }
 
 impl View {
@@ -52,7 +52,7 @@ impl View {
     ///
     /// # Errors
     /// If the revision is older than the last compaction or newer than the current one, or a record cannot be read.
-    pub fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, ReadError> {
+    pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
         self.state.range(query, self.state.revision)
     }
 
@@ -71,7 +71,7 @@ impl View {
     /// # Errors
     /// See [`View::range`].
     pub fn count(&self, keys: &KeyRange, revision: Option<Revision>) -> Result<u64, ReadError> {
-        let revision = self.state.readable(revision, self.state.revision)?;
+        let revision = self.state.resolve_revision(revision, self.state.revision)?;
         Ok(self.state.index.count(keys, revision))
     }
 
@@ -84,7 +84,7 @@ impl View {
         key: &[u8],
         revision: Option<Revision>,
     ) -> Result<Option<KeyValue>, ReadError> {
-        let revision = self.state.readable(revision, self.state.revision)?;
+        let revision = self.state.resolve_revision(revision, self.state.revision)?;
         Ok(self.state.get(key, revision)?)
     }
 
@@ -96,10 +96,10 @@ impl View {
     pub fn history(
         &self,
         from: Revision,
-    ) -> Result<impl Iterator<Item = Result<Event, Fault>> + '_, ReadError> {
+    ) -> Result<impl Iterator<Item = Result<Event, MvccError>> + '_, ReadError> {
         self.state
-            .readable(Some(from.min(self.state.revision)), self.state.revision)?;
-        let records = self.state.records_from(Position::first(from))?;
+            .resolve_revision(Some(from.min(self.state.revision)), self.state.revision)?;
+        let records = self.state.records_from(ChangePosition::first(from))?;
         Ok(records.map(|record| {
             let (key, record) = record?;
             Event::from_record(key, record)
@@ -111,12 +111,12 @@ impl View {
     ///
     /// # Errors
     /// When the record cannot be read.
-    pub fn previous(&self, event: &Event) -> Result<Option<KeyValue>, Fault> {
+    pub fn previous(&self, event: &Event) -> Result<Option<KeyValue>, MvccError> {
         let before = Revision(event.position.revision.0 - 1);
         if event.is_creation()
             || self
                 .state
-                .readable(Some(before), self.state.revision)
+                .resolve_revision(Some(before), self.state.revision)
                 .is_err()
         {
             return Ok(None);

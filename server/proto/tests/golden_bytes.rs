@@ -23,7 +23,7 @@ fn bytes_of_hex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_key_value_is_written_in_field_order() {
+fn key_value_encodes_in_field_order() {
     let foo = mvccpb::KeyValue {
         key: Bytes::from_static(b"foo"),
         create_revision: 2,
@@ -36,7 +36,7 @@ fn a_key_value_is_written_in_field_order() {
 }
 
 #[test]
-fn a_delete_event_carries_key_and_revision_only() {
+fn delete_event_has_only_key_and_revision() {
     let event = mvccpb::Event {
         r#type: mvccpb::event::EventType::Delete as i32,
         kv: Some(mvccpb::KeyValue {
@@ -50,7 +50,7 @@ fn a_delete_event_carries_key_and_revision_only() {
 }
 
 #[test]
-fn a_logged_put_has_the_request_before_the_header() {
+fn raft_put_encodes_request_before_header() {
     let request = pb::InternalRaftRequest {
         header: Some(pb::RequestHeader {
             id: 7,
@@ -67,7 +67,7 @@ fn a_logged_put_has_the_request_before_the_header() {
 }
 
 #[test]
-fn requests_of_the_log_have_their_published_numbers() {
+fn raft_request_field_numbers_match_etcd() {
     let request = pb::InternalRaftRequest {
         cluster_version_set: Some(membershippb::ClusterVersionSetRequest {
             ver: "3.6.0".into(),
@@ -95,7 +95,7 @@ fn requests_of_the_log_have_their_published_numbers() {
 }
 
 #[test]
-fn a_version_2_request_of_an_old_log_is_kept_with_its_zeros() {
+fn v2_request_keeps_explicit_zero_values() {
     let request = pb::InternalRaftRequest {
         v2: Some(pb::Request {
             id: Some(3),
@@ -110,7 +110,7 @@ fn a_version_2_request_of_an_old_log_is_kept_with_its_zeros() {
 }
 
 #[test]
-fn a_compare_on_a_range_writes_its_operand_before_the_range_end() {
+fn compare_encodes_operand_before_range_end() {
     use pb::compare::{CompareResult, CompareTarget, TargetUnion};
     let compare = pb::Compare {
         result: CompareResult::Less as i32,
@@ -153,7 +153,7 @@ fn watch_events_are_field_eleven() {
 }
 
 #[test]
-fn permissions_and_members_have_their_published_numbers() {
+fn role_and_member_field_numbers_match_etcd() {
     let role = authpb::Role {
         name: Bytes::from_static(b"r"),
         key_permission: vec![authpb::Permission {
@@ -174,7 +174,7 @@ fn permissions_and_members_have_their_published_numbers() {
 }
 
 #[test]
-fn a_status_answer_has_its_published_numbers() {
+fn status_response_field_numbers_match_etcd() {
     let status = pb::StatusResponse {
         db_size_in_use: 1,
         storage_version: "3.6.0".into(),
@@ -189,7 +189,7 @@ fn a_status_answer_has_its_published_numbers() {
 }
 
 #[test]
-fn an_unknown_field_of_a_newer_client_is_skipped() {
+fn unknown_fields_are_skipped() {
     let bytes = bytes_of_hex("0a0161 d20f0178");
     let request = pb::RangeRequest::decode(bytes.as_slice()).expect("decodes");
     assert_eq!(request.key, Bytes::from_static(b"a"));

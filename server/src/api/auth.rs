@@ -18,17 +18,17 @@ use proto::etcdserverpb::{
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse,
     InternalAuthenticateRequest, InternalRaftRequest, ResponseHeader,
 };
-use state_machine::{PasswordCheck, ROOT, Refusal};
+use state_machine::{PasswordCheck, ROOT, RequestError};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::auth::{self, SimpleTokens, Tokens};
+use crate::auth::{self, SimpleTokens, TokenProvider};
 use crate::caller::Caller;
-use crate::config::FORM_OF_TODAY_SINCE;
-use crate::requests::NoAnswer;
-use crate::status::{BadRequest, of_lost_task, of_refusal};
-use crate::this_member::Member;
-use crate::views::State;
+use crate::config::CURRENT_ENTRY_FORMAT_SINCE;
+use crate::requests::SubmitError;
+use crate::status::{BadRequest, from_join_error, from_request_error};
+use crate::this_member::LocalMember;
+use crate::views::AppliedState;
 
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
 
@@ -37,18 +37,18 @@ const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 const SHORT_PASSWORD_BYTES: usize = 8;
 /// Maximum concurrent password hashes. Any client can trigger one, each takes 50 ms or more of CPU, and the raft
 /// threads need cores too.
-const HASHES_AT_ONCE_MAX: usize = 2;
+const CONCURRENT_HASHES_MAX: usize = 2;
 
 pub(super) struct AuthService {
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     hashes: Semaphore,
 }
 
 impl AuthService {
-    pub(super) fn new(member: Arc<Member>) -> AuthService {
+    pub(super) fn new(member: Arc<LocalMember>) -> AuthService {
         AuthService {
             member,
-            hashes: Semaphore::new(HASHES_AT_ONCE_MAX),
+            hashes: Semaphore::new(CONCURRENT_HASHES_MAX),
         }
     }
 
@@ -65,31 +65,31 @@ impl AuthService {
     }
 
     /// Returns the caller, and a current state to read users and roles from.
-    async fn read<T>(&self, request: &Request<T>) -> Result<(Caller, Arc<State>), Status> {
+    async fn read<T>(&self, request: &Request<T>) -> Result<(Caller, Arc<AppliedState>), Status> {
         let caller = self.member.caller(request)?;
         Ok((caller, self.member.linearizable_state().await?))
     }
 
-    fn header_of(&self, state: &State) -> Option<ResponseHeader> {
+    fn header_of(&self, state: &AppliedState) -> Option<ResponseHeader> {
         self.member.header(state.view.revision())
     }
 
     /// Runs CPU-heavy work on a blocking thread, so that it does not delay other requests.
-    async fn slowly<T: Send + 'static>(
+    async fn run_hashing<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let stopped = |_| Status::from(NoAnswer::Stopped);
-        let _turn = self.hashes.acquire().await.map_err(stopped)?;
+        let stopped = |_| Status::from(SubmitError::Stopped);
+        let _permit = self.hashes.acquire().await.map_err(stopped)?;
         let done = tokio::task::spawn_blocking(work).await;
-        done.map_err(|lost| of_lost_task(&lost))
+        done.map_err(|lost| from_join_error(&lost))
     }
 
     /// Refuses passwords while the cluster version is below 3.5: an etcd 3.4 member would not see the hash and
     /// would accept logins of that user without a password.
-    fn may_set_passwords(&self) -> Result<(), Status> {
+    fn check_passwords_supported(&self) -> Result<(), Status> {
         let version = self.member.state().members.version_numbers();
-        match version.is_some_and(|version| version < FORM_OF_TODAY_SINCE) {
+        match version.is_some_and(|version| version < CURRENT_ENTRY_FORMAT_SINCE) {
             true => Err(BadRequest::PasswordBefore3_5.into()),
             false => Ok(()),
         }
@@ -97,7 +97,7 @@ impl AuthService {
 
     /// Hashes a user's new password in the form that the log carries. Only callers with the role `root` may trigger
     /// it.
-    async fn hashed<T>(
+    async fn hash_password<T>(
         &self,
         request: &Request<T>,
         user: &str,
@@ -109,13 +109,15 @@ impl AuthService {
             tracing::warn!(user, "password is short and easy to guess");
         }
         let cost = self.member.limits().bcrypt_cost;
-        let hash = self.slowly(move || auth::hash(&password, cost)).await?;
+        let hash = self
+            .run_hashing(move || auth::hash(&password, cost))
+            .await?;
         let hash = hash.map_err(|error| Status::unknown(error.to_string()))?;
         Ok(STANDARD.encode(hash))
     }
 
     /// Authenticates a user; returns the token and the response header.
-    async fn let_in(
+    async fn login(
         &self,
         name: &str,
         password: &str,
@@ -124,38 +126,38 @@ impl AuthService {
             // 1. Check the password against the current state.
             let state = self.member.linearizable_state().await?;
             if !state.auth.is_enabled() {
-                return Err(of_refusal(Refusal::AuthNotEnabled));
+                return Err(from_request_error(RequestError::AuthNotEnabled));
             }
             let hash = match state.auth.password_check(name) {
-                PasswordCheck::NoUser => return Err(of_refusal(Refusal::AuthFailed)),
+                PasswordCheck::NoUser => return Err(from_request_error(RequestError::AuthFailed)),
                 PasswordCheck::NoPassword => return Err(Status::unknown(NO_PASSWORD)),
                 PasswordCheck::Hash(hash) => hash,
             };
             let password = password.to_owned();
-            let matches = self.slowly(move || auth::matches(&password, &hash));
+            let matches = self.run_hashing(move || auth::matches(&password, &hash));
             if !matches.await? {
-                return Err(of_refusal(Refusal::AuthFailed));
+                return Err(from_request_error(RequestError::AuthFailed));
             }
 
             // 2. Submit the log entry from which all members learn the token.
-            let part = match &*self.member.tokens {
-                Tokens::Off => return Err(of_refusal(Refusal::AuthFailed)),
-                Tokens::Simple(_) => SimpleTokens::first_part()
+            let token_prefix = match &*self.member.tokens {
+                TokenProvider::Off => return Err(from_request_error(RequestError::AuthFailed)),
+                TokenProvider::Simple(_) => SimpleTokens::random_prefix()
                     .map_err(|error| Status::internal(error.to_string()))?,
-                Tokens::Jwt(tokens) if !tokens.can_give() => {
+                TokenProvider::Jwt(tokens) if !tokens.can_issue() => {
                     return Err(Status::unknown(VERIFY_ONLY));
                 }
-                Tokens::Jwt(_) => String::new(),
+                TokenProvider::Jwt(_) => String::new(),
             };
             let request = InternalRaftRequest {
                 authenticate: Some(InternalAuthenticateRequest {
                     name: name.to_owned(),
                     password: String::new(),
-                    simple_token: part.clone(),
+                    simple_token: token_prefix.clone(),
                 }),
                 ..Default::default()
             };
-            let (answer, revision) = self.member.submit(&Caller::member(), request).await?;
+            let (result, revision) = self.member.submit(&Caller::member(), request).await?;
 
             // 3. Start over if users have changed in between: the password may have changed, too.
             if self.member.state().auth.revision() != state.auth.revision() {
@@ -163,14 +165,16 @@ impl AuthService {
             }
             let header = self.member.header(revision);
             let token = match &*self.member.tokens {
-                Tokens::Jwt(tokens) => match tokens.give(name, state.auth.revision()) {
+                TokenProvider::Jwt(tokens) => match tokens.issue(name, state.auth.revision()) {
                     Some(Ok(token)) => token,
                     Some(Err(error)) => return Err(Status::internal(error)),
                     None => return Err(Status::unknown(VERIFY_ONLY)),
                 },
-                Tokens::Off | Tokens::Simple(_) => match answer {
-                    state_machine::Answer::Authenticated { index } => format!("{part}.{index}"),
-                    other => return Err(super::write::mixed_up(&other)),
+                TokenProvider::Off | TokenProvider::Simple(_) => match result {
+                    state_machine::CommandResult::Authenticated { index } => {
+                        format!("{token_prefix}.{index}")
+                    }
+                    other => return Err(super::write::unexpected_result(&other)),
                 },
             };
             return Ok((token, header));
@@ -222,7 +226,7 @@ impl auth_server::Auth for AuthService {
         request: Request<AuthenticateRequest>,
     ) -> Result<Response<AuthenticateResponse>, Status> {
         let AuthenticateRequest { name, password } = request.into_inner();
-        let (token, header) = self.let_in(&name, &password).await?;
+        let (token, header) = self.login(&name, &password).await?;
         Ok(Response::new(AuthenticateResponse { header, token }))
     }
 
@@ -235,9 +239,9 @@ impl auth_server::Auth for AuthService {
         if add.options.is_some_and(|options| options.no_password) {
             add.hashed_password.clear();
         } else {
-            self.may_set_passwords()?;
+            self.check_passwords_supported()?;
             let name = add.name.clone();
-            let hash = self.hashed(&request, &name, password).await?;
+            let hash = self.hash_password(&request, &name, password).await?;
             request.get_mut().hashed_password = hash;
         }
         let into = |request| InternalRaftRequest {
@@ -261,7 +265,7 @@ impl auth_server::Auth for AuthService {
             caller.require_root(&state)?;
         }
         let user = state.auth.get_user(&name);
-        let user = user.ok_or_else(|| of_refusal(Refusal::UserNotFound))?;
+        let user = user.ok_or_else(|| from_request_error(RequestError::UserNotFound))?;
         Ok(Response::new(AuthUserGetResponse {
             header: self.header_of(&state),
             roles: user.roles().to_vec(),
@@ -296,12 +300,12 @@ impl auth_server::Auth for AuthService {
         &self,
         mut request: Request<AuthUserChangePasswordRequest>,
     ) -> Result<Response<AuthUserChangePasswordResponse>, Status> {
-        self.may_set_passwords()?;
+        self.check_passwords_supported()?;
         let change = request.get_mut();
         let password = std::mem::take(&mut change.password);
         if !password.is_empty() || change.hashed_password.is_empty() {
             let name = change.name.clone();
-            let hash = self.hashed(&request, &name, password).await?;
+            let hash = self.hash_password(&request, &name, password).await?;
             request.get_mut().hashed_password = hash;
         } else if !is_hash(&change.hashed_password) {
             return Err(Status::unknown(NO_PASSWORD));
@@ -363,9 +367,9 @@ impl auth_server::Auth for AuthService {
             caller.require_root(&state)?;
         }
         let role = state.auth.get_role(&name);
-        let role = role.ok_or_else(|| of_refusal(Refusal::RoleNotFound))?;
+        let role = role.ok_or_else(|| from_request_error(RequestError::RoleNotFound))?;
         let perm = match name == ROOT {
-            true => vec![everything()],
+            true => vec![root_permission()],
             false => role.permissions().iter().map(Into::into).collect(),
         };
         Ok(Response::new(AuthRoleGetResponse {
@@ -430,7 +434,7 @@ fn is_hash(text: &str) -> bool {
 }
 
 /// The permission of the role `root`, as etcd shows it.
-fn everything() -> proto::authpb::Permission {
+fn root_permission() -> proto::authpb::Permission {
     proto::authpb::Permission {
         perm_type: proto::authpb::permission::Type::Readwrite.into(),
         key: bytes::Bytes::new(),

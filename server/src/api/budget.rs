@@ -7,13 +7,13 @@
 
 use std::sync::Arc;
 
-use mvcc::{Content, KeyRange, Order, RangeQuery, SortBy, View};
+use mvcc::{KeyRange, RangeContent, RangeOrder, RangeQuery, SortBy, View};
 use prost::Message;
 use tonic::Status;
 
-use crate::http::UnaryAnswer;
+use crate::http::UnaryResponse;
 use crate::response_memory::MemoryPermit;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 use crate::trace;
 
 /// Where work runs.
@@ -53,24 +53,24 @@ impl Tier {
 }
 
 /// Why an attempt produced no result.
-pub(super) enum Stop {
+pub(super) enum BudgetError {
     /// The call fails.
     Failed(Status),
     /// It needs the next tier.
-    TooLong,
+    NeedsNextTier,
     /// It needs this many bytes, which are not free now.
     NeedsMemory(usize),
 }
 
-impl From<Status> for Stop {
-    fn from(status: Status) -> Stop {
-        Stop::Failed(status)
+impl From<Status> for BudgetError {
+    fn from(status: Status) -> BudgetError {
+        BudgetError::Failed(status)
     }
 }
 
 /// The limits of one attempt.
 pub(super) struct Budget<'m> {
-    pub(super) member: &'m Member,
+    pub(super) member: &'m LocalMember,
     tier: Tier,
     /// Keys read so far.
     keys: u64,
@@ -80,7 +80,7 @@ pub(super) struct Budget<'m> {
 
 impl Budget<'_> {
     /// For an attempt on the caller's thread.
-    pub(super) fn inline(member: &Member) -> Budget<'_> {
+    pub(super) fn inline(member: &LocalMember) -> Budget<'_> {
         Budget {
             member,
             tier: Tier::Inline,
@@ -91,76 +91,80 @@ impl Budget<'_> {
 
     /// Checks that this tier may access these keys. Even counting an interval is slow while a large write is being
     /// applied.
-    pub(super) fn look_at(&self, keys: &KeyRange) -> Result<(), Stop> {
+    pub(super) fn check_range(&self, keys: &KeyRange) -> Result<(), BudgetError> {
         if self.tier == Tier::Inline && !matches!(keys, KeyRange::Single(_)) {
-            return Err(Stop::TooLong);
+            return Err(BudgetError::NeedsNextTier);
         }
         Ok(())
     }
 
     /// Charges for executing a query.
-    pub(super) fn read(&mut self, view: &View, query: &RangeQuery) -> Result<(), Stop> {
-        self.look_at(&query.keys)?;
+    pub(super) fn charge_query(
+        &mut self,
+        view: &View,
+        query: &RangeQuery,
+    ) -> Result<(), BudgetError> {
+        self.check_range(&query.keys)?;
         let stops_at_limit = !query.filters.is_set()
-            && (query.sort_by == SortBy::Key || query.order == Order::Unspecified);
+            && (query.sort_by == SortBy::Key || query.order == RangeOrder::Unspecified);
         let limit = query.limit.filter(|_| stops_at_limit);
         let limit = limit.map_or(u64::MAX, |limit| limit.get() as u64);
-        if matches!(query.keys, KeyRange::Single(_)) || query.content == Content::CountOnly {
-            self.handle_keys(1)
+        if matches!(query.keys, KeyRange::Single(_)) || query.content == RangeContent::CountOnly {
+            self.charge_keys(1)
         } else if self.tier == Tier::Long || self.keys.saturating_add(limit) <= self.tier.keys_max()
         {
-            self.handle_keys(limit)
+            self.charge_keys(limit)
         } else {
             // The read itself reports a revision that cannot be read.
             let count = view.count(&query.keys, query.revision).unwrap_or(0);
-            self.handle_keys(count.min(limit))
+            self.charge_keys(count.min(limit))
         }
     }
 
     /// Charges for processing this many more keys.
-    pub(super) fn handle_keys(&mut self, keys: u64) -> Result<(), Stop> {
+    pub(super) fn charge_keys(&mut self, keys: u64) -> Result<(), BudgetError> {
         self.keys = self.keys.saturating_add(keys);
         if self.keys > self.tier.keys_max() {
-            return Err(Stop::TooLong);
+            return Err(BudgetError::NeedsNextTier);
         }
         Ok(())
     }
 
     /// Checks that this tier may process this many bytes.
-    pub(super) fn handle_bytes(&self, bytes: usize) -> Result<(), Stop> {
+    pub(super) fn check_bytes(&self, bytes: usize) -> Result<(), BudgetError> {
         if bytes > self.tier.bytes_max() {
-            return Err(Stop::TooLong);
+            return Err(BudgetError::NeedsNextTier);
         }
         Ok(())
     }
 
     /// Reserves memory for a response of this size.
-    pub(super) fn reserve(&mut self, bytes: usize) -> Result<MemoryPermit, Stop> {
-        self.handle_bytes(bytes)?;
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<MemoryPermit, BudgetError> {
+        self.check_bytes(bytes)?;
         let permit = std::mem::take(&mut self.permit);
-        let permit = self.member.room_for(permit, bytes)?;
-        permit.ok_or(Stop::NeedsMemory(bytes))
+        let permit = self.member.try_reserve_memory(permit, bytes)?;
+        permit.ok_or(BudgetError::NeedsMemory(bytes))
     }
 
     /// Encodes a response, whose keys and values still share the memory of the store.
-    pub(super) fn encode(&mut self, response: &impl Message) -> Result<UnaryAnswer, Stop> {
+    pub(super) fn encode(&mut self, response: &impl Message) -> Result<UnaryResponse, BudgetError> {
         let length = response.encoded_len();
-        let room = self.reserve(length)?;
-        let mut message = UnaryAnswer::begin(length, length);
+        let permit = self.reserve(length)?;
+        let mut message = UnaryResponse::with_prefix(length, length);
         response.encode_raw(&mut message);
-        Ok(UnaryAnswer {
+        Ok(UnaryResponse {
             message: message.into(),
             rest: None,
-            room,
+            permit,
         })
     }
 }
 
 /// Repeats `work` until its budget suffices.
-pub(super) async fn run<T, W>(member: &Arc<Member>, mut work: W) -> Result<T, Status>
+pub(super) async fn run<T, W>(member: &Arc<LocalMember>, mut work: W) -> Result<T, Status>
 where
     T: Send + 'static,
-    W: FnMut(&mut Budget<'_>) -> Result<T, Stop> + Send + 'static,
+    W: FnMut(&mut Budget<'_>) -> Result<T, BudgetError> + Send + 'static,
 {
     let (mut tier, mut permit) = (Tier::Inline, MemoryPermit::default());
     loop {
@@ -171,8 +175,8 @@ where
         };
         (work, tier, permit) = match attempt {
             Attempt::Done(result) => return result,
-            Attempt::TooLong(work) => (work, tier.next(), MemoryPermit::default()),
-            Attempt::NeedsMemory(work, bytes) => (work, tier, member.wait_for_room(bytes).await?),
+            Attempt::NeedsNextTier(work) => (work, tier.next(), MemoryPermit::default()),
+            Attempt::NeedsMemory(work, bytes) => (work, tier, member.reserve_memory(bytes).await?),
         };
     }
 }
@@ -180,13 +184,18 @@ where
 /// The result of one attempt. Finished work is dropped on the thread where it ran, because dropping can be slow too.
 enum Attempt<T, W> {
     Done(Result<T, Status>),
-    TooLong(W),
+    NeedsNextTier(W),
     NeedsMemory(W, usize),
 }
 
-fn attempt<T, W>(member: &Member, tier: Tier, permit: MemoryPermit, mut work: W) -> Attempt<T, W>
+fn attempt<T, W>(
+    member: &LocalMember,
+    tier: Tier,
+    permit: MemoryPermit,
+    mut work: W,
+) -> Attempt<T, W>
 where
-    W: FnMut(&mut Budget<'_>) -> Result<T, Stop>,
+    W: FnMut(&mut Budget<'_>) -> Result<T, BudgetError>,
 {
     let mut budget = Budget {
         member,
@@ -196,21 +205,21 @@ where
     };
     match work(&mut budget) {
         Ok(result) => Attempt::Done(Ok(result)),
-        Err(Stop::Failed(status)) => Attempt::Done(Err(status)),
-        Err(Stop::TooLong) => Attempt::TooLong(work),
-        Err(Stop::NeedsMemory(bytes)) => Attempt::NeedsMemory(work, bytes),
+        Err(BudgetError::Failed(status)) => Attempt::Done(Err(status)),
+        Err(BudgetError::NeedsNextTier) => Attempt::NeedsNextTier(work),
+        Err(BudgetError::NeedsMemory(bytes)) => Attempt::NeedsMemory(work, bytes),
     }
 }
 
 async fn attempt_in_pool<T, W>(
-    member: &Arc<Member>,
+    member: &Arc<LocalMember>,
     tier: Tier,
     permit: MemoryPermit,
     work: W,
 ) -> Result<Attempt<T, W>, Status>
 where
     T: Send + 'static,
-    W: FnMut(&mut Budget<'_>) -> Result<T, Stop> + Send + 'static,
+    W: FnMut(&mut Budget<'_>) -> Result<T, BudgetError> + Send + 'static,
 {
     let pools = &member.read_pools;
     let pool = if tier == Tier::Long {

@@ -3,32 +3,35 @@
 use std::sync::Arc;
 
 use moment::timeline::ClockId;
-use mvcc::{KeyRange, Position, Revision, View};
+use mvcc::{ChangePosition, KeyRange, Revision, View};
 use prost::Message;
 use proto::holdfastpb::{PastChange, PastChangesRequest, PastChangesResponse, PastPlace};
 use state_machine::{ApplyError, key_range};
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
-use crate::chronicle::Chronicle;
-use crate::status::of_lost_task;
-use crate::this_member::Member;
+use crate::chronicle::RevisionLog;
+use crate::status::from_join_error;
+use crate::this_member::LocalMember;
 use crate::wire;
 
 /// Bytes of the changes in a response. One change may have more.
-const PIECE_BYTES: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum concurrent scans of the whole store; further callers wait.
-const AT_ONCE: usize = 1;
+const CONCURRENT_SCANS_MAX: usize = 1;
 
-pub(super) struct Changes {
-    member: Arc<Member>,
-    turns: Arc<Semaphore>,
+pub(super) struct ChangeFinder {
+    member: Arc<LocalMember>,
+    scan_permits: Arc<Semaphore>,
 }
 
-impl Changes {
-    pub(super) fn new(member: Arc<Member>) -> Changes {
-        let turns = Arc::new(Semaphore::new(AT_ONCE));
-        Changes { member, turns }
+impl ChangeFinder {
+    pub(super) fn new(member: Arc<LocalMember>) -> ChangeFinder {
+        let scan_permits = Arc::new(Semaphore::new(CONCURRENT_SCANS_MAX));
+        ChangeFinder {
+            member,
+            scan_permits,
+        }
     }
 
     /// The next changes. The caller must have checked the permission to read the keys.
@@ -43,33 +46,33 @@ impl Changes {
             return Err(Status::invalid_argument(text));
         }
         let from = request.from.unwrap_or_default();
-        let mut from = Position {
+        let mut from = ChangePosition {
             revision: Revision(from.revision),
             sub: from.sub,
         };
-        let turn = match keys {
+        let permit = match keys {
             KeyRange::Single(_) => None,
-            _ => self.turns.clone().acquire_owned().await.ok(),
+            _ => self.scan_permits.clone().acquire_owned().await.ok(),
         };
         let state = self.member.state();
         let mut left_out = 0;
         if let KeyRange::Single(key) = &keys
             && newest > 0
         {
-            let places = state.view.places(key);
-            left_out = places.len().saturating_sub(newest);
-            from = places.get(left_out).copied().unwrap_or(from).max(from);
+            let positions = state.view.version_positions(key);
+            left_out = positions.len().saturating_sub(newest);
+            from = positions.get(left_out).copied().unwrap_or(from).max(from);
         }
         let header = self.member.header(state.view.revision());
-        let chronicle = self.member.chronicle.clone();
+        let revision_log = self.member.revision_log.clone();
         let found = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             let has_peers = state.members.iter().nth(1).is_some();
-            find(&state.view, &keys, from, &chronicle, has_peers)
+            find(&state.view, &keys, from, &revision_log, has_peers)
         });
         let found = found.await;
-        let found = found.map_err(|lost| of_lost_task(&lost))?;
-        let found = found.map_err(|fault| self.member.cannot_read(fault))?;
+        let found = found.map_err(|lost| from_join_error(&lost))?;
+        let found = found.map_err(|fault| self.member.handle_read_error(fault))?;
         Ok(Response::new(PastChangesResponse {
             header,
             left_out: left_out as u64,
@@ -81,35 +84,35 @@ impl Changes {
 fn find(
     view: &View,
     keys: &KeyRange,
-    from: Position,
-    chronicle: &Chronicle,
+    from: ChangePosition,
+    revision_log: &RevisionLog,
     has_peers: bool,
 ) -> Result<PastChangesResponse, ApplyError> {
     let mut response = PastChangesResponse {
         compact_revision: view.compact_revision().map_or(0, |revision| revision.0),
         ..PastChangesResponse::default()
     };
-    let mut circumstances = chronicle.reader();
+    let mut metadata_reader = revision_log.reader();
     let mut bytes = 0;
     for event in view.versions(keys, from)? {
         let event = event?;
-        if bytes > PIECE_BYTES {
+        if bytes > RESPONSE_BYTES_MAX {
             response.next = Some(PastPlace {
                 revision: event.position.revision.0,
                 sub: event.position.sub,
             });
             break;
         }
-        let known = circumstances.of(event.position.revision.0);
-        let known = known.unwrap_or_else(|error| {
+        let metadata = metadata_reader.get(event.position.revision.0);
+        let metadata = metadata.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the times and authors of changes");
             Default::default()
         });
         let change = PastChange {
             event: Some(wire::event(&event)),
-            second: known.time.map_or(0, |time| time.second.cast_signed()),
-            is_upper_bound: has_peers && known.time.is_some_and(|it| it.clock == ClockId::LOCAL),
-            user: known.user.unwrap_or_default(),
+            second: metadata.time.map_or(0, |time| time.second.cast_signed()),
+            is_upper_bound: has_peers && metadata.time.is_some_and(|it| it.clock == ClockId::LOCAL),
+            user: metadata.user.unwrap_or_default(),
         };
         bytes += change.encoded_len();
         response.changes.push(change);

@@ -22,7 +22,7 @@ const SORT_TARGET_MAX: i32 = 4;
 
 /// Conditions and operations allowed in all lists of a transaction together, if each list may hold
 /// `operations_max`.
-pub(super) fn operations_in_all(operations_max: usize) -> usize {
+pub(super) fn total_operations_max(operations_max: usize) -> usize {
     OPERATIONS_MAX.max(operations_max.saturating_mul(3))
 }
 
@@ -65,14 +65,14 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), BadRequest> {
 
 /// Checks a transaction; `operations_max` limits each of its lists.
 pub fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), BadRequest> {
-    let mut left = operations_in_all(operations_max);
-    lists(request, operations_max, 0, &mut left)?;
-    overlap(&request.success)?;
-    overlap(&request.failure)?;
+    let mut left = total_operations_max(operations_max);
+    check_lists(request, operations_max, 0, &mut left)?;
+    check_overlap(&request.success)?;
+    check_overlap(&request.failure)?;
     Ok(())
 }
 
-fn lists(
+fn check_lists(
     request: &TxnRequest,
     operations_max: usize,
     depth: usize,
@@ -97,7 +97,7 @@ fn lists(
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
             Some(Request::RequestTxn(request)) => {
-                lists(request, operations_max - longest, depth + 1, left)?;
+                check_lists(request, operations_max - longest, depth + 1, left)?;
             }
             None => return Err(BadRequest::EmptyOperation),
         }
@@ -107,13 +107,13 @@ fn lists(
 
 /// The keys that a list of operations puts and deletes, nested transactions included.
 #[derive(Default)]
-struct Touched {
+struct WriteSet {
     puts: BTreeSet<Bytes>,
     /// Ranges that neither overlap nor adjoin: each starts at its key and ends before its value.
     deletes: BTreeMap<Bytes, Bytes>,
 }
 
-impl Touched {
+impl WriteSet {
     fn delete(&mut self, mut from: Bytes, mut end: Bytes) {
         if from >= end {
             return;
@@ -134,14 +134,14 @@ impl Touched {
         self.deletes.insert(from, end);
     }
 
-    fn deletes(&self, key: &Bytes) -> bool {
+    fn is_deleted(&self, key: &Bytes) -> bool {
         let before = self.deletes.range(..=key.clone()).next_back();
         before.is_some_and(|(_, end)| key < end)
     }
 }
 
 /// The exclusive end of the range to delete; for a single key, the next possible key.
-fn end_of(delete: &DeleteRangeRequest) -> Bytes {
+fn delete_end(delete: &DeleteRangeRequest) -> Bytes {
     match delete.range_end.is_empty() {
         true => [&delete.key[..], b"\0"].concat().into(),
         false => delete.range_end.clone(),
@@ -149,26 +149,26 @@ fn end_of(delete: &DeleteRangeRequest) -> Bytes {
 }
 
 /// Refuses a list of operations that puts a key twice, or both puts and deletes it, whichever branches are taken.
-fn overlap(operations: &[RequestOp]) -> Result<Touched, BadRequest> {
-    let mut touched = Touched::default();
+fn check_overlap(operations: &[RequestOp]) -> Result<WriteSet, BadRequest> {
+    let mut touched = WriteSet::default();
     for operation in operations {
         if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
-            touched.delete(delete.key.clone(), end_of(delete));
+            touched.delete(delete.key.clone(), delete_end(delete));
         }
     }
     for operation in operations {
         let Some(Request::RequestTxn(txn)) = &operation.request else {
             continue;
         };
-        let success = overlap(&txn.success)?;
-        let failure = overlap(&txn.failure)?;
-        let taken = |key: &Bytes| touched.puts.contains(key) || touched.deletes(key);
+        let success = check_overlap(&txn.success)?;
+        let failure = check_overlap(&txn.failure)?;
+        let taken = |key: &Bytes| touched.puts.contains(key) || touched.is_deleted(key);
         if success.puts.iter().any(taken) {
             return Err(BadRequest::DuplicateKey);
         }
         // Only one of the two lists is executed, so both may put the same key.
         let taken_twice = |key: &Bytes| {
-            touched.deletes(key) || touched.puts.contains(key) && !success.puts.contains(key)
+            touched.is_deleted(key) || touched.puts.contains(key) && !success.puts.contains(key)
         };
         if failure.puts.iter().any(taken_twice) {
             return Err(BadRequest::DuplicateKey);
@@ -183,7 +183,7 @@ fn overlap(operations: &[RequestOp]) -> Result<Touched, BadRequest> {
         let Some(Request::RequestPut(put)) = &operation.request else {
             continue;
         };
-        if touched.deletes(&put.key) || !touched.puts.insert(put.key.clone()) {
+        if touched.is_deleted(&put.key) || !touched.puts.insert(put.key.clone()) {
             return Err(BadRequest::DuplicateKey);
         }
     }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_touched_twice_are_found_as_etcd_finds_them() {
+    fn duplicate_key_detection_matches_etcd() {
         let duplicate = Err(BadRequest::DuplicateKey);
         let cases = [
             (vec![put_op("a"), put_op("b")], Ok(())),
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_lists_share_what_the_outer_ones_leave() {
+    fn nested_txns_share_the_operation_limit() {
         let nested = |inner: usize| TxnRequest {
             success: vec![
                 put_op("x"),
@@ -302,7 +302,7 @@ mod tests {
 
     /// Each list may reach the operator's limit, however high it is: conditions do not count against operations.
     #[test]
-    fn each_list_may_be_as_long_as_it_is_allowed_to_be() {
+    fn each_list_may_reach_max_txn_ops() {
         let puts = |count: usize| (0..count).map(|n| put_op(&n.to_string())).collect();
         let request = |count| TxnRequest {
             compare: vec![

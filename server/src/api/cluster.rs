@@ -14,26 +14,26 @@ use proto::etcdserverpb::{
     MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
     MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
-use state_machine::{Member, MemberChange, MemberId, Members, Refusal};
+use state_machine::{Member, MemberChange, MemberId, Members, RequestError};
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::clock;
 use crate::config::PeerUrl;
 use crate::identity::member_id;
-use crate::requests::NoAnswer;
-use crate::status::{BadRequest, of_refusal};
-use crate::this_member::Member as Served;
+use crate::requests::SubmitError;
+use crate::status::{BadRequest, from_request_error};
+use crate::this_member::LocalMember as Served;
 
 /// A connection counts as healthy after this long; etcd's value.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
-pub(super) struct Cluster {
+pub(super) struct ClusterService {
     member: Arc<Served>,
 }
 
-impl Cluster {
-    pub(super) fn new(member: Arc<Served>) -> Cluster {
-        Cluster { member }
+impl ClusterService {
+    pub(super) fn new(member: Arc<Served>) -> ClusterService {
+        ClusterService { member }
     }
 
     /// Submits a membership change to the log; returns the members after it.
@@ -44,7 +44,7 @@ impl Cluster {
         context: Option<String>,
     ) -> Result<Vec<MemberMessage>, Status> {
         if !NodeId(id.0).is_valid() {
-            return Err(of_refusal(Refusal::MemberNotFound));
+            return Err(from_request_error(RequestError::MemberNotFound));
         }
         let change = ConfigurationChange {
             // Assigned when the change is submitted.
@@ -54,7 +54,7 @@ impl Cluster {
             context: context.map(Bytes::from),
         };
         let applied = self.member.requests.submit_change(change).await?;
-        applied.result.map_err(of_refusal)?;
+        applied.result.map_err(from_request_error)?;
         Ok(messages(&self.member.state().members))
     }
 
@@ -84,7 +84,7 @@ fn is_quorum(members: usize, voters: usize) -> bool {
 }
 
 /// The numbers that decide whether a membership change is safe.
-struct Strength {
+struct QuorumHealth {
     voters: usize,
     /// Voters that have started at least once.
     started: usize,
@@ -92,11 +92,11 @@ struct Strength {
     connected: usize,
 }
 
-impl Strength {
-    fn of(member: &Served) -> Strength {
+impl QuorumHealth {
+    fn of(member: &Served) -> QuorumHealth {
         let state = member.state();
         let voters = || state.members.iter().filter(|member| !member.learner);
-        Strength {
+        QuorumHealth {
             voters: voters().count(),
             started: voters().filter(|voter| !voter.name.is_empty()).count(),
             connected: voters()
@@ -150,7 +150,7 @@ fn active_for(member: &Served, id: MemberId) -> Option<Duration> {
 }
 
 #[async_trait]
-impl cluster_server::Cluster for Cluster {
+impl cluster_server::Cluster for ClusterService {
     async fn member_list(
         &self,
         request: Request<MemberListRequest>,
@@ -189,8 +189,8 @@ impl cluster_server::Cluster for Cluster {
             .state()
             .members
             .check(&change)
-            .map_err(of_refusal)?;
-        self.check_strength(|strength| strength.check_add(added.learner))?;
+            .map_err(from_request_error)?;
+        self.check_quorum_health(|health| health.check_add(added.learner))?;
         let kind = match added.learner {
             true => ConfigurationChangeKind::AddLearnerNode,
             false => ConfigurationChangeKind::AddNode,
@@ -215,13 +215,13 @@ impl cluster_server::Cluster for Cluster {
         let leaving = state.members.get(id);
         if !leaving.is_some_and(|member| member.learner) {
             let is_active = leaving.is_some() && active_for(&self.member, id).is_some();
-            self.check_strength(|strength| strength.check_remove(leaving, is_active))?;
+            self.check_quorum_health(|health| health.check_remove(leaving, is_active))?;
         }
         // etcd exits if it finds the removal of the last voter in its log, so that entry must never be written.
         let removal = MemberChange::Remove(id);
-        if state.members.check(&removal) == Err(Refusal::LastVoter) {
+        if state.members.check(&removal) == Err(RequestError::LastVoter) {
             let state = self.member.linearizable_state().await?;
-            state.members.check(&removal).map_err(of_refusal)?;
+            state.members.check(&removal).map_err(from_request_error)?;
         }
         let kind = ConfigurationChangeKind::RemoveNode;
         let members = self.change(kind, id, None).await?;
@@ -264,12 +264,12 @@ impl cluster_server::Cluster for Cluster {
         let caller = self.member.caller(&request)?;
         let id = MemberId(request.get_ref().id);
         caller.require_root(&self.member.state())?;
-        let members = match self.member.leads() {
-            true => self.promote_here(id).await?,
+        let members = match self.member.is_leader() {
+            true => self.promote_as_leader(id).await?,
             false => {
                 let token = request.metadata().get("token");
                 let token = token.and_then(|token| token.to_str().ok());
-                self.member.promote_elsewhere(id, token).await?;
+                self.member.forward_promotion(id, token).await?;
                 messages(&self.member.state().members)
             }
         };
@@ -280,19 +280,19 @@ impl cluster_server::Cluster for Cluster {
     }
 }
 
-impl Cluster {
-    fn check_strength(
+impl ClusterService {
+    fn check_quorum_health(
         &self,
-        check: impl FnOnce(&Strength) -> Result<(), BadRequest>,
+        check: impl FnOnce(&QuorumHealth) -> Result<(), BadRequest>,
     ) -> Result<(), Status> {
         match self.member.limits().strict_reconfiguration {
-            true => Ok(check(&Strength::of(&self.member))?),
+            true => Ok(check(&QuorumHealth::of(&self.member))?),
             false => Ok(()),
         }
     }
 
     /// Promotes a learner to a voter, if it has at least 90 % of the leader's log.
-    async fn promote_here(&self, id: MemberId) -> Result<Vec<MemberMessage>, Status> {
+    async fn promote_as_leader(&self, id: MemberId) -> Result<Vec<MemberMessage>, Status> {
         let promoted = self.promote(id).await;
         let metrics = &self.member.metrics.server;
         match &promoted {
@@ -316,18 +316,18 @@ impl Cluster {
         };
         let own = matched(self.member.identity().member.0);
         let (Some(learner), Some(own)) = (matched(id.0), own) else {
-            return Err(of_refusal(Refusal::MemberNotFound));
+            return Err(from_request_error(RequestError::MemberNotFound));
         };
         let promotion = MemberChange::Promote(id);
         self.member
             .state()
             .members
             .check(&promotion)
-            .map_err(of_refusal)?;
+            .map_err(from_request_error)?;
         if learner * 10 < own * 9 {
             return Err(BadRequest::LearnerNotReady.into());
         }
-        self.check_strength(Strength::check_promote)?;
+        self.check_quorum_health(QuorumHealth::check_promote)?;
         let context = format!(r#"{{"id":{},"peerURLs":null,"isPromote":true}}"#, id.0);
         self.change(ConfigurationChangeKind::AddNode, id, Some(context))
             .await
@@ -347,10 +347,12 @@ impl Served {
             request.metadata_mut().insert("token", token);
             self.caller(&request)?.require_root(&self.state())?;
         }
-        if !self.leads() {
-            return Err(NoAnswer::NoLeader.into());
+        if !self.is_leader() {
+            return Err(SubmitError::NoLeader.into());
         }
-        Cluster::new(self.clone()).promote_here(id).await?;
+        ClusterService::new(self.clone())
+            .promote_as_leader(id)
+            .await?;
         Ok(self.members_json())
     }
 }
@@ -363,6 +365,6 @@ fn peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
         .collect::<Result<Vec<_>, _>>()
     {
         Ok(urls) if !urls.is_empty() => Ok(urls),
-        _ => Err(BadRequest::MemberUrls.into()),
+        _ => Err(BadRequest::InvalidMemberUrls.into()),
     }
 }

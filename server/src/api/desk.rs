@@ -14,38 +14,38 @@ use proto::etcdserverpb::RangeRequest;
 use state_machine::RequestId;
 use tonic::Status;
 
-use super::budget::{Budget, Stop};
-use super::kv::{Kv, KvRequest, is_read_only};
+use super::budget::{Budget, BudgetError};
+use super::kv::{KvRequest, KvService, is_read_only};
 use super::unary::admit_inline;
-use super::write::{self, Write};
+use super::write::{self, WriteRequest};
 use crate::clock;
 use crate::credentials::Credentials;
-use crate::entry::Entry;
-use crate::found::LastHeader;
-use crate::http::{Reply, UnaryAnswer, UnaryRequest};
+use crate::entry::EncodedRequest;
+use crate::found::HeaderCache;
+use crate::http::{UnaryReply, UnaryRequest, UnaryResponse};
 use crate::inputs::Proposal;
 use crate::metrics::RequestKind;
-use crate::requests::{NoAnswer, Outcome, Outcomes};
+use crate::requests::{OutcomeInbox, RequestOutcome, SubmitError};
 use crate::status;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 use crate::trace::{self, Trace};
 
 /// The calls of one connection.
-pub(super) struct Desk {
-    kv: Kv,
+pub(super) struct KvHandler {
+    kv: KvService,
     /// Proposals that have not been submitted yet.
-    begun: Vec<Proposal>,
-    logged: HashMap<RequestId, Logged, RandomState>,
-    outcomes: Arc<Outcomes>,
+    unsent: Vec<Proposal>,
+    pending: HashMap<RequestId, PendingWrite, RandomState>,
+    outcomes: Arc<OutcomeInbox>,
     /// Reused buffer; empty between calls.
-    taken: Vec<(RequestId, Outcome)>,
+    outcome_buffer: Vec<(RequestId, RequestOutcome)>,
     /// No later than the earliest deadline in `pending`.
-    due: Option<Instant>,
-    headers: LastHeader,
+    deadline: Option<Instant>,
+    headers: HeaderCache,
 }
 
 /// A write that waits to be applied.
-struct Logged {
+struct PendingWrite {
     stream: u32,
     kind: Option<RequestKind>,
     submitted: Instant,
@@ -54,16 +54,16 @@ struct Logged {
     cost: u64,
 }
 
-impl Desk {
-    pub(super) fn new(member: Arc<Member>) -> Desk {
-        Desk {
-            kv: Kv::new(member),
-            begun: Vec::new(),
-            logged: HashMap::default(),
+impl KvHandler {
+    pub(super) fn new(member: Arc<LocalMember>) -> KvHandler {
+        KvHandler {
+            kv: KvService::new(member),
+            unsent: Vec::new(),
+            pending: HashMap::default(),
             outcomes: Arc::default(),
-            taken: Vec::new(),
-            due: None,
-            headers: LastHeader::default(),
+            outcome_buffer: Vec::new(),
+            deadline: None,
+            headers: HeaderCache::default(),
         }
     }
 
@@ -72,104 +72,109 @@ impl Desk {
         credentials: Credentials,
         request: RangeRequest,
         received: Instant,
-    ) -> Result<Reply, Status> {
+    ) -> Result<UnaryReply, Status> {
         let member = &*self.kv.member;
-        let read = Kv::begin_range(credentials, request, received)?;
+        let read = KvService::prepare_range(credentials, request, received)?;
         let state = if read.request.serializable {
             Some(member.views.load())
         } else {
-            member.linearizable_state_now()
+            member.try_linearizable_state()
         };
         let budget = &mut Budget::inline(member);
         let attempt = state.map(|state| read.respond(&state, budget, &mut self.headers));
-        let later = || Reply::Waits(Box::pin(self.kv.clone().range(read)));
-        Ok(attempt.and_then(ready).unwrap_or_else(later))
+        let later = || UnaryReply::Pending(Box::pin(self.kv.clone().range(read)));
+        Ok(attempt.and_then(reply_if_done).unwrap_or_else(later))
     }
 
     /// Begins a write.
-    fn write<R: Write>(
+    fn write<R: WriteRequest>(
         &mut self,
         stream: u32,
         credentials: Credentials,
         request: R,
         trace: &Arc<Trace>,
-    ) -> Result<Reply, Status> {
+    ) -> Result<UnaryReply, Status> {
         let (member, cost) = (&*self.kv.member, request.cost());
-        if !member.has_space_for(cost) || request.to_foresee().is_some() {
+        if !member.has_space_for(cost) || request.txn_to_precheck().is_some() {
             // Slow path: the quota alarm or a precheck must come before the proposal.
             let kv = self.kv.clone();
-            return Ok(Reply::Waits(Box::pin(async move {
+            return Ok(UnaryReply::Pending(Box::pin(async move {
                 kv.write(credentials, request).await
             })));
         }
         let caller = write::admit(member, &credentials, &request)?;
         let submitted = clock::monotonic();
-        let entry = Entry::from(&request);
+        let entry = EncodedRequest::from(&request);
         let proposal = member
             .requests
-            .draft(caller.identity(), entry, trace.clone())?;
-        let logged = Logged {
+            .prepare(caller.identity(), entry, trace.clone())?;
+        let pending = PendingWrite {
             stream,
             kind: member.metrics.requests.kind_of_field(R::FIELD),
             submitted,
             trace: trace.clone(),
             cost,
         };
-        self.due
+        self.deadline
             .get_or_insert(submitted + member.requests.timeout());
-        self.logged.insert(proposal.id, logged);
-        self.begun.push(proposal);
-        Ok(Reply::Logged)
+        self.pending.insert(proposal.id, pending);
+        self.unsent.push(proposal);
+        Ok(UnaryReply::Proposed)
     }
 
     /// Completes a write whose outcome has arrived.
-    fn finish(&self, logged: Logged, outcome: Outcome, now: Instant) -> Result<Reply, Status> {
-        let (member, cost) = (&*self.kv.member, logged.cost);
-        if let Some(kind) = logged.kind {
+    fn finish(
+        &self,
+        pending: PendingWrite,
+        outcome: RequestOutcome,
+        now: Instant,
+    ) -> Result<UnaryReply, Status> {
+        let (member, cost) = (&*self.kv.member, pending.cost);
+        if let Some(kind) = pending.kind {
             member
                 .metrics
                 .requests
-                .observe(kind, outcome.is_ok(), now - logged.submitted);
+                .observe(kind, outcome.is_ok(), now - pending.submitted);
         }
-        let (applied, passed) = outcome?;
-        if let Some(passed) = passed {
-            logged.trace.passed(logged.submitted, &passed);
+        let (applied, timings) = outcome?;
+        if let Some(timings) = timings {
+            pending.trace.record_timings(pending.submitted, &timings);
         }
-        let (answer, revision) = (
-            applied.result.map_err(status::of_refusal)?,
+        let (result, revision) = (
+            applied.result.map_err(status::from_request_error)?,
             applied.revision,
         );
-        let respond = || write::respond(&answer, revision, &mut Budget::inline(member));
+        let respond = || write::respond(&result, revision, &mut Budget::inline(member));
         if member.has_space_for(cost)
-            && let Some(reply) = ready(trace::CURRENT.sync_scope(logged.trace, respond))
+            && let Some(reply) = reply_if_done(trace::CURRENT.sync_scope(pending.trace, respond))
         {
             return Ok(reply);
         }
         let kv = self.kv.clone();
-        Ok(Reply::Waits(Box::pin(async move {
-            kv.finish_write(cost, answer, revision).await
+        Ok(UnaryReply::Pending(Box::pin(async move {
+            kv.finish_write(cost, result, revision).await
         })))
     }
 }
 
 /// The reply, unless the attempt must be repeated with a larger budget.
-fn ready(attempt: Result<UnaryAnswer, Stop>) -> Option<Reply> {
+fn reply_if_done(attempt: Result<UnaryResponse, BudgetError>) -> Option<UnaryReply> {
     match attempt {
-        Ok(answer) => Some(Reply::Ready(Ok(answer))),
-        Err(Stop::Failed(status)) => Some(failed(status)),
-        Err(Stop::TooLong | Stop::NeedsMemory(_)) => None,
+        Ok(result) => Some(UnaryReply::Ready(Ok(result))),
+        Err(BudgetError::Failed(status)) => Some(error_reply(status)),
+        Err(BudgetError::NeedsNextTier | BudgetError::NeedsMemory(_)) => None,
     }
 }
 
-fn failed(status: Status) -> Reply {
-    Reply::Ready(Err(status))
+fn error_reply(status: Status) -> UnaryReply {
+    UnaryReply::Ready(Err(status))
 }
 
-impl crate::http::Desk for Desk {
-    fn begin(&mut self, stream: u32, asked: UnaryRequest<'_>) -> Option<Reply> {
-        let (_, credentials) = admit_inline(&self.kv.member, &asked.head)?;
-        let trace = asked.trace;
-        let reply = match self.kv.decode(&asked.head.call.method, asked.message) {
+impl crate::http::UnaryHandler for KvHandler {
+    fn start(&mut self, stream: u32, unary: UnaryRequest<'_>) -> Option<UnaryReply> {
+        let (_, credentials) = admit_inline(&self.kv.member, &unary.head)?;
+        let trace = unary.trace;
+        let reply = match self.kv.decode(&unary.head.call.method, unary.message) {
             Ok(KvRequest::Range(request)) => trace::CURRENT.sync_scope(trace.clone(), || {
                 self.range(credentials, request, trace.started())
             }),
@@ -178,69 +183,71 @@ impl crate::http::Desk for Desk {
             Ok(KvRequest::Txn(request)) if !is_read_only(&request) => {
                 self.write(stream, credentials, request, trace)
             }
-            Ok(request) => Ok(Reply::Waits(Box::pin(
+            Ok(request) => Ok(UnaryReply::Pending(Box::pin(
                 self.kv.clone().execute(credentials, request),
             ))),
             Err(status) => Err(status),
         };
-        Some(reply.unwrap_or_else(failed))
+        Some(reply.unwrap_or_else(error_reply))
     }
 
-    fn send(&mut self) {
-        if !self.begun.is_empty() {
-            let begun = std::mem::take(&mut self.begun);
+    fn flush(&mut self) {
+        if !self.unsent.is_empty() {
+            let unsent = std::mem::take(&mut self.unsent);
             // The next batch will probably be of similar size.
-            self.begun.reserve(begun.len());
-            self.kv.member.requests.submit_all(begun, &self.outcomes);
+            self.unsent.reserve(unsent.len());
+            self.kv.member.requests.submit_all(unsent, &self.outcomes);
         }
     }
 
-    fn take(&mut self, replies: &mut Vec<(u32, Reply)>, context: &mut Context<'_>) {
-        let mut taken = std::mem::take(&mut self.taken);
-        self.outcomes.take(&mut taken, context.waker());
-        if !taken.is_empty() {
+    fn poll_replies(&mut self, replies: &mut Vec<(u32, UnaryReply)>, context: &mut Context<'_>) {
+        let mut outcome_buffer = std::mem::take(&mut self.outcome_buffer);
+        self.outcomes.take(&mut outcome_buffer, context.waker());
+        if !outcome_buffer.is_empty() {
             let now = clock::monotonic();
-            for (id, outcome) in taken.drain(..) {
-                if let Some(logged) = self.logged.remove(&id) {
-                    let stream = logged.stream;
-                    let reply = self.finish(logged, outcome, now);
-                    replies.push((stream, reply.unwrap_or_else(failed)));
+            for (id, outcome) in outcome_buffer.drain(..) {
+                if let Some(pending) = self.pending.remove(&id) {
+                    let stream = pending.stream;
+                    let reply = self.finish(pending, outcome, now);
+                    replies.push((stream, reply.unwrap_or_else(error_reply)));
                 }
             }
-            if self.logged.is_empty() {
-                self.due = None;
+            if self.pending.is_empty() {
+                self.deadline = None;
             }
         }
-        self.taken = taken;
+        self.outcome_buffer = outcome_buffer;
     }
 
-    fn forget(&mut self, stream: u32) {
+    fn cancel(&mut self, stream: u32) {
         let requests = &self.kv.member.requests;
-        let forgotten = self.logged.extract_if(|_, logged| logged.stream == stream);
+        let forgotten = self
+            .pending
+            .extract_if(|_, pending| pending.stream == stream);
         forgotten.for_each(|(id, _)| requests.forget(id));
         // Drop proposals that are not submitted yet: they no longer have a waiter.
-        self.begun
-            .retain(|proposal| self.logged.contains_key(&proposal.id));
+        self.unsent
+            .retain(|proposal| self.pending.contains_key(&proposal.id));
     }
 
-    fn due(&self) -> Option<Instant> {
-        self.due
+    fn next_deadline(&self) -> Option<Instant> {
+        self.deadline
     }
 
-    fn give_up(&mut self, now: Instant) {
+    fn expire(&mut self, now: Instant) {
         let timeout = self.kv.member.requests.timeout();
-        let is_late = |logged: &Logged| logged.submitted + timeout <= now;
-        for (id, _) in self.logged.iter().filter(|(_, logged)| is_late(logged)) {
-            self.kv.member.requests.refuse(*id, NoAnswer::TimedOut);
+        let is_late = |pending: &PendingWrite| pending.submitted + timeout <= now;
+        for (id, _) in self.pending.iter().filter(|(_, pending)| is_late(pending)) {
+            self.kv.member.requests.reject(*id, SubmitError::TimedOut);
         }
-        let times = self.logged.values().filter(|logged| !is_late(logged));
-        self.due = times.map(|logged| logged.submitted + timeout).min();
+        let times = self.pending.values().filter(|pending| !is_late(pending));
+        self.deadline = times.map(|pending| pending.submitted + timeout).min();
     }
 }
 
-impl Drop for Desk {
+impl Drop for KvHandler {
     fn drop(&mut self) {
-        for id in self.logged.keys() {
+        for id in self.pending.keys() {
             self.kv.member.requests.forget(*id);
         }
     }

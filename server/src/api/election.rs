@@ -18,47 +18,47 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-use super::ownership::{Call, is_created_at, keys_under, operation};
-use crate::this_member::Member;
+use super::ownership::{OwnershipCall, is_created_at, keys_under, operation};
+use crate::this_member::LocalMember;
 
 /// Responses queued for a slow observer; further ones wait.
-const LEADERS_WAITING_MAX: usize = 16;
+const OBSERVER_QUEUE_MAX: usize = 16;
 
-pub(super) struct Election {
-    member: Arc<Member>,
+pub(super) struct ElectionService {
+    member: Arc<LocalMember>,
 }
 
-impl Election {
-    pub(super) fn new(member: Arc<Member>) -> Election {
-        Election { member }
+impl ElectionService {
+    pub(super) fn new(member: Arc<LocalMember>) -> ElectionService {
+        ElectionService { member }
     }
 }
 
 /// The observer has disconnected.
-struct Gone;
+struct Disconnected;
 
 #[async_trait]
-impl election_server::Election for Election {
+impl election_server::Election for ElectionService {
     async fn campaign(
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        let (call, request) = Call::of(&self.member, request);
+        let (call, request) = OwnershipCall::from_request(&self.member, request);
         let value = request.value.clone();
-        let place = call.enter(&request.name, request.lease, value).await?;
+        let queued = call.enqueue(&request.name, request.lease, value).await?;
         let leader = LeaderKey {
             name: request.name.clone(),
-            key: place.key.clone(),
-            rev: place.revision,
-            lease: place.lease,
+            key: queued.key.clone(),
+            rev: queued.revision,
+            lease: queued.lease,
         };
         let other_value = |pair: &KeyValue| pair.value != request.value;
-        if place.found.as_ref().is_some_and(other_value) {
+        if queued.existing.as_ref().is_some_and(other_value) {
             proclaim(&call, &leader, request.value.clone()).await?;
         }
-        call.wait_for_turn(&request.name, place.revision).await?;
-        let header = place.header;
-        place.keep();
+        call.wait_for_turn(&request.name, queued.revision).await?;
+        let header = queued.header;
+        queued.keep();
         let leader = Some(leader);
         Ok(Response::new(CampaignResponse { header, leader }))
     }
@@ -67,8 +67,8 @@ impl election_server::Election for Election {
         &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        let (call, request) = Call::of(&self.member, request);
-        let leader = given(request.leader)?;
+        let (call, request) = OwnershipCall::from_request(&self.member, request);
+        let leader = require_leader_key(request.leader)?;
         let header = proclaim(&call, &leader, request.value).await?;
         Ok(Response::new(ProclaimResponse { header }))
     }
@@ -77,8 +77,8 @@ impl election_server::Election for Election {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
-        let (call, request) = Call::of(&self.member, request);
-        let mut found = call.first(&request.name).await?;
+        let (call, request) = OwnershipCall::from_request(&self.member, request);
+        let mut found = call.first_key(&request.name).await?;
         match found.kvs.pop() {
             None => Err(Status::unknown("election: no leader")),
             kv => Ok(Response::new(LeaderResponse {
@@ -94,8 +94,8 @@ impl election_server::Election for Election {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let (call, request) = Call::of(&self.member, request);
-        let (sender, receiver) = mpsc::channel(LEADERS_WAITING_MAX);
+        let (call, request) = OwnershipCall::from_request(&self.member, request);
+        let (sender, receiver) = mpsc::channel(OBSERVER_QUEUE_MAX);
         tokio::spawn(async move {
             let observed = tokio::select! {
                 () = sender.closed() => return,
@@ -113,8 +113,8 @@ impl election_server::Election for Election {
         &self,
         request: Request<ResignRequest>,
     ) -> Result<Response<ResignResponse>, Status> {
-        let (call, request) = Call::of(&self.member, request);
-        let leader = given(request.leader)?;
+        let (call, request) = OwnershipCall::from_request(&self.member, request);
+        let leader = require_leader_key(request.leader)?;
         let delete = DeleteRangeRequest {
             key: leader.key.clone(),
             ..Default::default()
@@ -129,12 +129,12 @@ impl election_server::Election for Election {
     }
 }
 
-fn given(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
+fn require_leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
 async fn proclaim(
-    call: &Call,
+    call: &OwnershipCall,
     leader: &LeaderKey,
     value: Bytes,
 ) -> Result<Option<ResponseHeader>, Status> {
@@ -149,9 +149,9 @@ async fn proclaim(
         success: vec![operation(Operation::RequestPut(put))],
         failure: Vec::new(),
     });
-    let answer = txn.await?;
-    match answer.succeeded {
-        true => Ok(answer.header),
+    let response = txn.await?;
+    match response.succeeded {
+        true => Ok(response.header),
         false => Err(Status::unknown("election: not leader")),
     }
 }
@@ -159,36 +159,36 @@ async fn proclaim(
 type Observer = mpsc::Sender<Result<LeaderResponse, Status>>;
 
 /// Sends every leader and every value it proclaims, until the observer disconnects or a watch is lost.
-async fn observe(call: &Call, name: &[u8], observer: &Observer) -> Result<(), Status> {
+async fn observe(call: &OwnershipCall, name: &[u8], observer: &Observer) -> Result<(), Status> {
     loop {
-        let mut found = call.first(name).await?;
+        let mut found = call.first_key(name).await?;
         let now = found.header.map_or(0, |header| header.revision);
         let leader = match found.kvs.pop() {
             Some(kv) => Some((found.header, kv)),
-            None => first_to_come(call, name, now).await?,
+            None => await_first_candidate(call, name, now).await?,
         };
         let Some((header, kv)) = leader else {
             return Ok(());
         };
         let revision = header.map_or(0, |header| header.revision);
         let key = kv.key.clone();
-        let told = observer.send(Ok(LeaderResponse {
+        let sent = observer.send(Ok(LeaderResponse {
             header,
             kv: Some(kv),
         }));
-        if told.await.is_err() {
+        if sent.await.is_err() {
             return Ok(());
         }
-        match follow(call, key, revision + 1, observer).await? {
+        match follow_leader(call, key, revision + 1, observer).await? {
             Ok(true) => {}
-            Ok(false) | Err(Gone) => return Ok(()),
+            Ok(false) | Err(Disconnected) => return Ok(()),
         }
     }
 }
 
 /// Waits for the first key put under a name; `None` if the watch is lost.
-async fn first_to_come(
-    call: &Call,
+async fn await_first_candidate(
+    call: &OwnershipCall,
     name: &[u8],
     from: i64,
 ) -> Result<Option<(Option<ResponseHeader>, KeyValue)>, Status> {
@@ -219,12 +219,12 @@ async fn first_to_come(
 }
 
 /// Sends the values of one leader; true when its key has been deleted, false when the watch is lost.
-async fn follow(
-    call: &Call,
+async fn follow_leader(
+    call: &OwnershipCall,
     key: Bytes,
     from: i64,
     observer: &Observer,
-) -> Result<Result<bool, Gone>, Status> {
+) -> Result<Result<bool, Disconnected>, Status> {
     let mut watch = call.watch(WatchCreateRequest {
         key,
         start_revision: from,
@@ -238,12 +238,12 @@ async fn follow(
             if event.r#type() == EventType::Delete {
                 return Ok(Ok(true));
             }
-            let told = observer.send(Ok(LeaderResponse {
+            let sent = observer.send(Ok(LeaderResponse {
                 header: response.header,
                 kv: event.kv,
             }));
-            if told.await.is_err() {
-                return Ok(Err(Gone));
+            if sent.await.is_err() {
+                return Ok(Err(Disconnected));
             }
         }
     }

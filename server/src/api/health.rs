@@ -9,7 +9,7 @@ use proto::grpc::health::v1::{
 use tokio_stream::{Once, Pending, StreamExt, once, pending};
 use tonic::{Request, Response, Status, async_trait};
 
-pub(super) struct Health;
+pub(super) struct HealthService;
 
 const SERVING: HealthCheckResponse = HealthCheckResponse {
     status: ServingStatus::Serving as i32,
@@ -18,11 +18,11 @@ const UNKNOWN: HealthCheckResponse = HealthCheckResponse {
     status: ServingStatus::ServiceUnknown as i32,
 };
 
-type Change = Result<HealthCheckResponse, Status>;
+type StatusUpdate = Result<HealthCheckResponse, Status>;
 
 #[async_trait]
-impl health_server::Health for Health {
-    type WatchStream = tokio_stream::adapters::Chain<Once<Change>, Pending<Change>>;
+impl health_server::Health for HealthService {
+    type WatchStream = tokio_stream::adapters::Chain<Once<StatusUpdate>, Pending<StatusUpdate>>;
 
     async fn check(
         &self,

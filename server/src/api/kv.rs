@@ -11,21 +11,21 @@ use mvcc::{RangeQuery, Revision, View};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use state_machine::{Answer, Txn, foresee_txn, read_txn};
+use state_machine::{CommandResult, Txn, precheck_txn, read_txn};
 use tonic::Status;
 
-use super::budget::{self, Budget, Stop};
+use super::budget::{self, Budget, BudgetError};
 use super::range::{RangeRead, observe_read};
-use super::write::{self, Write};
+use super::write::{self, WriteRequest};
 use super::{check, txn};
 use crate::clock;
 use crate::credentials::Credentials;
-use crate::found::LastHeader;
-use crate::http::UnaryAnswer;
+use crate::found::HeaderCache;
+use crate::http::UnaryResponse;
 use crate::slow_request;
 use crate::status::BadRequest;
-use crate::this_member::Member;
-use crate::trace::{self, Asked};
+use crate::this_member::LocalMember;
+use crate::trace::{self, TracedRequest};
 use crate::wire;
 
 /// A request that reads or changes keys, and has one response.
@@ -41,13 +41,13 @@ pub(super) fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> 
 }
 
 #[derive(Clone)]
-pub(super) struct Kv {
-    pub(super) member: Arc<Member>,
+pub(super) struct KvService {
+    pub(super) member: Arc<LocalMember>,
 }
 
-impl Kv {
-    pub(super) fn new(member: Arc<Member>) -> Kv {
-        Kv { member }
+impl KvService {
+    pub(super) fn new(member: Arc<LocalMember>) -> KvService {
+        KvService { member }
     }
 
     /// Decodes the request of a method.
@@ -57,7 +57,7 @@ impl Kv {
             "Put" => decode(message).map(KvRequest::Put),
             "DeleteRange" => decode(message).map(KvRequest::DeleteRange),
             "Txn" => {
-                txn::request_of(message, self.member.limits.txn_operations).map(KvRequest::Txn)
+                txn::decode_request(message, self.member.limits.txn_operations).map(KvRequest::Txn)
             }
             _ => Err(Status::unimplemented(format!("unknown method {method}"))),
         }
@@ -67,10 +67,10 @@ impl Kv {
         self,
         credentials: Credentials,
         request: KvRequest,
-    ) -> Result<UnaryAnswer, Status> {
+    ) -> Result<UnaryResponse, Status> {
         match request {
             KvRequest::Range(request) => {
-                let read = Kv::begin_range(credentials, request, clock::monotonic())?;
+                let read = KvService::prepare_range(credentials, request, clock::monotonic())?;
                 self.range(read).await
             }
             KvRequest::Put(request) => self.write(credentials, request).await,
@@ -83,13 +83,13 @@ impl Kv {
     }
 
     /// Validates a range request.
-    pub(super) fn begin_range(
+    pub(super) fn prepare_range(
         credentials: Credentials,
         request: RangeRequest,
         received: std::time::Instant,
     ) -> Result<RangeRead, Status> {
         check::range(&request)?;
-        trace::note(|trace| trace.asks(|| Asked::Range(request.clone())));
+        trace::with_current(|trace| trace.record_request(|| TracedRequest::Range(request.clone())));
         Ok(RangeRead {
             credentials,
             request,
@@ -97,12 +97,12 @@ impl Kv {
         })
     }
 
-    pub(super) async fn range(self, read: RangeRead) -> Result<UnaryAnswer, Status> {
+    pub(super) async fn range(self, read: RangeRead) -> Result<UnaryResponse, Status> {
         let current = self.await_readable(read.request.serializable).await;
-        current.inspect_err(|_| read.failed(&self.member))?;
+        current.inspect_err(|_| read.record_failure(&self.member))?;
         budget::run(&self.member, move |budget| {
             let state = budget.member.views.load();
-            read.respond(&state, budget, &mut LastHeader::default())
+            read.respond(&state, budget, &mut HeaderCache::default())
         })
         .await
     }
@@ -113,7 +113,7 @@ impl Kv {
         if is_serializable {
             Ok(())
         } else if self.member.is_learner() {
-            Err(BadRequest::Learner.into())
+            Err(BadRequest::NotSupportedForLearner.into())
         } else {
             self.member.linearizable_state().await.map(drop)
         }
@@ -123,23 +123,23 @@ impl Kv {
         &self,
         credentials: Credentials,
         request: TxnRequest,
-    ) -> Result<UnaryAnswer, Status> {
+    ) -> Result<UnaryResponse, Status> {
         request.check(self.member.limits.txn_operations)?;
-        TxnRequest::count(&self.member.metrics.mvcc);
+        TxnRequest::record_metric(&self.member.metrics.mvcc);
         let (txn, request) = (to_txn(&request)?, Arc::new(request));
-        trace::note(|trace| trace.asks(|| Asked::Txn(request.clone())));
+        trace::with_current(|trace| trace.record_request(|| TracedRequest::Txn(request.clone())));
         let mut operations = request.success.iter().chain(&request.failure);
         let is_serializable = operations.all(
             |operation| matches!(&operation.request, Some(Operation::RequestRange(range)) if range.serializable),
         );
         let received = clock::monotonic();
-        let observe = move |member: &Member, response: Option<&_>| {
+        let observe = move |member: &LocalMember, response: Option<&_>| {
             let (kind, took) = (
                 member.metrics.requests.read_only_txn(),
                 clock::monotonic() - received,
             );
             if observe_read(member, kind, took, response.is_some()) {
-                slow_request::txn(took, member.limits.slow_apply, &request, response);
+                slow_request::log_txn(took, member.limits.slow_apply, &request, response);
             }
         };
         let observe_success = observe.clone();
@@ -147,12 +147,13 @@ impl Kv {
             let (member, state) = (budget.member, budget.member.views.load());
             let caller = member.caller_in(&state, &credentials)?;
             caller.require_txn(&state, &txn)?;
-            budget_txn(budget, &state.view, &txn)?;
-            let answer = read_txn(&state.view, &txn).map_err(|error| member.cannot_read(error))?;
-            answer.pairs().ok_or_else(write::too_many_pairs)?;
-            let response = wire::txn(&answer, member.header(state.view.revision()));
+            charge_txn(budget, &state.view, &txn)?;
+            let result =
+                read_txn(&state.view, &txn).map_err(|error| member.handle_read_error(error))?;
+            result.pairs().ok_or_else(write::too_many_pairs)?;
+            let response = wire::txn(&result, member.header(state.view.revision()));
             let encoded = budget.encode(&response)?;
-            trace::note(|trace| trace.brought(answer.succeeded.into()));
+            trace::with_current(|trace| trace.record_result(result.succeeded.into()));
             observe_success(member, Some(&response));
             Ok(encoded)
         };
@@ -164,16 +165,16 @@ impl Kv {
     }
 
     /// Submits a request to the log, and waits for its response.
-    pub(super) async fn write<R: Write>(
+    pub(super) async fn write<R: WriteRequest>(
         &self,
         credentials: Credentials,
         request: R,
-    ) -> Result<UnaryAnswer, Status> {
+    ) -> Result<UnaryResponse, Status> {
         let cost = request.cost();
         self.member.check_quota(cost).await?;
         let caller = write::admit(&self.member, &credentials, &request)?;
-        if let Some(txn) = request.to_foresee() {
-            self.foresee(credentials, to_txn(txn)?).await?;
+        if let Some(txn) = request.txn_to_precheck() {
+            self.precheck(credentials, to_txn(txn)?).await?;
         }
         let (answer, revision) = self.member.submit(&caller, &request).await?;
         self.finish_write(cost, answer, revision).await
@@ -183,27 +184,27 @@ impl Kv {
     pub(super) async fn finish_write(
         &self,
         cost: u64,
-        answer: Answer,
+        result: CommandResult,
         revision: Revision,
-    ) -> Result<UnaryAnswer, Status> {
+    ) -> Result<UnaryResponse, Status> {
         // If other writes have used up the space meanwhile, the change stands, but the caller gets an error.
         self.member.check_quota(cost).await?;
         budget::run(&self.member, move |budget| {
-            write::respond(&answer, revision, budget)
+            write::respond(&result, revision, budget)
         })
         .await
     }
 
     /// Rejects, before proposing, transactions that etcd versions would treat differently.
-    async fn foresee(&self, credentials: Credentials, txn: Txn) -> Result<(), Status> {
+    async fn precheck(&self, credentials: Credentials, txn: Txn) -> Result<(), Status> {
         self.member.linearizable_state().await?;
         budget::run(&self.member, move |budget| {
             let (member, state) = (budget.member, budget.member.views.load());
             let caller = member.caller_in(&state, &credentials)?;
             caller.require_txn(&state, &txn)?;
-            budget_txn(budget, &state.view, &txn)?;
-            let foreseen = foresee_txn(&state.view, &state.leases, &state.alarms, &txn);
-            Ok(foreseen.map_err(|error| member.cannot_read(error))?)
+            charge_txn(budget, &state.view, &txn)?;
+            let checked = precheck_txn(&state.view, &state.leases, &state.alarms, &txn);
+            Ok(checked.map_err(|error| member.handle_read_error(error))?)
         })
         .await
     }
@@ -214,14 +215,14 @@ fn to_txn(request: &TxnRequest) -> Result<Txn, Status> {
 }
 
 /// Charges the budget for all compares and ranges of a transaction.
-fn budget_txn(budget: &mut Budget<'_>, view: &View, txn: &Txn) -> Result<(), Stop> {
+fn charge_txn(budget: &mut Budget<'_>, view: &View, txn: &Txn) -> Result<(), BudgetError> {
     for compare in &txn.compares {
-        budget.read(view, &RangeQuery::new(compare.keys.clone()))?;
+        budget.charge_query(view, &RangeQuery::new(compare.keys.clone()))?;
     }
     for operation in txn.success.iter().chain(&txn.failure) {
         match operation {
-            state_machine::Operation::Range(range) => budget.read(view, &range.query)?,
-            state_machine::Operation::Txn(txn) => budget_txn(budget, view, txn)?,
+            state_machine::Operation::Range(range) => budget.charge_query(view, &range.query)?,
+            state_machine::Operation::Txn(txn) => charge_txn(budget, view, txn)?,
             _ => {}
         }
     }

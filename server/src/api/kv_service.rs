@@ -18,20 +18,20 @@ use tonic::codec::{CompressionEncoding, DecodeBuf, Decoder, Streaming};
 use tonic::{Code, Status};
 
 use super::budget;
-use super::kv::{Kv, decode};
-use super::range_stream::Pieces;
-use crate::credentials::{Credentials, Metadata};
-use crate::http::{CallBody, Disconnect, PREFIX_BYTES, UnaryAnswer};
+use super::kv::{KvService, decode};
+use super::range_stream::RangeCursor;
+use crate::credentials::{CallMetadata, Credentials};
+use crate::http::{CallBody, Disconnect, PREFIX_BYTES, UnaryResponse};
 use crate::this_member::MESSAGE_OVERHEAD;
 
 /// Serves one call of `etcdserverpb.KV`.
 pub(super) async fn serve(
-    kv: Kv,
+    kv: KvService,
     method: &str,
     request: Request<CallBody>,
 ) -> Result<Response<Body>, Status> {
     let (mut head, body) = request.into_parts();
-    let metadata = Metadata::of(&head.headers);
+    let metadata = CallMetadata::from_headers(&head.headers);
     let credentials = metadata.credentials(head.extensions.get());
     let is_gzip = metadata.is_gzip();
     let bytes_max = kv.member.limits.request_bytes + MESSAGE_OVERHEAD;
@@ -40,12 +40,12 @@ pub(super) async fn serve(
         .message()
         .await?
         .ok_or_else(|| Status::internal("Missing request message."))?;
-    let answer = match method {
+    let encoded = match method {
         "RangeStream" => {
-            let pieces = Pieces::begin(&kv, credentials, decode(message)?).await?;
+            let cursor = RangeCursor::open(&kv, credentials, decode(message)?).await?;
             let disconnect = head.extensions.remove::<Disconnect>();
             return Ok(respond(
-                range_stream(kv, pieces, is_gzip, disconnect),
+                range_stream(kv, cursor, is_gzip, disconnect),
                 is_gzip,
             ));
         }
@@ -55,20 +55,20 @@ pub(super) async fn serve(
             kv.clone().execute(credentials, request).await?
         }
     };
-    let permit = answer.room.clone();
-    let message = to_message(&kv, answer, is_gzip).await?;
+    let permit = encoded.permit.clone();
+    let message = to_message(&kv, encoded, is_gzip).await?;
     let mut response = respond(stream::iter([Ok(message)]), is_gzip);
-    if permit.is_some() {
+    if permit.is_reserved() {
         response.extensions_mut().insert(permit);
     }
     Ok(response)
 }
 
 async fn compact(
-    kv: &Kv,
+    kv: &KvService,
     credentials: &Credentials,
     message: Bytes,
-) -> Result<UnaryAnswer, Status> {
+) -> Result<UnaryResponse, Status> {
     let (member, request) = (&kv.member, decode(message)?);
     let caller = member.caller_in(&member.state(), credentials)?;
     caller.require_root(&member.state())?;
@@ -82,37 +82,42 @@ async fn compact(
 /// The messages of a range stream. Each is read when the connection can accept it, and holds its memory until it is
 /// sent.
 fn range_stream(
-    kv: Kv,
-    pieces: Pieces,
+    kv: KvService,
+    cursor: RangeCursor,
     is_gzip: bool,
     disconnect: Option<Disconnect>,
 ) -> impl Stream<Item = Result<Bytes, Status>> {
-    stream::try_unfold(Some(pieces), move |pieces| {
+    stream::try_unfold(Some(cursor), move |cursor| {
         let (kv, disconnect) = (kv.clone(), disconnect.clone());
         async move {
-            let Some(pieces) = pieces else {
+            let Some(cursor) = cursor else {
                 return Ok(None);
             };
-            let (answer, rest) = budget::run(&kv.member, move |budget| pieces.next(budget)).await?;
-            let permit = answer.room.clone();
-            let message = to_message(&kv, answer, is_gzip).await?;
+            let (encoded, rest) =
+                budget::run(&kv.member, move |budget| cursor.next(budget)).await?;
+            let permit = encoded.permit.clone();
+            let message = to_message(&kv, encoded, is_gzip).await?;
             if let Some(Disconnect(connection)) = &disconnect {
-                permit.sent_by(connection);
+                permit.mark_sending(connection);
             }
-            Ok(Some((permit.kept_by(message), rest)))
+            Ok(Some((permit.attach_to(message), rest)))
         }
     })
 }
 
 /// The bytes to send, with gRPC's prefix.
-async fn to_message(kv: &Kv, answer: UnaryAnswer, is_gzip: bool) -> Result<Bytes, Status> {
-    let message = answer.into_bytes();
+async fn to_message(
+    kv: &KvService,
+    encoded: UnaryResponse,
+    is_gzip: bool,
+) -> Result<Bytes, Status> {
+    let message = encoded.into_bytes();
     if !is_gzip {
         return Ok(message);
     }
     budget::run(&kv.member, move |budget| {
         // Compressing takes some thirty times as long as copying.
-        budget.handle_bytes(message.len().saturating_mul(32))?;
+        budget.check_bytes(message.len().saturating_mul(32))?;
         Ok(compress(&message[PREFIX_BYTES..]))
     })
     .await

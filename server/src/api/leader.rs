@@ -10,33 +10,33 @@ use mvcc::LeaseId;
 use prost::Message;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
-use state_machine::{MemberId, Refusal};
+use state_machine::{MemberId, RequestError};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::lease::NOT_PRIMARY;
-use crate::peer::Question;
-use crate::requests::NoAnswer;
-use crate::status::{BadRequest, of_lost_task, of_refusal};
-use crate::this_member::Member;
+use crate::peer::PeerRequest;
+use crate::requests::SubmitError;
+use crate::status::{BadRequest, from_join_error, from_request_error};
+use crate::this_member::LocalMember;
 
 /// Pause between attempts to reach a leader; etcd's value.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const PROTOBUF: &str = "application/protobuf";
 
 /// The leader's response.
-pub(super) enum Reply {
+pub(super) enum LeaderReply {
     Ok(Bytes),
     /// A non-retryable error, with its text.
-    Refused(StatusCode, String),
+    Rejected(StatusCode, String),
 }
 
-impl Reply {
+impl LeaderReply {
     /// `None` if the request should be repeated: the member that responded may just have lost its leadership.
-    fn of(response: Response<Bytes>) -> Option<Result<Reply, Status>> {
+    fn from_response(response: Response<Bytes>) -> Option<Result<LeaderReply, Status>> {
         let (head, body) = response.into_parts();
         if head.status == StatusCode::OK {
-            return Some(Ok(Reply::Ok(body)));
+            return Some(Ok(LeaderReply::Ok(body)));
         }
         // Holdfast adds the error that its own client would get; etcd does not.
         if let Some(status) = Status::from_header_map(&head.headers) {
@@ -44,26 +44,26 @@ impl Reply {
         }
         let text = String::from_utf8_lossy(&body).trim().to_owned();
         let is_final = !head.status.is_server_error() && text != NOT_PRIMARY;
-        is_final.then_some(Ok(Reply::Refused(head.status, text)))
+        is_final.then_some(Ok(LeaderReply::Rejected(head.status, text)))
     }
 }
 
-impl Member {
+impl LocalMember {
     /// Renews a lease at the leader; returns its TTL in whole seconds, 0 if there is no such lease.
-    pub(crate) async fn renew_elsewhere(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
+    pub(crate) async fn forward_renewal(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
         let renewed = async {
             match self.renew_in_batch(id).await {
                 Some(ttl) => Ok(ttl),
-                None => self.renew_singly(id).await,
+                None => self.forward_single_renewal(id).await,
             }
         };
         let renewed = tokio::time::timeout(self.requests.timeout(), renewed).await;
-        renewed.map_err(|_| NoAnswer::TimedOut)?
+        renewed.map_err(|_| SubmitError::TimedOut)?
     }
 
-    async fn renew_singly(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
-        let question = Question {
-            path: Question::RENEWAL.to_owned(),
+    async fn forward_single_renewal(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
+        let peer_request = PeerRequest {
+            path: PeerRequest::RENEWAL.to_owned(),
             content_type: PROTOBUF,
             authorization: None,
             body: LeaseKeepAliveRequest { id: id.0 }.encode_to_vec().into(),
@@ -71,101 +71,108 @@ impl Member {
         // A stream is not polled while its client does not read. Without a task of its own, the request would hold a
         // pooled connection that other clients need.
         let member = self.clone();
-        let task = tokio::spawn(async move { member.ask_leader(&question).await });
+        let task = tokio::spawn(async move { member.send_to_leader(&peer_request).await });
         let reply = AbortOnDropHandle::new(task).await;
-        match reply.map_err(|lost| of_lost_task(&lost))?? {
-            Reply::Ok(body) => Ok(decoded::<LeaseKeepAliveResponse>(body)?.ttl),
-            Reply::Refused(StatusCode::NOT_FOUND, _) => Ok(0),
-            Reply::Refused(StatusCode::REQUEST_TIMEOUT, _) => {
-                Err(NoAnswer::NotAppliedInTime.into())
+        match reply.map_err(|lost| from_join_error(&lost))?? {
+            LeaderReply::Ok(body) => Ok(decode_response::<LeaseKeepAliveResponse>(body)?.ttl),
+            LeaderReply::Rejected(StatusCode::NOT_FOUND, _) => Ok(0),
+            LeaderReply::Rejected(StatusCode::REQUEST_TIMEOUT, _) => {
+                Err(SubmitError::NotAppliedInTime.into())
             }
-            Reply::Refused(_, text) => Err(Status::unknown(text)),
+            LeaderReply::Rejected(_, text) => Err(Status::unknown(text)),
         }
     }
 
     /// Asks the leader for the remaining and the granted seconds of a lease; `None` if there is no such lease.
-    pub(crate) async fn time_to_live_elsewhere(
+    pub(crate) async fn forward_time_to_live(
         &self,
         id: LeaseId,
     ) -> Result<Option<(i64, i64)>, Status> {
-        let asked = LeaseTimeToLiveRequest {
+        let ttl_request = LeaseTimeToLiveRequest {
             id: id.0,
             keys: false,
         };
         let request = LeaseInternalRequest {
-            lease_time_to_live_request: Some(asked),
+            lease_time_to_live_request: Some(ttl_request),
         };
-        let question = Question {
+        let peer_request = PeerRequest {
             path: "/leases/internal".to_owned(),
             content_type: PROTOBUF,
             authorization: None,
             body: request.encode_to_vec().into(),
         };
-        match self.ask_leader(&question).await? {
-            Reply::Ok(body) => {
-                let answer = decoded::<LeaseInternalResponse>(body)?;
-                let answer = answer.lease_time_to_live_response;
-                let answer =
-                    answer.ok_or_else(|| Status::unknown("the leader sent an empty response"))?;
-                Ok(Some((answer.ttl, answer.granted_ttl)))
+        match self.send_to_leader(&peer_request).await? {
+            LeaderReply::Ok(body) => {
+                let response = decode_response::<LeaseInternalResponse>(body)?;
+                let response = response.lease_time_to_live_response;
+                let response =
+                    response.ok_or_else(|| Status::unknown("the leader sent an empty response"))?;
+                Ok(Some((response.ttl, response.granted_ttl)))
             }
-            Reply::Refused(StatusCode::NOT_FOUND, _) => Ok(None),
-            Reply::Refused(StatusCode::REQUEST_TIMEOUT, _) => {
-                Err(NoAnswer::NotAppliedInTime.into())
+            LeaderReply::Rejected(StatusCode::NOT_FOUND, _) => Ok(None),
+            LeaderReply::Rejected(StatusCode::REQUEST_TIMEOUT, _) => {
+                Err(SubmitError::NotAppliedInTime.into())
             }
-            Reply::Refused(_, text) => Err(Status::unknown(text)),
+            LeaderReply::Rejected(_, text) => Err(Status::unknown(text)),
         }
     }
 
     /// Has the leader promote a learner, and waits until that is applied here. `token` identifies the client.
-    pub(crate) async fn promote_elsewhere(
+    pub(crate) async fn forward_promotion(
         &self,
         id: MemberId,
         token: Option<&str>,
     ) -> Result<(), Status> {
-        let question = Question {
+        let peer_request = PeerRequest {
             path: format!("/members/promote/{}", id.0),
             content_type: "",
             authorization: token.map(str::to_owned),
             body: Bytes::new(),
         };
-        match self.ask_leader(&question).await? {
-            Reply::Ok(_) => {
+        match self.send_to_leader(&peer_request).await? {
+            LeaderReply::Ok(_) => {
                 // The promotion stands even if this fails; the caller's list of members is then out of date.
                 let _ = self.linearizable_state().await;
                 Ok(())
             }
-            Reply::Refused(StatusCode::NOT_FOUND, _) => Err(of_refusal(Refusal::MemberNotFound)),
-            Reply::Refused(StatusCode::PRECONDITION_FAILED, text) => Err(match text.trim() {
-                "etcdserver: can only promote a learner member which is in sync with leader" => {
-                    BadRequest::LearnerNotReady.into()
-                }
-                _ => of_refusal(Refusal::MemberNotLearner),
-            }),
-            Reply::Refused(_, text) => Err(Status::unknown(text)),
+            LeaderReply::Rejected(StatusCode::NOT_FOUND, _) => {
+                Err(from_request_error(RequestError::MemberNotFound))
+            }
+            LeaderReply::Rejected(StatusCode::PRECONDITION_FAILED, text) => {
+                Err(match text.trim() {
+                    "etcdserver: can only promote a learner member which is in sync with leader" => {
+                        BadRequest::LearnerNotReady.into()
+                    }
+                    _ => from_request_error(RequestError::MemberNotLearner),
+                })
+            }
+            LeaderReply::Rejected(_, text) => Err(Status::unknown(text)),
         }
     }
 
     /// Sends a request to the leader, trying its URLs in turn and following leader changes, until one responds, all
     /// fail with permanent errors, or the request times out.
-    pub(super) async fn ask_leader(&self, question: &Question) -> Result<Reply, Status> {
-        let mut leaders = self.consensus.leaders();
-        let asked = async {
+    pub(super) async fn send_to_leader(
+        &self,
+        peer_request: &PeerRequest,
+    ) -> Result<LeaderReply, Status> {
+        let mut leaders = self.consensus.watch_leader();
+        let attempts = async {
             loop {
                 leaders.mark_unchanged();
                 let urls = self.leader_urls();
-                let mut lasting_errors = 0;
+                let mut permanent_errors = 0;
                 for url in &urls {
-                    let answered = tokio::select! {
-                        answered = self.peer_client.ask(url, question) => answered,
+                    let result = tokio::select! {
+                        result = self.peer_client.post(url, peer_request) => result,
                         // The old leader may hang forever; there is a new one now.
                         _ = leaders.changed() => break,
                     };
-                    match answered.map(Reply::of) {
+                    match result.map(LeaderReply::from_response) {
                         Ok(Some(reply)) => return reply,
-                        Err(error) if error.is_lasting => {
-                            lasting_errors += 1;
-                            if lasting_errors == urls.len() {
+                        Err(error) if error.is_permanent => {
+                            permanent_errors += 1;
+                            if permanent_errors == urls.len() {
                                 return Err(Status::unavailable(format!(
                                     "etcdserver: cannot forward the request to the leader: {error}"
                                 )));
@@ -174,11 +181,11 @@ impl Member {
                         Ok(None) | Err(_) => {}
                     }
                 }
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         };
-        let answered = tokio::time::timeout(self.requests.timeout(), asked).await;
-        answered.map_err(|_| NoAnswer::TimedOut)?
+        let result = tokio::time::timeout(self.requests.timeout(), attempts).await;
+        result.map_err(|_| SubmitError::TimedOut)?
     }
 
     fn leader_urls(&self) -> Vec<String> {
@@ -188,7 +195,7 @@ impl Member {
     }
 }
 
-fn decoded<M: Message + Default>(body: Bytes) -> Result<M, Status> {
+fn decode_response<M: Message + Default>(body: Bytes) -> Result<M, Status> {
     M::decode(body)
         .map_err(|error| Status::unknown(format!("cannot decode the leader's response: {error}")))
 }
@@ -206,7 +213,7 @@ mod tests {
             if let Some(status) = status {
                 status.add_header(response.headers_mut()).expect("text");
             }
-            Reply::of(response)
+            LeaderReply::from_response(response)
         };
         assert!(reply(400, "not a primary lessor\n", None).is_none());
         assert!(reply(500, "Internal Server Error", None).is_none());
@@ -214,10 +221,10 @@ mod tests {
         for code in [400, 404, 405, 413] {
             assert!(matches!(
                 reply(code, "no", None),
-                Some(Ok(Reply::Refused(..)))
+                Some(Ok(LeaderReply::Rejected(..)))
             ));
         }
-        let denied = of_refusal(Refusal::PermissionDenied);
+        let denied = from_request_error(RequestError::PermissionDenied);
         let Some(Err(status)) = reply(500, "Internal Server Error", Some(denied.clone())) else {
             panic!("the leader's error is not returned");
         };

@@ -15,26 +15,26 @@ use proto::etcdserverpb::{
     LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use state_machine::{Answer, LeaseRenewal};
+use state_machine::{CommandResult, LeaseRenewal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::write::mixed_up;
+use super::write::unexpected_result;
 use crate::caller::Caller;
 use crate::lease_expiry;
-use crate::requests::NoAnswer;
+use crate::requests::SubmitError;
 use crate::response_memory::MemoryPermit;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 use crate::trace;
-use crate::views::State;
+use crate::views::AppliedState;
 
 /// Quota that a lease costs: etcd's estimate of its record.
 const LEASE_COST: u64 = 64;
 /// Responses of one stream queued for a slow client, whose next renewals then wait.
-const ANSWERS_WAITING_MAX: usize = 16;
+const RESPONSE_QUEUE_MAX: usize = 16;
 /// Concurrent renewals of one stream; they share one check of whether this member still leads.
-const RENEWALS_AT_ONCE: usize = 64;
+const CONCURRENT_RENEWALS_MAX: usize = 64;
 /// Upper bound of a response without its list of keys or leases.
 const FIXED_FIELDS_BYTES_MAX: usize = 96;
 /// Upper bound of the tag and length before a key in a response.
@@ -45,13 +45,13 @@ const LEASE_STATUS_BYTES_MAX: usize = 13;
 pub(super) const NOT_PRIMARY: &str = "not a primary lessor";
 
 #[derive(Clone)]
-pub(super) struct Lease {
-    member: Arc<Member>,
+pub(super) struct LeaseService {
+    member: Arc<LocalMember>,
 }
 
-impl Lease {
-    pub(super) fn new(member: Arc<Member>) -> Lease {
-        Lease { member }
+impl LeaseService {
+    pub(super) fn new(member: Arc<LocalMember>) -> LeaseService {
+        LeaseService { member }
     }
 
     /// Renews a lease; returns its remaining seconds, 0 if it no longer exists.
@@ -61,13 +61,13 @@ impl Lease {
             caller.require_user(&state)?;
             caller.require_lease_write(&state, id)?;
         }
-        if self.member.keeps_leases() {
-            let result = self.member.renew_here(id).await;
+        if self.member.refresh_lessor_role() {
+            let result = self.member.renew_as_leader(id).await;
             if !result.as_ref().is_err_and(is_not_primary) {
                 return result;
             }
         }
-        self.member.renew_elsewhere(id).await
+        self.member.forward_renewal(id).await
     }
 
     /// Responds to the renewals of a stream in order, until it ends or one fails.
@@ -75,22 +75,22 @@ impl Lease {
         self,
         head: Request<()>,
         requests: Streaming<LeaseKeepAliveRequest>,
-        answers: mpsc::Sender<Result<LeaseKeepAliveResponse, Status>>,
+        responses: mpsc::Sender<Result<LeaseKeepAliveResponse, Status>>,
     ) {
-        let renewals = requests.map(|request| self.answer_renewal(&head, request));
-        let mut renewals = pin!(renewals.buffered(RENEWALS_AT_ONCE));
-        while let Some(answer) = renewals.next().await {
-            let failed = answer.is_err();
-            if answers.send(answer).await.is_err() || failed {
+        let renewals = requests.map(|request| self.handle_renewal(&head, request));
+        let mut renewals = pin!(renewals.buffered(CONCURRENT_RENEWALS_MAX));
+        while let Some(response) = renewals.next().await {
+            let failed = response.is_err();
+            if responses.send(response).await.is_err() || failed {
                 return;
             }
         }
     }
 
     /// Fast path: renews a lease if that needs neither other members nor the log.
-    pub(super) fn renew_at_once(&self, id: i64) -> Option<LeaseKeepAliveResponse> {
-        let state = self.member.linearizable_state_now()?;
-        if state.auth.is_enabled() || !self.member.keeps_leases() {
+    pub(super) fn try_renew_fast(&self, id: i64) -> Option<LeaseKeepAliveResponse> {
+        let state = self.member.try_linearizable_state()?;
+        if state.auth.is_enabled() || !self.member.refresh_lessor_role() {
             return None;
         }
         let LeaseRenewal::Renewed(ttl) = self.member.lessor.renew(LeaseId(id)) else {
@@ -100,7 +100,7 @@ impl Lease {
         Some(LeaseKeepAliveResponse { header, id, ttl })
     }
 
-    pub(super) async fn answer_renewal(
+    pub(super) async fn handle_renewal(
         &self,
         head: &Request<()>,
         request: Result<LeaseKeepAliveRequest, Status>,
@@ -130,15 +130,15 @@ impl Lease {
 }
 
 /// The leader's side.
-impl Member {
+impl LocalMember {
     /// Renews a lease; returns its remaining seconds, 0 if it no longer exists.
-    pub(crate) async fn renew_here(&self, id: LeaseId) -> Result<i64, Status> {
+    pub(crate) async fn renew_as_leader(&self, id: LeaseId) -> Result<i64, Status> {
         loop {
-            if !self.keeps_leases() {
+            if !self.refresh_lessor_role() {
                 return Err(not_primary());
             }
             let is_current = self.confirm_leadership(id).await?;
-            if !self.keeps_leases() {
+            if !self.refresh_lessor_role() {
                 return Err(not_primary());
             }
             let mut renewal = self.lessor.renew(id);
@@ -148,12 +148,12 @@ impl Member {
                 renewal = self.lessor.renew(id);
             }
             match renewal {
-                LeaseRenewal::Renewed(ttl) if self.keeps_leases() => return Ok(ttl),
-                LeaseRenewal::Checkpointed(term) => {
+                LeaseRenewal::Renewed(ttl) if self.refresh_lessor_role() => return Ok(ttl),
+                LeaseRenewal::NeedsCheckpointReset(term) => {
                     lease_expiry::checkpoint(self, Term(term), &[(id, 0)]).await?;
                 }
                 // This also returns when this member stops leading; the next iteration notices.
-                LeaseRenewal::Expired => self.lessor.end_of(id).await,
+                LeaseRenewal::Expired => self.lessor.await_revocation(id).await,
                 LeaseRenewal::Unknown => return Ok(0),
                 LeaseRenewal::Renewed(_) | LeaseRenewal::NotPrimary => return Err(not_primary()),
             }
@@ -162,35 +162,35 @@ impl Member {
 
     /// Confirms leadership with ReadIndex, since a new leader may already have revoked the lease. Waits only for the
     /// entries that affect the lease; returns whether all others are applied too.
-    async fn confirm_leadership(&self, id: LeaseId) -> Result<bool, NoAnswer> {
-        if self.linearizable_state_now().is_some() {
+    async fn confirm_leadership(&self, id: LeaseId) -> Result<bool, SubmitError> {
+        if self.try_linearizable_state().is_some() {
             return Ok(true);
         }
         let confirmed = async {
             let index = self.requests.read_index().await?;
             let term = Term(self.views.load().applied.term);
             let required = self.consensus.revocations.required_index(id, term, index);
-            let state = self.views.applied(required).await;
-            Ok(state.ok_or(NoAnswer::Stopped)?.applied.index >= index.0)
+            let state = self.views.wait_applied(required).await;
+            Ok(state.ok_or(SubmitError::Stopped)?.applied.index >= index.0)
         };
         let confirmed = tokio::time::timeout(self.requests.timeout(), confirmed).await;
         confirmed.unwrap_or_else(|_| {
             self.metrics.server.read_indexes_failed.inc();
-            Err(NoAnswer::TimedOut)
+            Err(SubmitError::TimedOut)
         })
     }
 
     /// The remaining and the granted seconds of a lease; `None` if it does not exist.
-    pub(crate) async fn time_to_live_here(
+    pub(crate) async fn time_to_live_as_leader(
         &self,
         id: LeaseId,
     ) -> Result<Option<(i64, i64)>, Status> {
-        if !self.keeps_leases() {
+        if !self.refresh_lessor_role() {
             return Err(not_primary());
         }
         // Another member may already lead, and have granted or revoked the lease.
         self.linearizable_state().await?;
-        if !self.keeps_leases() {
+        if !self.refresh_lessor_role() {
             return Err(not_primary());
         }
         Ok(self.lessor.time_to_live(id))
@@ -201,7 +201,7 @@ impl Member {
     pub(crate) async fn keys_of_lease(
         &self,
         id: LeaseId,
-        check: impl Fn(&State) -> Result<(), Status>,
+        check: impl Fn(&AppliedState) -> Result<(), Status>,
     ) -> Result<(Vec<Bytes>, MemoryPermit), Status> {
         let mut permit = MemoryPermit::default();
         loop {
@@ -215,13 +215,13 @@ impl Member {
             };
             let prefixes = lease.key_count() * KEY_PREFIX_BYTES_MAX;
             let bytes = FIXED_FIELDS_BYTES_MAX + prefixes + lease.key_bytes();
-            if let Some(permit) = self.room_for(permit, bytes)? {
+            if let Some(permit) = self.try_reserve_memory(permit, bytes)? {
                 let list = move || lease.keys().cloned().collect();
                 let keys = self.build_response(&permit, list).await?;
                 return Ok((keys, permit));
             }
             drop(lease);
-            permit = self.wait_for_room(bytes).await?;
+            permit = self.reserve_memory(bytes).await?;
         }
     }
 
@@ -231,7 +231,7 @@ impl Member {
         permit: &MemoryPermit,
         build: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        if !permit.is_some() {
+        if !permit.is_reserved() {
             return Ok(build());
         }
         // The call may be cancelled meanwhile; the memory is in use until `build` returns.
@@ -241,7 +241,7 @@ impl Member {
             .read_pools
             .long
             .submit(client, move || (build(), permit));
-        let failed = |_| Status::internal("the call has failed; the log of this member says where");
+        let failed = |_| Status::internal("internal error; see the server log");
         Ok(built.await.map_err(failed)?.0)
     }
 }
@@ -256,7 +256,7 @@ fn is_not_primary(status: &Status) -> bool {
 }
 
 #[async_trait]
-impl lease_server::Lease for Lease {
+impl lease_server::Lease for LeaseService {
     async fn lease_grant(
         &self,
         request: Request<LeaseGrantRequest>,
@@ -275,16 +275,16 @@ impl lease_server::Lease for Lease {
         };
         match self
             .member
-            .submit_growing(&caller, LEASE_COST, request)
+            .submit_with_quota(&caller, LEASE_COST, request)
             .await?
         {
-            (Answer::LeaseGranted(ttl), revision) => Ok(Response::new(LeaseGrantResponse {
+            (CommandResult::LeaseGranted(ttl), revision) => Ok(Response::new(LeaseGrantResponse {
                 header: self.member.header(revision),
                 id,
                 ttl,
                 error: String::new(),
             })),
-            (other, _) => Err(mixed_up(&other)),
+            (other, _) => Err(unexpected_result(&other)),
         }
     }
 
@@ -311,7 +311,7 @@ impl lease_server::Lease for Lease {
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let (metadata, extensions, requests) = request.into_parts();
         let head = Request::from_parts(metadata, extensions, ());
-        let (sender, receiver) = mpsc::channel(ANSWERS_WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(RESPONSE_QUEUE_MAX);
         tokio::spawn(self.clone().keep_alive(head, requests, sender));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
@@ -327,19 +327,19 @@ impl lease_server::Lease for Lease {
         if request.keys {
             caller.require_lease_read(&self.member.state(), id)?;
         }
-        let (found, is_here) = match self.member.time_to_live_here(id).await {
+        let (found, is_local) = match self.member.time_to_live_as_leader(id).await {
             Err(status) if is_not_primary(&status) => {
-                (self.member.time_to_live_elsewhere(id).await?, false)
+                (self.member.forward_time_to_live(id).await?, false)
             }
             found => (found?, true),
         };
         let (keys, permit) = if request.keys && found.is_some() {
             // A follower lists the keys from its own state. So their size is known before they are read, and the
             // permissions are checked for exactly these keys.
-            if !is_here {
+            if !is_local {
                 self.member.linearizable_state().await?;
             }
-            let check = |state: &State| caller.require_lease_read(state, id);
+            let check = |state: &AppliedState| caller.require_lease_read(state, id);
             self.member.keys_of_lease(id, check).await?
         } else {
             Default::default()
@@ -364,13 +364,17 @@ impl lease_server::Lease for Lease {
         caller.require_user(&self.member.state())?;
         let count = self.member.state().leases.len();
         let bytes = FIXED_FIELDS_BYTES_MAX + count * LEASE_STATUS_BYTES_MAX;
-        let mut permit = self.member.wait_for_room(bytes).await?;
+        let mut permit = self.member.reserve_memory(bytes).await?;
         loop {
             let (lease, caller) = (self.clone(), caller.clone());
             let list = move || lease.list(&caller);
             let list = self.member.build_response(&permit, list).await??;
             let bytes = list.encoded_len();
-            match self.member.answer_in(permit, list, bytes).await? {
+            match self
+                .member
+                .response_with_permit(permit, list, bytes)
+                .await?
+            {
                 Break(response) => return Ok(response),
                 Continue(larger) => permit = larger,
             }

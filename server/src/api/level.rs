@@ -9,13 +9,13 @@ use state_machine::version_numbers;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::cluster_version::{self, ServerVersion};
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 
-pub(super) struct Level {
-    pub(super) member: Arc<Member>,
+pub(super) struct LevelService {
+    pub(super) member: Arc<LocalMember>,
 }
 
-impl Level {
+impl LevelService {
     async fn response(&self) -> Response<LevelResponse> {
         let versions = cluster_version::server_versions(&self.member).await;
         let state = self.member.state();
@@ -28,17 +28,17 @@ impl Level {
     }
 }
 
-fn to_wire(of: ServerVersion) -> MemberLevel {
+fn to_wire(server: ServerVersion) -> MemberLevel {
     MemberLevel {
-        id: of.member.id.0,
-        name: of.member.name,
-        version: of.etcd.unwrap_or_default(),
-        holdfast: of.is_holdfast,
+        id: server.member.id.0,
+        name: server.member.name,
+        version: server.etcd.unwrap_or_default(),
+        holdfast: server.is_holdfast,
     }
 }
 
 #[async_trait]
-impl level_server::Level for Level {
+impl level_server::Level for LevelService {
     async fn get(
         &self,
         request: Request<GetLevelRequest>,
@@ -61,7 +61,7 @@ impl level_server::Level for Level {
                 "{text:?} is not a level; expected a version such as 3.7"
             ))
         })?;
-        cluster_version::settle(&self.member, level).await?;
+        cluster_version::set_level(&self.member, level).await?;
         Ok(self.response().await)
     }
 }

@@ -8,42 +8,42 @@ use proto::v3lockpb::lock_server;
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status, async_trait};
 
-use super::ownership::Call;
-use crate::this_member::Member;
+use super::ownership::OwnershipCall;
+use crate::this_member::LocalMember;
 
-pub(super) struct Lock {
-    member: Arc<Member>,
+pub(super) struct LockService {
+    member: Arc<LocalMember>,
 }
 
-impl Lock {
-    pub(super) fn new(member: Arc<Member>) -> Lock {
-        Lock { member }
+impl LockService {
+    pub(super) fn new(member: Arc<LocalMember>) -> LockService {
+        LockService { member }
     }
 }
 
 #[async_trait]
-impl lock_server::Lock for Lock {
+impl lock_server::Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let (call, request) = Call::of(&self.member, request);
-        let place = call
-            .enter(&request.name, request.lease, Bytes::new())
+        let (call, request) = OwnershipCall::from_request(&self.member, request);
+        let queued = call
+            .enqueue(&request.name, request.lease, Bytes::new())
             .await?;
-        let key = place.key.clone();
-        if place.is_first {
-            let header = place.header;
-            place.keep();
+        let key = queued.key.clone();
+        if queued.is_first {
+            let header = queued.header;
+            queued.keep();
             return Ok(Response::new(LockResponse { header, key }));
         }
-        call.wait_for_turn(&request.name, place.revision).await?;
+        call.wait_for_turn(&request.name, queued.revision).await?;
         let now = call.range(RangeRequest {
             key: key.clone(),
             ..Default::default()
         });
         let now = now.await?;
         let created = now.kvs.first().map(|pair| pair.create_revision);
-        let is_ours = created == Some(place.revision);
+        let is_ours = created == Some(queued.revision);
         // If the key is gone, there is nothing to release: a key found there now belongs to a later call.
-        place.keep();
+        queued.keep();
         match is_ours {
             true => Ok(Response::new(LockResponse {
                 header: now.header,
@@ -57,7 +57,7 @@ impl lock_server::Lock for Lock {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        let (call, request) = Call::of(&self.member, request);
+        let (call, request) = OwnershipCall::from_request(&self.member, request);
         let header = call.delete(request.key).await?.header;
         Ok(Response::new(UnlockResponse { header }))
     }

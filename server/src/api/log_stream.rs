@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 
 use futures_util::Stream;
 use futures_util::stream::unfold;
-use moment::timeline::Reading;
+use moment::timeline::ClockReading;
 use proto::holdfastpb::{PastEntry, PastLogRequest, PastLogResponse, PastMoment};
-use storage::wal::{self, EntryKind, FollowError, Follower, SnapshotPoint, Term};
+use storage::wal::{self, EntryKind, SnapshotPoint, TailError, Term, WalTailer};
 use tonic::Status;
 
 use crate::chronicle::stamp;
 use crate::clock;
-use crate::requests::NoAnswer;
-use crate::status::of_lost_task;
-use crate::this_member::Member;
+use crate::requests::SubmitError;
+use crate::status::from_join_error;
+use crate::this_member::LocalMember;
 
 /// Bytes of entries in a message. One entry may have more. Writes wait while a message is encoded, so it is small.
 const MESSAGE_BYTES: usize = 128 << 10;
@@ -27,18 +27,19 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Streams the log after an entry: one message at the start of each second, and more while the client is behind. When
 /// the member stops, the stream ends after everything that it has applied.
 pub(super) async fn open(
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     request: PastLogRequest,
 ) -> Result<impl Stream<Item = Result<PastLogResponse, Status>>, Status> {
     let after = SnapshotPoint {
         index: wal::Index(request.after_index),
         term: Term(request.after_term),
     };
-    let place = member.log_place.clone();
-    let follower = blocking(move || Follower::open(place.disk, &place.folder, after)).await?;
+    let location = member.wal_location.clone();
+    let follower =
+        run_blocking(move || WalTailer::open(location.disk, &location.dir, after)).await?;
     let stream = LogStream {
         member,
-        follower: follower.map_err(|error| refused(&error))?,
+        follower: follower.map_err(|error| follow_error_status(&error))?,
         unchecked: Some(request).filter(|request| request.after_checksum != 0),
         read_at: clock::monotonic(),
         is_behind: true,
@@ -53,8 +54,8 @@ pub(super) async fn open(
 }
 
 struct LogStream {
-    member: Arc<Member>,
-    follower: Follower,
+    member: Arc<LocalMember>,
+    follower: WalTailer,
     /// The request, until its last entry was compared with the log.
     unchecked: Option<PastLogRequest>,
     /// When reading last made progress or had caught up.
@@ -67,7 +68,7 @@ struct LogStream {
 impl LogStream {
     async fn next(mut self) -> Result<(PastLogResponse, LogStream), Status> {
         if self.has_ended {
-            return Err(NoAnswer::Stopped.into());
+            return Err(SubmitError::Stopped.into());
         }
         let member = self.member.clone();
         let has_waited = !self.is_behind;
@@ -89,17 +90,17 @@ impl LogStream {
         }
 
         let mut follower = self.follower;
-        let (follower, entries) = blocking(move || {
+        let (follower, entries) = run_blocking(move || {
             let entries = follower.read(applied, MESSAGE_BYTES);
             (follower, entries)
         })
         .await?;
-        let entries = entries.map_err(|error| refused(&error))?;
+        let entries = entries.map_err(|error| follow_error_status(&error))?;
         self.follower = follower;
         let last = self.follower.last().index;
         if !entries.is_empty() || last >= applied {
             self.read_at = clock::monotonic();
-            self.compare_with_client(!entries.is_empty() || last == applied)?;
+            self.verify_start_checksum(!entries.is_empty() || last == applied)?;
         } else if clock::monotonic() - self.read_at > UNREADABLE_AFTER {
             let text = format!("the log cannot be read after entry {}", last.0);
             return Err(Status::internal(text));
@@ -109,10 +110,10 @@ impl LogStream {
         let is_complete = current.is_some() && last >= applied;
         let message = PastLogResponse {
             header: member.header(state.view.revision()),
-            moments: moments(&entries),
+            moments: timestamps(&entries),
             last_checksum: entries.last().map_or(0, wal::Entry::checksum),
             entries: entries.into_iter().map(to_wire).collect(),
-            incarnation: member.chronicle.incarnation.get().unwrap_or_default(),
+            incarnation: member.revision_log.incarnation.get().unwrap_or_default(),
             last_index: last.0,
             complete_until: if is_complete { now } else { 0 },
         };
@@ -120,7 +121,7 @@ impl LogStream {
     }
 
     /// Index and term do not identify an entry if a data directory was rolled back or copied.
-    fn compare_with_client(&mut self, is_committed: bool) -> Result<(), Status> {
+    fn verify_start_checksum(&mut self, is_committed: bool) -> Result<(), Status> {
         let request = self.unchecked.take_if(|_| is_committed);
         match request.zip(self.follower.start_checksum()) {
             Some((request, found)) if found != request.after_checksum => {
@@ -133,27 +134,27 @@ impl LogStream {
 }
 
 /// The times of the requests among these entries. Other entries change nothing that a restore keeps.
-fn moments(entries: &[wal::Entry]) -> Vec<PastMoment> {
-    let mut moments: Vec<PastMoment> = Vec::new();
+fn timestamps(entries: &[wal::Entry]) -> Vec<PastMoment> {
+    let mut timestamps: Vec<PastMoment> = Vec::new();
     for entry in entries {
         if entry.kind != EntryKind::Normal || entry.data.is_empty() {
             continue;
         }
         let time = stamp::read(&entry.data).map(|it| stamp::reading(&it, entry.term.0));
-        let of_reading = |time: Reading| (time.second.cast_signed(), time.clock.0);
-        let (second, clock) = time.map(of_reading).unwrap_or_default();
-        if moments
+        let to_fields = |time: ClockReading| (time.second.cast_signed(), time.clock.0);
+        let (second, clock) = time.map(to_fields).unwrap_or_default();
+        if timestamps
             .last()
             .is_none_or(|last| (last.second, last.clock) != (second, clock))
         {
-            moments.push(PastMoment {
+            timestamps.push(PastMoment {
                 second,
                 clock,
                 after_index: entry.index.0 - 1,
             });
         }
     }
-    moments
+    timestamps
 }
 
 fn to_wire(entry: wal::Entry) -> PastEntry {
@@ -169,18 +170,18 @@ fn to_wire(entry: wal::Entry) -> PastEntry {
     }
 }
 
-fn refused(error: &FollowError) -> Status {
+fn follow_error_status(error: &TailError) -> Status {
     let text = error.to_string();
     match error {
-        FollowError::Storage(_) => Status::internal(text),
-        FollowError::Gone(_) => Status::out_of_range(text),
-        FollowError::Differs { .. } => Status::failed_precondition(text),
+        TailError::Storage(_) => Status::internal(text),
+        TailError::EntryMissing(_) => Status::out_of_range(text),
+        TailError::TermMismatch { .. } => Status::failed_precondition(text),
     }
 }
 
-async fn blocking<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|lost| of_lost_task(&lost))
+    done.map_err(|lost| from_join_error(&lost))
 }

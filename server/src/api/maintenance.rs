@@ -16,8 +16,8 @@ use proto::etcdserverpb::{
 };
 use proto::membershippb::DowngradeInfoSetRequest;
 use sha2::{Digest, Sha256};
-use state_machine::{Answer, MemberId, schema, version_numbers};
-use storage::{Committed, Copy, Fault};
+use state_machine::{CommandResult, MemberId, schema, version_numbers};
+use storage::{BackupReader, Committed, StorageError};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,14 +28,14 @@ use crate::clock;
 use crate::cluster_version;
 use crate::config::ETCD_VERSION;
 use crate::inputs::ApplyInput;
-use crate::requests::NoAnswer;
-use crate::status::{BadRequest, of_lost_task};
-use crate::this_member::Member;
+use crate::requests::SubmitError;
+use crate::status::{BadRequest, from_join_error};
+use crate::this_member::LocalMember;
 
 /// Bytes of a snapshot per message; etcd's value.
 const BLOB_SIZE: usize = 32_768;
 /// Messages of a snapshot queued for a slow client.
-const BLOBS_WAITING_MAX: usize = 16;
+const BLOB_QUEUE_MAX: usize = 16;
 /// Concurrent snapshots; further ones wait. Each occupies a thread, and keeps the pages of its state from being
 /// reused.
 const SNAPSHOTS_MAX: usize = 4;
@@ -48,15 +48,15 @@ const SNAPSHOT_BYTES_PER_SECOND: f64 = 256.0 * 1024.0 * 1024.0;
 /// Reported when the database has no quota, as on the command line.
 const NO_QUOTA: i64 = -1;
 
-pub(super) struct Maintenance {
-    member: Arc<Member>,
+pub(super) struct MaintenanceService {
+    member: Arc<LocalMember>,
     snapshots: Arc<Semaphore>,
     hashes: Arc<Semaphore>,
 }
 
-impl Maintenance {
-    pub(super) fn new(member: Arc<Member>) -> Maintenance {
-        Maintenance {
+impl MaintenanceService {
+    pub(super) fn new(member: Arc<LocalMember>) -> MaintenanceService {
+        MaintenanceService {
             member,
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
             hashes: Arc::new(Semaphore::new(HASHES_MAX)),
@@ -65,12 +65,12 @@ impl Maintenance {
 
     /// The requested version as `X.Y.0`, if the cluster can be downgraded to it.
     async fn downgrade_target(&self, text: &str) -> Result<String, Status> {
-        let (major, minor) = version_numbers(text).ok_or(BadRequest::DowngradeFormat)?;
+        let (major, minor) = version_numbers(text).ok_or(BadRequest::InvalidDowngradeFormat)?;
         let state = self.member.linearizable_state().await?;
         let version = state.members.version_numbers();
         let version = version.ok_or(BadRequest::NoClusterVersion)?;
         if (major, minor + 1) != version {
-            return Err(BadRequest::DowngradeTarget.into());
+            return Err(BadRequest::InvalidDowngradeTarget.into());
         }
         if state.downgrade.enabled {
             return Err(BadRequest::DowngradeInProgress.into());
@@ -95,13 +95,13 @@ impl Maintenance {
     /// Commits everything applied so far; returns the committed state.
     async fn flush(&self) -> Result<Committed, Status> {
         let (sender, committed) = oneshot::channel();
-        self.member.ask_apply(ApplyInput::Flush(sender))?;
-        committed.await.map_err(|_| NoAnswer::Stopped.into())
+        self.member.send_to_apply(ApplyInput::Flush(sender))?;
+        committed.await.map_err(|_| SubmitError::Stopped.into())
     }
 }
 
 #[async_trait]
-impl maintenance_server::Maintenance for Maintenance {
+impl maintenance_server::Maintenance for MaintenanceService {
     async fn alarm(
         &self,
         request: Request<AlarmRequest>,
@@ -118,9 +118,9 @@ impl maintenance_server::Maintenance for Maintenance {
             alarm,
             ..Default::default()
         };
-        let (answer, revision) = self.member.submit(&caller, request).await?;
-        let alarms = match answer {
-            Answer::Alarms(alarms) => alarms,
+        let (result, revision) = self.member.submit(&caller, request).await?;
+        let alarms = match result {
+            CommandResult::Alarms(alarms) => alarms,
             _ => Vec::new(),
         };
         let alarms = alarms.iter().map(|alarm| AlarmMember {
@@ -187,11 +187,11 @@ impl maintenance_server::Maintenance for Maintenance {
     async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
         let caller = self.member.caller(&request)?;
         caller.require_root(&self.member.state())?;
-        let turn = turn(&self.hashes).await;
+        let permit = acquire(&self.hashes).await;
         let committed = self.flush().await?;
         let metrics = self.member.metrics.clone();
         let hash = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             let started = clock::monotonic();
             let hash = database_hash(&committed);
             let took = clock::monotonic() - started;
@@ -199,8 +199,11 @@ impl maintenance_server::Maintenance for Maintenance {
             hash
         })
         .await
-        .map_err(|lost| of_lost_task(&lost))?
-        .map_err(|fault| self.member.cannot_read(state_machine::Fault::from(fault)))?;
+        .map_err(|lost| from_join_error(&lost))?
+        .map_err(|fault| {
+            self.member
+                .handle_read_error(state_machine::StateMachineError::from(fault))
+        })?;
         let header = self.member.header(self.member.state().view.revision());
         Ok(Response::new(HashResponse { header, hash }))
     }
@@ -214,14 +217,14 @@ impl maintenance_server::Maintenance for Maintenance {
         let state = self.member.state();
         caller.require_root(&state)?;
         drop(state);
-        let turn = turn(&self.hashes).await;
+        let permit = acquire(&self.hashes).await;
         let member = self.member.clone();
         // A separate task: if the client disconnects, the hash runs to its end and keeps its permit until then.
         let hash = tokio::spawn(async move {
-            let _turn = turn;
+            let _permit = permit;
             member.hash_kv(Revision(revision)).await
         });
-        let hash = hash.await.map_err(|lost| of_lost_task(&lost))??;
+        let hash = hash.await.map_err(|lost| from_join_error(&lost))??;
         Ok(Response::new(HashKvResponse {
             header: self.member.header(hash.current),
             hash: hash.hash,
@@ -230,7 +233,7 @@ impl maintenance_server::Maintenance for Maintenance {
         }))
     }
 
-    type SnapshotStream = ReceiverStream<SnapshotPiece>;
+    type SnapshotStream = ReceiverStream<SnapshotChunk>;
 
     async fn snapshot(
         &self,
@@ -238,15 +241,17 @@ impl maintenance_server::Maintenance for Maintenance {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let caller = self.member.caller(&request)?;
         caller.require_root(&self.member.state())?;
-        let turn = turn(&self.snapshots).await;
+        let permit = acquire(&self.snapshots).await;
         let committed = self.flush().await?;
-        let (sender, receiver) = mpsc::channel(BLOBS_WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(BLOB_QUEUE_MAX);
         let member = self.member.clone();
         tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             let started = clock::monotonic();
-            let unreadable = |fault: Fault| member.cannot_read(state_machine::Fault::from(fault));
-            send_snapshot(&committed, &sender, SNAPSHOT_STALL_MAX, unreadable);
+            let on_read_error = |fault: StorageError| {
+                member.handle_read_error(state_machine::StateMachineError::from(fault))
+            };
+            send_snapshot(&committed, &sender, SNAPSHOT_STALL_MAX, on_read_error);
             let took = (clock::monotonic() - started).as_secs_f64();
             let metrics = &member.metrics;
             metrics.disk.backend_snapshot_duration.observe(took);
@@ -267,10 +272,10 @@ impl maintenance_server::Maintenance for Maintenance {
         }
         match state.members.get(target) {
             Some(member) if !member.learner => {
-                self.member.hand_over(target).await?;
+                self.member.transfer_leadership(target).await?;
                 Ok(Response::new(MoveLeaderResponse { header: None }))
             }
-            _ => Err(BadRequest::Transferee.into()),
+            _ => Err(BadRequest::BadTransferee.into()),
         }
     }
 
@@ -301,47 +306,47 @@ impl maintenance_server::Maintenance for Maintenance {
             header: self.member.header(state.view.revision()),
             version: version.map_or_else(String::new, |(major, minor)| format!("{major}.{minor}")),
         };
-        cluster_version::begin_downgrade(&self.member).await;
+        cluster_version::start_downgrade(&self.member).await;
         Ok(Response::new(response))
     }
 }
 
-async fn turn(turns: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-    let turn = turns.clone().acquire_owned().await;
-    turn.expect("the semaphore is never closed")
+async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    let permit = semaphore.clone().acquire_owned().await;
+    permit.expect("the semaphore is never closed")
 }
 
-type SnapshotPiece = Result<SnapshotResponse, Status>;
+type SnapshotChunk = Result<SnapshotResponse, Status>;
 
 /// Sends the file in chunks, then its SHA-256 or the error. Reserves a slot for this final message up front: otherwise
 /// a client that stops reading would mistake a truncated snapshot for a complete one.
 fn send_snapshot(
     committed: &Committed,
-    client: &mpsc::Sender<SnapshotPiece>,
+    client: &mpsc::Sender<SnapshotChunk>,
     stall_max: Duration,
-    unreadable: impl Fn(Fault) -> Status,
+    on_read_error: impl Fn(StorageError) -> Status,
 ) {
     let Ok(last) = client.clone().try_reserve_owned() else {
         // The client has disconnected.
         return;
     };
-    last.send(send_pieces(committed, client, stall_max, unreadable));
+    last.send(send_chunks(committed, client, stall_max, on_read_error));
 }
 
 /// Sends the file; returns the final message.
-fn send_pieces(
+fn send_chunks(
     committed: &Committed,
-    client: &mpsc::Sender<SnapshotPiece>,
+    client: &mpsc::Sender<SnapshotChunk>,
     stall_max: Duration,
-    unreadable: impl Fn(Fault) -> Status,
-) -> SnapshotPiece {
+    on_read_error: impl Fn(StorageError) -> Status,
+) -> SnapshotChunk {
     let started = clock::monotonic();
-    let version = storage_version(committed).map_err(&unreadable)?;
-    let mut copy = Copy::of(committed).map_err(&unreadable)?;
+    let version = storage_version(committed).map_err(&on_read_error)?;
+    let mut copy = BackupReader::new(committed).map_err(&on_read_error)?;
     let mut rest = copy.size();
     let mut hash = Sha256::new();
     while rest > 0 {
-        let blob = copy.read(BLOB_SIZE).map_err(&unreadable)?;
+        let blob = copy.read(BLOB_SIZE).map_err(&on_read_error)?;
         hash.update(&blob);
         rest -= blob.len() as u64;
         let message = SnapshotResponse {
@@ -370,7 +375,7 @@ fn send_pieces(
 }
 
 /// The level recorded in a database; below 3.6 there is none.
-fn storage_version(committed: &Committed) -> Result<String, Fault> {
+fn storage_version(committed: &Committed) -> Result<String, StorageError> {
     let meta = committed.bucket(schema::META)?;
     let version = meta.map(|meta| meta.get(schema::STORAGE_VERSION));
     let version = version.transpose()?.flatten();
@@ -384,7 +389,7 @@ fn to_i64(size: u64) -> i64 {
 }
 
 /// CRC-32C over the names and records of all buckets, except the records that differ between equal members.
-fn database_hash(committed: &Committed) -> Result<u32, storage::Fault> {
+fn database_hash(committed: &Committed) -> Result<u32, storage::StorageError> {
     let mut hash = 0;
     for name in committed.bucket_names()? {
         let Some(bucket) = std::str::from_utf8(&name)
@@ -397,12 +402,12 @@ fn database_hash(committed: &Committed) -> Result<u32, storage::Fault> {
         let is_meta = name == schema::META.as_bytes();
         for record in bucket?.expect("the bucket was listed").range(&[])? {
             let (key, value) = record?;
-            let left_out = [
+            let excluded = [
                 schema::CONSISTENT_INDEX,
                 schema::TERM,
                 schema::STORAGE_VERSION,
             ];
-            if is_meta && left_out.contains(&&key[..]) {
+            if is_meta && excluded.contains(&&key[..]) {
                 continue;
             }
             hash = crc32c::crc32c_append(hash, &key);
@@ -423,25 +428,25 @@ mod tests {
 
     /// It would otherwise look complete, and be kept as a backup.
     #[tokio::test]
-    async fn a_snapshot_that_its_client_left_waiting_ends_with_an_error() {
+    async fn stalled_snapshot_ends_with_an_error() {
         let disk = Arc::new(SimulatedDisk::new());
         let mut store = Store::create(disk, Path::new("/db")).unwrap();
         let mut batch = Batch::new();
-        let value = vec![1; 2 * BLOB_SIZE * BLOBS_WAITING_MAX];
+        let value = vec![1; 2 * BLOB_SIZE * BLOB_QUEUE_MAX];
         batch.put("key", "k".into(), value.into());
         store.commit(batch).unwrap();
         let committed = store.committed().clone();
-        let (sender, mut receiver) = mpsc::channel(BLOBS_WAITING_MAX);
+        let (sender, mut receiver) = mpsc::channel(BLOB_QUEUE_MAX);
         let sending = tokio::task::spawn_blocking(move || {
-            let sound = |fault: Fault| panic!("{fault}");
-            send_snapshot(&committed, &sender, Duration::from_millis(1), sound);
+            let on_read_error = |fault: StorageError| panic!("{fault}");
+            send_snapshot(&committed, &sender, Duration::from_millis(1), on_read_error);
         });
         sending.await.unwrap();
-        let mut pieces = Vec::new();
-        while let Some(piece) = receiver.recv().await {
-            pieces.push(piece);
+        let mut chunks = Vec::new();
+        while let Some(chunk) = receiver.recv().await {
+            chunks.push(chunk);
         }
-        let (last, before) = pieces.split_last().unwrap();
+        let (last, before) = chunks.split_last().unwrap();
         assert!(before.iter().all(Result::is_ok));
         let refused = last.as_ref().expect_err("the snapshot is incomplete");
         assert_eq!(refused.code(), tonic::Code::DeadlineExceeded);

@@ -52,33 +52,33 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Status, body::Body};
 use tower_service::Service;
 
-use crate::calls::{self, Call};
-use crate::credentials::Metadata;
+use crate::calls::{self, RpcMethod};
+use crate::credentials::CallMetadata;
 use crate::http::CallBody;
-use crate::requests::NoAnswer;
+use crate::requests::SubmitError;
 use crate::status::BadRequest;
-use crate::this_member::{MESSAGE_OVERHEAD, Member};
-use until_no_leader::UntilNoLeader;
+use crate::this_member::{LocalMember, MESSAGE_OVERHEAD};
+use until_no_leader::RequireLeaderBody;
 
 /// Dispatches each gRPC call to its service.
 #[derive(Clone)]
 pub struct Api {
-    lease: LeaseServer<lease::Lease>,
+    lease: LeaseServer<lease::LeaseService>,
     auth: AuthServer<auth::AuthService>,
-    lock: LockServer<lock::Lock>,
-    election: ElectionServer<election::Election>,
-    member: Arc<Member>,
-    maintenance: MaintenanceServer<maintenance::Maintenance>,
-    cluster: ClusterServer<cluster::Cluster>,
-    health: HealthServer<health::Health>,
-    level: LevelServer<level::Level>,
-    past: PastServer<past::Past>,
-    space: SpaceServer<space::Space>,
+    lock: LockServer<lock::LockService>,
+    election: ElectionServer<election::ElectionService>,
+    member: Arc<LocalMember>,
+    maintenance: MaintenanceServer<maintenance::MaintenanceService>,
+    cluster: ClusterServer<cluster::ClusterService>,
+    health: HealthServer<health::HealthService>,
+    level: LevelServer<level::LevelService>,
+    past: PastServer<past::PastService>,
+    space: SpaceServer<space::SpaceService>,
 }
 
 impl Api {
     /// All services of one member.
-    pub fn new(member: Arc<Member>) -> Api {
+    pub fn new(member: Arc<LocalMember>) -> Api {
         let received_max = member.limits().request_bytes + MESSAGE_OVERHEAD;
         // The generated servers have these methods, but no common trait.
         macro_rules! configured {
@@ -90,60 +90,68 @@ impl Api {
             };
         }
         Api {
-            lease: configured!(LeaseServer::new(lease::Lease::new(member.clone()))),
-            maintenance: configured!(MaintenanceServer::new(maintenance::Maintenance::new(
+            lease: configured!(LeaseServer::new(lease::LeaseService::new(member.clone()))),
+            maintenance: configured!(MaintenanceServer::new(
+                maintenance::MaintenanceService::new(member.clone())
+            )),
+            cluster: configured!(ClusterServer::new(cluster::ClusterService::new(
                 member.clone()
             ))),
-            cluster: configured!(ClusterServer::new(cluster::Cluster::new(member.clone()))),
             auth: configured!(AuthServer::new(auth::AuthService::new(member.clone()))),
-            lock: configured!(LockServer::new(lock::Lock::new(member.clone()))),
-            election: configured!(ElectionServer::new(election::Election::new(member.clone()))),
-            health: HealthServer::new(health::Health),
-            level: configured!(LevelServer::new(level::Level {
+            lock: configured!(LockServer::new(lock::LockService::new(member.clone()))),
+            election: configured!(ElectionServer::new(election::ElectionService::new(
+                member.clone()
+            ))),
+            health: HealthServer::new(health::HealthService),
+            level: configured!(LevelServer::new(level::LevelService {
                 member: member.clone(),
             })),
-            past: configured!(PastServer::new(past::Past::new(member.clone()))),
-            space: configured!(SpaceServer::new(space::Space::new(member.clone()))),
+            past: configured!(PastServer::new(past::PastService::new(member.clone()))),
+            space: configured!(SpaceServer::new(space::SpaceService::new(member.clone()))),
             member,
         }
     }
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 impl Service<Request<CallBody>> for Api {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<CallBody>) -> Answer {
+    fn call(&mut self, request: Request<CallBody>) -> ResponseFuture {
         let Some(call) = request.body().call() else {
-            return refuse(unknown(request.uri().path()));
+            return reject(unknown_method(request.uri().path()));
         };
-        self.begin(call, request).unwrap_or_else(refuse)
+        self.start_call(call, request).unwrap_or_else(reject)
     }
 }
 
 impl Api {
-    fn begin(&mut self, call: &'static Call, request: Request<CallBody>) -> Result<Answer, Status> {
-        let metadata = Metadata::of(request.headers());
+    fn start_call(
+        &mut self,
+        call: &'static RpcMethod,
+        request: Request<CallBody>,
+    ) -> Result<ResponseFuture, Status> {
+        let metadata = CallMetadata::from_headers(request.headers());
         admit(&self.member, &metadata)?;
         // A learner serves only serializable ranges.
         if self.member.is_learner() && !call.rules.learner {
-            return Err(BadRequest::Learner.into());
+            return Err(BadRequest::NotSupportedForLearner.into());
         }
         let (requires_leader, is_gzip) = (metadata.requires_leader(), metadata.is_gzip());
         let credentials = metadata.credentials(request.extensions().get());
-        let is_behind = self.member.is_behind(&credentials);
+        let is_token_ahead = self.member.is_token_ahead(&credentials);
         let start = move |api: &mut Api, mut request: Request<CallBody>| {
             if is_long_lived(call) {
                 request
                     .extensions_mut()
-                    .insert(api.member.keep_login(credentials));
+                    .insert(api.member.pin_login(credentials));
             }
             // Like etcd, compress only for clients that compress: most list gzip as acceptable by default.
             let headers = request.headers_mut();
@@ -152,14 +160,14 @@ impl Api {
             } else {
                 headers.remove("grpc-accept-encoding");
             }
-            let answer = api.dispatch(call, request);
+            let response = api.dispatch(call, request);
             if requires_leader && call.is_stream() {
-                api.until_no_leader(answer)
+                api.until_no_leader(response)
             } else {
-                answer
+                response
             }
         };
-        if !is_behind {
+        if !is_token_ahead {
             return Ok(start(self, request));
         }
         let mut api = self.clone();
@@ -171,22 +179,22 @@ impl Api {
         }))
     }
 
-    fn until_no_leader(&self, answer: Answer) -> Answer {
-        let leaders = self.member.consensus.leaders();
+    fn until_no_leader(&self, response: ResponseFuture) -> ResponseFuture {
+        let leaders = self.member.consensus.watch_leader();
         let election_timeout = self.member.limits().election_timeout;
         Box::pin(async move {
-            Ok(UntilNoLeader::wrap(
-                answer.await?,
+            Ok(RequireLeaderBody::wrap(
+                response.await?,
                 leaders,
                 election_timeout,
             ))
         })
     }
 
-    fn dispatch(&mut self, call: &'static Call, request: Request<CallBody>) -> Answer {
+    fn dispatch(&mut self, call: &'static RpcMethod, request: Request<CallBody>) -> ResponseFuture {
         match call.service.as_str() {
             "etcdserverpb.KV" => {
-                let kv = kv::Kv::new(self.member.clone());
+                let kv = kv::KvService::new(self.member.clone());
                 Box::pin(async move {
                     let response = kv_service::serve(kv, &call.method, request).await;
                     Ok(response.unwrap_or_else(Status::into_http))
@@ -206,13 +214,13 @@ impl Api {
             "holdfastpb.Level" => self.level.call(request),
             "holdfastpb.Past" => self.past.call(request),
             "holdfastpb.Space" => self.space.call(request),
-            _ => refuse(unknown(&call.path)),
+            _ => reject(unknown_method(&call.path)),
         }
     }
 }
 
 /// Whether a call checks permissions long after it has begun.
-fn is_long_lived(call: &Call) -> bool {
+fn is_long_lived(call: &RpcMethod) -> bool {
     let method = call.method.as_str();
     matches!(
         method,
@@ -221,14 +229,14 @@ fn is_long_lived(call: &Call) -> bool {
 }
 
 /// Checks a call's metadata.
-fn admit(member: &Member, metadata: &Metadata<'_>) -> Result<(), Status> {
+fn admit(member: &LocalMember, metadata: &CallMetadata<'_>) -> Result<(), Status> {
     let version = metadata.client_version.unwrap_or_default();
     if std::str::from_utf8(version).is_err() {
         let text = "etcdserver: invalid client api version";
         return Err(Status::invalid_argument(text));
     }
     if metadata.requires_leader() && member.leader() == 0 {
-        return Err(NoAnswer::NoLeader.into());
+        return Err(SubmitError::NoLeader.into());
     }
     match metadata.encoding {
         None | Some(b"identity" | b"gzip") => Ok(()),
@@ -242,7 +250,7 @@ fn admit(member: &Member, metadata: &Metadata<'_>) -> Result<(), Status> {
 }
 
 /// The error for an unknown service or method, in the words of etcd's gRPC library.
-fn unknown(path: &str) -> Status {
+fn unknown_method(path: &str) -> Status {
     let path = path.trim_start_matches('/');
     let (service, method) = path.split_once('/').unwrap_or((path, ""));
     Status::unimplemented(match calls::has_service(service) {
@@ -251,6 +259,6 @@ fn unknown(path: &str) -> Status {
     })
 }
 
-fn refuse(status: Status) -> Answer {
+fn reject(status: Status) -> ResponseFuture {
     Box::pin(ready(Ok(status.into_http())))
 }

@@ -20,26 +20,26 @@ use tokio::sync::oneshot;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::{Code, Extensions, Request, Status};
 
-use super::kv::{self, Kv, KvRequest};
-use super::lease::Lease;
-use super::watch::InProcess;
+use super::kv::{self, KvRequest, KvService};
+use super::lease::LeaseService;
+use super::watch::InProcessWatch;
 use crate::credentials::Credentials;
 use crate::http::PREFIX_BYTES;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 
 /// TTL in seconds of a lease granted for a call that names none.
 const LEASE_TTL: i64 = 60;
 
 /// A call that acquires a name, or looks up its owner.
 #[derive(Clone)]
-pub(super) struct Call {
-    member: Arc<Member>,
+pub(super) struct OwnershipCall {
+    member: Arc<LocalMember>,
     metadata: tonic::metadata::MetadataMap,
     extensions: Extensions,
 }
 
 /// A key queued for a name.
-pub(super) struct Place {
+pub(super) struct QueuedKey {
     pub(super) key: Bytes,
     /// The revision that created it.
     pub(super) revision: i64,
@@ -48,21 +48,24 @@ pub(super) struct Place {
     /// The header of the transaction that found or created it.
     pub(super) header: Option<ResponseHeader>,
     /// The pair, if it existed before.
-    pub(super) found: Option<KeyValue>,
+    pub(super) existing: Option<KeyValue>,
     /// Whether it owned the name at once.
     pub(super) is_first: bool,
     /// Deletes the key if the call is cancelled.
-    guard: Guard,
+    guard: KeyGuard,
 }
 
 /// Deletes a key when it is dropped.
-struct Guard(Option<(Call, Bytes)>, TaskTrackerToken);
+struct KeyGuard(Option<(OwnershipCall, Bytes)>, TaskTrackerToken);
 
-impl Call {
+impl OwnershipCall {
     /// Splits a request into the call and its message.
-    pub(super) fn of<T>(member: &Arc<Member>, request: Request<T>) -> (Call, T) {
+    pub(super) fn from_request<T>(
+        member: &Arc<LocalMember>,
+        request: Request<T>,
+    ) -> (OwnershipCall, T) {
         let (metadata, extensions, message) = request.into_parts();
-        let call = Call {
+        let call = OwnershipCall {
             member: member.clone(),
             metadata,
             extensions,
@@ -71,16 +74,21 @@ impl Call {
     }
 
     /// A request to another service on the client's behalf.
-    fn with<T>(&self, message: T) -> Request<T> {
+    fn sub_request<T>(&self, message: T) -> Request<T> {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
     async fn execute<M: Message + Default>(&self, request: KvRequest) -> Result<M, Status> {
-        let credentials = Credentials::of(&self.with(())).into_owned();
-        let answer = Kv::new(self.member.clone())
+        let credentials = Credentials::from_request(&self.sub_request(())).into_owned();
+        let response = KvService::new(self.member.clone())
             .execute(credentials, request)
             .await;
-        kv::decode(answer.map_err(outward)?.into_bytes().slice(PREFIX_BYTES..))
+        kv::decode(
+            response
+                .map_err(strip_etcd_code)?
+                .into_bytes()
+                .slice(PREFIX_BYTES..),
+        )
     }
 
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
@@ -99,22 +107,22 @@ impl Call {
         self.execute(KvRequest::DeleteRange(request)).await
     }
 
-    pub(super) fn watch(&self, create: WatchCreateRequest) -> InProcess {
-        InProcess::open(self.member.clone(), self.with(()), create)
+    pub(super) fn watch(&self, create: WatchCreateRequest) -> InProcessWatch {
+        InProcessWatch::open(self.member.clone(), self.sub_request(()), create)
     }
 
     /// The key that was created first under a name.
-    pub(super) async fn first(&self, name: &[u8]) -> Result<RangeResponse, Status> {
+    pub(super) async fn first_key(&self, name: &[u8]) -> Result<RangeResponse, Status> {
         self.range(first_under(name)).await
     }
 
     /// Joins the queue for a name, or finds the key that the lease already has in it.
-    pub(super) async fn enter(
+    pub(super) async fn enqueue(
         &self,
         name: &[u8],
         lease: i64,
         value: Bytes,
-    ) -> Result<Place, Status> {
+    ) -> Result<QueuedKey, Status> {
         let lease = match lease {
             0 => self.grant().await?,
             lease => lease,
@@ -136,21 +144,21 @@ impl Call {
             success: vec![operation(Operation::RequestPut(put)), owner.clone()],
             failure: vec![operation(Operation::RequestRange(get)), owner],
         };
-        let mut answer = self.take_place(&key, txn).await?;
-        let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        let mut last_pair = || match answer.responses.pop()?.response? {
+        let mut response = self.run_enqueue_txn(&key, txn).await?;
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        let mut last_pair = || match response.responses.pop()?.response? {
             Outcome::ResponseRange(mut found) => found.kvs.pop(),
             _ => None,
         };
         let (owner, found) = (last_pair(), last_pair());
         let revision = found.as_ref().map_or(revision, |pair| pair.create_revision);
-        Ok(Place {
+        Ok(QueuedKey {
             revision,
             lease,
-            header: answer.header,
-            found,
+            header: response.header,
+            existing: found,
             is_first: owner.is_some_and(|owner| owner.create_revision == revision),
-            guard: Guard(
+            guard: KeyGuard(
                 Some((self.clone(), key.clone())),
                 self.member.queued_keys.token(),
             ),
@@ -160,22 +168,22 @@ impl Call {
 
     /// Completes the transaction even if the call is cancelled meanwhile. In that case a key that it created is
     /// deleted again, and a key that existed before stays.
-    async fn take_place(&self, key: &Bytes, txn: TxnRequest) -> Result<TxnResponse, Status> {
+    async fn run_enqueue_txn(&self, key: &Bytes, txn: TxnRequest) -> Result<TxnResponse, Status> {
         let (call, key) = (self.clone(), key.clone());
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         tokio::spawn(async move {
-            let answer = call.txn(txn).await;
-            let is_new = answer.as_ref().is_ok_and(|answer| answer.succeeded);
+            let response = call.txn(txn).await;
+            let is_new = response.as_ref().is_ok_and(|response| response.succeeded);
             let token = call.member.queued_keys.token();
-            let guard = Guard(is_new.then_some((call, key)), token);
+            let guard = KeyGuard(is_new.then_some((call, key)), token);
             // If the call was cancelled, the guard is dropped and deletes the key.
-            let _ = reply.send((answer, guard));
+            let _ = reply.send((response, guard));
         });
-        let (answer, guard) = answer
+        let (response, guard) = response
             .await
             .map_err(|_| Status::unavailable("the member is stopping"))?;
         guard.keep();
-        answer
+        response
     }
 
     async fn grant(&self) -> Result<i64, Status> {
@@ -183,9 +191,9 @@ impl Call {
             ttl: LEASE_TTL,
             id: 0,
         };
-        let leases = Lease::new(self.member.clone());
-        let answer = leases.lease_grant(self.with(request)).await;
-        Ok(answer.map_err(outward)?.into_inner().id)
+        let leases = LeaseService::new(self.member.clone());
+        let response = leases.lease_grant(self.sub_request(request)).await;
+        Ok(response.map_err(strip_etcd_code)?.into_inner().id)
     }
 
     /// Waits until no key under a name is older than the one created at `revision`.
@@ -196,23 +204,23 @@ impl Call {
                 max_create_revision: revision - 1,
                 ..first_under(name)
             };
-            let mut answer = self.range(before).await?;
-            let Some(last) = answer.kvs.pop() else {
+            let mut response = self.range(before).await?;
+            let Some(last) = response.kvs.pop() else {
                 return Ok(());
             };
-            let now = answer.header.map_or(0, |header| header.revision);
-            self.wait_for_end(last.key, now).await?;
+            let now = response.header.map_or(0, |header| header.revision);
+            self.wait_for_delete(last.key, now).await?;
         }
     }
 
-    async fn wait_for_end(&self, key: Bytes, from: i64) -> Result<(), Status> {
+    async fn wait_for_delete(&self, key: Bytes, from: i64) -> Result<(), Status> {
         let mut watch = self.watch(WatchCreateRequest {
             key,
             start_revision: from,
             ..Default::default()
         });
         loop {
-            let Some(response) = watch.next().await.map_err(outward)? else {
+            let Some(response) = watch.next().await.map_err(strip_etcd_code)? else {
                 return Err(Status::unknown("lost watcher waiting for delete"));
             };
             if response.canceled {
@@ -230,20 +238,20 @@ impl Call {
     }
 }
 
-impl Place {
+impl QueuedKey {
     /// Keeps the key, however the call ends.
     pub(super) fn keep(self) {
         self.guard.keep();
     }
 }
 
-impl Guard {
+impl KeyGuard {
     fn keep(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Guard {
+impl Drop for KeyGuard {
     fn drop(&mut self) {
         if let Some((call, key)) = self.0.take() {
             self.1.task_tracker().spawn(async move {
@@ -309,7 +317,7 @@ pub(super) fn operation(operation: Operation) -> RequestOp {
 }
 
 /// etcd's errors lose their code when they pass through these services.
-fn outward(status: Status) -> Status {
+fn strip_etcd_code(status: Status) -> Status {
     match status.message().starts_with("etcdserver: ") {
         true => Status::new(Code::Unknown, status.message()),
         false => status,
@@ -322,7 +330,7 @@ mod tests {
 
     /// [LO-1]
     #[test]
-    fn keys_of_owners_hold_the_lease_in_hexadecimal() {
+    fn ownership_key_has_hex_lease_id() {
         assert_eq!(ownership_key(b"name", 0x1f), "name/1f");
         assert_eq!(ownership_key(b"name", -0x1f), "name/-1f");
         let (key, end) = keys_under(b"name");

@@ -10,24 +10,24 @@ use proto::holdfastpb::{
 };
 use tonic::{Request, Response, Status, async_trait};
 
-use super::changes::Changes;
+use super::changes::ChangeFinder;
 use super::log_stream;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 
-pub(super) struct Past {
-    member: Arc<Member>,
-    changes: Changes,
+pub(super) struct PastService {
+    member: Arc<LocalMember>,
+    changes: ChangeFinder,
 }
 
-impl Past {
-    pub(super) fn new(member: Arc<Member>) -> Past {
-        let changes = Changes::new(member.clone());
-        Past { member, changes }
+impl PastService {
+    pub(super) fn new(member: Arc<LocalMember>) -> PastService {
+        let changes = ChangeFinder::new(member.clone());
+        PastService { member, changes }
     }
 }
 
 #[async_trait]
-impl past_server::Past for Past {
+impl past_server::Past for PastService {
     async fn revision(
         &self,
         request: Request<PastRevisionRequest>,
@@ -48,7 +48,12 @@ impl past_server::Past for Past {
         self.member.caller(&request)?.require_user(&state)?;
         Ok(Response::new(PastPositionResponse {
             header: self.member.header(state.view.revision()),
-            incarnation: self.member.chronicle.incarnation.get().unwrap_or_default(),
+            incarnation: self
+                .member
+                .revision_log
+                .incarnation
+                .get()
+                .unwrap_or_default(),
             applied_index: state.applied.index,
             now: self.member.transport.cluster_time().as_secs(),
         }))

@@ -7,17 +7,17 @@ use mvcc::ReadError;
 use proto::etcdserverpb::RangeRequest;
 use state_machine::range_query;
 
-use super::budget::{Budget, Stop};
+use super::budget::{Budget, BudgetError};
 use crate::clock;
 use crate::credentials::Credentials;
-use crate::found::{Found, FoundList, FoundRange, LastHeader};
-use crate::http::UnaryAnswer;
+use crate::found::{BorrowedRange, HeaderCache, OwnedRange, RangeEncoding};
+use crate::http::UnaryResponse;
 use crate::metrics::RequestKind;
 use crate::response_memory::MemoryPermit;
 use crate::slow_request;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 use crate::trace;
-use crate::views::State;
+use crate::views::AppliedState;
 
 /// A valid range request.
 pub(super) struct RangeRead {
@@ -30,62 +30,64 @@ impl RangeRead {
     /// The response as of `state`.
     pub(super) fn respond(
         &self,
-        state: &State,
+        state: &AppliedState,
         budget: &mut Budget<'_>,
-        headers: &mut LastHeader,
-    ) -> Result<UnaryAnswer, Stop> {
+        headers: &mut HeaderCache,
+    ) -> Result<UnaryResponse, BudgetError> {
         let (member, request) = (budget.member, &self.request);
         let query = range_query(request.clone());
-        budget.look_at(&query.keys)?;
+        budget.check_range(&query.keys)?;
         let caller = member.caller_in(state, &self.credentials)?;
         let permitted = caller.require_read(state, &request.key, &request.range_end);
-        permitted.inspect_err(|_| self.failed(member))?;
-        budget.read(&state.view, &query)?;
+        permitted.inspect_err(|_| self.record_failure(member))?;
+        budget.charge_query(&state.view, &query)?;
         let started = clock::monotonic();
         let header = member.header(state.view.revision());
-        let (message, rest, room) = if query.is_list() {
+        let (message, rest, permit) = if query.is_list() {
             let found = state
                 .view
                 .records(&query)
-                .map(|list| FoundList { list, header });
-            let (found, length, room) = self.reserve(found, started, budget)?;
-            let mut message = UnaryAnswer::begin(length, length);
+                .map(|list| BorrowedRange { list, header });
+            let (found, length, permit) = self.reserve(found, started, budget)?;
+            let mut message = UnaryResponse::with_prefix(length, length);
             message.extend_from_slice(headers.encoded(header));
             found.encode_content(&mut message);
-            (message, None, room)
+            (message, None, permit)
         } else {
-            let found = state
-                .view
-                .range(&query)
-                .map(|answer| FoundRange { answer, header });
-            let (found, length, room) = self.reserve(found, started, budget)?;
-            let (message, rest) = found.encode(length, headers, UnaryAnswer::begin);
-            (message, rest, room)
+            let found = state.view.range(&query).map(|answer| OwnedRange {
+                result: answer,
+                header,
+            });
+            let (found, length, permit) = self.reserve(found, started, budget)?;
+            let (message, rest) = found.encode(length, headers, UnaryResponse::with_prefix);
+            (message, rest, permit)
         };
-        Ok(UnaryAnswer {
+        Ok(UnaryResponse {
             message: message.into(),
             rest,
-            room,
+            permit,
         })
     }
 
     /// Reserves memory for the result read since `started`. Only the last attempt is recorded in the metrics.
-    fn reserve<F: Found>(
+    fn reserve<F: RangeEncoding>(
         &self,
         found: Result<F, ReadError>,
         started: Instant,
         budget: &mut Budget<'_>,
-    ) -> Result<(F, usize, MemoryPermit), Stop> {
+    ) -> Result<(F, usize, MemoryPermit), BudgetError> {
         let (member, ended) = (budget.member, clock::monotonic());
         let result = match found {
             Ok(found) => {
                 let length = found.encoded_len();
                 let permit = budget.reserve(length)?;
-                let (_, count) = found.rest();
-                trace::note(|trace| trace.brought(i64::try_from(count).unwrap_or(i64::MAX)));
+                let (_, count) = found.more_and_count();
+                trace::with_current(|trace| {
+                    trace.record_result(i64::try_from(count).unwrap_or(i64::MAX));
+                });
                 Ok((found, length, permit))
             }
-            Err(error) => Err(member.cannot_read(error).into()),
+            Err(error) => Err(member.handle_read_error(error).into()),
         };
         member.metrics.mvcc.range.inc();
         let duration = member.metrics.server.range_duration(result.is_ok());
@@ -95,21 +97,21 @@ impl RangeRead {
     }
 
     /// Counts a request that failed before anything was read.
-    pub(super) fn failed(&self, member: &Member) {
-        self.observe(member, clock::monotonic(), None::<&FoundRange>);
+    pub(super) fn record_failure(&self, member: &LocalMember) {
+        self.observe(member, clock::monotonic(), None::<&OwnedRange>);
     }
 
-    fn observe(&self, member: &Member, ended: Instant, found: Option<&impl Found>) {
+    fn observe(&self, member: &LocalMember, ended: Instant, found: Option<&impl RangeEncoding>) {
         let (kind, took) = (member.metrics.requests.range(), ended - self.received);
         if observe_read(member, kind, took, found.is_some()) {
-            slow_request::range(took, member.limits.slow_apply, &self.request, found);
+            slow_request::log_range(took, member.limits.slow_apply, &self.request, found);
         }
     }
 }
 
 /// Records the duration of a read; returns whether it was slow.
 pub(super) fn observe_read(
-    member: &Member,
+    member: &LocalMember,
     kind: RequestKind,
     took: Duration,
     success: bool,

@@ -2,25 +2,25 @@
 
 use std::num::NonZeroUsize;
 
-use mvcc::{Content, KeyRange, RangeAnswer, RangeQuery, Revision, SortBy};
+use mvcc::{KeyRange, RangeContent, RangeQuery, RangeResult, Revision, SortBy};
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeStreamResponse};
 use state_machine::range_query;
 use tonic::Status;
 
-use super::budget::{Budget, Stop};
+use super::budget::{Budget, BudgetError};
 use super::check;
-use super::kv::Kv;
+use super::kv::KvService;
 use crate::credentials::Credentials;
-use crate::http::UnaryAnswer;
+use crate::http::UnaryResponse;
 use crate::wire;
 
 /// Keys in the first chunk; the size of each chunk determines the number of keys in the next. etcd's value.
-const FIRST_KEYS: usize = 10;
+const FIRST_CHUNK_KEYS: usize = 10;
 
 /// The unread rest of a range. It holds no database snapshot, so a client that stops reading pins no pages.
 #[derive(Clone)]
-pub(super) struct Pieces {
+pub(super) struct RangeCursor {
     credentials: Credentials,
     request: RangeRequest,
     /// The part that is still to be read.
@@ -31,13 +31,13 @@ pub(super) struct Pieces {
     keys: usize,
 }
 
-impl Pieces {
+impl RangeCursor {
     /// Validates a request, and waits until it can be read.
-    pub(super) async fn begin(
-        kv: &Kv,
+    pub(super) async fn open(
+        kv: &KvService,
         credentials: Credentials,
         request: RangeRequest,
-    ) -> Result<Pieces, Status> {
+    ) -> Result<RangeCursor, Status> {
         check::range(&request)?;
         let by_key = request.sort_order() == SortOrder::None
             || request.sort_order() == SortOrder::Ascend
@@ -56,13 +56,13 @@ impl Pieces {
         kv.await_readable(request.serializable).await?;
         kv.member.caller_in(&kv.member.state(), &credentials)?;
         kv.member.metrics.mvcc.range.inc();
-        Ok(Pieces {
-            credentials: kv.member.keep_login(credentials),
+        Ok(RangeCursor {
+            credentials: kv.member.pin_login(credentials),
             request,
             // A sort target without an order also sorts. The first pair may then be the last one read, so all are sent
             // in one chunk.
             keys: if query.sort_by == SortBy::Key {
-                FIRST_KEYS
+                FIRST_CHUNK_KEYS
             } else {
                 usize::MAX
             },
@@ -75,8 +75,8 @@ impl Pieces {
     pub(super) fn next(
         &self,
         budget: &mut Budget<'_>,
-    ) -> Result<(UnaryAnswer, Option<Pieces>), Stop> {
-        budget.look_at(&self.query.keys)?;
+    ) -> Result<(UnaryResponse, Option<RangeCursor>), BudgetError> {
+        budget.check_range(&self.query.keys)?;
         // Meanwhile the revision may have been compacted, or the client may have lost its permission.
         let (member, state) = (budget.member, budget.member.views.load());
         let caller = member.caller_in(&state, &self.credentials)?;
@@ -88,37 +88,37 @@ impl Pieces {
             limit: NonZeroUsize::new(self.keys.min(limit)),
             ..self.query.clone()
         };
-        budget.read(&state.view, &query)?;
-        let answer = state
+        budget.charge_query(&state.view, &query)?;
+        let result = state
             .view
             .range(&query)
-            .map_err(|error| member.cannot_read(error))?;
-        let left = limit - answer.pairs.len();
-        let is_last = !answer.more || left == 0 || query.content == Content::CountOnly;
-        let mut response = wire::range(&answer, None);
+            .map_err(|error| member.handle_read_error(error))?;
+        let left = limit - result.pairs.len();
+        let is_last = !result.more || left == 0 || query.content == RangeContent::CountOnly;
+        let mut response = wire::range(&result, None);
         if is_last {
             let all = range_query(self.request.clone()).keys;
             let count = state.view.count(&all, query.revision);
-            let count = count.map_err(|error| member.cannot_read(error))?;
+            let count = count.map_err(|error| member.handle_read_error(error))?;
             response.count = i64::try_from(count).expect("fewer keys than 2^63");
             response.header = member.header(revision);
         } else {
             (response.more, response.count) = (false, 0);
         }
-        let piece = budget.encode(&RangeStreamResponse {
+        let chunk = budget.encode(&RangeStreamResponse {
             range_response: Some(response),
         })?;
-        let rest = (!is_last).then(|| Pieces {
+        let rest = (!is_last).then(|| RangeCursor {
             query: RangeQuery {
-                keys: keys_after(&query.keys, &answer),
+                keys: keys_after(&query.keys, &result),
                 limit: NonZeroUsize::new(left),
                 ..query
             },
             revision: Some(revision),
-            keys: self.next_keys(piece.message.len(), member.limits.request_bytes),
+            keys: self.next_keys(chunk.message.len(), member.limits.request_bytes),
             ..self.clone()
         });
-        Ok((piece, rest))
+        Ok((chunk, rest))
     }
 
     /// The number of keys that brings a chunk of `bytes` closer to `target`.
@@ -133,8 +133,8 @@ impl Pieces {
     }
 }
 
-fn keys_after(keys: &KeyRange, answer: &RangeAnswer) -> KeyRange {
-    let last = answer.pairs.last().expect("more pairs follow the last one");
+fn keys_after(keys: &KeyRange, result: &RangeResult) -> KeyRange {
+    let last = result.pairs.last().expect("more pairs follow the last one");
     let from = [last.key(), b"\0"].concat().into();
     match keys {
         KeyRange::Range { to, .. } => KeyRange::Range {

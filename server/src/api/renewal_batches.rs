@@ -12,16 +12,16 @@ use mvcc::LeaseId;
 use state_machine::LeaseRenewal;
 use tonic::Status;
 
-use super::leader::Reply;
+use super::leader::LeaderReply;
 use super::lease::not_primary;
-use crate::peer::Question;
-use crate::requests::NoAnswer;
-use crate::this_member::Member;
+use crate::peer::PeerRequest;
+use crate::requests::SubmitError;
+use crate::this_member::LocalMember;
 
 /// Half of what the peer listener accepts in a request.
 const BATCH_LEASES_MAX: usize = 4096;
 
-impl Member {
+impl LocalMember {
     /// Renews a lease with the next batch, and returns its TTL. `None` if it must be sent singly.
     pub(super) async fn renew_in_batch(self: &Arc<Self>, id: LeaseId) -> Option<i64> {
         let (ttl, is_first) = self.lessor.forwarded.add(id);
@@ -32,20 +32,20 @@ impl Member {
     }
 
     async fn send_renewals(self: Arc<Self>) {
-        let (_turn, mut waiting) = self.lessor.forwarded.take().await;
+        let (_in_flight, mut waiting) = self.lessor.forwarded.take().await;
         while !waiting.is_empty() {
             let length = waiting.len().min(BATCH_LEASES_MAX);
             let (ids, callers): (Vec<_>, Vec<_>) = waiting.drain(..length).unzip();
-            let question = Question {
-                path: Question::RENEWAL_BATCH.to_owned(),
+            let peer_request = PeerRequest {
+                path: PeerRequest::RENEWAL_BATCH.to_owned(),
                 content_type: "application/octet-stream",
                 authorization: None,
                 body: encode(ids.iter().map(|id| id.0)),
             };
             // All later renewals wait for this batch, so use a short timeout in case the connection hangs.
             let timeout = self.limits.election_timeout;
-            let reply = tokio::time::timeout(timeout, self.ask_leader(&question)).await;
-            let Ok(Ok(Reply::Ok(ttls))) = reply else {
+            let reply = tokio::time::timeout(timeout, self.send_to_leader(&peer_request)).await;
+            let Ok(Ok(LeaderReply::Ok(ttls))) = reply else {
                 return;
             };
             for (caller, ttl) in callers.into_iter().zip(decode(&ttls)) {
@@ -57,13 +57,13 @@ impl Member {
 
     /// The leader's side: responds to a batch, after one confirmation of its leadership.
     pub(crate) async fn renew_batch(&self, ids: &[u8]) -> Result<Bytes, Status> {
-        if !self.keeps_leases() {
+        if !self.refresh_lessor_role() {
             return Err(not_primary());
         }
         let index = tokio::time::timeout(self.requests.timeout(), self.requests.read_index());
-        let index = index.await.map_err(|_| NoAnswer::TimedOut)??;
+        let index = index.await.map_err(|_| SubmitError::TimedOut)??;
         let applied = self.views.load().applied;
-        if !self.keeps_leases() {
+        if !self.refresh_lessor_role() {
             return Err(not_primary());
         }
         let revocations = &self.consensus.revocations;

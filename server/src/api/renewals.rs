@@ -10,107 +10,107 @@ use prost::Message;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tonic::{Request, Status};
 
-use super::lease::Lease;
-use crate::http::{Answers, Dialogue};
+use super::lease::LeaseService;
+use crate::http::{ResponseSink, StreamHandler};
 
 /// Maximum renewals in flight per stream.
-const ANSWERING_MAX: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
 /// One stream of renewals.
-pub(super) struct Renewals {
-    lease: Arc<Lease>,
+pub(super) struct RenewalStream {
+    lease: Arc<LeaseService>,
     /// Metadata and certificate of the call.
     head: Arc<Request<()>>,
-    answers: VecDeque<Slot>,
+    responses: VecDeque<ResponseSlot>,
     /// Reused for each response.
     buffer: Vec<u8>,
-    has_all: bool,
+    is_input_closed: bool,
 }
 
-type Renewed = Result<LeaseKeepAliveResponse, Status>;
+type RenewalResult = Result<LeaseKeepAliveResponse, Status>;
 
-enum Slot {
-    Waits(Pin<Box<dyn Future<Output = Renewed> + Send>>),
-    Ready(Renewed),
+enum ResponseSlot {
+    Pending(Pin<Box<dyn Future<Output = RenewalResult> + Send>>),
+    Ready(RenewalResult),
 }
 
-impl Renewals {
-    pub(super) fn new(lease: Lease, head: Request<()>) -> Renewals {
-        Renewals {
+impl RenewalStream {
+    pub(super) fn new(lease: LeaseService, head: Request<()>) -> RenewalStream {
+        RenewalStream {
             lease: Arc::new(lease),
             head: Arc::new(head),
-            answers: VecDeque::new(),
+            responses: VecDeque::new(),
             buffer: Vec::new(),
-            has_all: false,
+            is_input_closed: false,
         }
     }
 
-    fn begin(&self, message: Result<Bytes, Status>) -> Slot {
+    fn start_renewal(&self, message: Result<Bytes, Status>) -> ResponseSlot {
         let request = message.and_then(|message| {
             let request = LeaseKeepAliveRequest::decode(message);
             request.map_err(|error| Status::internal(error.to_string()))
         });
-        let answered = match &request {
-            Ok(request) => self.lease.renew_at_once(request.id),
+        let fast_response = match &request {
+            Ok(request) => self.lease.try_renew_fast(request.id),
             Err(_) => None,
         };
-        match answered {
-            Some(answer) => Slot::Ready(Ok(answer)),
+        match fast_response {
+            Some(response) => ResponseSlot::Ready(Ok(response)),
             None => {
                 let (lease, head) = (self.lease.clone(), self.head.clone());
-                Slot::Waits(Box::pin(async move {
-                    lease.answer_renewal(&head, request).await
+                ResponseSlot::Pending(Box::pin(async move {
+                    lease.handle_renewal(&head, request).await
                 }))
             }
         }
     }
 }
 
-impl Dialogue for Renewals {
-    fn has_room(&self) -> bool {
-        self.answers.len() < ANSWERING_MAX
+impl StreamHandler for RenewalStream {
+    fn has_capacity(&self) -> bool {
+        self.responses.len() < IN_FLIGHT_MAX
     }
 
     fn receive(&mut self, message: Result<Bytes, Status>) {
-        let slot = self.begin(message);
-        self.answers.push_back(slot);
+        let slot = self.start_renewal(message);
+        self.responses.push_back(slot);
     }
 
-    fn all_received(&mut self) {
-        self.has_all = true;
+    fn end_of_input(&mut self) {
+        self.is_input_closed = true;
     }
 
-    fn poll(&mut self, context: &mut Context<'_>, answers: &mut dyn Answers) -> Poll<Status> {
-        for slot in &mut self.answers {
-            if let Slot::Waits(answering) = slot
-                && let Poll::Ready(answer) = answering.as_mut().poll(context)
+    fn poll(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Poll<Status> {
+        for slot in &mut self.responses {
+            if let ResponseSlot::Pending(future) = slot
+                && let Poll::Ready(response) = future.as_mut().poll(context)
             {
-                *slot = Slot::Ready(answer);
+                *slot = ResponseSlot::Ready(response);
             }
         }
-        while !answers.are_full()
+        while !sink.is_full()
             && let Some(slot) = self
-                .answers
-                .pop_front_if(|slot| matches!(slot, Slot::Ready(_)))
+                .responses
+                .pop_front_if(|slot| matches!(slot, ResponseSlot::Ready(_)))
         {
             match slot {
-                Slot::Ready(Ok(answer)) => send(&answer, &mut self.buffer, answers),
-                Slot::Ready(Err(status)) => return Poll::Ready(status),
-                Slot::Waits(_) => unreachable!("only answers are taken"),
+                ResponseSlot::Ready(Ok(response)) => send(&response, &mut self.buffer, sink),
+                ResponseSlot::Ready(Err(status)) => return Poll::Ready(status),
+                ResponseSlot::Pending(_) => unreachable!("only answers are taken"),
             }
         }
-        match self.has_all && self.answers.is_empty() {
+        match self.is_input_closed && self.responses.is_empty() {
             true => Poll::Ready(Status::ok("")),
             false => Poll::Pending,
         }
     }
 }
 
-fn send(answer: &LeaseKeepAliveResponse, buffer: &mut Vec<u8>, answers: &mut dyn Answers) {
+fn send(response: &LeaseKeepAliveResponse, buffer: &mut Vec<u8>, sink: &mut dyn ResponseSink) {
     buffer.clear();
     // gRPC's prefix: not compressed, and the length.
     buffer.put_u8(0);
-    buffer.put_u32(u32::try_from(answer.encoded_len()).expect("it has few bytes"));
-    answer.encode_raw(buffer);
-    answers.send(buffer, &[]);
+    buffer.put_u32(u32::try_from(response.encoded_len()).expect("it has few bytes"));
+    response.encode_raw(buffer);
+    sink.send(buffer, &[]);
 }

@@ -3,66 +3,70 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mvcc::{Fault, Revision};
+use mvcc::{MvccError, Revision};
 use proto::holdfastpb::{
     SpaceUsage, SpaceUsageRequest, SpaceUsageResponse, SpaceWriter, space_server,
 };
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::prefix::keys_with;
-use crate::status::of_lost_task;
-use crate::this_member::Member;
-use crate::usage::{Folders, Sum, total};
+use crate::prefix::prefix_range;
+use crate::status::from_join_error;
+use crate::this_member::LocalMember;
+use crate::usage::{KeyUsage, UsageByDir, total};
 
 /// Maximum concurrent scans; further callers wait.
-const AT_ONCE: usize = 1;
+const CONCURRENT_SCANS_MAX: usize = 1;
 
-pub(super) struct Space {
-    member: Arc<Member>,
-    turns: Arc<Semaphore>,
+pub(super) struct SpaceService {
+    member: Arc<LocalMember>,
+    scan_permits: Arc<Semaphore>,
 }
 
-impl Space {
-    pub(super) fn new(member: Arc<Member>) -> Space {
-        let turns = Arc::new(Semaphore::new(AT_ONCE));
-        Space { member, turns }
+impl SpaceService {
+    pub(super) fn new(member: Arc<LocalMember>) -> SpaceService {
+        let scan_permits = Arc::new(Semaphore::new(CONCURRENT_SCANS_MAX));
+        SpaceService {
+            member,
+            scan_permits,
+        }
     }
 }
 
 #[async_trait]
-impl space_server::Space for Space {
+impl space_server::Space for SpaceService {
     async fn usage(
         &self,
         request: Request<SpaceUsageRequest>,
     ) -> Result<Response<SpaceUsageResponse>, Status> {
         let caller = self.member.caller(&request)?;
         let SpaceUsageRequest { prefix, top } = request.into_inner();
-        let (first, end) = keys_with(&prefix);
+        let (first, end) = prefix_range(&prefix);
         caller.require_read(&self.member.state(), &first.into(), &end.into())?;
-        let turn = self.turns.clone().acquire_owned().await;
-        let turn = turn.expect("nobody closes it");
-        let minute_ago = self.member.minute_ago();
+        let permit = self.scan_permits.clone().acquire_owned().await;
+        let permit = permit.expect("nobody closes it");
+        let minute_ago = self.member.revision_a_minute_ago();
         let state = self.member.state();
         let revision = state.view.revision();
-        let chronicle = self.member.chronicle.clone();
-        let looked = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            let mut reader = chronicle.reader();
+        let revision_log = self.member.revision_log.clone();
+        let scanned = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            let mut reader = revision_log.reader();
             let mut writers: BTreeMap<String, u64> = BTreeMap::new();
-            let see_fresh = |revision: Revision| {
+            let on_recent_change = |revision: Revision| {
                 // Treat a read error as an unknown author; the history of a key reports the cause.
-                let known = reader.of(revision.0).unwrap_or_default();
-                if let Some(user) = known.user {
+                let metadata = reader.get(revision.0).unwrap_or_default();
+                if let Some(user) = metadata.user {
                     *writers.entry(user).or_default() += 1;
                 }
             };
-            let folders = Folders::of(&state.view, &prefix, minute_ago, see_fresh)?;
-            Ok((folders.rows(), writers))
+            let dirs = UsageByDir::scan(&state.view, &prefix, minute_ago, on_recent_change)?;
+            Ok((dirs.rows(), writers))
         });
-        let looked = looked.await;
-        let looked = looked.map_err(|lost| of_lost_task(&lost))?;
-        let (rows, writers) = looked.map_err(|fault: Fault| self.member.cannot_read(fault))?;
+        let scanned = scanned.await;
+        let scanned = scanned.map_err(|lost| from_join_error(&lost))?;
+        let (rows, writers) =
+            scanned.map_err(|fault: MvccError| self.member.handle_read_error(fault))?;
         let writers = writers.into_iter().map(|(user, writes)| SpaceWriter {
             user,
             writes_last_minute: writes,
@@ -86,7 +90,7 @@ impl space_server::Space for Space {
     }
 }
 
-fn to_wire(prefix: &[u8], sum: Sum) -> SpaceUsage {
+fn to_wire(prefix: &[u8], sum: KeyUsage) -> SpaceUsage {
     SpaceUsage {
         prefix: prefix.to_vec().into(),
         keys: sum.keys,

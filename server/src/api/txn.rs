@@ -7,7 +7,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use proto::etcdserverpb::TxnRequest;
 use tonic::Status;
 
-use super::check::{DEPTH_MAX, operations_in_all};
+use super::check::{DEPTH_MAX, total_operations_max};
 use crate::status::BadRequest;
 
 /// Field numbers of `TxnRequest` and `RequestOp`.
@@ -17,8 +17,8 @@ const FAILURE: u32 = 3;
 const REQUEST_TXN: u32 = 4;
 
 /// Decodes a request whose lists may have `operations_max` entries.
-pub(super) fn request_of(message: Bytes, operations_max: usize) -> Result<TxnRequest, Status> {
-    decode(message, operations_in_all(operations_max))
+pub(super) fn decode_request(message: Bytes, operations_max: usize) -> Result<TxnRequest, Status> {
+    decode(message, total_operations_max(operations_max))
 }
 
 fn decode(message: Bytes, mut left: usize) -> Result<TxnRequest, Status> {
@@ -29,11 +29,11 @@ fn decode(message: Bytes, mut left: usize) -> Result<TxnRequest, Status> {
 /// Subtracts the compares and operations of all lists from `left`. Malformed messages are left to the decoder, which
 /// reports them.
 fn count_txn(message: &[u8], depth_left: usize, left: &mut usize) -> Result<(), BadRequest> {
-    parts(message, &[COMPARE, SUCCESS, FAILURE], |field, part| {
+    visit_submessages(message, &[COMPARE, SUCCESS, FAILURE], |field, part| {
         *left = left.checked_sub(1).ok_or(BadRequest::TooManyOperations)?;
         match field {
             COMPARE => Ok(()),
-            _ => parts(part, &[REQUEST_TXN], |_, txn| match depth_left {
+            _ => visit_submessages(part, &[REQUEST_TXN], |_, txn| match depth_left {
                 0 => Err(BadRequest::TooManyOperations),
                 _ => count_txn(txn, depth_left - 1, left),
             }),
@@ -42,7 +42,7 @@ fn count_txn(message: &[u8], depth_left: usize, left: &mut usize) -> Result<(), 
 }
 
 /// Visits the submessages in the given fields.
-fn parts(
+fn visit_submessages(
     mut message: &[u8],
     fields: &[u32],
     mut visit: impl FnMut(u32, &[u8]) -> Result<(), BadRequest>,
@@ -88,7 +88,7 @@ mod tests {
         operation(Operation::RequestRange(RangeRequest::default()))
     }
 
-    fn refused(txn: &TxnRequest) -> bool {
+    fn is_rejected(txn: &TxnRequest) -> bool {
         match decode(txn.encode_to_vec().into(), OPERATIONS_MAX) {
             Ok(decoded) => {
                 assert_eq!(decoded, *txn);
@@ -113,14 +113,14 @@ mod tests {
             }))],
             failure: vec![range(); behind],
         };
-        assert!(!refused(&txn(3000, 3000, OPERATIONS_MAX - 6001)));
-        assert!(refused(&txn(3000, 3000, OPERATIONS_MAX - 6000)));
-        assert!(refused(&txn(OPERATIONS_MAX, 0, 0)));
+        assert!(!is_rejected(&txn(3000, 3000, OPERATIONS_MAX - 6001)));
+        assert!(is_rejected(&txn(3000, 3000, OPERATIONS_MAX - 6000)));
+        assert!(is_rejected(&txn(OPERATIONS_MAX, 0, 0)));
     }
 
     /// [X5]
     #[test]
-    fn transactions_inside_transactions_end_somewhere() {
+    fn txn_nesting_depth_is_limited() {
         let nested = |depth: usize| {
             let innermost = TxnRequest {
                 success: vec![range()],
@@ -140,18 +140,18 @@ mod tests {
                 }
             })
         };
-        assert!(!refused(&nested(DEPTH_MAX)));
+        assert!(!is_rejected(&nested(DEPTH_MAX)));
         let entry = InternalRaftRequest {
             txn: Some(nested(DEPTH_MAX)),
             ..Default::default()
         };
         state_machine::Command::decode(&entry.encode_to_vec().into()).expect("the log accepts it");
-        assert!(refused(&nested(DEPTH_MAX + 1)));
-        assert!(refused(&nested(1_000)));
+        assert!(is_rejected(&nested(DEPTH_MAX + 1)));
+        assert!(is_rejected(&nested(1_000)));
     }
 
     #[test]
-    fn what_is_no_message_is_left_to_the_decoder() {
+    fn malformed_message_is_reported_by_the_decoder() {
         for bytes in [&b"\xff\xff\xff"[..], b"\x12\x7fx", b"\x12"] {
             let status = decode(Bytes::copy_from_slice(bytes), 1).expect_err("malformed");
             assert_eq!(status.code(), tonic::Code::Internal);

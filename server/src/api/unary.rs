@@ -6,21 +6,21 @@ use std::sync::Arc;
 
 use tonic::{Request, Status};
 
-use super::desk::Desk;
-use super::lease::Lease;
-use super::renewals::Renewals;
-use super::until_no_leader::lost_for_long;
-use super::watch::Watching;
+use super::desk::KvHandler;
+use super::lease::LeaseService;
+use super::renewals::RenewalStream;
+use super::until_no_leader::await_leader_loss;
+use super::watch::InlineWatch;
 use super::{Api, admit};
-use crate::calls::Call;
-use crate::credentials::{Credentials, Metadata};
-use crate::http::{self, CallHead, Conversing, Dialogue, Unary};
-use crate::requests::NoAnswer;
+use crate::calls::RpcMethod;
+use crate::credentials::{CallMetadata, Credentials};
+use crate::http::{self, CallHead, FastPathService, StreamHandler, StreamSetup};
+use crate::requests::SubmitError;
 use crate::response_memory::MemoryPermit;
-use crate::this_member::{MESSAGE_OVERHEAD, Member};
+use crate::this_member::{LocalMember, MESSAGE_OVERHEAD};
 
-impl Unary for Api {
-    fn takes(&self, call: &'static Call) -> bool {
+impl FastPathService for Api {
+    fn accepts(&self, call: &'static RpcMethod) -> bool {
         match &call.service[..] {
             "etcdserverpb.KV" => {
                 matches!(&call.method[..], "Range" | "Put" | "DeleteRange" | "Txn")
@@ -31,14 +31,14 @@ impl Unary for Api {
         }
     }
 
-    fn converse(&self, head: &CallHead<'_>) -> Option<Conversing> {
+    fn open_stream(&self, head: &CallHead<'_>) -> Option<StreamSetup> {
         let (metadata, credentials) = admit_inline(&self.member, head)?;
         let end = metadata.requires_leader().then(|| {
-            let leaders = self.member.consensus.leaders();
-            let lost = lost_for_long(leaders, self.member.limits().election_timeout);
+            let leaders = self.member.consensus.watch_leader();
+            let lost = await_leader_loss(leaders, self.member.limits().election_timeout);
             let end: Pin<Box<dyn Future<Output = Status> + Send>> = Box::pin(async move {
                 lost.await;
-                NoAnswer::NoLeader.into()
+                SubmitError::NoLeader.into()
             });
             end
         });
@@ -46,48 +46,49 @@ impl Unary for Api {
         let mut request = Request::new(());
         request
             .extensions_mut()
-            .insert(member.keep_login(credentials));
-        let dialogue: Box<dyn Dialogue> = match &head.call.service[..] {
-            "etcdserverpb.Watch" => Box::new(Watching::new(member, request)),
-            _ => Box::new(Renewals::new(Lease::new(member), request)),
+            .insert(member.pin_login(credentials));
+        let handler: Box<dyn StreamHandler> = match &head.call.service[..] {
+            "etcdserverpb.Watch" => Box::new(InlineWatch::new(member, request)),
+            _ => Box::new(RenewalStream::new(LeaseService::new(member), request)),
         };
-        Some(Conversing {
-            dialogue,
+        Some(StreamSetup {
+            handler,
             end,
             message_bytes_max: self.member.limits().request_bytes + MESSAGE_OVERHEAD,
         })
     }
 
-    fn desk(&self) -> Box<dyn http::Desk> {
-        Box::new(Desk::new(self.member.clone()))
+    fn unary_handler(&self) -> Box<dyn http::UnaryHandler> {
+        Box::new(KvHandler::new(self.member.clone()))
     }
 
-    fn together(&self, work: &mut dyn FnMut()) {
-        self.member.requests.together(work);
+    fn with_batch(&self, work: &mut dyn FnMut()) {
+        self.member.requests.batch(work);
     }
 
     fn try_reserve(&self, bytes: u64) -> Option<MemoryPermit> {
-        self.member.response_memory.try_take(bytes).ok()?
+        self.member.response_memory.try_acquire(bytes).ok()?
     }
 }
 
 /// Admits a call to the fast path. `None` falls back to a separate task, which rejects the call, decompresses it, or
 /// waits for its token.
 pub(super) fn admit_inline<'h>(
-    member: &Member,
+    member: &LocalMember,
     head: &CallHead<'h>,
-) -> Option<(Metadata<'h>, Credentials)> {
+) -> Option<(CallMetadata<'h>, Credentials)> {
     let fields = head.fields.iter();
-    let metadata = Metadata::parse(fields.map(|field| (&field.name[..], &field.value[..])));
+    let metadata = CallMetadata::parse(fields.map(|field| (&field.name[..], &field.value[..])));
     admit(member, &metadata).ok()?;
     let credentials = metadata.credentials(head.client);
-    let is_inline = !metadata.is_gzip() && !member.is_learner() && !member.is_behind(&credentials);
+    let is_inline =
+        !metadata.is_gzip() && !member.is_learner() && !member.is_token_ahead(&credentials);
     is_inline.then_some((metadata, credentials))
 }
 
 impl Api {
     /// The fast-path handler for connections.
-    pub fn unary(&self) -> Arc<dyn Unary> {
+    pub fn unary(&self) -> Arc<dyn FastPathService> {
         Arc::new(self.clone())
     }
 }

@@ -13,18 +13,18 @@ use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::requests::NoAnswer;
+use crate::requests::SubmitError;
 
 /// Election timeouts without a leader after which a stream ends; etcd's value.
 const ELECTIONS_MAX: u32 = 3;
 
 /// The response body of such a stream.
-pub(super) struct UntilNoLeader {
+pub(super) struct RequireLeaderBody {
     body: Body,
-    lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
-impl UntilNoLeader {
+impl RequireLeaderBody {
     /// Ends `response` with etcd's status after a while without a leader. `leaders` holds the leader's id, 0 for
     /// none.
     pub(super) fn wrap(
@@ -33,35 +33,35 @@ impl UntilNoLeader {
         election_timeout: Duration,
     ) -> Response<Body> {
         response.map(|body| {
-            let lost = lost_for_long(leaders, election_timeout);
-            Body::new(UntilNoLeader {
+            let lost = await_leader_loss(leaders, election_timeout);
+            Body::new(RequireLeaderBody {
                 body,
-                lost: Some(Box::pin(lost)),
+                leader_lost: Some(Box::pin(lost)),
             })
         })
     }
 }
 
 /// Returns once there has been no leader for so long that a stream should end.
-pub(super) async fn lost_for_long(leaders: watch::Receiver<u64>, election_timeout: Duration) {
-    lost(leaders, election_timeout * ELECTIONS_MAX).await;
+pub(super) async fn await_leader_loss(leaders: watch::Receiver<u64>, election_timeout: Duration) {
+    leaderless_for(leaders, election_timeout * ELECTIONS_MAX).await;
 }
 
 /// Returns once there has been no leader for `timeout`.
-async fn lost(mut leaders: watch::Receiver<u64>, patience: Duration) {
+async fn leaderless_for(mut leaders: watch::Receiver<u64>, timeout: Duration) {
     loop {
         // The sender is dropped only when the member stops, which ends its streams anyway.
         if leaders.wait_for(|leader| *leader == 0).await.is_err() {
             return;
         }
         let elected = leaders.wait_for(|leader| *leader != 0);
-        if tokio::time::timeout(patience, elected).await.is_err() {
+        if tokio::time::timeout(timeout, elected).await.is_err() {
             return;
         }
     }
 }
 
-impl HttpBody for UntilNoLeader {
+impl HttpBody for RequireLeaderBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -69,22 +69,22 @@ impl HttpBody for UntilNoLeader {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(lost) = &mut self.lost else {
+        let Some(lost) = &mut self.leader_lost else {
             return Poll::Ready(None);
         };
         if lost.as_mut().poll(context).is_ready() {
-            self.lost = None;
-            let status = Status::from(NoAnswer::NoLeader);
+            self.leader_lost = None;
+            let status = Status::from(SubmitError::NoLeader);
             let mut trailers = HeaderMap::new();
-            let told = status.add_header(&mut trailers);
-            return Poll::Ready(Some(told.map(|()| Frame::trailers(trailers))));
+            let encoded = status.add_header(&mut trailers);
+            return Poll::Ready(Some(encoded.map(|()| Frame::trailers(trailers))));
         }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.lost.is_none() || self.body.is_end_stream()
+        self.leader_lost.is_none() || self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -100,13 +100,13 @@ mod tests {
 
     use super::*;
 
-    fn stream(leaders: &watch::Sender<u64>) -> UntilNoLeader {
-        let lost = lost(leaders.subscribe(), Duration::from_secs(3));
-        UntilNoLeader {
+    fn stream(leaders: &watch::Sender<u64>) -> RequireLeaderBody {
+        let lost = leaderless_for(leaders.subscribe(), Duration::from_secs(3));
+        RequireLeaderBody {
             body: Body::new(http_body_util::StreamBody::new(tokio_stream::pending::<
                 Result<Frame<Bytes>, Infallible>,
             >())),
-            lost: Some(Box::pin(lost)),
+            leader_lost: Some(Box::pin(lost)),
         }
     }
 

@@ -3,25 +3,25 @@
 use mvcc::Revision;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use state_machine::{Answer, TXN_PAIRS_MAX};
+use state_machine::{CommandResult, TXN_PAIRS_MAX};
 use tonic::Status;
 
-use super::budget::{Budget, Stop};
+use super::budget::{Budget, BudgetError};
 use super::check;
 use crate::caller::Caller;
 use crate::credentials::Credentials;
-use crate::entry::Logged;
-use crate::http::UnaryAnswer;
+use crate::entry::RaftRequestField;
+use crate::http::UnaryResponse;
 use crate::metrics::MvccMetrics;
 use crate::status::BadRequest;
-use crate::this_member::Member;
+use crate::this_member::LocalMember;
 use crate::{trace, wire};
 
 /// Quota that a put costs in addition to its key and value: etcd's estimate of a record's overhead.
 const PUT_OVERHEAD: u64 = 256;
 
 /// A request that changes keys.
-pub(super) trait Write: Logged + 'static {
+pub(super) trait WriteRequest: RaftRequestField + 'static {
     /// Its estimated cost against the quota.
     fn cost(&self) -> u64;
 
@@ -30,48 +30,48 @@ pub(super) trait Write: Logged + 'static {
 
     /// The transaction, if etcd 3.5 and 3.6 members might execute it differently. If they would reject it, it must be
     /// rejected before it is proposed.
-    fn to_foresee(&self) -> Option<&TxnRequest> {
+    fn txn_to_precheck(&self) -> Option<&TxnRequest> {
         None
     }
 
-    fn count(metrics: &MvccMetrics);
+    fn record_metric(metrics: &MvccMetrics);
 }
 
 /// Validates a write and identifies its caller, whose permissions are checked when it is applied.
-pub(super) fn admit<R: Write>(
-    member: &Member,
+pub(super) fn admit<R: WriteRequest>(
+    member: &LocalMember,
     credentials: &Credentials,
     request: &R,
 ) -> Result<Caller, Status> {
     request.check(member.limits.txn_operations)?;
     let caller = member.caller_in(&member.views.load(), credentials)?;
-    R::count(&member.metrics.mvcc);
+    R::record_metric(&member.metrics.mvcc);
     Ok(caller)
 }
 
 /// The response to a write that left the store at `revision`.
 pub(super) fn respond(
-    answer: &Answer,
+    answer: &CommandResult,
     revision: Revision,
     budget: &mut Budget<'_>,
-) -> Result<UnaryAnswer, Stop> {
+) -> Result<UnaryResponse, BudgetError> {
     let header = budget.member.header(revision);
     match answer {
-        Answer::Put(put) => budget.encode(&wire::put(put, header)),
-        Answer::DeleteRange(delete) => {
-            budget.handle_keys(delete.previous.len() as u64)?;
+        CommandResult::Put(put) => budget.encode(&wire::put(put, header)),
+        CommandResult::DeleteRange(delete) => {
+            budget.charge_keys(delete.previous.len() as u64)?;
             let response = wire::delete_range(delete, header);
-            trace::note(|trace| trace.brought(response.deleted));
+            trace::with_current(|trace| trace.record_result(response.deleted));
             budget.encode(&response)
         }
-        Answer::Txn(txn) => {
+        CommandResult::Txn(txn) => {
             // Charge first: an oversized result is also too expensive to drop on this thread.
-            budget.handle_keys(txn.pairs().unwrap_or(usize::MAX) as u64)?;
+            budget.charge_keys(txn.pairs().unwrap_or(usize::MAX) as u64)?;
             txn.pairs().ok_or_else(too_many_pairs)?;
-            trace::note(|trace| trace.brought(txn.succeeded.into()));
+            trace::with_current(|trace| trace.record_result(txn.succeeded.into()));
             budget.encode(&wire::txn(txn, header))
         }
-        other => Err(mixed_up(other).into()),
+        other => Err(unexpected_result(other).into()),
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) fn too_many_pairs() -> Status {
     ))
 }
 
-impl Write for PutRequest {
+impl WriteRequest for PutRequest {
     fn cost(&self) -> u64 {
         PUT_OVERHEAD + self.key.len() as u64 + self.value.len() as u64
     }
@@ -91,12 +91,12 @@ impl Write for PutRequest {
         check::put(self)
     }
 
-    fn count(metrics: &MvccMetrics) {
+    fn record_metric(metrics: &MvccMetrics) {
         metrics.put.inc();
     }
 }
 
-impl Write for DeleteRangeRequest {
+impl WriteRequest for DeleteRangeRequest {
     fn cost(&self) -> u64 {
         0
     }
@@ -105,12 +105,12 @@ impl Write for DeleteRangeRequest {
         check::delete_range(self)
     }
 
-    fn count(metrics: &MvccMetrics) {
+    fn record_metric(metrics: &MvccMetrics) {
         metrics.delete.inc();
     }
 }
 
-impl Write for TxnRequest {
+impl WriteRequest for TxnRequest {
     fn cost(&self) -> u64 {
         let cost = |operations: &[RequestOp]| -> u64 {
             operations
@@ -129,27 +129,27 @@ impl Write for TxnRequest {
         check::txn(self, operations_max)
     }
 
-    fn to_foresee(&self) -> Option<&TxnRequest> {
-        may_differ(self, false).then_some(self)
+    fn txn_to_precheck(&self) -> Option<&TxnRequest> {
+        differs_across_versions(self, false).then_some(self)
     }
 
-    fn count(metrics: &MvccMetrics) {
+    fn record_metric(metrics: &MvccMetrics) {
         metrics.txn.inc();
     }
 }
 
 /// Whether a transaction reads at an explicit revision, or has a put in a nested transaction.
-fn may_differ(request: &TxnRequest, is_nested: bool) -> bool {
+fn differs_across_versions(request: &TxnRequest, is_nested: bool) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);
     operations.any(|operation| match &operation.request {
         Some(Operation::RequestRange(range)) => range.revision != 0,
         Some(Operation::RequestPut(_)) => is_nested,
-        Some(Operation::RequestTxn(txn)) => may_differ(txn, true),
+        Some(Operation::RequestTxn(txn)) => differs_across_versions(txn, true),
         _ => false,
     })
 }
 
-pub(super) fn mixed_up(answer: &Answer) -> Status {
+pub(super) fn unexpected_result(answer: &CommandResult) -> Status {
     tracing::error!(?answer, "a request received the response to another one");
     Status::internal("holdfast: a request received the response to another one")
 }

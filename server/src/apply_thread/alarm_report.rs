@@ -17,13 +17,13 @@ impl AlarmReport {
     pub(super) fn new(alarms: Arc<Alarms>, metrics: Arc<Metrics>) -> AlarmReport {
         let report = AlarmReport { alarms, metrics };
         for alarm in report.alarms.iter() {
-            report.show(alarm, true);
+            report.set_metric(alarm, true);
         }
         report
     }
 
     /// Reports how `now` differs from the alarms before.
-    pub(super) fn follow(&mut self, now: Arc<Alarms>) {
+    pub(super) fn update(&mut self, now: Arc<Alarms>) {
         if Arc::ptr_eq(&self.alarms, &now) {
             return;
         }
@@ -32,15 +32,15 @@ impl AlarmReport {
         let now = &self.alarms;
         for alarm in now.iter().filter(|alarm| missing_in(&before, alarm)) {
             tracing::warn!("member-id" = %alarm.member, alarm = alarm.kind.name(), "alarm raised");
-            self.show(alarm, true);
+            self.set_metric(alarm, true);
         }
         for alarm in before.iter().filter(|alarm| missing_in(now, alarm)) {
             tracing::info!("member-id" = %alarm.member, alarm = alarm.kind.name(), "alarm disarmed");
-            self.show(alarm, false);
+            self.set_metric(alarm, false);
         }
     }
 
-    fn show(&self, alarm: Alarm, is_active: bool) {
+    fn set_metric(&self, alarm: Alarm, is_active: bool) {
         let metrics = &self.metrics.server;
         metrics.set_alarm(&alarm.member.to_string(), alarm.kind.name(), is_active);
     }

@@ -4,22 +4,22 @@ use consensus::NodeId;
 use state_machine::{MemberChange, MemberId, Members};
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::failure::Failure;
-use crate::logging::list;
+use crate::failure::NodeFailure;
+use crate::logging::json_list;
 use crate::peer::Transport;
 
 /// Propagates membership changes to the transport.
 pub(super) struct MemberChanges {
     id: MemberId,
     transport: Transport,
-    failure: UnboundedSender<Failure>,
+    failure: UnboundedSender<NodeFailure>,
 }
 
 impl MemberChanges {
     pub(super) fn new(
         id: MemberId,
         transport: Transport,
-        failure: UnboundedSender<Failure>,
+        failure: UnboundedSender<NodeFailure>,
     ) -> MemberChanges {
         MemberChanges {
             id,
@@ -28,7 +28,7 @@ impl MemberChanges {
         }
     }
 
-    pub(super) fn follow(&self, change: MemberChange) {
+    pub(super) fn apply(&self, change: MemberChange) {
         self.log(&change);
         match change {
             MemberChange::Add(member) if member.id != self.id => {
@@ -41,7 +41,7 @@ impl MemberChanges {
             }
             MemberChange::Remove(id) if id == self.id => {
                 // The receiver is dropped only when the member stops anyway.
-                let _ = self.failure.send(Failure::Removed);
+                let _ = self.failure.send(NodeFailure::Removed);
             }
             MemberChange::Remove(id) => self.transport.remove_peer(NodeId(id.0)),
             _ => {}
@@ -54,7 +54,7 @@ impl MemberChanges {
             MemberChange::Add(member) => tracing::info!(
                 "local-member-id" = %own,
                 "added-peer-id" = %member.id,
-                "added-peer-peer-urls" = list(&member.peer_urls).as_bytes(),
+                "added-peer-peer-urls" = json_list(&member.peer_urls).as_bytes(),
                 "added-peer-is-learner" = member.learner,
                 "added member"
             ),
@@ -66,7 +66,7 @@ impl MemberChanges {
             MemberChange::Update(member) => tracing::info!(
                 "local-member-id" = %own,
                 "updated-remote-peer-id" = %member.id,
-                "updated-remote-peer-urls" = list(&member.peer_urls).as_bytes(),
+                "updated-remote-peer-urls" = json_list(&member.peer_urls).as_bytes(),
                 "updated member"
             ),
             MemberChange::Remove(id) => tracing::info!(
@@ -78,7 +78,7 @@ impl MemberChanges {
     }
 
     /// Updates the peers from the members `before` to those of a leader's snapshot.
-    pub(super) fn replaced(&self, before: &Members, members: &Members) {
+    pub(super) fn apply_snapshot(&self, before: &Members, members: &Members) {
         for member in members.iter().filter(|member| member.id != self.id) {
             let id = NodeId(member.id.0);
             match before.get(member.id) {

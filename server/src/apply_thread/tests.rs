@@ -9,41 +9,41 @@ use tokio::runtime::Runtime;
 
 use bytes::Bytes;
 use consensus::{ConfState, SnapshotMark};
-use state_machine::{Position, StateMachine};
+use state_machine::{LogPosition, StateMachine};
 
 use super::*;
 use crate::auth::TokenSetting;
-use crate::bootstrap::tests::{Fake, config};
-use crate::chronicle::{Chronicle, Recovered};
+use crate::bootstrap::tests::{FakeQuerier, config};
+use crate::chronicle::{RecoveredPosition, RevisionLog};
 use crate::commit_thread::CommitThread;
-use crate::data_dir::{self, Opened, paths_of};
-use crate::lessor::LessorPace;
+use crate::data_dir::{self, OpenedDataDir, data_paths};
+use crate::lessor::LessorConfig;
 use crate::peer;
 use crate::peer_handler::PeerHandler;
 use crate::raft_queue::{RaftReceiver, raft_queue};
 
 /// An apply thread that has not run yet, and its dependencies.
-struct Rig {
+struct Fixture {
     thread: ApplyThread,
     commit: std::thread::JoinHandle<()>,
     inbox: Sender<ApplyInput>,
     raft: RaftReceiver,
     /// The entries at the start of the log: the members.
     entries: Vec<Entry>,
-    tokens: Arc<Tokens>,
+    tokens: Arc<TokenProvider>,
     consensus: Arc<ConsensusState>,
     _runtime: Runtime,
 }
 
-fn open(disk: &SimulatedDisk) -> Opened {
+fn open(disk: &SimulatedDisk) -> OpenedDataDir {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    data_dir::open(&config(&[]), &disk, &Fake::silent()).unwrap()
+    data_dir::open(&config(&[]), &disk, &FakeQuerier::unresponsive()).unwrap()
 }
 
-impl Rig {
-    fn new(disk: &SimulatedDisk) -> Rig {
+impl Fixture {
+    fn new(disk: &SimulatedDisk) -> Fixture {
         let config = config(&[]);
-        let Opened {
+        let OpenedDataDir {
             identity,
             store,
             mut machine,
@@ -56,17 +56,17 @@ impl Rig {
         let (outcomes, outcomes_inbox) = channel();
         let (failure, _) = tokio::sync::mpsc::unbounded_channel();
         let metrics = Arc::new(Metrics::new());
-        let views = Arc::new(Views::new(State::of(&mut machine)));
+        let views = Arc::new(Views::new(AppliedState::from_machine(&mut machine)));
         let runtime = Runtime::new().unwrap();
-        let settings = peer::Settings {
+        let settings = peer::TransportSettings {
             id: identity.node(),
             cluster: identity.cluster.0,
             peer_urls: Vec::new(),
             tls: None,
             dial_timeout: Duration::from_secs(1),
             local_address: None,
-            snapshot_patience: Duration::from_secs(60),
-            snapshot_folder: paths_of(&config).snap,
+            snapshot_timeout: Duration::from_secs(60),
+            snapshot_dir: data_paths(&config).snap,
             disk: Arc::new(disk.clone()),
             metrics: metrics.clone(),
         };
@@ -78,10 +78,10 @@ impl Rig {
         };
         let transport = Transport::start(settings, Arc::new(channels), runtime.handle().clone());
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let chronicle = Arc::new(Chronicle::open(
+        let revision_log = Arc::new(RevisionLog::open(
             &shared,
-            &paths_of(&config).data,
-            Recovered::default(),
+            &data_paths(&config).data,
+            RecoveredPosition::default(),
         ));
         let commit_thread = CommitThread {
             store,
@@ -89,17 +89,17 @@ impl Rig {
             outcomes,
             apply: inbox.clone(),
             metrics: metrics.clone(),
-            chronicle: chronicle.clone(),
+            revision_log: revision_log.clone(),
         };
-        let lessor_pace = LessorPace {
+        let lessor_pace = LessorConfig {
             election_timeout: config.election_timeout,
             retry: Duration::from_secs(1),
             checkpoints: false,
         };
         let tokens = TokenSetting::Simple(Duration::from_secs(300));
-        let tokens = Arc::new(Tokens::new(&tokens).unwrap());
+        let tokens = Arc::new(TokenProvider::new(&tokens).unwrap());
         let consensus = Arc::<ConsensusState>::default();
-        let channels = Channels {
+        let channels = ApplyChannels {
             transport,
             failure,
             inbox: thread_inbox,
@@ -108,8 +108,8 @@ impl Rig {
             outcomes: outcomes_inbox,
             // Nothing is compacted.
             compaction_steps: sync_channel(1).0,
-            compaction_found: channel().1,
-            requests: Arc::new(Requests::new(
+            compaction_results: channel().1,
+            requests: Arc::new(RequestTracker::new(
                 raft,
                 1,
                 Duration::from_secs(1),
@@ -125,38 +125,38 @@ impl Rig {
                 Arc::default(),
                 metrics.clone(),
             )),
-            watches: Arc::new(Watches::new(
+            watches: Arc::new(WatchHub::new(
                 machine.view().revision(),
                 watchers::Limits::default(),
                 metrics.clone(),
             )),
             tokens: tokens.clone(),
             metrics,
-            chronicle,
+            revision_log,
         };
-        let pace = member::Pace {
+        let pace = member::ApplyOptions {
             commit_interval: config.backend_batch_interval,
             commit_operations: config.backend_batch_limit.get(),
             snapshot_count: config.snapshot_count.get(),
             compaction_step: 500,
             compaction_pause: Duration::from_millis(2),
         };
-        let found = member::Beginning {
+        let recovered = member::ApplyStartState {
             machine,
             settings: data_dir::settings(&config),
             configuration: initial.snapshot.conf_state,
             snapshot_index: initial.snapshot.index.0,
-            has_old_requests: false,
+            has_v2_requests: false,
         };
-        let beginning = Beginning {
+        let init = ApplyThreadInit {
             id: identity.member,
-            applying: ApplyLoop::new(found, pace),
-            snapshot_folder: paths_of(&config).snap,
+            apply_loop: ApplyLoop::new(recovered, pace),
+            snapshot_dir: data_paths(&config).snap,
             space_return: config.space_return,
             slow_apply: config.warning_apply_duration,
         };
-        Rig {
-            thread: ApplyThread::new(beginning, channels),
+        Fixture {
+            thread: ApplyThread::new(init, channels),
             commit: std::thread::spawn(move || commit_thread.run()),
             inbox,
             raft: raft_inbox,
@@ -171,37 +171,37 @@ impl Rig {
 /// A stopping member ends consensus first. If that happens before consensus reports the members after an entry,
 /// later entries must not become durable: the next start would take the old members for the new ones.
 #[test]
-fn a_change_of_the_members_is_not_committed_without_the_members_after_it() {
+fn conf_change_is_not_committed_without_conf_state() {
     let disk = SimulatedDisk::new();
     drop(open(&disk));
-    let rig = Rig::new(&disk);
-    assert_eq!(rig.entries.len(), 3);
-    drop(rig.raft);
+    let fixture = Fixture::new(&disk);
+    assert_eq!(fixture.entries.len(), 3);
+    drop(fixture.raft);
     let committed = CommittedEntries {
-        entries: rig.entries,
+        entries: fixture.entries,
         at: clock::monotonic(),
         logged: Vec::new(),
     };
-    rig.inbox.send(ApplyInput::Entries(committed)).unwrap();
-    rig.inbox.send(ApplyInput::Stop).unwrap();
-    rig.thread.run().unwrap();
-    rig.commit.join().unwrap();
+    fixture.inbox.send(ApplyInput::Entries(committed)).unwrap();
+    fixture.inbox.send(ApplyInput::Stop).unwrap();
+    fixture.thread.run().unwrap();
+    fixture.commit.join().unwrap();
     assert_eq!(open(&disk).machine.applied().index, 0);
 }
 
 /// The skipped entries may have revoked the tokens: a password was changed, or a user deleted.
 #[test]
-fn tokens_do_not_count_any_more_when_a_leaders_state_is_taken_over() {
+fn snapshot_install_invalidates_tokens() {
     const INDEX: u64 = 50;
     let disk = SimulatedDisk::new();
     drop(open(&disk));
-    let mut rig = Rig::new(&disk);
-    let name = member::received_name(wal::Index(INDEX));
-    let received = paths_of(&config(&[])).snap.join(name);
+    let mut fixture = Fixture::new(&disk);
+    let name = member::snapshot_db_name(wal::Index(INDEX));
+    let received = data_paths(&config(&[])).snap.join(name);
     let mut store = storage::Store::create(Arc::new(disk.clone()), &received).unwrap();
     let mut machine =
         StateMachine::open(store.committed().clone(), data_dir::settings(&config(&[]))).unwrap();
-    let position = Position {
+    let position = LogPosition {
         index: INDEX,
         term: 2,
     };
@@ -210,12 +210,12 @@ fn tokens_do_not_count_any_more_when_a_leaders_state_is_taken_over() {
     drop(store);
 
     let token = "VfvOfLvVBYRDXaQS.7";
-    rig.tokens.follow(vec![AuthChange::TokenGiven {
+    fixture.tokens.apply_changes(vec![AuthChange::TokenIssued {
         user: "u".to_owned(),
         token: token.to_owned(),
     }]);
     let auth = machine.auth();
-    assert!(rig.tokens.identity(token, &auth).is_ok());
+    assert!(fixture.tokens.identity(token, &auth).is_ok());
     let mark = SnapshotMark {
         index: consensus::Index(INDEX),
         term: consensus::Term(2),
@@ -223,13 +223,13 @@ fn tokens_do_not_count_any_more_when_a_leaders_state_is_taken_over() {
     };
     let data = Bytes::new();
     let received = SnapshotReceived { mark, data };
-    rig.inbox.send(ApplyInput::Install(received)).unwrap();
-    rig.inbox.send(ApplyInput::Stop).unwrap();
-    rig.thread.run().unwrap();
-    rig.commit.join().unwrap();
-    assert!(rig.tokens.identity(token, &auth).is_err());
-    let told = rig.raft.try_recv().unwrap();
-    assert!(matches!(told, RaftInput::Installed(index) if index.0 == INDEX));
+    fixture.inbox.send(ApplyInput::Install(received)).unwrap();
+    fixture.inbox.send(ApplyInput::Stop).unwrap();
+    fixture.thread.run().unwrap();
+    fixture.commit.join().unwrap();
+    assert!(fixture.tokens.identity(token, &auth).is_err());
+    let input = fixture.raft.try_recv().unwrap();
+    assert!(matches!(input, RaftInput::Installed(index) if index.0 == INDEX));
     // `raft_thread` reads it from here: entries after the state may be applied before it takes that input.
-    assert_eq!(rig.consensus.applied(), INDEX);
+    assert_eq!(fixture.consensus.applied(), INDEX);
 }

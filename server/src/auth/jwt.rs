@@ -28,8 +28,8 @@ pub struct JwtOptions {
 /// Signs and verifies tokens.
 pub struct JwtTokens {
     algorithm: Algorithm,
-    sign: Option<EncodingKey>,
-    check: DecodingKey,
+    signing_key: Option<EncodingKey>,
+    verifying_key: DecodingKey,
     lifetime: Duration,
 }
 
@@ -43,7 +43,7 @@ struct Claims<'a> {
 
 /// The claims that a token must have; its times are checked separately.
 #[derive(Debug, Deserialize)]
-struct Shown {
+struct ReceivedClaims {
     username: String,
     /// Other issuers may write it as a decimal, since JSON has only one kind of number.
     revision: f64,
@@ -58,27 +58,29 @@ impl JwtTokens {
         let algorithm = algorithm(&options.method)?;
         let private = read(options.private_key.as_ref())?;
         let public = read(options.public_key.as_ref())?;
-        let unfit = |key: &'static str| {
+        let invalid_key = |key: &'static str| {
             let method = options.method.clone();
             move |error: String| format!("{key} holds no key for {method}: {error}")
         };
         if let Some(public) = &public
             && !is_symmetric(algorithm)
         {
-            keys::checking(algorithm, public).map_err(unfit("pub-key"))?;
+            keys::parse_public_key(algorithm, public).map_err(invalid_key("pub-key"))?;
         }
-        let (sign, check) = match (private, public) {
+        let (signing_key, verifying_key) = match (private, public) {
             (Some(secret), _) if is_symmetric(algorithm) => (
                 Some(EncodingKey::from_secret(&secret)),
                 DecodingKey::from_secret(&secret),
             ),
             (Some(pem), _) => {
-                let pair = keys::pair(algorithm, &pem).map_err(unfit("priv-key"))?;
-                (Some(pair.sign), pair.check)
+                let pair =
+                    keys::parse_private_key(algorithm, &pem).map_err(invalid_key("priv-key"))?;
+                (Some(pair.signing_key), pair.verifying_key)
             }
             (None, Some(pem)) if !is_symmetric(algorithm) => {
-                let check = keys::checking(algorithm, &pem).map_err(unfit("pub-key"))?;
-                (None, check)
+                let verifying_key =
+                    keys::parse_public_key(algorithm, &pem).map_err(invalid_key("pub-key"))?;
+                (None, verifying_key)
             }
             (None, _) => {
                 return Err(format!(
@@ -93,20 +95,20 @@ impl JwtTokens {
         };
         Ok(JwtTokens {
             algorithm,
-            sign,
-            check,
+            signing_key,
+            verifying_key,
             lifetime: options.lifetime,
         })
     }
 
     /// Whether there is a key to sign with.
-    pub(crate) fn can_give(&self) -> bool {
-        self.sign.is_some()
+    pub(crate) fn can_issue(&self) -> bool {
+        self.signing_key.is_some()
     }
 
     /// Issues a token for a user; `None` without a key to sign with.
-    pub(crate) fn give(&self, user: &str, auth_revision: u64) -> Option<Result<String, String>> {
-        let key = self.sign.as_ref()?;
+    pub(crate) fn issue(&self, user: &str, auth_revision: u64) -> Option<Result<String, String>> {
+        let key = self.signing_key.as_ref()?;
         let claims = Claims {
             username: user,
             revision: auth_revision,
@@ -121,19 +123,19 @@ impl JwtTokens {
         validation.leeway = 0;
         validation.validate_aud = false;
         validation.validate_nbf = true;
-        let read = jsonwebtoken::decode::<Shown>(token, &self.check, &validation);
-        let shown = read.map_err(|_| InvalidToken)?.claims;
+        let read = jsonwebtoken::decode::<ReceivedClaims>(token, &self.verifying_key, &validation);
+        let claims = read.map_err(|_| InvalidToken)?.claims;
         Ok(Identity {
-            user: shown.username,
+            user: claims.username,
             // Rounded towards zero, and limited to what 64 bits hold.
-            auth_revision: shown.revision as u64,
+            auth_revision: claims.revision as u64,
         })
     }
 }
 
 /// The auth revision in a token that has not been verified.
 pub(super) fn claimed_revision(token: &str) -> Option<u64> {
-    let token = jsonwebtoken::dangerous::insecure_decode::<Shown>(token).ok()?;
+    let token = jsonwebtoken::dangerous::insecure_decode::<ReceivedClaims>(token).ok()?;
     Some(token.claims.revision as u64)
 }
 
@@ -188,8 +190,8 @@ mod tests {
     fn tokens() -> JwtTokens {
         JwtTokens {
             algorithm: Algorithm::HS256,
-            sign: Some(EncodingKey::from_secret(SECRET)),
-            check: DecodingKey::from_secret(SECRET),
+            signing_key: Some(EncodingKey::from_secret(SECRET)),
+            verifying_key: DecodingKey::from_secret(SECRET),
             lifetime: Duration::from_secs(60),
         }
     }
@@ -201,35 +203,36 @@ mod tests {
 
     /// [AU-11]
     #[test]
-    fn a_token_is_known_again() {
-        let token = tokens().give("u", 7).expect("a key").expect("signed");
+    fn issued_token_is_accepted() {
+        let token = tokens().issue("u", 7).expect("a key").expect("signed");
         let expected = Identity {
             user: "u".to_owned(),
             auth_revision: 7,
         };
         assert_eq!(tokens().identity(&token), Ok(expected.clone()));
         let in_a_minute = clock::since_unix_epoch().as_secs_f64() + 60.5;
-        let of_others = json!({"username": "u", "revision": 7.0, "exp": in_a_minute, "aud": "x"});
-        let token = signed(Algorithm::HS256, &of_others);
+        let third_party_claims =
+            json!({"username": "u", "revision": 7.0, "exp": in_a_minute, "aud": "x"});
+        let token = signed(Algorithm::HS256, &third_party_claims);
         assert_eq!(tokens().identity(&token), Ok(expected));
     }
 
     /// [AU-11], [A8]
     #[test]
-    fn a_token_that_says_too_little_or_too_much_is_none() {
+    fn token_with_bad_claims_or_algorithm_is_rejected() {
         let now = clock::since_unix_epoch().as_secs();
         let (past, later) = (now - 5, now + 60);
         let good = json!({"username": "u", "revision": 7, "exp": later});
         let other_method = signed(Algorithm::HS384, &good);
         let unsigned = {
             let token = signed(Algorithm::HS256, &good);
-            let (said, _) = token.rsplit_once('.').expect("three parts");
-            format!("{said}.")
+            let (payload, _) = token.rsplit_once('.').expect("three parts");
+            format!("{payload}.")
         };
         // Unsigned, with a header that says so.
         let (_, claims) = unsigned.split_once('.').expect("three parts");
-        let of_none = ["eyJhbGciOiJub25lIn0", "eyJhbGciOiJOT05FIn0", "e30"];
-        let of_none = of_none.map(|header| format!("{header}.{claims}"));
+        let alg_none = ["eyJhbGciOiJub25lIn0", "eyJhbGciOiJOT05FIn0", "e30"];
+        let alg_none = alg_none.map(|header| format!("{header}.{claims}"));
         let bad = [
             json!({}),
             json!(null),
@@ -244,7 +247,7 @@ mod tests {
         ];
         let bad = bad.iter().map(|claims| signed(Algorithm::HS256, claims));
         for token in bad
-            .chain(of_none)
+            .chain(alg_none)
             .chain([other_method, unsigned, String::new()])
         {
             assert_eq!(tokens().identity(&token), Err(InvalidToken), "{token}");
@@ -255,8 +258,8 @@ mod tests {
 
     /// [A8]
     #[test]
-    fn a_token_with_any_letter_changed_or_missing_is_none() {
-        let token = tokens().give("u", 7).expect("a key").expect("signed");
+    fn modified_or_truncated_token_is_rejected() {
+        let token = tokens().issue("u", 7).expect("a key").expect("signed");
         let tokens = tokens();
         for at in 0..token.len() {
             for letter in ["A", "_", ".", "=", "\0", "é", ""] {
@@ -264,8 +267,8 @@ mod tests {
                 changed.replace_range(at..=at, letter);
                 // The last letter has unused bits.
                 if changed != token && at + 1 < token.len() {
-                    let known = tokens.identity(&changed);
-                    assert_eq!(known, Err(InvalidToken), "{changed}");
+                    let result = tokens.identity(&changed);
+                    assert_eq!(result, Err(InvalidToken), "{changed}");
                 }
             }
             assert_eq!(tokens.identity(&token[..at]), Err(InvalidToken));

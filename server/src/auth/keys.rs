@@ -17,23 +17,23 @@ const SEQUENCE: u8 = 0x30;
 const OCTETS: u8 = 0x04;
 
 /// A private key and its public half.
-pub(super) struct Pair {
-    pub(super) sign: EncodingKey,
-    pub(super) check: DecodingKey,
+pub(super) struct JwtKeyPair {
+    pub(super) signing_key: EncodingKey,
+    pub(super) verifying_key: DecodingKey,
 }
 
 /// Reads a private key.
-pub(super) fn pair(algorithm: Algorithm, pem: &[u8]) -> Result<Pair, String> {
+pub(super) fn parse_private_key(algorithm: Algorithm, pem: &[u8]) -> Result<JwtKeyPair, String> {
     let key = PrivateKeyDer::from_pem_slice(pem).map_err(|error| error.to_string())?;
     match algorithm {
-        Algorithm::ES256 | Algorithm::ES384 => elliptic(algorithm, &key),
-        Algorithm::EdDSA => edwards(&key),
-        _ => rsa(&key, pem),
+        Algorithm::ES256 | Algorithm::ES384 => ecdsa_pair(algorithm, &key),
+        Algorithm::EdDSA => ed25519_pair(&key),
+        _ => rsa_pair(&key, pem),
     }
 }
 
 /// Reads a public key.
-pub(super) fn checking(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, String> {
+pub(super) fn parse_public_key(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, String> {
     let key = match algorithm {
         Algorithm::ES256 | Algorithm::ES384 => DecodingKey::from_ec_pem(pem),
         Algorithm::EdDSA => DecodingKey::from_ed_pem(pem),
@@ -42,47 +42,47 @@ pub(super) fn checking(algorithm: Algorithm, pem: &[u8]) -> Result<DecodingKey, 
     key.map_err(|error| error.to_string())
 }
 
-fn rsa(key: &PrivateKeyDer<'_>, pem: &[u8]) -> Result<Pair, String> {
+fn rsa_pair(key: &PrivateKeyDer<'_>, pem: &[u8]) -> Result<JwtKeyPair, String> {
     let pair = match key {
         PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()),
         PrivateKeyDer::Pkcs8(key) => RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()),
         _ => return Err("not an RSA key".to_owned()),
     };
     let pair = pair.map_err(|error| error.to_string())?;
-    Ok(Pair {
-        sign: EncodingKey::from_rsa_pem(pem).map_err(|error| error.to_string())?,
-        check: DecodingKey::from_rsa_der(pair.public_key().as_ref()),
+    Ok(JwtKeyPair {
+        signing_key: EncodingKey::from_rsa_pem(pem).map_err(|error| error.to_string())?,
+        verifying_key: DecodingKey::from_rsa_der(pair.public_key().as_ref()),
     })
 }
 
-fn elliptic(algorithm: Algorithm, key: &PrivateKeyDer<'_>) -> Result<Pair, String> {
+fn ecdsa_pair(algorithm: Algorithm, key: &PrivateKeyDer<'_>) -> Result<JwtKeyPair, String> {
     let (curve, signing) = match algorithm {
         Algorithm::ES384 => (P384, &ECDSA_P384_SHA384_FIXED_SIGNING),
         _ => (P256, &ECDSA_P256_SHA256_FIXED_SIGNING),
     };
     let pkcs8 = match key {
         PrivateKeyDer::Pkcs8(key) => key.secret_pkcs8_der().to_vec(),
-        PrivateKeyDer::Sec1(key) => wrapped(curve, key.secret_sec1_der()),
+        PrivateKeyDer::Sec1(key) => sec1_to_pkcs8(curve, key.secret_sec1_der()),
         _ => return Err("not an elliptic curve key".to_owned()),
     };
     let pair = EcdsaKeyPair::from_pkcs8(signing, &pkcs8);
     let pair = pair.map_err(|error| error.to_string())?;
-    Ok(Pair {
-        sign: EncodingKey::from_ec_der(&pkcs8),
-        check: DecodingKey::from_ec_der(pair.public_key().as_ref()),
+    Ok(JwtKeyPair {
+        signing_key: EncodingKey::from_ec_der(&pkcs8),
+        verifying_key: DecodingKey::from_ec_der(pair.public_key().as_ref()),
     })
 }
 
-fn edwards(key: &PrivateKeyDer<'_>) -> Result<Pair, String> {
+fn ed25519_pair(key: &PrivateKeyDer<'_>) -> Result<JwtKeyPair, String> {
     let PrivateKeyDer::Pkcs8(key) = key else {
         return Err("not an Ed25519 key".to_owned());
     };
     let pkcs8 = key.secret_pkcs8_der();
     let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(pkcs8);
     let pair = pair.map_err(|error| error.to_string())?;
-    Ok(Pair {
-        sign: EncodingKey::from_ed_der(pkcs8),
-        check: DecodingKey::from_ed_der(pair.public_key().as_ref()),
+    Ok(JwtKeyPair {
+        signing_key: EncodingKey::from_ed_der(pkcs8),
+        verifying_key: DecodingKey::from_ed_der(pair.public_key().as_ref()),
     })
 }
 
@@ -91,7 +91,7 @@ fn edwards(key: &PrivateKeyDer<'_>) -> Result<Pair, String> {
 /// ```text
 /// SEQUENCE { INTEGER 0, SEQUENCE { EC_KEY, curve }, OCTET STRING key }
 /// ```
-fn wrapped(curve: &[u8], key: &[u8]) -> Vec<u8> {
+fn sec1_to_pkcs8(curve: &[u8], key: &[u8]) -> Vec<u8> {
     let kind = der(SEQUENCE, &[EC_KEY, curve].concat());
     let version = [0x02, 1, 0];
     der(SEQUENCE, &[&version, &kind[..], &der(OCTETS, key)].concat())

@@ -25,7 +25,7 @@ pub enum TokenSetting {
 }
 
 /// Issues and verifies tokens.
-pub enum Tokens {
+pub enum TokenProvider {
     /// Issues no tokens and accepts none.
     Off,
     /// See [`SimpleTokens`].
@@ -38,24 +38,24 @@ pub enum Tokens {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct InvalidToken;
 
-impl Tokens {
+impl TokenProvider {
     /// Creates tokens of the configured kind.
     ///
     /// # Errors
     /// If a key is invalid; the text says how to fix it.
-    pub fn new(setting: &TokenSetting) -> Result<Tokens, String> {
+    pub fn new(setting: &TokenSetting) -> Result<TokenProvider, String> {
         Ok(match setting {
-            TokenSetting::Off => Tokens::Off,
-            TokenSetting::Simple(lifetime) => Tokens::Simple(SimpleTokens::new(*lifetime)),
-            TokenSetting::Jwt(options) => Tokens::Jwt(Box::new(JwtTokens::new(options)?)),
+            TokenSetting::Off => TokenProvider::Off,
+            TokenSetting::Simple(lifetime) => TokenProvider::Simple(SimpleTokens::new(*lifetime)),
+            TokenSetting::Jwt(options) => TokenProvider::Jwt(Box::new(JwtTokens::new(options)?)),
         })
     }
 
     /// Applies changes that the log has made to tokens.
-    pub(crate) fn follow(&self, changes: Vec<AuthChange>) {
-        if let Tokens::Simple(tokens) = self {
+    pub(crate) fn apply_changes(&self, changes: Vec<AuthChange>) {
+        if let TokenProvider::Simple(tokens) = self {
             for change in changes {
-                tokens.follow(change);
+                tokens.apply_change(change);
             }
         }
     }
@@ -63,10 +63,10 @@ impl Tokens {
     /// Whether a token may be newer than a state with these users and roles, which has applied this index.
     pub(crate) fn is_ahead(&self, token: &str, auth: &Auth, applied: u64) -> bool {
         match self {
-            Tokens::Off => false,
-            Tokens::Simple(tokens) => tokens.is_ahead(token, applied),
+            TokenProvider::Off => false,
+            TokenProvider::Simple(tokens) => tokens.is_ahead(token, applied),
             // Enabling authentication does not raise the revision.
-            Tokens::Jwt(_) => jwt::claimed_revision(token).is_some_and(|revision| {
+            TokenProvider::Jwt(_) => jwt::claimed_revision(token).is_some_and(|revision| {
                 revision > auth.revision() || revision == auth.revision() && !auth.is_enabled()
             }),
         }
@@ -74,7 +74,7 @@ impl Tokens {
 
     /// Extends the lifetime of a simple token, as if it had been used.
     pub(crate) fn refresh(&self, token: &str) {
-        if let Tokens::Simple(tokens) = self {
+        if let TokenProvider::Simple(tokens) = self {
             tokens.user(token);
         }
     }
@@ -82,12 +82,12 @@ impl Tokens {
     /// The user that a token belongs to.
     pub(crate) fn identity(&self, token: &str, auth: &Auth) -> Result<Identity, InvalidToken> {
         match self {
-            Tokens::Off => Err(InvalidToken),
-            Tokens::Simple(tokens) => Ok(Identity {
+            TokenProvider::Off => Err(InvalidToken),
+            TokenProvider::Simple(tokens) => Ok(Identity {
                 user: tokens.user(token).ok_or(InvalidToken)?,
                 auth_revision: auth.revision(),
             }),
-            Tokens::Jwt(tokens) => tokens.identity(token),
+            TokenProvider::Jwt(tokens) => tokens.identity(token),
         }
     }
 }

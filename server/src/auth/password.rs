@@ -27,7 +27,7 @@ pub(crate) fn hash(password: &str, cost: u32) -> Result<String, PasswordError> {
         return Err(PasswordError::TooLong);
     }
     let mut salt = [0; 16];
-    crate::random::secret(&mut salt)?;
+    crate::random::fill_secure(&mut salt)?;
     let parts = bcrypt::hash_with_salt(password, cost, salt).map_err(|_| PasswordError::Hash)?;
     Ok(parts.format_for_version(bcrypt::Version::TwoA))
 }
@@ -43,7 +43,7 @@ mod tests {
 
     /// [AU-5]
     #[test]
-    fn a_password_is_known_by_its_hash_and_no_other_is() {
+    fn hash_matches_only_its_password() {
         let hashed = hash("secret", 4).expect("hashed");
         assert!(hashed.starts_with("$2a$04$"), "{hashed}");
         assert!(matches("secret", &hashed));
@@ -66,8 +66,8 @@ mod tests {
 
     /// Hashes made by Go's library match here, too.
     #[test]
-    fn hashes_of_etcd_are_known() {
-        let of_go = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
-        assert!(matches("allmine", of_go));
+    fn go_bcrypt_hashes_verify() {
+        let go_hash = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
+        assert!(matches("allmine", go_hash));
     }
 }

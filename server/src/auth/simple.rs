@@ -15,24 +15,24 @@ use crate::{clock, random};
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const LENGTH: usize = 16;
 /// Number of tokens above which expired ones are removed.
-const SWEPT_FROM: usize = 1024;
+const SWEEP_THRESHOLD_MIN: usize = 1024;
 
 /// The valid tokens.
 pub struct SimpleTokens {
     /// How long a token is valid after its last use.
     lifetime: Duration,
-    table: Mutex<Table>,
+    table: Mutex<TokenTable>,
 }
 
-struct Table {
-    by_token: HashMap<String, Given>,
+struct TokenTable {
+    by_token: HashMap<String, TokenEntry>,
     /// Number of tokens at which the next new one removes those that have expired.
-    swept_from: usize,
+    sweep_threshold: usize,
 }
 
-struct Given {
+struct TokenEntry {
     user: String,
-    until: Instant,
+    expires_at: Instant,
 }
 
 impl SimpleTokens {
@@ -40,19 +40,19 @@ impl SimpleTokens {
     pub fn new(lifetime: Duration) -> SimpleTokens {
         SimpleTokens {
             lifetime,
-            table: Mutex::new(Table {
+            table: Mutex::new(TokenTable {
                 by_token: HashMap::new(),
-                swept_from: SWEPT_FROM,
+                sweep_threshold: SWEEP_THRESHOLD_MIN,
             }),
         }
     }
 
     /// The secret prefix of a new token, from the system's secure random generator.
-    pub(crate) fn first_part() -> Result<String, getrandom::Error> {
+    pub(crate) fn random_prefix() -> Result<String, getrandom::Error> {
         let mut part = String::with_capacity(LENGTH);
         while part.len() < LENGTH {
             let mut bytes = [0; LENGTH];
-            random::secret(&mut bytes)?;
+            random::fill_secure(&mut bytes)?;
             // 208 is 4 * 52, so every letter is equally likely.
             let letters = bytes.iter().filter(|byte| **byte < 208);
             let letters = letters.map(|byte| char::from(LETTERS[usize::from(*byte) % 52]));
@@ -61,26 +61,27 @@ impl SimpleTokens {
         Ok(part)
     }
 
-    pub(super) fn follow(&self, change: AuthChange) {
+    pub(super) fn apply_change(&self, change: AuthChange) {
         let mut table = self.lock();
         match change {
             // Logged by a member that uses another kind of tokens.
-            AuthChange::TokenGiven { token, .. } if token.is_empty() => {}
-            AuthChange::TokenGiven { user, token } => {
+            AuthChange::TokenIssued { token, .. } if token.is_empty() => {}
+            AuthChange::TokenIssued { user, token } => {
                 let now = clock::monotonic();
-                if table.by_token.len() >= table.swept_from {
-                    table.by_token.retain(|_, given| given.until > now);
-                    table.swept_from = SWEPT_FROM.max(2 * table.by_token.len());
+                if table.by_token.len() >= table.sweep_threshold {
+                    table.by_token.retain(|_, entry| entry.expires_at > now);
+                    table.sweep_threshold = SWEEP_THRESHOLD_MIN.max(2 * table.by_token.len());
                 }
-                let until = now + self.lifetime;
-                table
-                    .by_token
-                    .insert(letters(&token).to_owned(), Given { user, until });
+                let expires_at = now + self.lifetime;
+                table.by_token.insert(
+                    secret_part(&token).to_owned(),
+                    TokenEntry { user, expires_at },
+                );
             }
-            AuthChange::UserTokensDropped(user) => {
-                table.by_token.retain(|_, given| given.user != user);
+            AuthChange::UserTokensRevoked(user) => {
+                table.by_token.retain(|_, entry| entry.user != user);
             }
-            AuthChange::AllTokensDropped => table.by_token.clear(),
+            AuthChange::AllTokensRevoked => table.by_token.clear(),
         }
     }
 
@@ -91,30 +92,30 @@ impl SimpleTokens {
             .and_then(|(_, index)| index.parse::<u64>().ok());
         index.is_some_and(|index| {
             index > applied
-                || index == applied && !self.lock().by_token.contains_key(letters(token))
+                || index == applied && !self.lock().by_token.contains_key(secret_part(token))
         })
     }
 
     /// The user that a token belongs to; its lifetime starts again.
     pub(super) fn user(&self, token: &str) -> Option<String> {
-        let (token, now) = (letters(token), clock::monotonic());
+        let (token, now) = (secret_part(token), clock::monotonic());
         let mut table = self.lock();
-        let given = table.by_token.get_mut(token)?;
-        if given.until <= now {
+        let entry = table.by_token.get_mut(token)?;
+        if entry.expires_at <= now {
             table.by_token.remove(token);
             return None;
         }
-        given.until = now + self.lifetime;
-        Some(given.user.clone())
+        entry.expires_at = now + self.lifetime;
+        Some(entry.user.clone())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, TokenTable> {
         // The table is consistent between any two calls.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn letters(token: &str) -> &str {
+fn secret_part(token: &str) -> &str {
     token.split_once('.').map_or(token, |(letters, _)| letters)
 }
 
@@ -122,8 +123,8 @@ fn letters(token: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn given(user: &str, token: &str) -> AuthChange {
-        AuthChange::TokenGiven {
+    fn issued(user: &str, token: &str) -> AuthChange {
+        AuthChange::TokenIssued {
             user: user.to_owned(),
             token: token.to_owned(),
         }
@@ -131,39 +132,39 @@ mod tests {
 
     /// [AU-10]
     #[test]
-    fn tokens_are_letters_and_differ() {
-        let part = SimpleTokens::first_part().expect("random numbers");
+    fn token_prefixes_are_random_letters() {
+        let part = SimpleTokens::random_prefix().expect("random numbers");
         assert_eq!(part.len(), LENGTH);
         assert!(part.chars().all(|letter| letter.is_ascii_alphabetic()));
-        assert_ne!(part, SimpleTokens::first_part().expect("random numbers"));
+        assert_ne!(part, SimpleTokens::random_prefix().expect("random numbers"));
     }
 
     /// [AU-10]
     #[test]
-    fn tokens_end_with_their_time_their_user_or_authorization() {
+    fn tokens_end_on_expiry_user_change_or_auth_disable() {
         let tokens = SimpleTokens::new(Duration::from_secs(60));
-        tokens.follow(given("a", "one"));
-        tokens.follow(given("b", "two"));
+        tokens.apply_change(issued("a", "one"));
+        tokens.apply_change(issued("b", "two"));
         assert_eq!(tokens.user("one").as_deref(), Some("a"));
         assert_eq!(tokens.user("three"), None);
-        tokens.follow(given("root", ""));
+        tokens.apply_change(issued("root", ""));
         assert_eq!(tokens.user(""), None);
-        tokens.follow(AuthChange::UserTokensDropped("a".to_owned()));
+        tokens.apply_change(AuthChange::UserTokensRevoked("a".to_owned()));
         assert_eq!(tokens.user("one"), None);
         assert_eq!(tokens.user("two").as_deref(), Some("b"));
-        tokens.follow(AuthChange::AllTokensDropped);
+        tokens.apply_change(AuthChange::AllTokensRevoked);
         assert_eq!(tokens.user("two"), None);
         let brief = SimpleTokens::new(Duration::ZERO);
-        brief.follow(given("a", "one"));
+        brief.apply_change(issued("a", "one"));
         assert_eq!(brief.user("one"), None);
     }
 
     #[test]
-    fn tokens_that_have_run_out_do_not_pile_up() {
+    fn expired_tokens_are_swept() {
         let tokens = SimpleTokens::new(Duration::ZERO);
-        for number in 0..10 * SWEPT_FROM {
-            tokens.follow(given("a", &number.to_string()));
+        for number in 0..10 * SWEEP_THRESHOLD_MIN {
+            tokens.apply_change(issued("a", &number.to_string()));
         }
-        assert!(tokens.lock().by_token.len() <= SWEPT_FROM);
+        assert!(tokens.lock().by_token.len() <= SWEEP_THRESHOLD_MIN);
     }
 }

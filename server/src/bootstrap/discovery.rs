@@ -20,13 +20,13 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_DOUBLES_MAX: u32 = 8;
 
 /// The discovery service.
-pub trait Registry {
+pub trait DiscoveryService {
     /// The value of a key, if it exists.
     fn get(&self, key: &str) -> Result<Option<String>, String>;
     /// Writes a key.
     fn put(&self, key: &str, value: &str) -> Result<(), String>;
     /// All keys with this prefix.
-    fn list(&self, prefix: &str) -> Result<Listed, String>;
+    fn list(&self, prefix: &str) -> Result<KeyListing, String>;
     /// Waits until a key with this prefix is written after `revision`.
     fn wait(&self, prefix: &str, revision: i64) -> Result<(), String>;
     /// Waits before the next attempt.
@@ -35,16 +35,16 @@ pub trait Registry {
 
 /// Keys at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Listed {
+pub struct KeyListing {
     pub revision: i64,
-    pub entries: Vec<Registered>,
+    pub entries: Vec<ListedKey>,
 }
 
 /// A key with its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Registered {
+pub struct ListedKey {
     /// The create revision, which gives the order of registration.
-    pub created: i64,
+    pub create_revision: i64,
     pub key: String,
     pub value: String,
 }
@@ -53,15 +53,15 @@ pub struct Registered {
 pub(super) fn members(
     config: &Config,
     token: &str,
-    registry: &dyn Registry,
+    service: &dyn DiscoveryService,
 ) -> Result<Vec<InitialMember>, StartError> {
     let own = InitialMember {
         name: config.name.clone(),
         peer_urls: config.initial_advertise_peer_urls.clone(),
     };
     let own = first_members(&[own], token).remove(0);
-    let search = Search {
-        registry,
+    let session = DiscoverySession {
+        service,
         size_key: format!("/_etcd/registry/{token}/_config/size"),
         members_prefix: format!("/_etcd/registry/{token}/members"),
         own_key: format!("/_etcd/registry/{token}/members/{}", own.id),
@@ -70,50 +70,53 @@ pub(super) fn members(
     let mut pairs: Vec<String> = urls.map(|url| format!("{}={url}", own.name)).collect();
     pairs.sort();
 
-    search.look()?;
-    search.insist("register this member", || {
-        registry.put(&search.own_key, &pairs.join(","))
+    session.read_registrations()?;
+    session.retry("register this member", || {
+        service.put(&session.own_key, &pairs.join(","))
     });
-    tracing::info!(key = search.own_key, "registered this member for discovery");
+    tracing::info!(
+        key = session.own_key,
+        "registered this member for discovery"
+    );
     loop {
-        let Found { size, listed } = search.look()?;
+        let Registrations { size, listed } = session.read_registrations()?;
         if listed.entries.len() >= size {
-            return cluster(&listed.entries[..size]);
+            return parse_members(&listed.entries[..size]);
         }
         tracing::info!(
             size,
             found = listed.entries.len(),
             "waiting for peers from discovery service"
         );
-        if let Err(error) = registry.wait(&search.members_prefix, listed.revision) {
+        if let Err(error) = service.wait(&session.members_prefix, listed.revision) {
             tracing::warn!(
                 error,
                 "lost the connection to the discovery service; retrying"
             );
-            registry.pause(PAUSE);
+            service.pause(PAUSE);
         }
     }
 }
 
-struct Search<'r> {
-    registry: &'r dyn Registry,
+struct DiscoverySession<'r> {
+    service: &'r dyn DiscoveryService,
     size_key: String,
     members_prefix: String,
     own_key: String,
 }
 
 /// The current state of the registry.
-struct Found {
+struct Registrations {
     size: usize,
     /// In the order of registration.
-    listed: Listed,
+    listed: KeyListing,
 }
 
-impl Search<'_> {
+impl DiscoverySession<'_> {
     /// Reads the registrations. Fails if the size key is missing or invalid, or the cluster is full.
-    fn look(&self) -> Result<Found, StartError> {
-        let size = self.insist("read the cluster's size", || {
-            self.registry.get(&self.size_key)
+    fn read_registrations(&self) -> Result<Registrations, StartError> {
+        let size = self.retry("read the cluster's size", || {
+            self.service.get(&self.size_key)
         });
         let size = size.ok_or_else(|| {
             StartError::Cluster(format!(
@@ -129,8 +132,8 @@ impl Search<'_> {
                 "discovery: size key is bad: {key} is {size:?}, not a number of members"
             ))
         })?;
-        let mut listed = self.insist("read the members", || {
-            self.registry.list(&self.members_prefix)
+        let mut listed = self.retry("read the members", || {
+            self.service.list(&self.members_prefix)
         });
         listed.entries.retain(|entry| {
             let is_member = entry.value.contains('=');
@@ -144,7 +147,7 @@ impl Search<'_> {
             }
             is_member
         });
-        listed.entries.sort_by_key(|entry| entry.created);
+        listed.entries.sort_by_key(|entry| entry.create_revision);
         let mut first = listed.entries.iter().take(number);
         if listed.entries.len() >= number && !first.any(|entry| entry.key == self.own_key) {
             return Err(StartError::Cluster(format!(
@@ -153,18 +156,18 @@ impl Search<'_> {
                 self.members_prefix
             )));
         }
-        Ok(Found {
+        Ok(Registrations {
             size: number,
             listed,
         })
     }
 
     /// Retries until the request succeeds, as etcd does: members and the discovery service may start at the same time.
-    fn insist<T>(&self, step: &str, ask: impl Fn() -> Result<T, String>) -> T {
+    fn retry<T>(&self, step: &str, request: impl Fn() -> Result<T, String>) -> T {
         let mut tries = 0;
         loop {
-            match ask() {
-                Ok(answer) => return answer,
+            match request() {
+                Ok(response) => return response,
                 Err(error) => {
                     tries = PAUSE_DOUBLES_MAX.min(tries + 1);
                     let pause = PAUSE * (1 << tries);
@@ -174,18 +177,18 @@ impl Search<'_> {
                         backoff = ?pause,
                         "retry connecting to discovery service"
                     );
-                    self.registry.pause(pause);
+                    self.service.pause(pause);
                 }
             }
         }
     }
 }
 
-fn cluster(entries: &[Registered]) -> Result<Vec<InitialMember>, StartError> {
+fn parse_members(entries: &[ListedKey]) -> Result<Vec<InitialMember>, StartError> {
     let members: Vec<&str> = entries.iter().map(|entry| entry.value.trim()).collect();
     let members = members.join(",");
     tracing::info!(cluster = members, "discovery got cluster successfully");
-    InitialMember::list(&members).map_err(|reason| {
+    InitialMember::parse_list(&members).map_err(|reason| {
         StartError::Cluster(format!(
             "discovery: the registered members do not form a valid cluster: {reason}"
         ))
@@ -203,16 +206,16 @@ mod tests {
 
     /// A registry in memory. Each wait registers one of the other members.
     #[derive(Default)]
-    struct Fake {
-        entries: RefCell<Vec<Registered>>,
+    struct FakeDiscovery {
+        entries: RefCell<Vec<ListedKey>>,
         others: RefCell<Vec<&'static str>>,
         failures: RefCell<usize>,
         pauses: RefCell<Vec<u64>>,
     }
 
-    impl Fake {
-        fn new(size: &str, others: &[&'static str]) -> Fake {
-            let fake = Fake::default();
+    impl FakeDiscovery {
+        fn new(size: &str, others: &[&'static str]) -> FakeDiscovery {
+            let fake = FakeDiscovery::default();
             if !size.is_empty() {
                 fake.put("/_etcd/registry/t/_config/size", size).unwrap();
             }
@@ -231,7 +234,7 @@ mod tests {
             }
         }
 
-        fn other(&self) {
+        fn register_other(&self) {
             let mut others = self.others.borrow_mut();
             assert!(!others.is_empty(), "no other member is left");
             let member = others.remove(0);
@@ -240,7 +243,7 @@ mod tests {
         }
     }
 
-    impl Registry for Fake {
+    impl DiscoveryService for FakeDiscovery {
         fn get(&self, key: &str) -> Result<Option<String>, String> {
             self.fail()?;
             let entries = self.entries.borrow();
@@ -250,11 +253,11 @@ mod tests {
 
         fn put(&self, key: &str, value: &str) -> Result<(), String> {
             let mut entries = self.entries.borrow_mut();
-            let created = entries.len() as i64 + 1;
+            let create_revision = entries.len() as i64 + 1;
             match entries.iter_mut().find(|entry| entry.key == key) {
                 Some(entry) => entry.value = value.to_owned(),
-                None => entries.push(Registered {
-                    created,
+                None => entries.push(ListedKey {
+                    create_revision,
                     key: key.to_owned(),
                     value: value.to_owned(),
                 }),
@@ -262,12 +265,12 @@ mod tests {
             Ok(())
         }
 
-        fn list(&self, prefix: &str) -> Result<Listed, String> {
+        fn list(&self, prefix: &str) -> Result<KeyListing, String> {
             let mut entries = self.entries.borrow().clone();
             entries.retain(|entry| entry.key.starts_with(prefix));
             // The real registry sorts by key.
             entries.reverse();
-            Ok(Listed {
+            Ok(KeyListing {
                 revision: self.entries.borrow().len() as i64,
                 entries,
             })
@@ -275,7 +278,7 @@ mod tests {
 
         fn wait(&self, _: &str, _: i64) -> Result<(), String> {
             self.fail()?;
-            self.other();
+            self.register_other();
             Ok(())
         }
 
@@ -284,7 +287,7 @@ mod tests {
         }
     }
 
-    fn found(fake: &Fake) -> Result<Vec<String>, String> {
+    fn discover(fake: &FakeDiscovery) -> Result<Vec<String>, String> {
         let own = config(&[
             "--name=own",
             "--initial-advertise-peer-urls=http://10.0.0.1:2,http://10.0.0.1:1",
@@ -294,13 +297,13 @@ mod tests {
     }
 
     #[test]
-    fn those_that_come_first_are_the_cluster() {
-        let fake = Fake::new(
+    fn first_registered_members_form_the_cluster() {
+        let fake = FakeDiscovery::new(
             "3",
             &["a=http://h:1", "no member", "b=http://h:2", "c=http://h:3"],
         );
-        fake.other();
-        assert_eq!(found(&fake).unwrap(), ["a", "own", "b"]);
+        fake.register_other();
+        assert_eq!(discover(&fake).unwrap(), ["a", "own", "b"]);
         let entries = fake.list(PREFIX).unwrap().entries;
         let own = entries.iter().find(|entry| entry.value.contains("own"));
         assert_eq!(
@@ -309,30 +312,30 @@ mod tests {
         );
 
         // A member that registers again is the same member; one that registers too late is rejected.
-        assert_eq!(found(&fake).unwrap(), ["a", "own", "b"]);
-        let fake = Fake::new("1", &["a=http://h:1"]);
-        fake.other();
-        assert!(found(&fake).unwrap_err().contains("cluster is full"));
+        assert_eq!(discover(&fake).unwrap(), ["a", "own", "b"]);
+        let fake = FakeDiscovery::new("1", &["a=http://h:1"]);
+        fake.register_other();
+        assert!(discover(&fake).unwrap_err().contains("cluster is full"));
         assert_eq!(fake.list(PREFIX).unwrap().entries.len(), 1);
     }
 
     #[test]
-    fn a_registry_must_hold_a_size_and_may_be_away() {
-        let reason = |size: &str| found(&Fake::new(size, &[])).unwrap_err();
+    fn size_key_is_required_and_failures_are_retried() {
+        let reason = |size: &str| discover(&FakeDiscovery::new(size, &[])).unwrap_err();
         assert!(reason("").contains("size key not found"));
         assert!(reason("0").contains("size key is bad"));
         assert!(reason("many").contains("size key is bad"));
 
-        let fake = Fake::new("1", &[]);
+        let fake = FakeDiscovery::new("1", &[]);
         *fake.failures.borrow_mut() = 10;
-        assert_eq!(found(&fake).unwrap(), ["own"]);
+        assert_eq!(discover(&fake).unwrap(), ["own"]);
         let pauses = fake.pauses.borrow();
         assert_eq!(*pauses, [2, 4, 8, 16, 32, 64, 128, 256, 256, 256]);
     }
 
     #[test]
-    fn members_that_contradict_each_other_are_refused() {
-        let fake = Fake::new("2", &["a=http://10.0.0.1:1"]);
-        assert!(found(&fake).unwrap_err().contains("duplicate url"));
+    fn duplicate_peer_urls_are_rejected() {
+        let fake = FakeDiscovery::new("2", &["a=http://10.0.0.1:1"]);
+        assert!(discover(&fake).unwrap_err().contains("duplicate url"));
     }
 }

@@ -9,7 +9,7 @@ use consensus::{
 const PEER_URL_UNKNOWN: &str = "http://localhost:2380";
 
 /// The state in the member's data directory.
-pub struct Found<'a> {
+pub struct RecoveredLog<'a> {
     /// The remaining member.
     pub own: NodeId,
     /// The start of the log.
@@ -24,7 +24,7 @@ pub struct Found<'a> {
 
 /// The changes to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Alone {
+pub struct ForceNewClusterPlan {
     /// The last entry to keep; as far as this member knows, the following ones were never committed.
     pub kept: Index,
     /// The entries to append after that, as committed.
@@ -38,15 +38,18 @@ pub struct Alone {
 ///
 /// # Errors
 /// If the log contains a configuration change that cannot be decoded.
-pub fn alone(found: &Found<'_>) -> Result<Alone, String> {
-    let kept = found.hard_state.commit.max(found.applied);
-    let counted = found.entries.iter().take_while(|entry| entry.index <= kept);
-    let members = members_after(found.snapshot, counted)?;
+pub fn plan_single_member(recovered: &RecoveredLog<'_>) -> Result<ForceNewClusterPlan, String> {
+    let kept = recovered.hard_state.commit.max(recovered.applied);
+    let counted = recovered
+        .entries
+        .iter()
+        .take_while(|entry| entry.index <= kept);
+    let members = members_after(recovered.snapshot, counted)?;
 
-    let own = found.own;
+    let own = recovered.own;
     let mut changes = Vec::new();
     if !members.voters.contains(&own) {
-        changes.push(vote_for(own, members.learners.contains(&own)));
+        changes.push(make_voter(own, members.learners.contains(&own)));
     }
     let mut others: Vec<NodeId> = members
         .voters
@@ -59,18 +62,18 @@ pub fn alone(found: &Found<'_>) -> Result<Alone, String> {
 
     let entry = |(number, change): (usize, ConfigurationChange)| Entry {
         kind: EntryKind::ConfigurationChange,
-        term: found.hard_state.term,
+        term: recovered.hard_state.term,
         index: Index(kept.0 + 1 + number as u64),
         data: change.encode(),
     };
     let appended: Vec<Entry> = changes.into_iter().enumerate().map(entry).collect();
     let commit = appended.last().map_or(kept, |entry| entry.index);
-    Ok(Alone {
+    Ok(ForceNewClusterPlan {
         kept,
         appended,
         hard_state: HardState {
             commit,
-            ..found.hard_state
+            ..recovered.hard_state
         },
     })
 }
@@ -102,7 +105,7 @@ fn members_after<'a>(
     Ok(members)
 }
 
-fn vote_for(id: NodeId, is_learner: bool) -> ConfigurationChange {
+fn make_voter(id: NodeId, is_learner: bool) -> ConfigurationChange {
     let context = match is_learner {
         true => format!(r#"{{"id":{},"peerURLs":null,"isPromote":true}}"#, id.0),
         false => format!(r#"{{"id":{},"peerURLs":["{PEER_URL_UNKNOWN}"]}}"#, id.0),

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use state_machine::{Member, MemberId, version_numbers};
 
-use super::{Addresses, Ask, AskError, addresses};
+use super::{ClusterQuerier, HostResolver, QueryError, addresses};
 use crate::config::{ETCD_VERSION, InitialMember, PeerUrl};
 
 /// The minimum cluster version that etcd supports.
@@ -16,9 +16,9 @@ pub(super) fn own_id(
     listed: &[InitialMember],
     own: usize,
     remote: &[Member],
-    ask: &dyn Ask,
+    querier: &dyn ClusterQuerier,
 ) -> Result<MemberId, String> {
-    let validating = |what: String| {
+    let validation_error = |what: String| {
         let known: Vec<String> = remote
             .iter()
             .map(|member| format!("{}={}", member.id, member.peer_urls.join(",")))
@@ -30,33 +30,33 @@ pub(super) fn own_id(
         )
     };
     if remote.len() != listed.len() {
-        return Err(validating("member count is unequal".to_owned()));
+        return Err(validation_error("member count is unequal".to_owned()));
     }
     let mut found = None;
     for member in remote {
-        let place = place_of(member, listed, ask).map_err(|error| {
+        let index = find_index(member, listed, querier).map_err(|error| {
             let resolver = error.map_or_else(|| "none".to_owned(), |error| error.to_string());
-            validating(format!(
+            validation_error(format!(
                 "PeerURLs: no match found for existing member ({}, {:?}), last resolver error ({resolver})",
                 member.id, member.peer_urls
             ))
         })?;
-        if place == own {
+        if index == own {
             found = Some(member.id);
         }
     }
     found.ok_or_else(|| {
         let name = &listed[own].name;
-        validating(format!("none of them is {name}"))
+        validation_error(format!("none of them is {name}"))
     })
 }
 
 /// The index in the list of a member of the cluster; if there is none, the last DNS error.
-fn place_of(
+fn find_index(
     member: &Member,
     listed: &[InitialMember],
-    ask: &dyn Ask,
-) -> Result<usize, Option<AskError>> {
+    querier: &dyn ClusterQuerier,
+) -> Result<usize, Option<QueryError>> {
     let urls: Result<Vec<PeerUrl>, _> = member
         .peer_urls
         .iter()
@@ -66,14 +66,14 @@ fn place_of(
         return Err(None);
     };
     urls.sort();
-    if let Some(place) = listed.iter().position(|listed| listed.peer_urls == urls) {
-        return Ok(place);
+    if let Some(index) = listed.iter().position(|listed| listed.peer_urls == urls) {
+        return Ok(index);
     }
     let mut failure = None;
-    for (place, listed) in listed.iter().enumerate() {
-        let addresses = |host: &str, port| ask.addresses(host, port);
+    for (index, listed) in listed.iter().enumerate() {
+        let addresses = |host: &str, port| querier.addresses(host, port);
         match same_urls(&urls, &listed.peer_urls, &addresses) {
-            Ok(true) => return Ok(place),
+            Ok(true) => return Ok(index),
             Ok(false) => {}
             Err(error) => failure = Some(error),
         }
@@ -88,22 +88,22 @@ fn place_of(
 pub(super) fn same_urls<'a>(
     a: &'a [PeerUrl],
     b: &'a [PeerUrl],
-    of_host: &Addresses<'_>,
-) -> Result<bool, AskError> {
+    resolve: &HostResolver<'_>,
+) -> Result<bool, QueryError> {
     if a.len() != b.len() {
         return Ok(false);
     }
-    let resolved = |url: &'a PeerUrl| Ok((url, addresses(url, of_host)?));
+    let resolved = |url: &'a PeerUrl| Ok((url, addresses(url, resolve)?));
     let mut left = b.iter().map(resolved).collect::<Result<Vec<_>, _>>()?;
     for url in a {
         let (_, addresses) = resolved(url)?;
         let same = |(other, found): &(&PeerUrl, Vec<SocketAddr>)| {
             url.is_secure() == other.is_secure()
-                && (url.place() == other.place()
+                && (url.target() == other.target()
                     || addresses.iter().any(|address| found.contains(address)))
         };
         match left.iter().position(same) {
-            Some(place) => drop(left.swap_remove(place)),
+            Some(index) => drop(left.swap_remove(index)),
             None => return Ok(false),
         }
     }
@@ -123,11 +123,14 @@ pub(super) fn check_learners(remote: &[Member], max: usize) -> Result<(), String
 }
 
 /// Queries the other members for the cluster version and checks that this member is compatible.
-pub(super) fn check_versions(remotes: &[Member], ask: &dyn Ask) -> Result<(), String> {
+pub(super) fn check_versions(
+    remotes: &[Member],
+    querier: &dyn ClusterQuerier,
+) -> Result<(), String> {
     let version_of = |member: &Member| {
         member.peer_urls.iter().find_map(|url| {
-            let answer = ask.cluster_version(url);
-            answer
+            let response = querier.cluster_version(url);
+            response
                 .inspect_err(|error| {
                     tracing::warn!(%error, "a member did not return the cluster version");
                 })
@@ -135,14 +138,14 @@ pub(super) fn check_versions(remotes: &[Member], ask: &dyn Ask) -> Result<(), St
         })
     };
     let versions: Vec<String> = remotes.iter().filter_map(version_of).collect();
-    if are_near(&versions, Downgrade::Off) {
+    if are_compatible(&versions, Downgrade::Off) {
         return Ok(());
     }
     // Query this last: it gets no response without a quorum.
     let mut urls = remotes.iter().flat_map(|member| &member.peer_urls);
-    let is_near = are_near(&versions, Downgrade::Enabled)
-        && urls.any(|url| ask.downgrade_enabled(url).unwrap_or(false));
-    match is_near {
+    let is_compatible = are_compatible(&versions, Downgrade::Enabled)
+        && urls.any(|url| querier.downgrade_enabled(url).unwrap_or(false));
+    match is_compatible {
         true => Ok(()),
         false => Err(format!(
             "incompatible with current running cluster: its members report cluster versions \
@@ -162,7 +165,7 @@ pub(super) enum Downgrade {
 
 /// Whether these cluster versions, at least one of them known, are all compatible with ours. A text that is not a
 /// version means that the cluster has not decided on one yet.
-pub(super) fn are_near(versions: &[String], downgrade: Downgrade) -> bool {
+pub(super) fn are_compatible(versions: &[String], downgrade: Downgrade) -> bool {
     let (major, minor) = version_numbers(ETCD_VERSION).expect("our own version is valid");
     let newest = match downgrade {
         Downgrade::Off => (major, minor),
@@ -172,12 +175,12 @@ pub(super) fn are_near(versions: &[String], downgrade: Downgrade) -> bool {
         .iter()
         .filter_map(|version| version_numbers(version))
         .collect();
-    let is_near = |version: &(u64, u64)| (CLUSTER_VERSION_MIN..=newest).contains(version);
-    !known.is_empty() && known.iter().all(is_near)
+    let is_compatible = |version: &(u64, u64)| (CLUSTER_VERSION_MIN..=newest).contains(version);
+    !known.is_empty() && known.iter().all(is_compatible)
 }
 
 /// The error if no other member responds.
-pub(super) fn nobody_answers(failures: &[String]) -> String {
+pub(super) fn unreachable_message(failures: &[String]) -> String {
     let failures = match failures.is_empty() {
         true => "--initial-cluster lists no other member".to_owned(),
         false => failures.join("; "),
@@ -190,7 +193,7 @@ pub(super) fn nobody_answers(failures: &[String]) -> String {
 }
 
 /// The error if the responding member is not in a cluster yet.
-pub(super) fn no_members() -> String {
+pub(super) fn no_members_message() -> String {
     "cannot fetch cluster info from peer urls: failed to get raft cluster member(s) from the given \
      URLs; try again when the cluster has a leader"
         .to_owned()

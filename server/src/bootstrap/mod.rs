@@ -16,46 +16,46 @@ use consensus::{ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind};
 use state_machine::{Member, MemberId, go_json};
 
 use crate::config::{
-    Config, Discovery, InitialClusterState, InitialMember, PeerUrl, Place, check_own_member,
-    own_place,
+    Config, Discovery, InitialClusterState, InitialMember, PeerUrl, UrlTarget, check_own_member,
+    own_index,
 };
-use crate::identity::{ClusterId, Identity, cluster_id, member_id};
+use crate::identity::{ClusterId, NodeIdentity, cluster_id, member_id};
 use crate::start_error::StartError;
 
-pub use discovery::{Listed, Registered, Registry};
-pub use force_new_cluster::{Alone, Found, alone};
+pub use discovery::{DiscoveryService, KeyListing, ListedKey};
+pub use force_new_cluster::{ForceNewClusterPlan, RecoveredLog, plan_single_member};
 
 /// Timeout for queries to members of a new cluster, which do not respond until they have started; etcd's value.
-const NEW_CLUSTER_PATIENCE: Duration = Duration::from_secs(1);
+const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for queries to a running cluster, whose response this member needs; etcd's value.
-const RUNNING_CLUSTER_PATIENCE: Duration = Duration::from_secs(10);
+const RUNNING_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Queries to other members, DNS and the discovery service. [`crate::asker::Asker`] is the real implementation.
-pub trait Ask {
+pub trait ClusterQuerier {
     /// The cluster's members according to the member at `url`.
-    fn members(&self, url: &str, patience: Duration) -> Result<RemoteMembers, AskError>;
+    fn members(&self, url: &str, timeout: Duration) -> Result<RemoteMembers, QueryError>;
     /// The cluster version according to the member at `url`.
-    fn cluster_version(&self, url: &str) -> Result<String, AskError>;
+    fn cluster_version(&self, url: &str) -> Result<String, QueryError>;
     /// Whether a downgrade of the cluster is in progress.
-    fn downgrade_enabled(&self, url: &str) -> Result<bool, AskError>;
+    fn downgrade_enabled(&self, url: &str) -> Result<bool, QueryError>;
     /// The addresses of a host.
-    fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, AskError>;
+    fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, QueryError>;
     /// The SRV records of a name.
     ///
     /// # Errors
     /// If there are none, or DNS does not respond.
-    fn srv(&self, name: &str) -> Result<Vec<SrvRecord>, AskError>;
+    fn srv(&self, name: &str) -> Result<Vec<SrvRecord>, QueryError>;
     /// A client of the discovery service.
-    fn registry(&self, discovery: &Discovery) -> Box<dyn Registry + '_>;
+    fn discovery_service(&self, discovery: &Discovery) -> Box<dyn DiscoveryService + '_>;
 }
 
 /// Why a query failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{asked}: {what}")]
-pub struct AskError {
+#[error("{target}: {reason}")]
+pub struct QueryError {
     /// The URL or name.
-    pub asked: String,
-    pub what: String,
+    pub target: String,
+    pub reason: String,
 }
 
 /// The members of a running cluster.
@@ -79,9 +79,9 @@ pub struct SrvRecord {
 
 /// The initial state of a member's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Beginning {
+pub struct BootstrapState {
     /// The ids of the member and its cluster.
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// The first entries, all committed; empty when joining a running cluster.
     pub entries: Vec<Entry>,
     /// The other members of the running cluster, which are not in the log yet.
@@ -92,60 +92,67 @@ pub struct Beginning {
 ///
 /// # Errors
 /// The invalid setting, or why the cluster does not accept the member.
-pub fn begin(config: &Config, ask: &dyn Ask) -> Result<Beginning, StartError> {
+pub fn bootstrap(
+    config: &Config,
+    querier: &dyn ClusterQuerier,
+) -> Result<BootstrapState, StartError> {
     if config.discovery.is_some() && config.initial_cluster_state == InitialClusterState::Existing {
-        let what = "discovery should not be set when joining existing initial cluster; list its \
+        let reason = "discovery should not be set when joining existing initial cluster; list its \
                     members in --initial-cluster";
-        return Err(StartError::Setting(what.to_owned()));
+        return Err(StartError::Setting(reason.to_owned()));
     }
     let listed = match (&config.discovery, &config.discovery_srv) {
-        (Some(found), _) => discovery::members(config, &found.token, &*ask.registry(found))?,
+        (Some(settings), _) => discovery::members(
+            config,
+            &settings.token,
+            &*querier.discovery_service(settings),
+        )?,
         (None, Some(discovery)) => srv::members(
             discovery,
             &config.name,
             &config.initial_advertise_peer_urls,
-            ask,
+            querier,
         )?,
         (None, None) => config.initial_cluster.clone(),
     };
     match config.initial_cluster_state {
-        InitialClusterState::New => found(config, &listed, ask),
-        InitialClusterState::Existing => join(config, &listed, ask),
+        InitialClusterState::New => create_cluster(config, &listed, querier),
+        InitialClusterState::Existing => join(config, &listed, querier),
     }
 }
 
 /// Creates a cluster together with the other listed members.
-fn found(
+fn create_cluster(
     config: &Config,
     listed: &[InitialMember],
-    ask: &dyn Ask,
-) -> Result<Beginning, StartError> {
+    querier: &dyn ClusterQuerier,
+) -> Result<BootstrapState, StartError> {
     // 1. Check that the list contains this member's own URLs, or URLs with the same addresses.
     let advertised = &config.initial_advertise_peer_urls;
-    let addresses = |host: &str, port| ask.addresses(host, port);
+    let addresses = |host: &str, port| querier.addresses(host, port);
     let own = own_member(&config.name, advertised, listed, &addresses);
     let own = own.map_err(StartError::Setting)?;
 
     // 2. Derive the ids from the list.
     let members = first_members(listed, &config.initial_cluster_token);
     let ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();
-    let identity = Identity {
+    let identity = NodeIdentity {
         cluster: cluster_id(&ids),
         member: ids[own],
     };
 
     // 3. Reject a member that was bootstrapped before and lost its data: its votes are lost, too.
     let urls = others_urls(listed, own);
-    let answer = urls
+    let response = urls
         .iter()
-        .find_map(|url| ask.members(url, NEW_CLUSTER_PATIENCE).ok());
-    if answer.is_some_and(|remote| has_begun(identity.member, &remote.members)) {
+        .find_map(|url| querier.members(url, NEW_CLUSTER_TIMEOUT).ok());
+    if response.is_some_and(|remote| has_served_clients(identity.member, &remote.members)) {
         return Err(StartError::Setting(already_bootstrapped(
             identity.member,
             &config.data_dir,
         )));
     }
-    Ok(Beginning {
+    Ok(BootstrapState {
         identity,
         entries: bootstrap_entries(members),
         remotes: Vec::new(),
@@ -153,7 +160,7 @@ fn found(
 }
 
 /// Resolves a host.
-pub(crate) type Addresses<'a> = dyn Fn(&str, u16) -> Result<Vec<SocketAddr>, AskError> + 'a;
+pub(crate) type HostResolver<'a> = dyn Fn(&str, u16) -> Result<Vec<SocketAddr>, QueryError> + 'a;
 
 /// The index in the list of the member `name`, whose URLs there must be the advertised ones or have the same addresses.
 ///
@@ -163,9 +170,9 @@ pub(crate) fn own_member(
     name: &str,
     advertised: &[PeerUrl],
     listed: &[InitialMember],
-    addresses: &Addresses<'_>,
+    addresses: &HostResolver<'_>,
 ) -> Result<usize, String> {
-    let own = own_place(name, listed).map_err(|refusal| refusal.to_string())?;
+    let own = own_index(name, listed).map_err(|refusal| refusal.to_string())?;
     let Err(refusal) = check_own_member(name, advertised, listed) else {
         return Ok(own);
     };
@@ -177,13 +184,17 @@ pub(crate) fn own_member(
 }
 
 /// Joins a running cluster as a member that was added to it.
-fn join(config: &Config, listed: &[InitialMember], ask: &dyn Ask) -> Result<Beginning, StartError> {
-    let own = own_place(&config.name, listed)?;
+fn join(
+    config: &Config,
+    listed: &[InitialMember],
+    querier: &dyn ClusterQuerier,
+) -> Result<BootstrapState, StartError> {
+    let own = own_index(&config.name, listed)?;
 
     // 1. Get the members from the first other member that responds.
     let mut failures = Vec::new();
     let remote = others_urls(listed, own).iter().find_map(|url| {
-        match ask.members(url, RUNNING_CLUSTER_PATIENCE) {
+        match querier.members(url, RUNNING_CLUSTER_TIMEOUT) {
             Ok(remote) => Some(remote),
             Err(error) => {
                 failures.push(error.to_string());
@@ -192,17 +203,17 @@ fn join(config: &Config, listed: &[InitialMember], ask: &dyn Ask) -> Result<Begi
         }
     });
     let Some(remote) = remote else {
-        return Err(StartError::Cluster(join::nobody_answers(&failures)));
+        return Err(StartError::Cluster(join::unreachable_message(&failures)));
     };
     let RemoteMembers { cluster, members } = remote;
     if members.is_empty() {
-        return Err(StartError::Cluster(join::no_members()));
+        return Err(StartError::Cluster(join::no_members_message()));
     }
 
     // 2. Check that both lists have the same members; the ids are the cluster's.
-    let member = join::own_id(listed, own, &members, ask).map_err(StartError::Cluster)?;
+    let member = join::own_id(listed, own, &members, querier).map_err(StartError::Cluster)?;
     join::check_learners(&members, config.max_learners).map_err(StartError::Cluster)?;
-    if has_begun(member, &members) {
+    if has_served_clients(member, &members) {
         // etcd accepts this, too.
         tracing::warn!(
             member_id = %member,
@@ -216,9 +227,9 @@ fn join(config: &Config, listed: &[InitialMember], ask: &dyn Ask) -> Result<Begi
         .into_iter()
         .filter(|other| other.id != member)
         .collect();
-    join::check_versions(&remotes, ask).map_err(StartError::Cluster)?;
-    Ok(Beginning {
-        identity: Identity { cluster, member },
+    join::check_versions(&remotes, querier).map_err(StartError::Cluster)?;
+    Ok(BootstrapState {
+        identity: NodeIdentity { cluster, member },
         entries: Vec::new(),
         remotes,
     })
@@ -262,7 +273,7 @@ pub(crate) fn bootstrap_entries(mut members: Vec<Member>) -> Vec<Entry> {
 
 /// The peer URLs of all members but the one at index `own`, in the order in which they are queried.
 fn others_urls(listed: &[InitialMember], own: usize) -> Vec<&str> {
-    let others = listed.iter().enumerate().filter(|(place, _)| *place != own);
+    let others = listed.iter().enumerate().filter(|(index, _)| *index != own);
     let mut urls: Vec<&str> = others
         .flat_map(|(_, member)| member.peer_urls.iter().map(|url| url.as_str()))
         .collect();
@@ -271,15 +282,15 @@ fn others_urls(listed: &[InitialMember], own: usize) -> Vec<&str> {
 }
 
 /// The addresses of a URL's host; empty for a Unix socket.
-fn addresses(url: &PeerUrl, of_host: &Addresses<'_>) -> Result<Vec<SocketAddr>, AskError> {
-    match url.place() {
-        Place::Port(host, port) => of_host(host, *port),
-        Place::File(_) => Ok(Vec::new()),
+fn addresses(url: &PeerUrl, resolve: &HostResolver<'_>) -> Result<Vec<SocketAddr>, QueryError> {
+    match url.target() {
+        UrlTarget::Port(host, port) => resolve(host, *port),
+        UrlTarget::File(_) => Ok(Vec::new()),
     }
 }
 
 /// Whether the member `id` has published its client URLs, which it does when it first serves clients.
-fn has_begun(id: MemberId, members: &[Member]) -> bool {
+fn has_served_clients(id: MemberId, members: &[Member]) -> bool {
     members
         .iter()
         .any(|member| member.id == id && !member.client_urls.is_empty())

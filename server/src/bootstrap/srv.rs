@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::{Ask, SrvRecord, addresses};
+use super::{ClusterQuerier, SrvRecord, addresses};
 use crate::config::{DiscoverySrv, InitialMember, PeerUrl};
 use crate::start_error::StartError;
 
@@ -11,16 +11,16 @@ const SERVICES: [(&str, &str); 2] = [("https", "etcd-server-ssl"), ("http", "etc
 
 /// The URL of a record and its resolved addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct SrvTarget {
     pub(super) url: PeerUrl,
     pub(super) addresses: Vec<SocketAddr>,
 }
 
 /// The local member, to be found in the records.
-pub(super) struct Own<'a> {
+pub(super) struct OwnMember<'a> {
     pub(super) name: &'a str,
     /// Its advertised URLs with their addresses.
-    pub(super) targets: &'a [Target],
+    pub(super) targets: &'a [SrvTarget],
 }
 
 /// Queries the records. At least one of the services must list the members; if both do, the members get the URLs of
@@ -29,20 +29,20 @@ pub(super) fn members(
     discovery: &DiscoverySrv,
     name: &str,
     advertised: &[PeerUrl],
-    ask: &dyn Ask,
+    querier: &dyn ClusterQuerier,
 ) -> Result<Vec<InitialMember>, StartError> {
     let resolve = |url: &PeerUrl| {
-        let addresses = addresses(url, &|host, port| ask.addresses(host, port));
-        addresses.map(|addresses| Target {
+        let addresses = addresses(url, &|host, port| querier.addresses(host, port));
+        addresses.map(|addresses| SrvTarget {
             url: url.clone(),
             addresses,
         })
     };
-    let targets: Result<Vec<Target>, _> = advertised.iter().map(resolve).collect();
+    let targets: Result<Vec<SrvTarget>, _> = advertised.iter().map(resolve).collect();
     let targets = targets.map_err(|error| StartError::Cluster(format!(
         "error setting up initial cluster: the host of --initial-advertise-peer-urls has no address: {error}"
     )))?;
-    let own = Own {
+    let own = OwnMember {
         name,
         targets: &targets,
     };
@@ -53,16 +53,16 @@ pub(super) fn members(
     for (scheme, service) in SERVICES {
         let service = format!("_{service}{suffix}._tcp.{}", discovery.domain);
         let listed = (|| {
-            let mut records = ask.srv(&service).map_err(|error| error.what)?;
+            let mut records = querier.srv(&service).map_err(|error| error.reason)?;
             records.sort();
-            let targets: Result<Vec<Target>, String> = records
+            let targets: Result<Vec<SrvTarget>, String> = records
                 .iter()
-                .map(|record| target(scheme, record, ask))
+                .map(|record| target(scheme, record, querier))
                 .collect();
             name_targets(&targets?, &own)
         })();
         match listed {
-            Ok(listed) => add(&mut found, listed),
+            Ok(listed) => merge_members(&mut found, listed),
             Err(failure) => failures.push(format!("{service}: {failure}")),
         }
     }
@@ -76,11 +76,15 @@ pub(super) fn members(
     }
 }
 
-fn target(scheme: &str, record: &SrvRecord, ask: &dyn Ask) -> Result<Target, String> {
+fn target(
+    scheme: &str,
+    record: &SrvRecord,
+    querier: &dyn ClusterQuerier,
+) -> Result<SrvTarget, String> {
     let text = format!("{scheme}://{}:{}", record.host, record.port);
     let url = PeerUrl::to_advertise(&text).map_err(|error| error.to_string())?;
-    let addresses = addresses(&url, &|host, port| ask.addresses(host, port));
-    Ok(Target {
+    let addresses = addresses(&url, &|host, port| querier.addresses(host, port));
+    Ok(SrvTarget {
         url,
         addresses: addresses.map_err(|error| error.to_string())?,
     })
@@ -89,13 +93,13 @@ fn target(scheme: &str, record: &SrvRecord, ask: &dyn Ask) -> Result<Target, Str
 /// Names the member of each target: the local member has its own name, the others get numbers, as their names are not
 /// known yet.
 pub(super) fn name_targets(
-    targets: &[Target],
-    own: &Own<'_>,
+    targets: &[SrvTarget],
+    own: &OwnMember<'_>,
 ) -> Result<Vec<InitialMember>, String> {
     let mut members = Vec::new();
     let mut number = 0;
     for target in targets {
-        let is_same = |own: &&Target| {
+        let is_same = |own: &&SrvTarget| {
             own.addresses
                 .iter()
                 .any(|address| target.addresses.contains(address))
@@ -117,13 +121,13 @@ pub(super) fn name_targets(
             name,
             peer_urls: vec![target.url.clone()],
         };
-        add(&mut members, vec![member]);
+        merge_members(&mut members, vec![member]);
     }
     Ok(members)
 }
 
 /// Adds members to the list, or their URLs to existing members of the same name.
-fn add(members: &mut Vec<InitialMember>, more: Vec<InitialMember>) {
+fn merge_members(members: &mut Vec<InitialMember>, more: Vec<InitialMember>) {
     for new in more {
         match members.iter_mut().find(|member| member.name == new.name) {
             Some(member) => {

@@ -6,93 +6,93 @@ use std::ffi::OsString;
 
 use state_machine::Members;
 
-use super::join::{Downgrade, are_near};
+use super::join::{Downgrade, are_compatible};
 use super::*;
 use crate::config::Invocation;
 
 /// Responds from tables; queries for other hosts and names fail.
 #[derive(Default)]
-pub(crate) struct Fake {
+pub(crate) struct FakeQuerier {
     members: BTreeMap<&'static str, RemoteMembers>,
     versions: BTreeMap<&'static str, &'static str>,
     downgrade: bool,
     addresses: BTreeMap<&'static str, &'static str>,
     srv: BTreeMap<&'static str, Vec<SrvRecord>>,
-    asked: RefCell<Vec<String>>,
+    queried: RefCell<Vec<String>>,
 }
 
-impl Fake {
+impl FakeQuerier {
     /// No member responds.
-    pub(crate) fn silent() -> Fake {
-        Fake::default()
+    pub(crate) fn unresponsive() -> FakeQuerier {
+        FakeQuerier::default()
     }
 
     /// Of the members of [`config`], the second one runs version 3.5.0 and lists the first one with the id 7.
-    pub(crate) fn running_cluster() -> Fake {
-        Fake {
+    pub(crate) fn running_cluster() -> FakeQuerier {
+        FakeQuerier {
             members: BTreeMap::from([(URLS[1], running(member(7, &[URLS[0]], "")))]),
             versions: BTreeMap::from([(URLS[1], "3.5.0")]),
-            ..Fake::default()
+            ..FakeQuerier::default()
         }
     }
 
-    fn answer<T: Clone>(
+    fn lookup<T: Clone>(
         &self,
         table: &BTreeMap<&'static str, T>,
-        asked: &str,
-    ) -> Result<T, AskError> {
-        self.asked.borrow_mut().push(asked.to_owned());
-        table.get(asked).cloned().ok_or_else(|| AskError {
-            asked: asked.to_owned(),
-            what: "no answer".to_owned(),
+        queried: &str,
+    ) -> Result<T, QueryError> {
+        self.queried.borrow_mut().push(queried.to_owned());
+        table.get(queried).cloned().ok_or_else(|| QueryError {
+            target: queried.to_owned(),
+            reason: "no answer".to_owned(),
         })
     }
 }
 
-impl Ask for Fake {
-    fn members(&self, url: &str, _: Duration) -> Result<RemoteMembers, AskError> {
-        self.answer(&self.members, url)
+impl ClusterQuerier for FakeQuerier {
+    fn members(&self, url: &str, _: Duration) -> Result<RemoteMembers, QueryError> {
+        self.lookup(&self.members, url)
     }
 
-    fn cluster_version(&self, url: &str) -> Result<String, AskError> {
-        self.answer(&self.versions, url).map(str::to_owned)
+    fn cluster_version(&self, url: &str) -> Result<String, QueryError> {
+        self.lookup(&self.versions, url).map(str::to_owned)
     }
 
-    fn downgrade_enabled(&self, url: &str) -> Result<bool, AskError> {
-        self.asked.borrow_mut().push(format!("downgrade {url}"));
+    fn downgrade_enabled(&self, url: &str) -> Result<bool, QueryError> {
+        self.queried.borrow_mut().push(format!("downgrade {url}"));
         Ok(self.downgrade)
     }
 
-    fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, AskError> {
+    fn addresses(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, QueryError> {
         let address = match host.parse() {
             Ok(address) => address,
             Err(_) => self
-                .answer(&self.addresses, host)?
+                .lookup(&self.addresses, host)?
                 .parse()
                 .expect("an address"),
         };
         Ok(vec![SocketAddr::new(address, port)])
     }
 
-    fn srv(&self, name: &str) -> Result<Vec<SrvRecord>, AskError> {
-        self.answer(&self.srv, name)
+    fn srv(&self, name: &str) -> Result<Vec<SrvRecord>, QueryError> {
+        self.lookup(&self.srv, name)
     }
 
-    fn registry(&self, discovery: &Discovery) -> Box<dyn Registry + '_> {
+    fn discovery_service(&self, discovery: &Discovery) -> Box<dyn DiscoveryService + '_> {
         panic!("unexpected query to {discovery:?}")
     }
 }
 
 /// Settings with the members of the golden values below.
 pub(crate) fn config(more: &[&str]) -> Config {
-    let of_three = [
+    let base_flags = [
         "--name=n1",
         "--data-dir=/data",
         "--initial-cluster-token=tok1",
         "--initial-advertise-peer-urls=http://127.0.0.1:31001",
         "--initial-cluster=n1=http://127.0.0.1:31001,n2=http://127.0.0.1:31002,n3=http://127.0.0.1:31003",
     ];
-    flags(&[&of_three[..], more].concat())
+    flags(&[&base_flags[..], more].concat())
 }
 
 fn flags(flags: &[&str]) -> Config {
@@ -151,25 +151,25 @@ const ENTRIES: [(u64, &str); 3] = [
 ];
 
 #[test]
-fn a_running_cluster_is_not_discovered() {
+fn discovery_is_rejected_when_joining() {
     let config = flags(&[
         "--discovery-token=t",
         "--discovery-endpoints=a:1",
         "--initial-cluster-state=existing",
     ]);
-    let error = begin(&config, &Fake::silent()).unwrap_err();
+    let error = bootstrap(&config, &FakeQuerier::unresponsive()).unwrap_err();
     assert!(error.to_string().contains("joining existing"), "{error}");
 }
 
 /// [CL-3]
 #[test]
-fn a_new_cluster_begins_with_the_ids_and_entries_of_etcd() {
-    let beginning = begin(&config(&[]), &Fake::default()).unwrap();
-    assert_eq!(beginning.identity.member, MemberId(0x7843_6d29_4267_2020));
-    assert_eq!(beginning.identity.cluster, ClusterId(0x48e1_7893_9e7c_d4ea));
-    assert_eq!(beginning.remotes, []);
-    assert_eq!(beginning.entries.len(), 3);
-    for (number, (entry, (id, context))) in beginning.entries.iter().zip(ENTRIES).enumerate() {
+fn new_cluster_ids_and_entries_match_etcd() {
+    let state = bootstrap(&config(&[]), &FakeQuerier::default()).unwrap();
+    assert_eq!(state.identity.member, MemberId(0x7843_6d29_4267_2020));
+    assert_eq!(state.identity.cluster, ClusterId(0x48e1_7893_9e7c_d4ea));
+    assert_eq!(state.remotes, []);
+    assert_eq!(state.entries.len(), 3);
+    for (number, (entry, (id, context))) in state.entries.iter().zip(ENTRIES).enumerate() {
         assert_eq!(entry.index.0, number as u64 + 1);
         assert_eq!(entry.term.0, 1);
         assert_eq!(entry.kind, EntryKind::ConfigurationChange);
@@ -182,14 +182,14 @@ fn a_new_cluster_begins_with_the_ids_and_entries_of_etcd() {
 }
 
 #[test]
-fn the_others_are_asked_whether_this_member_has_begun_before() {
+fn already_bootstrapped_member_is_rejected() {
     let own = 0x7843_6d29_4267_2020;
-    let with = |first: Member| Fake {
+    let with = |first: Member| FakeQuerier {
         members: BTreeMap::from([(URLS[2], running(first))]),
-        ..Fake::default()
+        ..FakeQuerier::default()
     };
     let served = with(member(own, &[URLS[0]], "http://c"));
-    let error = begin(&config(&[]), &served).unwrap_err().to_string();
+    let error = bootstrap(&config(&[]), &served).unwrap_err().to_string();
     assert!(
         error.starts_with(
             "member 78436d2942672020 has already been bootstrapped, but /data does not contain its \
@@ -197,28 +197,30 @@ fn the_others_are_asked_whether_this_member_has_begun_before() {
         ),
         "{error}"
     );
-    assert_eq!(*served.asked.borrow(), [URLS[1], URLS[2]]);
+    assert_eq!(*served.queried.borrow(), [URLS[1], URLS[2]]);
 
     // It never served clients, or it is unknown: it may start.
-    begin(&config(&[]), &with(member(own, &[URLS[0]], ""))).unwrap();
-    begin(&config(&[]), &with(member(9, &[URLS[0]], "http://c"))).unwrap();
+    bootstrap(&config(&[]), &with(member(own, &[URLS[0]], ""))).unwrap();
+    bootstrap(&config(&[]), &with(member(9, &[URLS[0]], "http://c"))).unwrap();
 
     // A single member sends no queries.
-    let fake = Fake::default();
-    begin(&flags(&["--name=a"]), &fake).unwrap();
-    assert_eq!(fake.asked.borrow().len(), 0);
+    let fake = FakeQuerier::default();
+    bootstrap(&flags(&["--name=a"]), &fake).unwrap();
+    assert_eq!(fake.queried.borrow().len(), 0);
 }
 
 #[test]
-fn a_new_member_must_be_in_the_list_under_its_urls_or_their_addresses() {
-    let refusal = |arguments: &[&str], ask: &Fake| match begin(&flags(arguments), ask).unwrap_err()
-    {
-        StartError::Setting(text) => text,
-        other => panic!("{other}"),
-    };
-    let fake = Fake {
+fn initial_cluster_must_match_own_urls_or_addresses() {
+    let refusal =
+        |arguments: &[&str], querier: &FakeQuerier| match bootstrap(&flags(arguments), querier)
+            .unwrap_err()
+        {
+            StartError::Setting(text) => text,
+            other => panic!("{other}"),
+        };
+    let fake = FakeQuerier {
         addresses: BTreeMap::from([("a.b", "10.0.0.1"), ("c.d", "10.0.0.2")]),
-        ..Fake::default()
+        ..FakeQuerier::default()
     };
     let text = refusal(&["--name=x", "--initial-cluster=a=http://a.b:1"], &fake);
     assert!(text.starts_with("couldn't find local name \"x\""), "{text}");
@@ -230,7 +232,7 @@ fn a_new_member_must_be_in_the_list_under_its_urls_or_their_addresses() {
         ]
     };
     let arguments = with("http://a.b:1", "http://10.0.0.1:1");
-    begin(&flags(&arguments.each_ref().map(String::as_str)), &fake).unwrap();
+    bootstrap(&flags(&arguments.each_ref().map(String::as_str)), &fake).unwrap();
     for (listed, advertised, expected) in [
         (
             "http://a.b:1",
@@ -259,19 +261,19 @@ fn a_new_member_must_be_in_the_list_under_its_urls_or_their_addresses() {
 fn join_with(
     remote: RemoteMembers,
     versions: &[(&'static str, &'static str)],
-) -> Result<Beginning, String> {
-    let fake = Fake {
+) -> Result<BootstrapState, String> {
+    let fake = FakeQuerier {
         members: BTreeMap::from([(URLS[1], remote)]),
         versions: versions.iter().copied().collect(),
         addresses: BTreeMap::from([("one", "127.0.0.1"), ("two", "127.0.0.2")]),
-        ..Fake::default()
+        ..FakeQuerier::default()
     };
-    join_asking(&fake)
+    try_join(&fake)
 }
 
-fn join_asking(fake: &Fake) -> Result<Beginning, String> {
-    match begin(&config(&["--initial-cluster-state=existing"]), fake) {
-        Ok(beginning) => Ok(beginning),
+fn try_join(fake: &FakeQuerier) -> Result<BootstrapState, String> {
+    match bootstrap(&config(&["--initial-cluster-state=existing"]), fake) {
+        Ok(state) => Ok(state),
         Err(StartError::Cluster(text)) => Err(text),
         Err(other) => panic!("{other}"),
     }
@@ -280,25 +282,25 @@ fn join_asking(fake: &Fake) -> Result<Beginning, String> {
 const VERSIONS: &[(&str, &str)] = &[(URLS[2], "3.5.0")];
 
 #[test]
-fn a_joining_member_takes_its_id_and_the_clusters_from_the_others() {
+fn join_takes_member_and_cluster_id_from_peers() {
     for own_url in [URLS[0], "http://one:31001"] {
         let remote = running(member(7, &[own_url], ""));
         let others = [remote.members[0].clone(), remote.members[2].clone()];
-        let beginning = join_with(remote, VERSIONS).unwrap();
+        let state = join_with(remote, VERSIONS).unwrap();
         assert_eq!(
-            beginning.identity,
-            Identity {
+            state.identity,
+            NodeIdentity {
                 cluster: ClusterId(0xabc),
                 member: MemberId(7)
             }
         );
-        assert_eq!(beginning.entries, []);
-        assert_eq!(beginning.remotes, others);
+        assert_eq!(state.entries, []);
+        assert_eq!(state.remotes, others);
     }
 }
 
 #[test]
-fn a_joining_member_is_refused_when_the_lists_differ() {
+fn join_fails_when_member_lists_differ() {
     let check = |remote: RemoteMembers, expected: &str| {
         let text = join_with(remote, VERSIONS).unwrap_err();
         assert!(text.contains(expected), "{text}");
@@ -338,7 +340,7 @@ fn a_joining_member_is_refused_when_the_lists_differ() {
     learners.members[0].learner = true;
     learners.members[1].learner = true;
     check(learners, "membership: too many learner members in cluster");
-    let text = join_asking(&Fake::default()).unwrap_err();
+    let text = try_join(&FakeQuerier::default()).unwrap_err();
     assert!(
         text.starts_with(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \
@@ -349,10 +351,10 @@ fn a_joining_member_is_refused_when_the_lists_differ() {
 }
 
 #[test]
-fn a_joining_member_must_be_near_enough_in_version() {
-    let near = |versions: &[&str], downgrade| {
+fn join_requires_compatible_cluster_version() {
+    let compatible = |versions: &[&str], downgrade| {
         let versions: Vec<String> = versions.iter().map(|text| (*text).to_owned()).collect();
-        are_near(&versions, downgrade)
+        are_compatible(&versions, downgrade)
     };
     for (versions, normally, downgrading) in [
         (&["3.5.0"][..], true, true),
@@ -367,9 +369,13 @@ fn a_joining_member_must_be_near_enough_in_version() {
         (&["not_decided"], false, false),
         (&[], false, false),
     ] {
-        assert_eq!(near(versions, Downgrade::Off), normally, "{versions:?}");
         assert_eq!(
-            near(versions, Downgrade::Enabled),
+            compatible(versions, Downgrade::Off),
+            normally,
+            "{versions:?}"
+        );
+        assert_eq!(
+            compatible(versions, Downgrade::Enabled),
             downgrading,
             "{versions:?}"
         );
@@ -381,20 +387,24 @@ fn a_joining_member_must_be_near_enough_in_version() {
         text.starts_with("incompatible with current running cluster"),
         "{text}"
     );
-    let mut fake = Fake {
+    let mut fake = FakeQuerier {
         members: BTreeMap::from([(URLS[1], remote())]),
         versions: BTreeMap::from([(URLS[1], "3.8.0")]),
-        ..Fake::default()
+        ..FakeQuerier::default()
     };
-    join_asking(&fake).unwrap_err();
+    try_join(&fake).unwrap_err();
     fake.downgrade = true;
-    join_asking(&fake).unwrap();
+    try_join(&fake).unwrap();
     // A compatible member skips the query that needs a quorum.
     fake.versions = BTreeMap::from([(URLS[1], "3.7.0")]);
-    fake.asked.borrow_mut().clear();
-    join_asking(&fake).unwrap();
-    let asked = fake.asked.borrow();
-    assert!(!asked.iter().any(|asked| asked.starts_with("downgrade")));
+    fake.queried.borrow_mut().clear();
+    try_join(&fake).unwrap();
+    let queried = fake.queried.borrow();
+    assert!(
+        !queried
+            .iter()
+            .any(|queried| queried.starts_with("downgrade"))
+    );
 }
 
 fn record(host: &str, port: u16) -> SrvRecord {
@@ -406,8 +416,8 @@ fn record(host: &str, port: u16) -> SrvRecord {
 }
 
 #[test]
-fn members_are_found_in_the_name_service() {
-    let fake = Fake {
+fn members_are_discovered_from_srv_records() {
+    let fake = FakeQuerier {
         addresses: BTreeMap::from([
             ("a.x", "10.0.0.1"),
             ("b.x", "10.0.0.2"),
@@ -421,7 +431,7 @@ fn members_are_found_in_the_name_service() {
                 record("b.x", 2380),
             ],
         )]),
-        ..Fake::default()
+        ..FakeQuerier::default()
     };
     let arguments = [
         "--name=me",
@@ -429,12 +439,12 @@ fn members_are_found_in_the_name_service() {
         "--discovery-srv-name=east",
         "--initial-advertise-peer-urls=https://10.0.0.2:2380",
     ];
-    let beginning = begin(&flags(&arguments), &fake).unwrap();
+    let state = bootstrap(&flags(&arguments), &fake).unwrap();
     let urls = ["https://a.x:2380", "https://b.x:2380", "https://c.x:2380"];
     let ids = urls.map(|url| member_id(&[url.to_owned()], "etcd-cluster"));
-    assert_eq!(beginning.identity.member, ids[1]);
-    assert_eq!(beginning.identity.cluster, cluster_id(&ids));
-    let names: Vec<String> = beginning
+    assert_eq!(state.identity.member, ids[1]);
+    assert_eq!(state.identity.cluster, cluster_id(&ids));
+    let names: Vec<String> = state
         .entries
         .iter()
         .map(|entry| {
@@ -453,16 +463,16 @@ fn members_are_found_in_the_name_service() {
 }
 
 #[test]
-fn the_name_service_must_name_this_member_under_its_scheme() {
+fn srv_records_must_list_own_member_and_scheme() {
     let with = |scheme: &str, records: Vec<SrvRecord>| {
-        let fake = Fake {
+        let fake = FakeQuerier {
             addresses: BTreeMap::from([("a.x", "10.0.0.1"), ("b.x", "10.0.0.2")]),
             srv: BTreeMap::from([("_etcd-server._tcp.x", records)]),
-            ..Fake::default()
+            ..FakeQuerier::default()
         };
         let advertised = format!("--initial-advertise-peer-urls={scheme}://10.0.0.1:1");
         let arguments = ["--name=me", "--discovery-srv=x", &advertised];
-        begin(&flags(&arguments), &fake).map_err(|error| error.to_string())
+        bootstrap(&flags(&arguments), &fake).map_err(|error| error.to_string())
     };
     with("http", vec![record("a.x", 1), record("b.x", 1)]).unwrap();
     let text = with("https", vec![record("a.x", 1)]).unwrap_err();
@@ -509,7 +519,7 @@ fn forced(
     (voters, learners): (&[u64], &[u64]),
     changes: &[(ConfigurationChangeKind, u64)],
     commit: u64,
-) -> Alone {
+) -> ForceNewClusterPlan {
     let ids = |ids: &[u64]| ids.iter().copied().map(consensus::NodeId).collect();
     let snapshot = consensus::SnapshotMark {
         index: consensus::Index(10),
@@ -523,7 +533,7 @@ fn forced(
         .zip(changes)
         .map(|(index, (kind, id))| change(index, *kind, *id))
         .collect();
-    alone(&Found {
+    plan_single_member(&RecoveredLog {
         own: consensus::NodeId(5),
         snapshot: &snapshot,
         hard_state: consensus::HardState {
@@ -538,35 +548,36 @@ fn forced(
 }
 
 #[test]
-fn a_forced_new_cluster_removes_the_others_and_gives_its_member_a_vote() {
+fn force_new_cluster_leaves_self_as_only_voter() {
     use ConfigurationChangeKind::{AddLearnerNode, AddNode, RemoveNode, UpdateNode};
-    let check =
-        |alone: Alone, kept: u64, expected: &[(ConfigurationChangeKind, u64, Option<&str>)]| {
-            assert_eq!(alone.kept.0, kept);
-            let appended: Vec<_> = alone
-                .appended
-                .iter()
-                .map(|entry| {
-                    assert_eq!(entry.term.0, 4);
-                    let change = ConfigurationChange::decode(&entry.data).unwrap();
-                    assert_eq!(change.id, 0);
-                    let context = change
-                        .context
-                        .map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
-                    (change.kind, change.node_id.0, context)
-                })
-                .collect();
-            let expected: Vec<_> = expected
-                .iter()
-                .map(|(kind, id, context)| (*kind, *id, context.map(str::to_owned)))
-                .collect();
-            assert_eq!(appended, expected);
-            let indexes: Vec<u64> = alone.appended.iter().map(|entry| entry.index.0).collect();
-            let last = kept + expected.len() as u64;
-            assert_eq!(indexes, (kept + 1..=last).collect::<Vec<_>>());
-            assert_eq!((alone.hard_state.term.0, alone.hard_state.vote), (4, 3));
-            assert_eq!(alone.hard_state.commit.0, last);
-        };
+    let check = |plan: ForceNewClusterPlan,
+                 kept: u64,
+                 expected: &[(ConfigurationChangeKind, u64, Option<&str>)]| {
+        assert_eq!(plan.kept.0, kept);
+        let appended: Vec<_> = plan
+            .appended
+            .iter()
+            .map(|entry| {
+                assert_eq!(entry.term.0, 4);
+                let change = ConfigurationChange::decode(&entry.data).unwrap();
+                assert_eq!(change.id, 0);
+                let context = change
+                    .context
+                    .map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
+                (change.kind, change.node_id.0, context)
+            })
+            .collect();
+        let expected: Vec<_> = expected
+            .iter()
+            .map(|(kind, id, context)| (*kind, *id, context.map(str::to_owned)))
+            .collect();
+        assert_eq!(appended, expected);
+        let indexes: Vec<u64> = plan.appended.iter().map(|entry| entry.index.0).collect();
+        let last = kept + expected.len() as u64;
+        assert_eq!(indexes, (kept + 1..=last).collect::<Vec<_>>());
+        assert_eq!((plan.hard_state.term.0, plan.hard_state.vote), (4, 3));
+        assert_eq!(plan.hard_state.commit.0, last);
+    };
     // The others are removed in the order of their ids.
     check(
         forced((&[3, 5, 9], &[2]), &[], 10),
@@ -615,14 +626,14 @@ fn a_forced_new_cluster_removes_the_others_and_gives_its_member_a_vote() {
 }
 
 #[test]
-fn the_changes_that_force_a_new_cluster_are_ones_that_can_be_applied() {
+fn force_new_cluster_changes_can_be_applied() {
     let promotion =
-        state_machine::member_change(0, 5, br#"{"id":5,"peerURLs":null,"isPromote":true}"#);
+        state_machine::decode_member_change(0, 5, br#"{"id":5,"peerURLs":null,"isPromote":true}"#);
     assert_eq!(
         promotion,
         Ok(state_machine::MemberChange::Promote(MemberId(5)))
     );
     let context = br#"{"id":5,"peerURLs":["http://localhost:2380"]}"#;
-    let addition = state_machine::member_change(0, 5, context).unwrap();
+    let addition = state_machine::decode_member_change(0, 5, context).unwrap();
     assert_eq!(Members::default().check(&addition), Ok(()));
 }

@@ -10,39 +10,39 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use state_machine::Authored;
-use storage::disk::{Disk, File, Open};
+use state_machine::AuthoredRevisions;
+use storage::disk::{Disk, File, OpenMode};
 
-use super::table::{Record, Table};
-use super::{Until, lock};
+use super::table::{Record, RecordTable};
+use super::{ValidUntil, lock};
 
 /// Records of a file.
 const RECORDS_MAX: u64 = 1 << 20;
-const NAME: &str = "authors";
-const NAMES: &str = "authors.names";
+const FILE_NAME: &str = "authors";
+const NAMES_FILE_NAME: &str = "authors.names";
 
 pub(crate) struct Authors {
-    waiting: Mutex<Vec<Authored>>,
-    known: Mutex<Known>,
+    unwritten: Mutex<Vec<AuthoredRevisions>>,
+    files: Mutex<AuthorFiles>,
 }
 
-struct Known {
-    runs: Table<Run>,
-    names: Names,
+struct AuthorFiles {
+    runs: RecordTable<AuthorRun>,
+    names: UserNames,
 }
 
 /// Consecutive revisions by one user.
 #[derive(Debug, Clone, Copy)]
-struct Run {
+struct AuthorRun {
     first: i64,
     last: i64,
     user: u64,
 }
 
-impl Record for Run {
+impl Record for AuthorRun {
     const NUMBERS: usize = 3;
 
-    fn numbers(&self) -> Vec<u64> {
+    fn to_numbers(&self) -> Vec<u64> {
         vec![
             self.first.cast_unsigned(),
             self.last.cast_unsigned(),
@@ -50,8 +50,8 @@ impl Record for Run {
         ]
     }
 
-    fn of(numbers: &[u64]) -> Run {
-        Run {
+    fn from_numbers(numbers: &[u64]) -> AuthorRun {
+        AuthorRun {
             first: numbers[0].cast_signed(),
             last: numbers[1].cast_signed(),
             user: numbers[2],
@@ -61,59 +61,59 @@ impl Record for Run {
 
 impl Authors {
     /// Opens the files in this directory.
-    pub(super) fn open(disk: Arc<dyn Disk>, folder: &Path) -> Authors {
-        let mut names = Names {
+    pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path) -> Authors {
+        let mut names = UserNames {
             disk: disk.clone(),
-            path: folder.join(NAMES),
+            path: dir.join(NAMES_FILE_NAME),
             all: Vec::new(),
             file: None,
             size: 0,
         };
-        let mut runs = Table::open(disk, folder, NAME, RECORDS_MAX);
+        let mut runs = RecordTable::open(disk, dir, FILE_NAME, RECORDS_MAX);
         if let Err(error) = names.read() {
             tracing::warn!(%error, path = %names.path.display(), "cannot read the users who made earlier changes");
             // Without the names, the stored user numbers are meaningless.
-            runs.tell(|runs| runs.cut(0));
+            runs.best_effort(|runs| runs.truncate(0));
         }
         Authors {
-            waiting: Mutex::default(),
-            known: Mutex::new(Known { runs, names }),
+            unwritten: Mutex::default(),
+            files: Mutex::new(AuthorFiles { runs, names }),
         }
     }
 
     /// Records the authors of changes, in ascending order of revision.
-    pub(crate) fn note(&self, authored: Vec<Authored>) {
+    pub(crate) fn record(&self, authored: Vec<AuthoredRevisions>) {
         if !authored.is_empty() {
-            lock(&self.waiting).extend(authored);
+            lock(&self.unwritten).extend(authored);
         }
     }
 
-    pub(super) fn write(&self) {
-        if !lock(&self.waiting).is_empty() {
-            drop(self.known());
+    pub(super) fn flush(&self) {
+        if !lock(&self.unwritten).is_empty() {
+            drop(self.flush_and_lock());
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        let mut known = lock(&self.known);
-        let waiting = std::mem::take(&mut *lock(&self.waiting));
-        let Known { runs, names } = &mut *known;
-        for authored in waiting {
-            runs.tell(|runs| runs.add(&authored, names));
+    fn flush_and_lock(&self) -> MutexGuard<'_, AuthorFiles> {
+        let mut files = lock(&self.files);
+        let unwritten = std::mem::take(&mut *lock(&self.unwritten));
+        let AuthorFiles { runs, names } = &mut *files;
+        for authored in unwritten {
+            runs.best_effort(|runs| runs.add(&authored, names));
         }
-        known
+        files
     }
 
     /// The author of this revision, if known, and the last revision with the same result.
-    pub(super) fn of(&self, revision: i64) -> io::Result<Until<Option<String>>> {
-        let known = self.known();
-        let place = known.runs.first_place(|run| run.last >= revision)?;
-        Ok(match known.runs.get(place)? {
-            Some(run) if run.first <= revision => Until {
-                value: known.names.of(run.user),
+    pub(super) fn author_at(&self, revision: i64) -> io::Result<ValidUntil<Option<String>>> {
+        let files = self.flush_and_lock();
+        let index = files.runs.find_first(|run| run.last >= revision)?;
+        Ok(match files.runs.get(index)? {
+            Some(run) if run.first <= revision => ValidUntil {
+                value: files.names.get(run.user),
                 last: run.last,
             },
-            next => Until {
+            next => ValidUntil {
                 value: None,
                 last: next.map_or(i64::MAX, |next| next.first - 1),
             },
@@ -121,12 +121,12 @@ impl Authors {
     }
 }
 
-impl Table<Run> {
-    fn add(&mut self, authored: &Authored, names: &mut Names) -> io::Result<()> {
+impl RecordTable<AuthorRun> {
+    fn add(&mut self, authored: &AuthoredRevisions, names: &mut UserNames) -> io::Result<()> {
         let before = self.last()?;
-        let known = before.map_or(0, |run| run.last);
-        let mut run = Run {
-            first: authored.first.0.max(known + 1),
+        let last_recorded = before.map_or(0, |run| run.last);
+        let mut run = AuthorRun {
+            first: authored.first.0.max(last_recorded + 1),
             last: authored.last.0,
             user: 0,
         };
@@ -134,10 +134,10 @@ impl Table<Run> {
         if run.last < run.first {
             return Ok(());
         }
-        run.user = names.number(&authored.user)?;
+        run.user = names.intern(&authored.user)?;
         if let Some(before) = before
             && before.user == run.user
-            && known + 1 == run.first
+            && last_recorded + 1 == run.first
         {
             run.first = before.first;
             return self.replace_last(&run);
@@ -147,7 +147,7 @@ impl Table<Run> {
 }
 
 /// The users who have made changes.
-struct Names {
+struct UserNames {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     all: Vec<String>,
@@ -157,12 +157,12 @@ struct Names {
     size: u64,
 }
 
-impl Names {
+impl UserNames {
     fn read(&mut self) -> io::Result<()> {
         if !self.disk.exists(&self.path)? {
             return Ok(());
         }
-        let file = self.disk.open(&self.path, Open::Write)?;
+        let file = self.disk.open(&self.path, OpenMode::Write)?;
         let mut text = vec![0; usize::try_from(file.size()?).map_err(io::Error::other)?];
         file.read_at(&mut text, 0)?;
         for line in text.split_inclusive(|byte| *byte == b'\n') {
@@ -177,28 +177,28 @@ impl Names {
         Ok(())
     }
 
-    fn of(&self, number: u64) -> Option<String> {
+    fn get(&self, number: u64) -> Option<String> {
         self.all.get(usize::try_from(number).ok()?).cloned()
     }
 
     /// The number of a user. A new name is synced before any record refers to it, so that a power loss cannot reassign
     /// its number.
-    fn number(&mut self, name: &str) -> io::Result<u64> {
-        if let Some(place) = self.all.iter().position(|known| known == name) {
-            return Ok(place as u64);
+    fn intern(&mut self, name: &str) -> io::Result<u64> {
+        if let Some(index) = self.all.iter().position(|known| known == name) {
+            return Ok(index as u64);
         }
         let mut line = serde_json::to_vec(name)?;
         line.push(b'\n');
         let file = match &self.file {
             Some(file) => file.clone(),
-            None => self.disk.open(&self.path, Open::Create)?,
+            None => self.disk.open(&self.path, OpenMode::Create)?,
         };
         self.file = Some(file.clone());
         file.set_size(self.size)?;
         file.write_at(&line, self.size)?;
         file.sync()?;
-        if let Some(folder) = self.path.parent() {
-            self.disk.sync_dir(folder)?;
+        if let Some(dir) = self.path.parent() {
+            self.disk.sync_dir(dir)?;
         }
         self.size += line.len() as u64;
         self.all.push(name.to_owned());
@@ -213,12 +213,12 @@ mod tests {
 
     use super::*;
 
-    fn on(disk: &SimulatedDisk) -> Authors {
+    fn open_on(disk: &SimulatedDisk) -> Authors {
         Authors::open(Arc::new(disk.clone()), Path::new("/"))
     }
 
-    fn written(first: i64, last: i64, user: &str) -> Vec<Authored> {
-        vec![Authored {
+    fn written(first: i64, last: i64, user: &str) -> Vec<AuthoredRevisions> {
+        vec![AuthoredRevisions {
             first: Revision(first),
             last: Revision(last),
             user: user.to_owned(),
@@ -226,8 +226,8 @@ mod tests {
     }
 
     /// One letter per revision; a dot for an unknown author.
-    fn of(authors: &Authors, revisions: i64) -> String {
-        let user = |revision| authors.of(revision).unwrap().value;
+    fn initials(authors: &Authors, revisions: i64) -> String {
+        let user = |revision| authors.author_at(revision).unwrap().value;
         let users = (1..=revisions).map(user);
         users
             .map(|user| user.map_or_else(|| ".".to_owned(), |user| user[..1].to_owned()))
@@ -235,44 +235,44 @@ mod tests {
     }
 
     #[test]
-    fn each_revision_has_its_author_after_a_restart_too() {
+    fn authors_survive_restart() {
         let disk = SimulatedDisk::new();
-        let authors = on(&disk);
-        assert_eq!(of(&authors, 2), "..");
-        authors.note(written(2, 3, "ann"));
-        authors.note(written(4, 4, "ann"));
-        authors.note(written(5, 5, "\"bob\n"));
+        let authors = open_on(&disk);
+        assert_eq!(initials(&authors, 2), "..");
+        authors.record(written(2, 3, "ann"));
+        authors.record(written(4, 4, "ann"));
+        authors.record(written(5, 5, "\"bob\n"));
         // The next two revisions are anonymous.
-        authors.note(written(8, 8, "ann"));
-        assert_eq!(of(&authors, 9), ".aaa\"..a.");
-        assert_eq!(authors.of(2).unwrap().last, 4);
-        assert_eq!(lock(&authors.known).runs.len(), 3);
-        let authors = on(&disk);
-        assert_eq!(of(&authors, 9), ".aaa\"..a.");
+        authors.record(written(8, 8, "ann"));
+        assert_eq!(initials(&authors, 9), ".aaa\"..a.");
+        assert_eq!(authors.author_at(2).unwrap().last, 4);
+        assert_eq!(lock(&authors.files).runs.len(), 3);
+        let authors = open_on(&disk);
+        assert_eq!(initials(&authors, 9), ".aaa\"..a.");
         // Replaying entries after a crash changes nothing.
-        authors.note(written(4, 9, "ann"));
-        authors.note(written(10, 10, "cleo"));
-        authors.write();
-        assert_eq!(of(&on(&disk), 11), ".aaa\"..aac.");
-        authors.note(written(20, 20, "cleo"));
-        authors.write();
+        authors.record(written(4, 9, "ann"));
+        authors.record(written(10, 10, "cleo"));
+        authors.flush();
+        assert_eq!(initials(&open_on(&disk), 11), ".aaa\"..aac.");
+        authors.record(written(20, 20, "cleo"));
+        authors.flush();
         assert_eq!(
-            of(&on(&disk), 21),
+            initials(&open_on(&disk), 21),
             format!(".aaa\"..aac{}c.", ".".repeat(9))
         );
     }
 
     #[test]
-    fn a_power_loss_makes_nobody_the_author_of_others_changes() {
+    fn power_loss_never_misattributes_changes() {
         for seed in 0..50 {
             let disk = SimulatedDisk::new();
-            let authors = on(&disk);
-            authors.note(written(2, 2, "ann"));
-            authors.note(written(3, 3, "bob"));
-            authors.write();
-            let authors = on(&disk.crash(PowerLoss::Random(seed)));
-            authors.note(written(4, 4, "cleo"));
-            let known = of(&authors, 4);
+            let authors = open_on(&disk);
+            authors.record(written(2, 2, "ann"));
+            authors.record(written(3, 3, "bob"));
+            authors.flush();
+            let authors = open_on(&disk.crash(PowerLoss::Random(seed)));
+            authors.record(written(4, 4, "cleo"));
+            let known = initials(&authors, 4);
             let fits = known
                 .chars()
                 .zip(".abc".chars())

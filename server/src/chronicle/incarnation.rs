@@ -15,11 +15,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use proto::holdfastpb::LogStamp;
-use storage::disk::{Disk, Open};
+use storage::disk::{Disk, OpenMode};
 
 use super::lock;
 
-const NAME: &str = "incarnation";
+const FILE_NAME: &str = "incarnation";
 const LINE_BYTES: usize = 43;
 
 /// The incarnation that this member belongs to.
@@ -30,13 +30,13 @@ pub(crate) struct Incarnation {
     id: AtomicU64,
     /// Stamps up to this entry are outdated.
     since_index: Mutex<u64>,
-    is_unwritten: AtomicBool,
+    is_dirty: AtomicBool,
 }
 
 impl Incarnation {
     /// Reads the file of a member whose log ends at `last_index`.
     pub(super) fn open(disk: Arc<dyn Disk>, directory: &Path, last_index: u64) -> Incarnation {
-        let found = read(&*disk, &directory.join(NAME));
+        let found = read(&*disk, &directory.join(FILE_NAME));
         // A file from beyond the end of the log belongs to another log.
         let (id, since_index) = found
             .filter(|(_, index)| *index <= last_index)
@@ -46,7 +46,7 @@ impl Incarnation {
             directory: directory.to_owned(),
             id: AtomicU64::new(id),
             since_index: Mutex::new(since_index),
-            is_unwritten: AtomicBool::new(false),
+            is_dirty: AtomicBool::new(false),
         }
     }
 
@@ -60,7 +60,7 @@ impl Incarnation {
     }
 
     /// Records the stamp of an applied entry.
-    pub(super) fn note(&self, stamp: &LogStamp, index: u64) {
+    pub(super) fn record(&self, stamp: &LogStamp, index: u64) {
         let known = self.get();
         if known == Some(stamp.incarnation) || known.is_some() && stamp.is_proposal {
             return;
@@ -69,12 +69,12 @@ impl Incarnation {
         if index > *since_index {
             *since_index = index;
             self.id.store(stamp.incarnation, Ordering::Release);
-            self.is_unwritten.store(true, Ordering::Release);
+            self.is_dirty.store(true, Ordering::Release);
         }
     }
 
-    pub(super) fn write(&self) {
-        if !self.is_unwritten.swap(false, Ordering::AcqRel) {
+    pub(super) fn flush(&self) {
+        if !self.is_dirty.swap(false, Ordering::AcqRel) {
             return;
         }
         let (id, index) = {
@@ -95,7 +95,7 @@ fn line(id: u64, index: u64) -> String {
 
 fn read(disk: &dyn Disk, path: &Path) -> Option<(u64, u64)> {
     let mut text = [0; LINE_BYTES];
-    let file = disk.open(path, Open::Read).ok()?;
+    let file = disk.open(path, OpenMode::Read).ok()?;
     file.read_at(&mut text, 0).ok()?;
     let text = std::str::from_utf8(&text).ok()?;
     let mut numbers = text.split(' ').map(|part| u64::from_str_radix(part, 16));
@@ -104,11 +104,11 @@ fn read(disk: &dyn Disk, path: &Path) -> Option<(u64, u64)> {
 }
 
 fn write(disk: &dyn Disk, directory: &Path, id: u64, index: u64) -> io::Result<()> {
-    let (path, new) = (directory.join(NAME), directory.join("incarnation.tmp"));
+    let (path, new) = (directory.join(FILE_NAME), directory.join("incarnation.tmp"));
     if disk.exists(&new)? {
         disk.remove(&new)?;
     }
-    let file = disk.open(&new, Open::Create)?;
+    let file = disk.open(&new, OpenMode::Create)?;
     file.write_at(line(id, index).as_bytes(), 0)?;
     file.sync()?;
     disk.rename(&new, &path)?;
@@ -130,25 +130,25 @@ mod tests {
     }
 
     #[test]
-    fn the_first_proposal_counts_until_the_incarnation_ends() {
+    fn first_proposal_wins_until_incarnation_ends() {
         let disk = SimulatedDisk::new();
         let open = |last| Incarnation::open(Arc::new(disk.clone()), Path::new("/"), last);
         let first = open(0);
-        first.note(&stamp(7, true), 4);
-        first.note(&stamp(8, true), 5);
-        first.write();
+        first.record(&stamp(7, true), 4);
+        first.record(&stamp(8, true), 5);
+        first.flush();
         assert_eq!(open(5).get(), Some(7));
         assert_eq!(open(3).get(), None, "the file is of a longer log");
 
         Incarnation::end(&disk, Path::new("/"), 6).unwrap();
         let forced = open(6);
-        forced.note(&stamp(7, false), 6);
+        forced.record(&stamp(7, false), 6);
         assert_eq!(forced.get(), None, "that entry is applied again");
-        forced.note(&stamp(9, true), 7);
+        forced.record(&stamp(9, true), 7);
         assert_eq!(forced.get(), Some(9));
         // A member that joins later reads the whole log.
-        first.note(&stamp(9, true), 7);
-        first.note(&stamp(9, false), 8);
+        first.record(&stamp(9, true), 7);
+        first.record(&stamp(9, false), 8);
         assert_eq!(first.get(), Some(9));
     }
 }

@@ -15,20 +15,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use consensus::{Entry, EntryKind};
-use moment::timeline::{ClockId, Reading};
+use moment::timeline::{ClockId, ClockReading};
 use storage::disk::Disk;
 use tokio::sync::watch;
 
 use authors::Authors;
 pub(crate) use incarnation::Incarnation;
 pub(crate) use times::RevisionAt;
-use times::{Batch, Times};
+use times::{RevisionTimes, TimeRecord};
 
 use crate::clock;
 
 /// The times and authors of a member's changes. `apply_thread` records them, `commit_thread` writes them.
-pub(crate) struct Chronicle {
-    pub(crate) times: Times,
+pub(crate) struct RevisionLog {
+    pub(crate) times: RevisionTimes,
     pub(crate) authors: Authors,
     pub(crate) incarnation: Incarnation,
     /// The end of the log at startup. Entries up to there were committed at some earlier time.
@@ -41,7 +41,7 @@ pub(crate) struct Chronicle {
 
 /// The position of a member's database and log at startup.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredPosition {
     pub(crate) applied_index: u64,
     pub(crate) revision: i64,
     /// The last index of the log.
@@ -50,26 +50,35 @@ pub(crate) struct Recovered {
 
 /// When a change was made, and by whom, as far as that is known.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Circumstances {
-    pub(crate) time: Option<Reading>,
+pub(crate) struct RevisionMetadata {
+    pub(crate) time: Option<ClockReading>,
     pub(crate) user: Option<String>,
 }
 
-impl Chronicle {
+impl RevisionLog {
     /// Opens the files in this directory.
-    pub(crate) fn open(disk: &Arc<dyn Disk>, directory: &Path, found: Recovered) -> Chronicle {
-        Chronicle {
-            times: Times::open(disk.clone(), directory, found.applied_index, found.revision),
+    pub(crate) fn open(
+        disk: &Arc<dyn Disk>,
+        directory: &Path,
+        recovered: RecoveredPosition,
+    ) -> RevisionLog {
+        RevisionLog {
+            times: RevisionTimes::open(
+                disk.clone(),
+                directory,
+                recovered.applied_index,
+                recovered.revision,
+            ),
             authors: Authors::open(disk.clone(), directory),
-            incarnation: Incarnation::open(disk.clone(), directory, found.last_index),
-            recovered_index: found.last_index,
+            incarnation: Incarnation::open(disk.clone(), directory, recovered.last_index),
+            recovered_index: recovered.last_index,
             stamped_term: AtomicU64::new(0),
             snapshots: watch::Sender::new(None),
         }
     }
 
     /// Records an applied entry, with the store's revision before and after it.
-    pub(crate) fn note(&self, entry: &Entry, revision_before: i64, last_revision: i64) {
+    pub(crate) fn record_entry(&self, entry: &Entry, revision_before: i64, last_revision: i64) {
         if entry.kind != EntryKind::Normal || entry.data.is_empty() {
             return;
         }
@@ -79,70 +88,70 @@ impl Chronicle {
             Some(stamp) => {
                 let term_before = self.stamped_term.swap(entry.term.0, Ordering::Relaxed);
                 begins_incarnation = stamp.is_proposal && term_before != entry.term.0;
-                self.incarnation.note(&stamp, index);
+                self.incarnation.record(&stamp, index);
                 stamp::reading(&stamp, entry.term.0)
             }
-            None if index > self.recovered_index => Reading {
+            None if index > self.recovered_index => ClockReading {
                 clock: ClockId::LOCAL,
                 second: clock::since_unix_epoch().as_secs(),
             },
             None => return,
         };
-        let batch = Batch {
+        let batch = TimeRecord {
             time,
             last_index: index,
             revision_before,
             last_revision,
         };
         if begins_incarnation {
-            self.times.note_incarnation(batch);
+            self.times.record_incarnation(batch);
         }
-        self.times.note(batch);
+        self.times.record(batch);
     }
 
     /// A leader's snapshot has replaced the entries up to `index`.
-    pub(crate) fn note_snapshot(&self, index: u64, revision: i64) {
+    pub(crate) fn record_snapshot(&self, index: u64, revision: i64) {
         self.snapshots.send_replace(Some((index, revision)));
     }
 
     /// Subscribes to [`RevisionLog::record_snapshot`].
-    pub(crate) fn snapshots(&self) -> watch::Receiver<Option<(u64, i64)>> {
+    pub(crate) fn watch_snapshots(&self) -> watch::Receiver<Option<(u64, i64)>> {
         self.snapshots.subscribe()
     }
 
     /// Writes the buffered records.
-    pub(crate) fn write(&self) {
-        self.incarnation.write();
-        self.times.write();
-        self.authors.write();
+    pub(crate) fn flush(&self) {
+        self.incarnation.flush();
+        self.times.flush();
+        self.authors.flush();
     }
 
     /// When and by whom changes were made, for ascending revisions.
-    pub(crate) fn reader(&self) -> Reader<'_> {
-        Reader {
-            chronicle: self,
-            time: Until::default(),
-            user: Until::default(),
+    pub(crate) fn reader(&self) -> MetadataReader<'_> {
+        MetadataReader {
+            revision_log: self,
+            time: ValidUntil::default(),
+            user: ValidUntil::default(),
         }
     }
 }
 
 /// Caches the last lookup, which usually covers the following revisions too.
-pub(crate) struct Reader<'a> {
-    chronicle: &'a Chronicle,
-    time: Until<Option<Reading>>,
-    user: Until<Option<String>>,
+pub(crate) struct MetadataReader<'a> {
+    revision_log: &'a RevisionLog,
+    time: ValidUntil<Option<ClockReading>>,
+    user: ValidUntil<Option<String>>,
 }
 
-impl Reader<'_> {
-    pub(crate) fn of(&mut self, revision: i64) -> io::Result<Circumstances> {
+impl MetadataReader<'_> {
+    pub(crate) fn get(&mut self, revision: i64) -> io::Result<RevisionMetadata> {
         if revision > self.time.last {
-            self.time = self.chronicle.times.of(revision)?;
+            self.time = self.revision_log.times.time_of(revision)?;
         }
         if revision > self.user.last {
-            self.user = self.chronicle.authors.of(revision)?;
+            self.user = self.revision_log.authors.author_at(revision)?;
         }
-        Ok(Circumstances {
+        Ok(RevisionMetadata {
             time: self.time.value,
             user: self.user.value.clone(),
         })
@@ -151,7 +160,7 @@ impl Reader<'_> {
 
 /// A value that is valid up to the revision `last`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Until<T> {
+struct ValidUntil<T> {
     value: T,
     last: i64,
 }

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use moment::timeline::{ClockId, Reading};
+use moment::timeline::{ClockId, ClockReading};
 use prost::Message;
 use proto::holdfastpb::LogStamp;
 use state_machine::{STAMP_FIELD, stamp_of};
@@ -20,9 +20,9 @@ pub(crate) fn read(request: &[u8]) -> Option<LogStamp> {
 }
 
 /// The time in a stamp of an entry of this term.
-pub(crate) fn reading(stamp: &LogStamp, term: u64) -> Reading {
-    Reading {
-        clock: ClockId::of_leader(term, stamp.clock_steps),
+pub(crate) fn reading(stamp: &LogStamp, term: u64) -> ClockReading {
+    ClockReading {
+        clock: ClockId::for_leader(term, stamp.clock_steps),
         second: stamp.second,
     }
 }
@@ -87,7 +87,7 @@ mod tests {
     use crate::clock;
 
     #[test]
-    fn steps_are_counted_and_pauses_are_not() {
+    fn clock_steps_are_counted_but_pauses_are_not() {
         let mut stamper = Stamper::new(7);
         let start = clock::monotonic();
         let mut update = |wall: u64, elapsed: u64| {

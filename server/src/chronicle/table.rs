@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use storage::disk::{Disk, File, Open};
+use storage::disk::{Disk, File, OpenMode};
 
 const NUMBER_BYTES: usize = size_of::<u64>();
 
@@ -15,50 +15,50 @@ pub(super) trait Record: Sized {
     const NUMBERS: usize;
     const BYTES: usize = Self::NUMBERS * NUMBER_BYTES;
 
-    fn numbers(&self) -> Vec<u64>;
+    fn to_numbers(&self) -> Vec<u64>;
 
-    fn of(numbers: &[u64]) -> Self;
+    fn from_numbers(numbers: &[u64]) -> Self;
 
     fn encode(&self) -> Vec<u8> {
-        let numbers = self.numbers().into_iter();
+        let numbers = self.to_numbers().into_iter();
         numbers.flat_map(u64::to_le_bytes).collect()
     }
 
     fn decode(bytes: &[u8]) -> Self {
         let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
         let numbers: Vec<u64> = bytes.chunks_exact(NUMBER_BYTES).map(number).collect();
-        Self::of(&numbers)
+        Self::from_numbers(&numbers)
     }
 }
 
-pub(super) struct Table<R> {
+pub(super) struct RecordTable<R> {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
     name: &'static str,
     /// The older one first.
-    parts: Vec<Part>,
+    parts: Vec<TableFile>,
     /// Maximum records per file.
     records_max: u64,
     rotations: u64,
     kind: PhantomData<R>,
 }
 
-struct Part {
+struct TableFile {
     file: Arc<dyn File>,
     records: u64,
 }
 
-impl<R: Record> Table<R> {
+impl<R: Record> RecordTable<R> {
     /// Opens the files `name` and `name.old`. If they cannot be read, the table is empty.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
-        folder: &Path,
+        dir: &Path,
         name: &'static str,
         records_max: u64,
-    ) -> Table<R> {
-        let mut table = Table {
+    ) -> RecordTable<R> {
+        let mut table = RecordTable {
             disk,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             name,
             parts: Vec::new(),
             records_max,
@@ -66,7 +66,7 @@ impl<R: Record> Table<R> {
             kind: PhantomData,
         };
         if let Err(error) = table.open_parts() {
-            tracing::warn!(%error, folder = %folder.display(), name, "cannot read what is known of earlier changes");
+            tracing::warn!(%error, folder = %dir.display(), name, "cannot read what is known of earlier changes");
             table.parts.clear();
         }
         table
@@ -77,14 +77,15 @@ impl<R: Record> Table<R> {
             if !self.disk.exists(&path)? {
                 continue;
             }
-            let file = self.disk.open(&path, Open::Write)?;
-            let mut part = Part {
+            let file = self.disk.open(&path, OpenMode::Write)?;
+            let mut part = TableFile {
                 records: file.size()? / R::BYTES as u64,
                 file,
             };
             // A power loss can leave zeros at the end.
             while part.records > 0
-                && Self::bytes(&part, part.records - 1..part.records)?[..NUMBER_BYTES] == [0; 8]
+                && Self::read_bytes(&part, part.records - 1..part.records)?[..NUMBER_BYTES]
+                    == [0; 8]
             {
                 part.records -= 1;
             }
@@ -94,18 +95,21 @@ impl<R: Record> Table<R> {
     }
 
     fn newer(&self) -> PathBuf {
-        self.folder.join(self.name)
+        self.dir.join(self.name)
     }
 
     fn older(&self) -> PathBuf {
-        self.folder.join(format!("{}.old", self.name))
+        self.dir.join(format!("{}.old", self.name))
     }
 
     /// Runs `action`, and only logs a failure: clients are not affected.
-    pub(super) fn tell(&mut self, act: impl FnOnce(&mut Table<R>) -> io::Result<()>) {
-        if let Err(error) = act(self) {
-            let folder = self.folder.display();
-            tracing::warn!(%error, %folder, name = self.name, "cannot store what is known of changes");
+    pub(super) fn best_effort(
+        &mut self,
+        action: impl FnOnce(&mut RecordTable<R>) -> io::Result<()>,
+    ) {
+        if let Err(error) = action(self) {
+            let dir = self.dir.display();
+            tracing::warn!(%error, folder = %dir, name = self.name, "cannot store what is known of changes");
         }
     }
 
@@ -119,19 +123,19 @@ impl<R: Record> Table<R> {
     }
 
     /// The records at these indexes, as far as they exist.
-    pub(super) fn read(&self, places: Range<u64>) -> io::Result<Vec<R>> {
+    pub(super) fn read(&self, indexes: Range<u64>) -> io::Result<Vec<R>> {
         let (mut records, mut first) = (Vec::new(), 0);
         for part in &self.parts {
-            let within = |place: u64| place.saturating_sub(first).min(part.records);
-            let bytes = Self::bytes(part, within(places.start)..within(places.end))?;
+            let within = |index: u64| index.saturating_sub(first).min(part.records);
+            let bytes = Self::read_bytes(part, within(indexes.start)..within(indexes.end))?;
             records.extend(bytes.chunks_exact(R::BYTES).map(R::decode));
             first += part.records;
         }
         Ok(records)
     }
 
-    pub(super) fn get(&self, place: u64) -> io::Result<Option<R>> {
-        Ok(self.read(place..place + 1)?.pop())
+    pub(super) fn get(&self, index: u64) -> io::Result<Option<R>> {
+        Ok(self.read(index..index + 1)?.pop())
     }
 
     pub(super) fn last(&self) -> io::Result<Option<R>> {
@@ -142,20 +146,20 @@ impl<R: Record> Table<R> {
     }
 
     /// Binary search for the first index at which `predicate` is true. It must be true for all later records.
-    pub(super) fn first_place(&self, is: impl Fn(&R) -> bool) -> io::Result<u64> {
-        self.first_place_in(0..self.len(), is)
+    pub(super) fn find_first(&self, predicate: impl Fn(&R) -> bool) -> io::Result<u64> {
+        self.find_first_in(0..self.len(), predicate)
     }
 
     /// The same within a range of indexes; returns the end of the range if no record matches.
-    pub(super) fn first_place_in(
+    pub(super) fn find_first_in(
         &self,
-        places: Range<u64>,
-        is: impl Fn(&R) -> bool,
+        indexes: Range<u64>,
+        predicate: impl Fn(&R) -> bool,
     ) -> io::Result<u64> {
-        let (mut from, mut to) = (places.start, places.end);
+        let (mut from, mut to) = (indexes.start, indexes.end);
         while from < to {
             let middle = from.midpoint(to);
-            match self.get(middle)?.is_some_and(|record| is(&record)) {
+            match self.get(middle)?.is_some_and(|record| predicate(&record)) {
                 true => to = middle,
                 false => from = middle + 1,
             }
@@ -166,7 +170,7 @@ impl<R: Record> Table<R> {
     pub(super) fn push(&mut self, record: &R) -> io::Result<()> {
         let newest = self.parts.last();
         if newest.is_none_or(|part| part.records >= self.records_max) {
-            self.begin_file()?;
+            self.rotate()?;
         }
         let part = self.parts.last_mut().expect("a file was begun");
         let offset = part.records * R::BYTES as u64;
@@ -186,7 +190,7 @@ impl<R: Record> Table<R> {
 
     pub(super) fn sync(&self) -> io::Result<()> {
         self.parts.iter().try_for_each(|part| part.file.sync())?;
-        self.disk.sync_dir(&self.folder)
+        self.disk.sync_dir(&self.dir)
     }
 
     /// Removes the files.
@@ -199,36 +203,36 @@ impl<R: Record> Table<R> {
         Ok(())
     }
 
-    fn begin_file(&mut self) -> io::Result<()> {
+    fn rotate(&mut self) -> io::Result<()> {
         self.rotations += 1;
         let path = self.newer();
         if self.disk.exists(&path)? {
             self.disk.rename(&path, &self.older())?;
             self.parts.drain(..self.parts.len().saturating_sub(1));
         }
-        let file = self.disk.open(&path, Open::Create)?;
-        self.parts.push(Part { file, records: 0 });
+        let file = self.disk.open(&path, OpenMode::Create)?;
+        self.parts.push(TableFile { file, records: 0 });
         Ok(())
     }
 
     /// Drops the records from this index on.
-    pub(super) fn cut(&mut self, mut place: u64) -> io::Result<()> {
+    pub(super) fn truncate(&mut self, mut index: u64) -> io::Result<()> {
         for part in &mut self.parts {
-            let kept = place.min(part.records);
+            let kept = index.min(part.records);
             if kept < part.records {
                 part.file.set_size(kept * R::BYTES as u64)?;
                 part.records = kept;
             }
-            place -= kept;
+            index -= kept;
         }
         Ok(())
     }
 
-    fn bytes(part: &Part, places: Range<u64>) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; places.end.saturating_sub(places.start) as usize * R::BYTES];
+    fn read_bytes(part: &TableFile, indexes: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; indexes.end.saturating_sub(indexes.start) as usize * R::BYTES];
         if !bytes.is_empty() {
             part.file
-                .read_at(&mut bytes, places.start * R::BYTES as u64)?;
+                .read_at(&mut bytes, indexes.start * R::BYTES as u64)?;
         }
         Ok(bytes)
     }

@@ -13,15 +13,15 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::Failure;
-use crate::client::{Target, Timeouts, with_causes};
-use crate::config::DialTls;
+use super::CommandError;
+use crate::client::{ClientTimeouts, DialTarget, error_chain};
+use crate::config::DiscoveryTls;
 
 /// Timeouts for connecting, and for keepalive pings while a call is in flight.
-const PATIENCE: Timeouts = Timeouts {
+const TIMEOUTS: ClientTimeouts = ClientTimeouts {
     connect: Duration::from_secs(10),
     keepalive: Duration::from_secs(30),
-    keepalive_answer: Duration::from_secs(20),
+    keepalive_timeout: Duration::from_secs(20),
 };
 
 /// Endpoints and credentials.
@@ -84,10 +84,10 @@ impl ClientArguments {
     }
 
     /// The endpoint, for tools that accept only one; `reason` explains why.
-    pub(super) fn endpoint(&self, reason: &str) -> Result<&str, Failure> {
+    pub(super) fn endpoint(&self, reason: &str) -> Result<&str, CommandError> {
         match &self.endpoints[..] {
             [endpoint] if !endpoint.contains(',') => Ok(endpoint),
-            all => Err(Failure::of_request(format!(
+            all => Err(CommandError::usage(format!(
                 "--endpoints={}: {reason}",
                 all.join(",")
             ))),
@@ -95,13 +95,13 @@ impl ClientArguments {
     }
 
     /// Connects to `endpoint` and authenticates if a user is set.
-    pub(super) async fn connect(&self, endpoint: &str) -> Result<Connection, Failure> {
+    pub(super) async fn connect(&self, endpoint: &str) -> Result<Connection, CommandError> {
         let user = self.user()?;
         let target = self.target(endpoint)?;
         let is_tls = target.is_tls();
-        let channel = target.connect(PATIENCE).await;
+        let channel = target.connect(TIMEOUTS).await;
         let channel = channel.map_err(|error| {
-            Failure::of_surroundings(format!(
+            CommandError::environment(format!(
                 "cannot connect to a member at {endpoint}: {error}; set --endpoints to a running \
                  one"
             ))
@@ -114,14 +114,14 @@ impl ClientArguments {
         };
         if let Some((name, password)) = user {
             let token = authenticate(connection.channel.clone(), name, password).await;
-            let token = token.map_err(|status| connection.refused("authenticate", &status))?;
+            let token = token.map_err(|status| connection.call_error("authenticate", &status))?;
             connection.token = Some(token);
         }
         Ok(connection)
     }
 
     /// Connects to the first member that can be reached.
-    pub(super) async fn connect_any(&self) -> Result<Connection, Failure> {
+    pub(super) async fn connect_any(&self) -> Result<Connection, CommandError> {
         let mut unreachable = None;
         for endpoint in self.endpoints() {
             match self.connect(endpoint).await {
@@ -129,7 +129,7 @@ impl ClientArguments {
                 Err(failure) => unreachable = Some(failure),
             }
         }
-        Err(unreachable.unwrap_or_else(|| Failure::of_request("--endpoints is empty")))
+        Err(unreachable.unwrap_or_else(|| CommandError::usage("--endpoints is empty")))
     }
 
     /// The names and values of the flags that reproduce this connection, for printing a command.
@@ -154,7 +154,7 @@ impl ClientArguments {
         flags
     }
 
-    fn user(&self) -> Result<Option<(&str, &str)>, Failure> {
+    fn user(&self) -> Result<Option<(&str, &str)>, CommandError> {
         match (&self.user, &self.password) {
             (None, _) => Ok(None),
             (Some(name), Some(password)) => Ok(Some((name, password))),
@@ -162,7 +162,7 @@ impl ClientArguments {
                 Some(user) => Ok(Some(user)),
                 None => match self.typed_password.get_or_init(|| prompt_password(user)) {
                     Some(password) => Ok(Some((user, password))),
-                    None => Err(Failure::of_request(format!(
+                    None => Err(CommandError::usage(format!(
                         "--user={user}: missing password; set ETCDCTL_PASSWORD, use --password, or run this on a terminal"
                     ))),
                 },
@@ -170,15 +170,15 @@ impl ClientArguments {
         }
     }
 
-    fn target(&self, text: &str) -> Result<Target, Failure> {
-        let tls = DialTls {
-            authorities: self.cacert.clone(),
-            pair: self.cert.clone().zip(self.key.clone()),
+    fn target(&self, text: &str) -> Result<DialTarget, CommandError> {
+        let tls = DiscoveryTls {
+            ca_file: self.cacert.clone(),
+            key_pair: self.cert.clone().zip(self.key.clone()),
             skip_verify: false,
         };
-        let tls = Some(&tls).filter(|tls| **tls != DialTls::default());
-        Target::new(text, tls)
-            .map_err(|reason| Failure::of_request(format!("--endpoints={text}: {reason}")))
+        let tls = Some(&tls).filter(|tls| **tls != DiscoveryTls::default());
+        DialTarget::new(text, tls)
+            .map_err(|reason| CommandError::usage(format!("--endpoints={text}: {reason}")))
     }
 }
 
@@ -193,19 +193,19 @@ impl Connection {
     }
 
     /// The error for a call that failed.
-    pub(super) fn refused(&self, action: &str, status: &Status) -> Failure {
+    pub(super) fn call_error(&self, action: &str, status: &Status) -> CommandError {
         let endpoint = &self.endpoint;
-        Failure::of_surroundings(match std::error::Error::source(status) {
+        CommandError::environment(match std::error::Error::source(status) {
             // The connection failed before the member responded.
             Some(cause) if self.is_tls => format!(
                 "{endpoint} failed to {action}: the connection was lost; if it requires a client certificate, set \
                  --cert and --key ({})",
-                with_causes(cause)
+                error_chain(cause)
             ),
             Some(cause) => format!(
                 "{endpoint} failed to {action}: the connection, which does not use TLS, was lost; if it serves https, \
                  use https://HOST:PORT with --cacert, --cert and --key, or their ETCDCTL_ variables ({})",
-                with_causes(cause)
+                error_chain(cause)
             ),
             None if status.message().is_empty() => {
                 format!(
@@ -234,12 +234,14 @@ fn prompt_password(user: &str) -> Option<String> {
 }
 
 /// Runs a tool's client calls to completion.
-pub(super) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub(super) fn block_on<T>(
+    work: impl Future<Output = Result<T, CommandError>>,
+) -> Result<T, CommandError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     let runtime = runtime
-        .map_err(|error| Failure::of_surroundings(format!("cannot start the client: {error}")))?;
+        .map_err(|error| CommandError::environment(format!("cannot start the client: {error}")))?;
     runtime.block_on(work)
 }
 
@@ -252,7 +254,7 @@ async fn authenticate(
         name: name.to_owned(),
         password: password.to_owned(),
     };
-    let answer = AuthClient::new(channel).authenticate(request).await?;
-    let token = answer.into_inner().token.parse();
+    let response = AuthClient::new(channel).authenticate(request).await?;
+    let token = response.into_inner().token.parse();
     token.map_err(|_| Status::internal("the token is not ASCII text"))
 }

@@ -3,46 +3,46 @@
 use std::fmt;
 use std::io;
 
-use storage::Fault;
+use storage::StorageError;
 
-use crate::config::Refusal;
+use crate::config::ConfigError;
 use crate::serve::EXIT_STORAGE;
 
 /// A tool's error: a message with the next step, and an exit code for its category.
 #[derive(Debug)]
-pub struct Failure {
+pub struct CommandError {
     text: String,
     exit_code: u8,
 }
 
-impl Failure {
+impl CommandError {
     /// The request is invalid.
-    pub(super) fn of_request(text: impl Into<String>) -> Failure {
-        Failure {
+    pub(super) fn usage(text: impl Into<String>) -> CommandError {
+        CommandError {
             text: text.into(),
-            exit_code: Refusal::EXIT_CODE,
+            exit_code: ConfigError::EXIT_CODE,
         }
     }
 
     /// The environment failed: for example, a member does not respond or a file is missing.
-    pub(super) fn of_surroundings(text: impl Into<String>) -> Failure {
-        Failure {
+    pub(super) fn environment(text: impl Into<String>) -> CommandError {
+        CommandError {
             text: text.into(),
             exit_code: 1,
         }
     }
 
     /// The data is damaged, in use, or unsuitable.
-    pub(super) fn of_data(text: impl Into<String>) -> Failure {
-        Failure {
+    pub(super) fn data(text: impl Into<String>) -> CommandError {
+        CommandError {
             text: text.into(),
             exit_code: EXIT_STORAGE,
         }
     }
 
     /// Appends the next step to the message.
-    pub(super) fn with_advice(self, advice: &str) -> Failure {
-        Failure {
+    pub(super) fn with_advice(self, advice: &str) -> CommandError {
+        CommandError {
             text: format!("{}; {advice}", self.text),
             ..self
         }
@@ -53,46 +53,46 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CommandError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.text)
     }
 }
 
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Failure {
+impl From<StorageError> for CommandError {
+    fn from(fault: StorageError) -> CommandError {
         use io::ErrorKind::{AlreadyExists, NotFound, PermissionDenied, StorageFull};
-        let outside = [NotFound, PermissionDenied, AlreadyExists, StorageFull];
+        let environment_kinds = [NotFound, PermissionDenied, AlreadyExists, StorageFull];
         match &fault {
-            Fault::Io { source, .. } if outside.contains(&source.kind()) => {
-                Failure::of_surroundings(fault.to_string())
+            StorageError::Io { source, .. } if environment_kinds.contains(&source.kind()) => {
+                CommandError::environment(fault.to_string())
             }
-            _ => Failure::of_data(fault.to_string()),
+            _ => CommandError::data(fault.to_string()),
         }
     }
 }
 
-impl From<mvcc::Fault> for Failure {
-    fn from(fault: mvcc::Fault) -> Failure {
+impl From<mvcc::MvccError> for CommandError {
+    fn from(fault: mvcc::MvccError) -> CommandError {
         match fault {
-            mvcc::Fault::Storage(fault) => fault.into(),
-            fault => Failure::of_data(fault.to_string()),
+            mvcc::MvccError::Storage(fault) => fault.into(),
+            fault => CommandError::data(fault.to_string()),
         }
     }
 }
 
-impl From<state_machine::Fault> for Failure {
-    fn from(fault: state_machine::Fault) -> Failure {
+impl From<state_machine::StateMachineError> for CommandError {
+    fn from(fault: state_machine::StateMachineError) -> CommandError {
         match fault {
-            state_machine::Fault::Storage(fault) => fault.into(),
-            state_machine::Fault::Mvcc(fault) => fault.into(),
-            fault => Failure::of_data(fault.to_string()),
+            state_machine::StateMachineError::Storage(fault) => fault.into(),
+            state_machine::StateMachineError::Mvcc(fault) => fault.into(),
+            fault => CommandError::data(fault.to_string()),
         }
     }
 }
 
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
-        Failure::of_request(refusal.to_string())
+impl From<ConfigError> for CommandError {
+    fn from(refusal: ConfigError) -> CommandError {
+        CommandError::usage(refusal.to_string())
     }
 }

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use clap::Parser;
 use mvcc::{ReadError, Revision};
 use storage::disk::real::RealDisk;
-use storage::read_only;
+use storage::open_read_only;
 
-use super::written::{self, Column, Form, Value};
-use super::{Ended, Failure, parse};
-use crate::data_dir::Paths;
+use super::written::{self, Column, ColumnValue, OutputFormat};
+use super::{CommandError, ToolExit, parse};
+use crate::data_dir::DataDirPaths;
 
 /// Print the hash of all keys and their history up to a revision. Members with the same hash, hash revision and compact
 /// revision have the same data. Entries that are only in the write-ahead log, as after a crash, are not included.
@@ -27,26 +27,26 @@ struct Arguments {
     #[arg(long, default_value_t = 0, value_name = "N")]
     rev: i64,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Form::Simple, value_name = "FORM")]
-    write_out: Form,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Simple, value_name = "FORM")]
+    write_out: OutputFormat,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast hashkv", arguments)?;
-    let in_dir = |dir: PathBuf| Paths::in_dir(&dir, None).db;
+    let in_dir = |dir: PathBuf| DataDirPaths::in_dir(&dir, None).db;
     let path = arguments.file.or(arguments.data_dir.map(in_dir));
     let path = path.expect("clap requires one of them");
     if arguments.rev < 0 {
         let text = format!("--rev {}: expected a revision, or 0", arguments.rev);
-        return Err(Failure::of_request(text).into());
+        return Err(CommandError::usage(text).into());
     }
-    let (committed, _lock) = read_only(&RealDisk, &path)?;
+    let (committed, _lock) = open_read_only(&RealDisk, &path)?;
     storage::check(&committed)?;
-    let asked = (arguments.rev != 0).then_some(Revision(arguments.rev));
+    let requested = (arguments.rev != 0).then_some(Revision(arguments.rev));
     let view = mvcc::Store::open(committed)?.store.view();
-    let hash = view.hash(asked).map_err(|error| match error {
-        ReadError::Fault(fault) => Failure::from(fault),
-        ReadError::Refused(refusal) => Failure::of_request(format!(
+    let hash = view.hash(requested).map_err(|error| match error {
+        ReadError::Fatal(fault) => CommandError::from(fault),
+        ReadError::Rejected(refusal) => CommandError::usage(format!(
             "--rev {}: {refusal}; the file contains revisions {} to {}",
             arguments.rev,
             view.compact_revision().unwrap_or(Revision::FIRST),
@@ -58,7 +58,7 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, Ended> {
         title,
         json,
         field,
-        value: Value::Number(number),
+        value: ColumnValue::Number(number),
     };
     let columns = [
         number("hash", "hash", "Hash", i64::from(hash.hash)),
@@ -75,5 +75,5 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, Ended> {
             compacted,
         ),
     ];
-    Ok(written::write(arguments.write_out, &columns))
+    Ok(written::format_columns(arguments.write_out, &columns))
 }

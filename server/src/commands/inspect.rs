@@ -11,14 +11,14 @@ use proto::etcdserverpb::InternalRaftRequest;
 use state_machine::schema;
 use storage::disk::real::RealDisk;
 use storage::page::PageNumber;
-use storage::wal::{Found, Record, Records};
-use storage::{Committed, Fault, raft_snapshot, read_only};
+use storage::wal::{LogItem, Record, Records};
+use storage::{Committed, StorageError, open_read_only, raft_snapshot};
 
-use super::{Ended, Failure, parse};
-use crate::data_dir::Paths;
+use super::{CommandError, ToolExit, parse};
+use crate::data_dir::DataDirPaths;
 
 /// Maximum bytes of a key or value in a line.
-const SHOWN_BYTES: usize = 64;
+const DISPLAY_BYTES_MAX: usize = 64;
 
 /// Show the contents of a stopped member's data directory.
 #[derive(Parser)]
@@ -31,11 +31,11 @@ struct Arguments {
     #[arg(long, env = "ETCD_WAL_DIR", value_name = "DIR")]
     wal_dir: Option<PathBuf>,
     #[command(subcommand)]
-    what: What,
+    what: InspectCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum InspectCommand {
     /// Show the newest meta page and the buckets with their sizes.
     Database,
     /// Show one page of the database.
@@ -64,23 +64,23 @@ enum What {
     Snapshots,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast inspect", arguments)?;
-    let paths = Paths::in_dir(&arguments.data_dir, arguments.wal_dir.as_deref());
+    let paths = DataDirPaths::in_dir(&arguments.data_dir, arguments.wal_dir.as_deref());
     let text = match arguments.what {
-        What::Database => database(&paths),
-        What::Page { number } => return Ok(page(&paths, PageNumber(number))?),
-        What::Bucket { name, limit } => bucket(&paths, &name, limit),
-        What::Log { from, limit } => log(&paths, from, limit),
-        What::Snapshots => snapshots(&paths),
+        InspectCommand::Database => database(&paths),
+        InspectCommand::Page { number } => return Ok(page(&paths, PageNumber(number))?),
+        InspectCommand::Bucket { name, limit } => bucket(&paths, &name, limit),
+        InspectCommand::Log { from, limit } => log(&paths, from, limit),
+        InspectCommand::Snapshots => snapshots(&paths),
     };
     Ok(text?)
 }
 
-type Text = Result<String, Fault>;
+type TextResult = Result<String, StorageError>;
 
-fn database(paths: &Paths) -> Text {
-    let (committed, _lock) = read_only(&RealDisk, &paths.db)?;
+fn database(paths: &DataDirPaths) -> TextResult {
+    let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
     let summary = storage::check(&committed)?;
     let meta = committed.meta();
     let mut text = String::new();
@@ -140,8 +140,8 @@ fn database(paths: &Paths) -> Text {
     Ok(text)
 }
 
-fn page(paths: &Paths, number: PageNumber) -> Result<String, Failure> {
-    let (committed, _lock) = read_only(&RealDisk, &paths.db)?;
+fn page(paths: &DataDirPaths, number: PageNumber) -> Result<String, CommandError> {
+    let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
     let last = committed.meta().high_water.0 - 1;
     if number.0 > last {
         let text = format!(
@@ -149,17 +149,17 @@ fn page(paths: &Paths, number: PageNumber) -> Result<String, Failure> {
             number.0,
             paths.db.display()
         );
-        return Err(Failure::of_request(text));
+        return Err(CommandError::usage(text));
     }
     Ok(storage::describe_page(&committed, number)?)
 }
 
-fn bucket(paths: &Paths, name: &str, limit: usize) -> Text {
-    let (committed, _lock) = read_only(&RealDisk, &paths.db)?;
+fn bucket(paths: &DataDirPaths, name: &str, limit: usize) -> TextResult {
+    let (committed, _lock) = open_read_only(&RealDisk, &paths.db)?;
     let Some(bucket) = committed.bucket(name)? else {
         return Ok(format!(
             "no bucket {name:?}; the buckets are {}\n",
-            names(&committed)?
+            bucket_list(&committed)?
         ));
     };
     let mut text = String::new();
@@ -170,18 +170,22 @@ fn bucket(paths: &Paths, name: &str, limit: usize) -> Text {
             break;
         }
         let described = match name {
-            schema::KEY => record(&key, &value),
+            schema::KEY => describe_record(&key, &value),
             schema::META => meta_value(&key, &value),
             // Show members in full: they are short, and the addresses come last.
-            schema::MEMBERS => format!("{} = {}", shown(&key), String::from_utf8_lossy(&value)),
-            _ => format!("{} = {}", shown(&key), shown(&value)),
+            schema::MEMBERS => format!(
+                "{} = {}",
+                escape_prefix(&key),
+                String::from_utf8_lossy(&value)
+            ),
+            _ => format!("{} = {}", escape_prefix(&key), escape_prefix(&value)),
         };
         line(&mut text, format_args!("{described}"));
     }
     Ok(text)
 }
 
-fn names(committed: &Committed) -> Text {
+fn bucket_list(committed: &Committed) -> TextResult {
     let names = committed.bucket_names()?;
     let names: Vec<_> = names
         .iter()
@@ -191,18 +195,18 @@ fn names(committed: &Committed) -> Text {
 }
 
 /// The line for a record of the bucket `key`.
-fn record(key: &[u8], value: &bytes::Bytes) -> String {
+fn describe_record(key: &[u8], value: &bytes::Bytes) -> String {
     let Some(at) = RecordKey::decode(key) else {
-        return format!("{} is not a revision", shown(key));
+        return format!("{} is not a revision", escape_prefix(key));
     };
     match KeyValue::decode(value.clone()) {
         Err(error) => format!("{} cannot be read: {error}", at.position),
-        Ok(pair) if at.tombstone => format!("{} delete {}", at.position, shown(pair.key())),
+        Ok(pair) if at.tombstone => format!("{} delete {}", at.position, escape_prefix(pair.key())),
         Ok(pair) => format!(
             "{} put {} = {} (created {}, version {}, lease {})",
             at.position,
-            shown(pair.key()),
-            shown(pair.value()),
+            escape_prefix(pair.key()),
+            escape_prefix(pair.value()),
             pair.create_revision.0,
             pair.version,
             pair.lease.map_or(0, |lease| lease.0)
@@ -213,20 +217,24 @@ fn record(key: &[u8], value: &bytes::Bytes) -> String {
 fn meta_value(key: &[u8], value: &[u8]) -> String {
     let number = schema::decode_u64(value);
     match (number, RecordKey::decode(value)) {
-        (Some(number), _) => format!("{} = {number}", shown(key)),
-        (_, Some(mark)) => format!("{} = revision {}", shown(key), mark.position.revision.0),
-        _ => format!("{} = {}", shown(key), shown(value)),
+        (Some(number), _) => format!("{} = {number}", escape_prefix(key)),
+        (_, Some(mark)) => format!(
+            "{} = revision {}",
+            escape_prefix(key),
+            mark.position.revision.0
+        ),
+        _ => format!("{} = {}", escape_prefix(key), escape_prefix(value)),
     }
 }
 
-fn log(paths: &Paths, from: u64, limit: usize) -> Text {
+fn log(paths: &DataDirPaths, from: u64, limit: usize) -> TextResult {
     let mut text = String::new();
     let mut lines = 0;
     for located in Records::open(&RealDisk, &paths.wal)? {
         let located = located?;
-        let (shown, index) = match &located.found {
-            Found::Record { record, .. } => log_record(record),
-            Found::Torn(how) => (format!("torn      {how}"), None),
+        let (description, index) = match &located.item {
+            LogItem::Record { record, .. } => describe_log_record(record),
+            LogItem::Torn(how) => (format!("torn      {how}"), None),
         };
         if index.is_some_and(|index| index < from) {
             continue;
@@ -244,14 +252,14 @@ fn log(paths: &Paths, from: u64, limit: usize) -> Text {
             .into_owned();
         line(
             &mut text,
-            format_args!("{file}+{:<9} {shown}", located.offset),
+            format_args!("{file}+{:<9} {description}", located.offset),
         );
     }
     Ok(text)
 }
 
 /// Describes a log record; also returns the index if it is an entry.
-fn log_record(record: &Record) -> (String, Option<u64>) {
+fn describe_log_record(record: &Record) -> (String, Option<u64>) {
     match record {
         Record::Metadata(metadata) => {
             let (node, cluster) = (metadata.node_id.0, metadata.cluster_id.0);
@@ -279,28 +287,32 @@ fn log_record(record: &Record) -> (String, Option<u64>) {
                 entry.term.0,
                 entry.kind,
                 entry.data.len(),
-                request(entry)
+                describe_entry(entry)
             ),
             Some(entry.index.0),
         ),
     }
 }
 
-fn request(entry: &storage::wal::Entry) -> String {
+fn describe_entry(entry: &storage::wal::Entry) -> String {
     if entry.kind != storage::wal::EntryKind::Normal || entry.data.is_empty() {
-        return shown(&entry.data);
+        return escape_prefix(&entry.data);
     }
     let Ok(request) = InternalRaftRequest::decode(entry.data.clone()) else {
-        return shown(&entry.data);
+        return escape_prefix(&entry.data);
     };
     if let Some(put) = &request.put {
-        return format!("put {} = {}", shown(&put.key), shown(&put.value));
+        return format!(
+            "put {} = {}",
+            escape_prefix(&put.key),
+            escape_prefix(&put.value)
+        );
     }
     if let Some(delete) = &request.delete_range {
         return format!(
             "delete_range {} .. {}",
-            shown(&delete.key),
-            shown(&delete.range_end)
+            escape_prefix(&delete.key),
+            escape_prefix(&delete.range_end)
         );
     }
     if let Some(txn) = &request.txn {
@@ -311,10 +323,10 @@ fn request(entry: &storage::wal::Entry) -> String {
     if let Some(compaction) = &request.compaction {
         return format!("compaction {}", compaction.revision);
     }
-    shown(&entry.data)
+    escape_prefix(&entry.data)
 }
 
-fn snapshots(paths: &Paths) -> Text {
+fn snapshots(paths: &DataDirPaths) -> TextResult {
     let mut text = String::new();
     for name in raft_snapshot::list(&RealDisk, &paths.snap)? {
         match raft_snapshot::load(&RealDisk, &paths.snap, name) {
@@ -348,9 +360,9 @@ fn line(text: &mut String, content: std::fmt::Arguments<'_>) {
 }
 
 /// The first [`DISPLAY_BYTES_MAX`] of `bytes`, escaped.
-fn shown(bytes: &[u8]) -> String {
-    let start = bytes.get(..SHOWN_BYTES).unwrap_or(bytes);
-    let more = if bytes.len() > SHOWN_BYTES {
+fn escape_prefix(bytes: &[u8]) -> String {
+    let start = bytes.get(..DISPLAY_BYTES_MAX).unwrap_or(bytes);
+    let more = if bytes.len() > DISPLAY_BYTES_MAX {
         format!("... ({} bytes)", bytes.len())
     } else {
         String::new()

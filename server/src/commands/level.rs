@@ -12,10 +12,10 @@ use tonic::Code;
 
 use super::client::{ClientArguments, Connection, block_on};
 use super::written::TextOrJson;
-use super::{Ended, Failure, parse};
+use super::{CommandError, ToolExit, parse};
 
 /// The member queries all others, each with a timeout of two seconds.
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Show or change the level of a running cluster. The level is the version whose data format all members use: etcd of
 /// this version and later can open their data, older versions cannot. A new cluster has the level of its oldest member.
@@ -34,21 +34,24 @@ struct Arguments {
     write_out: TextOrJson,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast level", arguments)?;
-    let answer = block_on(async {
+    let response = block_on(async {
         let connection = arguments.client.connect_any().await?;
-        ask(&connection, arguments.level.as_deref()).await
+        request_level(&connection, arguments.level.as_deref()).await
     })?;
     Ok(match arguments.write_out {
-        TextOrJson::Simple => simple(&answer),
-        TextOrJson::Json => in_json(&answer),
+        TextOrJson::Simple => format_text(&response),
+        TextOrJson::Json => format_json(&response),
     })
 }
 
-async fn ask(connection: &Connection, level: Option<&str>) -> Result<LevelResponse, Failure> {
+async fn request_level(
+    connection: &Connection,
+    level: Option<&str>,
+) -> Result<LevelResponse, CommandError> {
     let mut client = LevelClient::new(connection.channel.clone());
-    let answer = async {
+    let response = async {
         match level {
             None => client.get(connection.request(GetLevelRequest {})).await,
             Some(level) => {
@@ -60,44 +63,44 @@ async fn ask(connection: &Connection, level: Option<&str>) -> Result<LevelRespon
         }
     };
     let endpoint = &connection.endpoint;
-    let answer = tokio::time::timeout(ANSWER_LIMIT, answer).await;
-    let answer = answer.map_err(|_| {
-        let seconds = ANSWER_LIMIT.as_secs();
-        Failure::of_surroundings(format!("{endpoint} did not answer within {seconds} s"))
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, response).await;
+    let response = response.map_err(|_| {
+        let seconds = RESPONSE_TIMEOUT.as_secs();
+        CommandError::environment(format!("{endpoint} did not answer within {seconds} s"))
     })?;
-    answer.map(tonic::Response::into_inner).map_err(|status| {
+    response.map(tonic::Response::into_inner).map_err(|status| {
         let level = level.unwrap_or_default();
         match status.code() {
-            Code::Unimplemented => Failure::of_surroundings(format!(
+            Code::Unimplemented => CommandError::environment(format!(
                 "{endpoint} is an etcd, which raises its level automatically, or an older \
                  holdfast; set --endpoints to a holdfast of this version"
             )),
-            Code::InvalidArgument => Failure::of_request(status.message()),
-            Code::FailedPrecondition => Failure::of_surroundings(format!(
+            Code::InvalidArgument => CommandError::usage(status.message()),
+            Code::FailedPrecondition => CommandError::environment(format!(
                 "the level was not changed to {level}: {}",
                 status.message()
             )),
-            _ => connection.refused("return or change the level", &status),
+            _ => connection.call_error("return or change the level", &status),
         }
     })
 }
 
-fn simple(answer: &LevelResponse) -> String {
-    let mut text = match answer.level.as_str() {
+fn format_text(response: &LevelResponse) -> String {
+    let mut text = match response.level.as_str() {
         "" => "the members have not agreed on a level yet\n".to_owned(),
         level => format!("level {level}: etcd {level} and later can open the data\n"),
     };
     let width = |member: &proto::holdfastpb::MemberLevel| name(member).chars().count();
-    let width = answer.members.iter().map(width).max().unwrap_or_default();
-    for member in &answer.members {
+    let width = response.members.iter().map(width).max().unwrap_or_default();
+    for member in &response.members {
         let version = match member.version.as_str() {
             "" => "does not answer".to_owned(),
-            version => format!("supports up to {}", short(version)),
+            version => format!("supports up to {}", format_major_minor(version)),
         };
         // Writing to a String cannot fail.
         let _ = writeln!(text, "  {:width$}  {version}", name(member));
     }
-    if let Some(newest) = newest(answer) {
+    if let Some(newest) = highest_supported(response) {
         let _ = writeln!(
             text,
             "to raise it, run `holdfast level {newest}`; etcd before {newest} can then no longer \
@@ -107,8 +110,8 @@ fn simple(answer: &LevelResponse) -> String {
     text
 }
 
-fn in_json(answer: &LevelResponse) -> String {
-    let members = answer.members.iter().map(|member| {
+fn format_json(response: &LevelResponse) -> String {
+    let members = response.members.iter().map(|member| {
         json!({
             "id": format!("{:x}", member.id),
             "name": member.name,
@@ -117,8 +120,8 @@ fn in_json(answer: &LevelResponse) -> String {
         })
     });
     let members: Vec<serde_json::Value> = members.collect();
-    let answer = json!({ "level": answer.level, "newest": newest(answer), "members": members });
-    format!("{answer}\n")
+    let response = json!({ "level": response.level, "newest": highest_supported(response), "members": members });
+    format!("{response}\n")
 }
 
 fn name(member: &proto::holdfastpb::MemberLevel) -> String {
@@ -129,18 +132,21 @@ fn name(member: &proto::holdfastpb::MemberLevel) -> String {
 }
 
 /// The highest level that all members support, if it is above the current one.
-fn newest(answer: &LevelResponse) -> Option<String> {
-    let versions = answer.members.iter().map(|member| numbers(&member.version));
+fn highest_supported(response: &LevelResponse) -> Option<String> {
+    let versions = response
+        .members
+        .iter()
+        .map(|member| major_minor(&member.version));
     let oldest = versions.min()??;
-    (numbers(&answer.level)? < oldest).then(|| format!("{}.{}", oldest.0, oldest.1))
+    (major_minor(&response.level)? < oldest).then(|| format!("{}.{}", oldest.0, oldest.1))
 }
 
-fn numbers(version: &str) -> Option<(u64, u64)> {
+fn major_minor(version: &str) -> Option<(u64, u64)> {
     state_machine::version_numbers(version)
 }
 
-fn short(version: &str) -> String {
-    numbers(version).map_or_else(
+fn format_major_minor(version: &str) -> String {
+    major_minor(version).map_or_else(
         || version.to_owned(),
         |(major, minor)| format!("{major}.{minor}"),
     )
@@ -152,7 +158,7 @@ mod tests {
 
     use super::*;
 
-    fn answer(level: &str, versions: &[&str]) -> LevelResponse {
+    fn response(level: &str, versions: &[&str]) -> LevelResponse {
         let members = versions
             .iter()
             .enumerate()
@@ -170,22 +176,26 @@ mod tests {
     }
 
     #[test]
-    fn it_is_raised_as_far_as_the_oldest_member_goes() {
-        let newest = |level, versions: &[&str]| newest(&answer(level, versions));
-        assert_eq!(newest("3.5", &["3.7.4", "3.6.17"]), Some("3.6".to_owned()));
-        assert_eq!(newest("3.7", &["3.7.4", "3.7.4"]), None);
-        assert_eq!(newest("3.5", &["3.7.4", ""]), None);
-        assert_eq!(newest("", &["3.7.4"]), None);
+    fn highest_level_is_limited_by_oldest_member() {
+        let highest_supported =
+            |level, versions: &[&str]| highest_supported(&response(level, versions));
+        assert_eq!(
+            highest_supported("3.5", &["3.7.4", "3.6.17"]),
+            Some("3.6".to_owned())
+        );
+        assert_eq!(highest_supported("3.7", &["3.7.4", "3.7.4"]), None);
+        assert_eq!(highest_supported("3.5", &["3.7.4", ""]), None);
+        assert_eq!(highest_supported("", &["3.7.4"]), None);
     }
 
     #[test]
-    fn the_answer_says_what_can_open_the_data() {
-        let text = simple(&answer("3.6", &["3.7.4", ""]));
+    fn output_names_compatible_etcd_versions() {
+        let text = format_text(&response("3.6", &["3.7.4", ""]));
         let expected = "level 3.6: etcd 3.6 and later can open the data\n\
                         \x20 n0  supports up to 3.7\n\
                         \x20 n1  does not answer\n";
         assert_eq!(text, expected);
-        let text = simple(&answer("3.6", &["3.7.4"]));
+        let text = format_text(&response("3.6", &["3.7.4"]));
         assert!(text.contains("`holdfast level 3.7`"), "{text}");
     }
 }

@@ -14,7 +14,7 @@ mod snapshot;
 mod undo;
 mod written;
 
-pub use failure::Failure;
+pub use failure::CommandError;
 pub use snapshot::{HashCheck, check_backup};
 
 use std::ffi::OsString;
@@ -22,31 +22,31 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::console::{complain, exit_code, print};
+use crate::console::{exit_code, print, print_error};
 use crate::tools::Tool;
 
 /// Why a tool ended without a result.
-enum Ended {
+enum ToolExit {
     /// Help was requested, or the arguments are invalid.
     Arguments(clap::Error),
     /// The tool failed.
-    Failed(Failure),
+    Failed(CommandError),
 }
 
-impl<F: Into<Failure>> From<F> for Ended {
-    fn from(failure: F) -> Ended {
-        Ended::Failed(failure.into())
+impl<F: Into<CommandError>> From<F> for ToolExit {
+    fn from(failure: F) -> ToolExit {
+        ToolExit::Failed(failure.into())
     }
 }
 
 /// Runs a tool. `arguments` does not include the names of program and tool.
 pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
-    let ended = match tool {
+    let result = match tool {
         Tool::Snapshot => snapshot::run(arguments),
         Tool::History => keys::history::run(arguments),
         Tool::Diff => keys::diff::run(arguments),
         Tool::Undo => undo::run(arguments),
-        Tool::Sizes => keys::sizes::run(arguments),
+        Tool::DiskUsage => keys::sizes::run(arguments),
         Tool::Level => level::run(arguments),
         Tool::Check => check::run(arguments),
         Tool::Defrag => defrag::run(arguments),
@@ -54,31 +54,31 @@ pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
         Tool::Inspect => inspect::run(arguments),
         Tool::Settings => settings::run(arguments),
     };
-    match ended {
+    match result {
         Ok(text) => print(&text),
-        Err(Ended::Arguments(error)) => {
+        Err(ToolExit::Arguments(error)) => {
             // Help goes to standard output, errors to standard error.
             match (error.print(), error.use_stderr()) {
                 (printed, false) => exit_code(printed),
                 (_, true) => ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2)),
             }
         }
-        Err(Ended::Failed(failure)) => {
-            complain(&format!("holdfast {}: {failure}", tool.word()));
+        Err(ToolExit::Failed(failure)) => {
+            print_error(&format!("holdfast {}: {failure}", tool.name()));
             ExitCode::from(failure.exit_code())
         }
     }
 }
 
 /// Parses the arguments of the tool `name`, such as "holdfast check".
-fn parse<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, Ended> {
+fn parse<A: Parser>(name: &str, arguments: &[OsString]) -> Result<A, ToolExit> {
     let named = [OsString::from(name)]
         .into_iter()
         .chain(arguments.iter().cloned());
     let mut command = without_empty_variables(A::command());
     let matches = command.try_get_matches_from_mut(named);
     let parsed = matches.and_then(|matches| A::from_arg_matches(&matches));
-    parsed.map_err(|error| Ended::Arguments(error.format(&mut command)))
+    parsed.map_err(|error| ToolExit::Arguments(error.format(&mut command)))
 }
 
 /// Treats empty variables as unset, as etcd's tools do: profiles and compose files often set them.

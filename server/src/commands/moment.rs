@@ -1,7 +1,7 @@
 //! Times in the arguments and the output of tools.
 
-use super::Failure;
-use super::written::counted;
+use super::CommandError;
+use super::written::pluralize;
 use crate::clock;
 
 /// For the help of the tools that take a time.
@@ -10,23 +10,27 @@ pub(super) const EXAMPLES: &str = "Examples of TIME: 10m, \"an hour ago\", \"14:
     out on a host in UTC.";
 
 /// Parses a time in the past, as seconds since 1970.
-pub(super) fn parse(flag: &str, text: &str) -> Result<i64, Failure> {
+pub(super) fn parse(flag: &str, text: &str) -> Result<i64, CommandError> {
     let second = moment::parse(text, clock::since_unix_epoch().as_secs());
-    let second = second.map_err(|what| Failure::of_request(format!("--{flag}={text}: {what}")))?;
+    let second = second.map_err(|what| CommandError::usage(format!("--{flag}={text}: {what}")))?;
     Ok(second.cast_signed())
 }
 
 /// A human-readable time in UTC.
-pub(super) fn shown(second: i64) -> String {
-    moment::shown(second.cast_unsigned())
+pub(super) fn format_utc(second: i64) -> String {
+    moment::format_utc(second.cast_unsigned())
 }
 
 /// A time in UTC and how long ago it was, which exposes a misread zone: "2026-12-20T14:03:10Z (2 minutes ago)".
-pub(super) fn shown_with_age(second: i64) -> String {
+pub(super) fn format_with_age(second: i64) -> String {
     let now = clock::since_unix_epoch().as_secs();
     let age = usize::try_from(now.saturating_sub(second.cast_unsigned())).unwrap_or(usize::MAX);
     let mut units = [(86_400, "day"), (3_600, "hour"), (60, "minute")].into_iter();
     let unit = units.find(|(seconds, _)| age >= 2 * seconds);
     let (seconds, name) = unit.unwrap_or((1, "second"));
-    format!("{} ({} ago)", shown(second), counted(age / seconds, name))
+    format!(
+        "{} ({} ago)",
+        format_utc(second),
+        pluralize(age / seconds, name)
+    )
 }

@@ -5,8 +5,8 @@ use std::ffi::OsString;
 use clap::Parser;
 use serde_json::{Map, json};
 
-use super::{Ended, Failure, parse};
-use crate::config::Told;
+use super::{CommandError, ToolExit, parse};
+use crate::config::EffectiveSettings;
 
 /// Show the settings of a server with these flags and the current ETCD_ variables. Each setting has the name of its
 /// flag, whether it comes from a flag, a variable or a configuration file. No server is started, and values are not
@@ -22,23 +22,23 @@ struct Arguments {
     flags: Vec<OsString>,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast settings", arguments)?;
     let environment: Vec<(OsString, OsString)> = std::env::vars_os().collect();
-    let told = Told::of(&arguments.flags, &environment)
-        .map_err(|refusal| Failure::of_request(refusal.to_string()))?;
+    let effective = EffectiveSettings::from_process(&arguments.flags, &environment)
+        .map_err(|refusal| CommandError::usage(refusal.to_string()))?;
     if arguments.json {
-        let settings: Map<_, _> = told
+        let settings: Map<_, _> = effective
             .settings
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value.into()))
             .collect();
-        let answer = json!({ "settings": settings, "ignored": told.ignored });
-        return Ok(format!("{answer}\n"));
+        let output = json!({ "settings": settings, "ignored": effective.ignored });
+        return Ok(format!("{output}\n"));
     }
-    let settings = told.settings.iter();
+    let settings = effective.settings.iter();
     let settings = settings.map(|(name, value)| format!("--{name}={value}\n"));
-    let ignored = told.ignored.iter();
+    let ignored = effective.ignored.iter();
     let ignored = ignored.map(|name| format!("# no effect: {name}\n"));
     Ok(settings.chain(ignored).collect())
 }

@@ -4,7 +4,7 @@ use clap::ValueEnum;
 
 /// An output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Form {
+pub(super) enum OutputFormat {
     /// One line of comma-separated values.
     Simple,
     /// One JSON object.
@@ -32,11 +32,11 @@ pub(super) struct Column {
     pub(super) json: &'static str,
     /// The name in a line of its own.
     pub(super) field: &'static str,
-    pub(super) value: Value,
+    pub(super) value: ColumnValue,
 }
 
 /// The value of a column.
-pub(super) enum Value {
+pub(super) enum ColumnValue {
     /// A number, the same in every form.
     Number(i64),
     /// A hash: hexadecimal in the line and the table, decimal otherwise.
@@ -47,47 +47,47 @@ pub(super) enum Value {
     Text(String),
 }
 
-impl Value {
-    fn for_people(&self) -> String {
+impl ColumnValue {
+    fn human_readable(&self) -> String {
         match self {
-            Value::Number(number) => number.to_string(),
-            Value::Hash(hash) => format!("{hash:x}"),
-            Value::Bytes(bytes) => rounded(*bytes),
-            Value::Text(text) => text.clone(),
+            ColumnValue::Number(number) => number.to_string(),
+            ColumnValue::Hash(hash) => format!("{hash:x}"),
+            ColumnValue::Bytes(bytes) => decimal_size(*bytes),
+            ColumnValue::Text(text) => text.clone(),
         }
     }
 
     fn exact(&self) -> String {
         match self {
-            Value::Number(number) => number.to_string(),
-            Value::Hash(hash) => hash.to_string(),
-            Value::Bytes(bytes) => bytes.to_string(),
-            Value::Text(text) => text.clone(),
+            ColumnValue::Number(number) => number.to_string(),
+            ColumnValue::Hash(hash) => hash.to_string(),
+            ColumnValue::Bytes(bytes) => bytes.to_string(),
+            ColumnValue::Text(text) => text.clone(),
         }
     }
 
     fn json(&self) -> String {
         match self {
-            Value::Text(text) => serde_json::Value::from(text.as_str()).to_string(),
+            ColumnValue::Text(text) => serde_json::Value::from(text.as_str()).to_string(),
             number => number.exact(),
         }
     }
 }
 
 /// Formats the columns, with a final line break.
-pub(super) fn write(form: Form, columns: &[Column]) -> String {
-    match form {
-        Form::Simple => {
-            let values: Vec<String> = columns.iter().map(|c| c.value.for_people()).collect();
+pub(super) fn format_columns(format: OutputFormat, columns: &[Column]) -> String {
+    match format {
+        OutputFormat::Simple => {
+            let values: Vec<String> = columns.iter().map(|c| c.value.human_readable()).collect();
             format!("{}\n", values.join(", "))
         }
-        Form::Json => {
+        OutputFormat::Json => {
             let member = |c: &Column| format!("\"{}\":{}", c.json, c.value.json());
             let members: Vec<String> = columns.iter().map(member).collect();
             format!("{{{}}}\n", members.join(","))
         }
-        Form::Table => table(columns),
-        Form::Fields => columns
+        OutputFormat::Table => table(columns),
+        OutputFormat::Fields => columns
             .iter()
             .map(|c| format!("\"{}\" : {}\n", c.field, c.value.exact()))
             .collect(),
@@ -97,7 +97,7 @@ pub(super) fn write(form: Form, columns: &[Column]) -> String {
 fn table(columns: &[Column]) -> String {
     let cells: Vec<(String, String)> = columns
         .iter()
-        .map(|c| (c.title.to_uppercase(), c.value.for_people()))
+        .map(|c| (c.title.to_uppercase(), c.value.human_readable()))
         .collect();
     let widths: Vec<usize> = cells
         .iter()
@@ -122,7 +122,7 @@ fn table(columns: &[Column]) -> String {
 }
 
 /// A number with its noun: "1 key", "2 keys".
-pub(super) fn counted(count: usize, noun: &str) -> String {
+pub(super) fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -137,7 +137,7 @@ pub(super) fn binary_size(bytes: u64) -> String {
 }
 
 /// A size in decimal units: below ten with one decimal place, otherwise with none.
-pub(super) fn rounded(bytes: u64) -> String {
+pub(super) fn decimal_size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {
         return format!("{bytes} B");
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_rounded_as_etcds_tools_do() {
+    fn size_rounding_matches_etcd_tools() {
         let cases = [
             (0, "0 B"),
             (9, "9 B"),
@@ -180,32 +180,40 @@ mod tests {
             (u64::MAX, "18 EB"),
         ];
         for (bytes, expected) in cases {
-            assert_eq!(rounded(bytes), expected, "{bytes}");
+            assert_eq!(decimal_size(bytes), expected, "{bytes}");
         }
     }
 
     #[test]
-    fn the_same_columns_in_each_form() {
+    fn columns_render_in_every_format() {
         let columns = [
             Column {
                 title: "hash",
                 json: "hash",
                 field: "Hash",
-                value: Value::Hash(0x5738_7de7),
+                value: ColumnValue::Hash(0x5738_7de7),
             },
             Column {
                 title: "version",
                 json: "version",
                 field: "Version",
-                value: Value::Text("3.6.0".to_owned()),
+                value: ColumnValue::Text("3.6.0".to_owned()),
             },
         ];
-        let check = |form, expected: &str| assert_eq!(write(form, &columns), expected, "{form:?}");
-        check(Form::Simple, "57387de7, 3.6.0\n");
-        check(Form::Json, "{\"hash\":1463320039,\"version\":\"3.6.0\"}\n");
-        check(Form::Fields, "\"Hash\" : 1463320039\n\"Version\" : 3.6.0\n");
+        let check = |format, expected: &str| {
+            assert_eq!(format_columns(format, &columns), expected, "{format:?}");
+        };
+        check(OutputFormat::Simple, "57387de7, 3.6.0\n");
         check(
-            Form::Table,
+            OutputFormat::Json,
+            "{\"hash\":1463320039,\"version\":\"3.6.0\"}\n",
+        );
+        check(
+            OutputFormat::Fields,
+            "\"Hash\" : 1463320039\n\"Version\" : 3.6.0\n",
+        );
+        check(
+            OutputFormat::Table,
             "┌──────────┬─────────┐\n\
              │   HASH   │ VERSION │\n\
              ├──────────┼─────────┤\n\

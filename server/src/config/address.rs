@@ -45,7 +45,7 @@ macro_rules! url_type {
             /// Parses a URL to listen on, whose host must be an IP address or `localhost`.
             pub fn to_listen(text: &str) -> Result<$name, AddressError> {
                 let address = Address::parse(text)?;
-                match address.door() {
+                match address.bind_address() {
                     Some(_) => Ok($name(address)),
                     None => Err(AddressError::NotAnIp(address.text)),
                 }
@@ -86,12 +86,12 @@ url_type! {
 pub struct Address {
     text: String,
     is_secure: bool,
-    place: Place,
+    target: UrlTarget,
 }
 
 /// The target of a URL.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Place {
+pub enum UrlTarget {
     /// A port of a host; an IPv6 address has no brackets here, and may have a zone: `fe80::1%eth0`.
     Port(String, u16),
     /// A Unix socket. As in etcd, a relative path starts at the working directory.
@@ -100,7 +100,7 @@ pub enum Place {
 
 /// The socket address that a server binds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Door {
+pub enum BindAddress {
     /// A TCP port.
     Port(SocketAddr),
     /// A Unix socket.
@@ -114,7 +114,7 @@ impl Address {
         let (scheme, rest) = text
             .split_once(':')
             .ok_or_else(|| AddressError::Scheme(owned()))?;
-        let place = match (scheme, rest.strip_prefix("//")) {
+        let target = match (scheme, rest.strip_prefix("//")) {
             ("http" | "https", Some(rest)) => {
                 if rest.contains('/') {
                     return Err(AddressError::Path(owned()));
@@ -124,27 +124,27 @@ impl Address {
                 if host.is_empty() {
                     return Err(AddressError::EmptyHost(owned()));
                 }
-                Place::Port(host, port)
+                UrlTarget::Port(host, port)
             }
             ("unix" | "unixs", path) => {
                 let path = path.unwrap_or(rest);
-                let is_strange = |c: char| c.is_control() || c.is_whitespace() || "?#%".contains(c);
-                if path.is_empty() || path.ends_with('/') || path.contains(is_strange) {
+                let is_invalid = |c: char| c.is_control() || c.is_whitespace() || "?#%".contains(c);
+                if path.is_empty() || path.ends_with('/') || path.contains(is_invalid) {
                     return Err(AddressError::File(owned()));
                 }
-                Place::File(PathBuf::from(path))
+                UrlTarget::File(PathBuf::from(path))
             }
             _ => return Err(AddressError::Scheme(owned())),
         };
         Ok(Address {
             text: owned(),
             is_secure: ["https", "unixs"].contains(&scheme),
-            place,
+            target,
         })
     }
 
     /// Parses a URL to connect to, of a server of any kind.
-    pub fn to_dial(text: &str) -> Result<Address, AddressError> {
+    pub fn parse_remote(text: &str) -> Result<Address, AddressError> {
         Address::parse(text)
     }
 
@@ -158,16 +158,16 @@ impl Address {
         self.is_secure
     }
 
-    pub fn place(&self) -> &Place {
-        &self.place
+    pub fn target(&self) -> &UrlTarget {
+        &self.target
     }
 
     /// The host name that the server's certificate must contain. For a Unix socket this is the file name up to the
     /// first colon.
     pub fn host(&self) -> &str {
-        match &self.place {
-            Place::Port(host, _) => host.split_once('%').map_or(host, |(address, _)| address),
-            Place::File(path) => {
+        match &self.target {
+            UrlTarget::Port(host, _) => host.split_once('%').map_or(host, |(address, _)| address),
+            UrlTarget::File(path) => {
                 let name = path.file_name().and_then(|name| name.to_str());
                 let name = name.unwrap_or_default();
                 name.split_once(':').map_or(name, |(name, _)| name)
@@ -177,16 +177,16 @@ impl Address {
 
     /// The address to bind for this URL; `None` if the host is a name other than `localhost`. As in etcd, `localhost`
     /// is 127.0.0.1 even if the system prefers `::1`: clients try that address first.
-    pub fn door(&self) -> Option<Door> {
-        let (host, port) = match &self.place {
-            Place::File(path) => return Some(Door::File(path.clone())),
-            Place::Port(host, port) => (host, *port),
+    pub fn bind_address(&self) -> Option<BindAddress> {
+        let (host, port) = match &self.target {
+            UrlTarget::File(path) => return Some(BindAddress::File(path.clone())),
+            UrlTarget::Port(host, port) => (host, *port),
         };
         let ip = match host.as_str() {
             "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
             host => host.parse().ok()?,
         };
-        Some(Door::Port(SocketAddr::new(ip, port)))
+        Some(BindAddress::Port(SocketAddr::new(ip, port)))
     }
 }
 
@@ -223,15 +223,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_lead_to_ports_and_files() {
-        let check = |text: &str, host: &str, door: Option<Door>| {
+    fn urls_parse_to_tcp_and_unix_addresses() {
+        let check = |text: &str, host: &str, bind_address: Option<BindAddress>| {
             let url = ClientUrl::to_advertise(text).expect(text);
             assert_eq!((url.as_str(), url.host()), (text.trim(), host));
-            assert_eq!(url.door(), door, "{text}");
-            assert_eq!(ClientUrl::to_listen(text).is_ok(), door.is_some(), "{text}");
+            assert_eq!(url.bind_address(), bind_address, "{text}");
+            assert_eq!(
+                ClientUrl::to_listen(text).is_ok(),
+                bind_address.is_some(),
+                "{text}"
+            );
         };
-        let port = |address: &str| Some(Door::Port(address.parse().expect("an address")));
-        let file = |path: &str| Some(Door::File(path.into()));
+        let port = |address: &str| Some(BindAddress::Port(address.parse().expect("an address")));
+        let file = |path: &str| Some(BindAddress::File(path.into()));
         check(
             " http://127.0.0.1:2379 ",
             "127.0.0.1",
@@ -249,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused_with_the_reason() {
+    fn invalid_urls_are_rejected_with_reason() {
         let reason = |text: &str| ClientUrl::to_listen(text).expect_err(text).to_string();
         assert!(reason("localhost:2379").starts_with("URL scheme must be http"));
         assert!(reason("http:localhost:2379").starts_with("URL scheme must be http"));

@@ -13,9 +13,9 @@ use super::file::FILE_BYTES_MAX;
 use super::flag::{Flag, List, Number, parse_number};
 use super::initial_cluster::{DiscoverySrv, InitialMember, discovery_srv, initial_cluster};
 use super::listen_tls::{ListenTls, peer_tls, tls};
-use super::note::Note;
-use super::refusal::{Refusal, Source};
-use super::typed::{self, Settings, Typed};
+use super::note::Notice;
+use super::refusal::{ConfigError, Source};
+use super::typed::{self, RawInvocation, RawSettings};
 use super::values::{MetricsDetail, SpaceReturnPace};
 use super::{duration, flags};
 use crate::auth::{BCRYPT_COSTS, JwtOptions, TokenSetting};
@@ -93,7 +93,7 @@ pub struct Config {
     /// Maximum number of operations in one transaction.
     pub max_txn_ops: u64,
     /// Memory for responses in flight to clients; `None` is a quarter of the machine's or cgroup's memory.
-    pub answer_memory_bytes: Option<u64>,
+    pub response_memory_bytes: Option<u64>,
     /// Which old revisions are compacted automatically.
     pub auto_compaction: AutoCompaction,
     /// TLS settings for clients; `None` without TLS.
@@ -157,7 +157,7 @@ pub struct Config {
     /// How free space of the database file is returned to the file system.
     pub space_return: SpaceReturnPace,
     /// Free bytes at which the database is defragmented at startup; 0 disables.
-    pub defragment_from: u64,
+    pub defrag_threshold_bytes: u64,
     /// Whether to disarm the NOSPACE alarm once the database is below its quota again.
     pub nospace_auto_disarm: bool,
     /// The minimum severity of log lines.
@@ -173,7 +173,7 @@ pub struct Config {
     /// Additional addresses for metrics and health checks.
     pub listen_metrics_urls: Vec<MetricsUrl>,
     /// Notices to log as soon as logging is initialized.
-    pub notes: Vec<Note>,
+    pub notes: Vec<Notice>,
 }
 
 /// When the members compare their data.
@@ -267,7 +267,7 @@ impl Config {
     pub fn from_process(
         arguments: &[OsString],
         environment: &[(OsString, OsString)],
-    ) -> Result<Invocation, Refusal> {
+    ) -> Result<Invocation, ConfigError> {
         Config::from_sources(arguments, environment, read_bounded)
     }
 
@@ -276,15 +276,15 @@ impl Config {
         arguments: &[OsString],
         environment: &[(OsString, OsString)],
         read_file: impl Fn(&Path) -> io::Result<String>,
-    ) -> Result<Invocation, Refusal> {
+    ) -> Result<Invocation, ConfigError> {
         match typed::collect(arguments, environment, read_file)? {
-            Typed::Print(text) => Ok(Invocation::Print(text)),
-            Typed::Serve(settings) => {
+            RawInvocation::Print(text) => Ok(Invocation::Print(text)),
+            RawInvocation::Serve(settings) => {
                 let config =
-                    Config::check(&settings).map_err(|refusal| {
-                        match Note::unknown_keys(&settings.notes) {
-                            Some(keys) => Refusal::new(format!("{refusal}; {keys}")),
-                            None => refusal,
+                    Config::check(&settings).map_err(|error| {
+                        match Notice::unknown_keys(&settings.notes) {
+                            Some(keys) => ConfigError::new(format!("{error}; {keys}")),
+                            None => error,
                         }
                     })?;
                 Ok(Invocation::Serve(Box::new(config)))
@@ -299,11 +299,11 @@ impl Config {
             .unwrap_or_else(|| self.data_dir.join("member").join("wal"))
     }
 
-    fn check(settings: &Settings) -> Result<Config, Refusal> {
+    fn check(settings: &RawSettings) -> Result<Config, ConfigError> {
         let mut notes = settings.notes.clone();
         let name = flags::NAME.text(settings).to_owned();
         if name == flags::NAME.default {
-            notes.push(Note::DefaultName);
+            notes.push(Notice::DefaultName);
         }
         let initial_advertise_peer_urls = urls(
             settings,
@@ -338,15 +338,15 @@ impl Config {
             quota: quota(settings, &mut notes)?,
             max_request_bytes: max_request_bytes(settings, &mut notes)?,
             max_txn_ops: flags::MAX_TXN_OPS.read(settings)?,
-            answer_memory_bytes: Some(flags::ANSWER_MEMORY_BYTES.read(settings)?)
+            response_memory_bytes: Some(flags::ANSWER_MEMORY_BYTES.read(settings)?)
                 .filter(|bytes| *bytes > 0),
             auto_compaction: auto_compaction(settings)?,
             tls: tls(settings, &mut notes)?,
             peer_tls: peer_tls(settings, &mut notes)?,
             peer_skip_client_san_verification: flags::PEER_SKIP_CLIENT_SAN_VERIFICATION
                 .read(settings)?,
-            cors: any_of(settings, flags::CORS),
-            host_whitelist: any_of(settings, flags::HOST_WHITELIST),
+            cors: allow_list(settings, flags::CORS),
+            host_whitelist: allow_list(settings, flags::HOST_WHITELIST),
             listen_client_http_urls: urls(
                 settings,
                 flags::LISTEN_CLIENT_HTTP_URLS,
@@ -354,7 +354,7 @@ impl Config {
             )?,
             enable_grpc_gateway: flags::ENABLE_GRPC_GATEWAY.read(settings)?,
             status_page: status_page(settings)?,
-            max_concurrent_streams: match flags::MAX_CONCURRENT_STREAMS.read_small(settings)? {
+            max_concurrent_streams: match flags::MAX_CONCURRENT_STREAMS.read_u32(settings)? {
                 0 => u32::MAX,
                 streams => streams,
             },
@@ -380,9 +380,9 @@ impl Config {
             space_return: SpaceReturnPace {
                 enabled: flags::SPACE_RETURN.read(settings)?,
                 pages: flags::SPACE_RETURN_PAGES.read(settings)?,
-                disk_percent: flags::SPACE_RETURN_DISK_SHARE.read_small(settings)?,
+                disk_percent: flags::SPACE_RETURN_DISK_SHARE.read_u32(settings)?,
             },
-            defragment_from: flags::BOOTSTRAP_DEFRAG_THRESHOLD.read(settings)? << 20,
+            defrag_threshold_bytes: flags::BOOTSTRAP_DEFRAG_THRESHOLD.read(settings)? << 20,
             nospace_auto_disarm: flags::NOSPACE_AUTO_DISARM.read(settings)?,
             log_level: log_level(settings)?,
             log_format: log_format(settings)?,
@@ -393,7 +393,7 @@ impl Config {
             name,
             notes: {
                 let is_set = flags::MAX_SNAPSHOTS.get(settings).is_some();
-                notes.extend(is_set.then_some(Note::MaxSnapshotsDeprecated));
+                notes.extend(is_set.then_some(Notice::MaxSnapshotsDeprecated));
                 notes
             },
         })
@@ -428,33 +428,33 @@ fn decode(bytes: Vec<u8>) -> Option<String> {
     String::from_utf16(&units).ok().filter(|_| rest.is_empty())
 }
 
-fn data_dir(settings: &Settings, name: &str, notes: &mut Vec<Note>) -> PathBuf {
+fn data_dir(settings: &RawSettings, name: &str, notes: &mut Vec<Notice>) -> PathBuf {
     flags::DATA_DIR.path(settings).unwrap_or_else(|| {
         let path = PathBuf::from(format!("{}.etcd", name.replace('/', "_")));
-        notes.push(Note::DefaultDataDir { path: path.clone() });
+        notes.push(Notice::DefaultDataDir { path: path.clone() });
         path
     })
 }
 
 /// The URLs of a comma-separated list without duplicates, sorted as in etcd.
 fn urls<U: Ord>(
-    settings: &Settings,
+    settings: &RawSettings,
     flag: Flag<List>,
     check: impl Fn(&str) -> Result<U, AddressError>,
-) -> Result<Vec<U>, Refusal> {
+) -> Result<Vec<U>, ConfigError> {
     let mut urls = Vec::new();
     let text = flag.text(settings);
     if text.is_empty() {
         return Ok(urls);
     }
     for part in text.split(',') {
-        let url = check(part).map_err(|error| flag.refuse(settings, error))?;
+        let url = check(part).map_err(|error| flag.invalid(settings, error))?;
         if urls.contains(&url) {
             continue;
         }
         if urls.len() == URLS_MAX {
             let reason = format!("expected at most {URLS_MAX} URLs");
-            return Err(flag.refuse(settings, reason));
+            return Err(flag.invalid(settings, reason));
         }
         urls.push(url);
     }
@@ -462,11 +462,11 @@ fn urls<U: Ord>(
     Ok(urls)
 }
 
-fn advertise_client_urls(settings: &Settings) -> Result<Vec<ClientUrl>, Refusal> {
+fn advertise_client_urls(settings: &RawSettings) -> Result<Vec<ClientUrl>, ConfigError> {
     let (listen, advertise) = (flags::LISTEN_CLIENT_URLS, flags::ADVERTISE_CLIENT_URLS);
     match (listen.get(settings), advertise.get(settings)) {
         // In a file, each setting has its own default.
-        (Some(set), None) if !matches!(set.source, Source::File { .. }) => Err(listen.refuse(
+        (Some(set), None) if !matches!(set.source, Source::File { .. }) => Err(listen.invalid(
             settings,
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
         )),
@@ -474,7 +474,7 @@ fn advertise_client_urls(settings: &Settings) -> Result<Vec<ClientUrl>, Refusal>
     }
 }
 
-fn metrics_detail(settings: &Settings) -> MetricsDetail {
+fn metrics_detail(settings: &RawSettings) -> MetricsDetail {
     match flags::METRICS.text(settings) {
         "extensive" => MetricsDetail::Extensive,
         // As in etcd, any other value means basic.
@@ -482,27 +482,30 @@ fn metrics_detail(settings: &Settings) -> MetricsDetail {
     }
 }
 
-fn status_page(settings: &Settings) -> Result<bool, Refusal> {
+fn status_page(settings: &RawSettings) -> Result<bool, ConfigError> {
     let is_on = flags::STATUS_PAGE.read(settings)?;
     if is_on && !flags::ENABLE_GRPC_GATEWAY.read(settings)? {
         let reason = "the status page needs the JSON gateway (--enable-grpc-gateway)";
-        return Err(flags::STATUS_PAGE.refuse(settings, reason));
+        return Err(flags::STATUS_PAGE.invalid(settings, reason));
     }
     Ok(is_on)
 }
 
 /// The items of a list in which `*` is a wildcard.
-fn any_of(settings: &Settings, flag: Flag<List>) -> Vec<String> {
+fn allow_list(settings: &RawSettings, flag: Flag<List>) -> Vec<String> {
     let parts = flag.text(settings).split(',');
     parts.map(|part| part.trim().to_owned()).collect()
 }
 
-fn corruption_checks(settings: &Settings, gates: &Gates) -> Result<CorruptionChecks, Refusal> {
+fn corruption_checks(
+    settings: &RawSettings,
+    gates: &FeatureGates,
+) -> Result<CorruptionChecks, ConfigError> {
     let interval = flags::CORRUPT_CHECK_TIME.read(settings)?;
     let compactions = flags::COMPACT_HASH_CHECK_TIME.read(settings)?;
     if compactions.is_zero() {
         let reason = "--compact-hash-check-time must be >0 (set to 0s)";
-        return Err(flags::COMPACT_HASH_CHECK_TIME.refuse(settings, reason));
+        return Err(flags::COMPACT_HASH_CHECK_TIME.invalid(settings, reason));
     }
     Ok(CorruptionChecks {
         at_start: gates.initial_corrupt_check,
@@ -511,37 +514,37 @@ fn corruption_checks(settings: &Settings, gates: &Gates) -> Result<CorruptionChe
     })
 }
 
-fn initial_cluster_state(settings: &Settings) -> Result<InitialClusterState, Refusal> {
+fn initial_cluster_state(settings: &RawSettings) -> Result<InitialClusterState, ConfigError> {
     let flag = flags::INITIAL_CLUSTER_STATE;
     match flag.text(settings) {
         "new" => Ok(InitialClusterState::New),
         "existing" => Ok(InitialClusterState::Existing),
-        _ => Err(flag.refuse(settings, "invalid value, expected new or existing")),
+        _ => Err(flag.invalid(settings, "invalid value, expected new or existing")),
     }
 }
 
-fn keep_files(settings: &Settings, flag: Flag<Number>) -> Result<KeepFiles, Refusal> {
+fn keep_files(settings: &RawSettings, flag: Flag<Number>) -> Result<KeepFiles, ConfigError> {
     let number = NonZeroU64::new(flag.read(settings)?);
     Ok(number.map_or(KeepFiles::All, KeepFiles::Newest))
 }
 
-fn timeouts(settings: &Settings) -> Result<(Duration, Duration), Refusal> {
+fn timeouts(settings: &RawSettings) -> Result<(Duration, Duration), ConfigError> {
     let heartbeat = flags::HEARTBEAT_INTERVAL.read(settings)?;
     let election = flags::ELECTION_TIMEOUT.read(settings)?;
     if heartbeat == 0 {
         let reason = "--heartbeat-interval must be >0 (set to 0ms)";
-        return Err(flags::HEARTBEAT_INTERVAL.refuse(settings, reason));
+        return Err(flags::HEARTBEAT_INTERVAL.invalid(settings, reason));
     }
     if election == 0 {
         let reason = "--election-timeout must be >0 (set to 0ms)";
-        return Err(flags::ELECTION_TIMEOUT.refuse(settings, reason));
+        return Err(flags::ELECTION_TIMEOUT.invalid(settings, reason));
     }
     if election > ELECTION_TIMEOUT_MS_MAX {
         let reason = format!(
             "--election-timeout[{election}ms] is too long, and should be set less than \
              {ELECTION_TIMEOUT_MS_MAX}ms"
         );
-        return Err(flags::ELECTION_TIMEOUT.refuse(settings, reason));
+        return Err(flags::ELECTION_TIMEOUT.invalid(settings, reason));
     }
     if heartbeat.saturating_mul(ELECTION_PER_HEARTBEAT_MIN) > election {
         let reason = format!(
@@ -552,7 +555,7 @@ fn timeouts(settings: &Settings) -> Result<(Duration, Duration), Refusal> {
             Some(_) => flags::ELECTION_TIMEOUT,
             None => flags::HEARTBEAT_INTERVAL,
         };
-        return Err(set.refuse(settings, reason));
+        return Err(set.invalid(settings, reason));
     }
     Ok((
         Duration::from_millis(heartbeat),
@@ -560,13 +563,13 @@ fn timeouts(settings: &Settings) -> Result<(Duration, Duration), Refusal> {
     ))
 }
 
-fn quota(settings: &Settings, notes: &mut Vec<Note>) -> Result<Quota, Refusal> {
+fn quota(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Quota, ConfigError> {
     let flag = flags::QUOTA_BACKEND_BYTES;
     let bytes = parse_number(flag.text(settings)).and_then(|number| i64::try_from(number).ok());
     let bytes = bytes.ok_or_else(|| {
         let reason = "parse error, expected a whole number of bytes; 0 is the default of 2 GiB, a \
                       negative number disables the quota";
-        flag.refuse(settings, reason)
+        flag.invalid(settings, reason)
     })?;
     match u64::try_from(bytes) {
         Err(_) => Ok(Quota::Unlimited),
@@ -574,27 +577,27 @@ fn quota(settings: &Settings, notes: &mut Vec<Note>) -> Result<Quota, Refusal> {
         Ok(bytes) => {
             if bytes > QUOTA_BYTES_RECOMMENDED_MAX {
                 let recommended = QUOTA_BYTES_RECOMMENDED_MAX;
-                notes.push(Note::QuotaAboveMaximum { bytes, recommended });
+                notes.push(Notice::QuotaAboveMaximum { bytes, recommended });
             }
             Ok(Quota::Bytes(bytes))
         }
     }
 }
 
-fn max_request_bytes(settings: &Settings, notes: &mut Vec<Note>) -> Result<u64, Refusal> {
+fn max_request_bytes(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<u64, ConfigError> {
     let bytes = flags::MAX_REQUEST_BYTES.read_clamped(settings, notes)?;
     if bytes > REQUEST_BYTES_RECOMMENDED_MAX {
         let recommended = REQUEST_BYTES_RECOMMENDED_MAX;
-        notes.push(Note::RequestLimitAboveRecommended { bytes, recommended });
+        notes.push(Notice::RequestLimitAboveRecommended { bytes, recommended });
     }
     Ok(bytes)
 }
 
-fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, Refusal> {
+fn auto_compaction(settings: &RawSettings) -> Result<AutoCompaction, ConfigError> {
     let flag = flags::AUTO_COMPACTION_RETENTION;
     let unparsed = |reason: String| {
         let reason = format!("error parsing CompactionRetention: {reason}");
-        flag.refuse(settings, reason)
+        flag.invalid(settings, reason)
     };
     let text = flag.text(settings);
     let whole = parse_number(text).and_then(|number| u64::try_from(number).ok());
@@ -625,14 +628,14 @@ fn auto_compaction(settings: &Settings) -> Result<AutoCompaction, Refusal> {
         mode => {
             let reason =
                 format!("unknown auto-compaction-mode {mode:?}, expected periodic or revision");
-            Err(flags::AUTO_COMPACTION_MODE.refuse(settings, reason))
+            Err(flags::AUTO_COMPACTION_MODE.invalid(settings, reason))
         }
     }
 }
 
 /// The feature gates that have an effect here.
 #[derive(Default)]
-struct Gates {
+struct FeatureGates {
     compact_hash_check: bool,
     initial_corrupt_check: bool,
     lease_checkpoint: bool,
@@ -641,7 +644,7 @@ struct Gates {
 }
 
 /// The first advertised IP address that is reachable from other hosts, chosen as in etcd.
-fn local_address(advertised: &[PeerUrl], gates: &Gates) -> Option<IpAddr> {
+fn local_address(advertised: &[PeerUrl], gates: &FeatureGates) -> Option<IpAddr> {
     let addresses = advertised.iter().filter_map(|url| url.host().parse().ok());
     let mut others = addresses.filter(|it: &IpAddr| !it.is_loopback() && !it.is_unspecified());
     others.next().filter(|_| gates.set_member_local_address)
@@ -662,16 +665,16 @@ const GATES: [&str; 11] = [
     "TxnModeWriteWithSharedBuffer",
 ];
 
-fn gates(settings: &Settings) -> Result<Gates, Refusal> {
+fn gates(settings: &RawSettings) -> Result<FeatureGates, ConfigError> {
     let flag = flags::FEATURE_GATES;
-    let mut gates = Gates::default();
+    let mut gates = FeatureGates::default();
     for part in flag.parts(settings) {
         let Some((gate, on)) = part.split_once('=') else {
             let reason = format!("missing bool value for {}", part);
-            return Err(flag.refuse(settings, reason));
+            return Err(flag.invalid(settings, reason));
         };
-        let on = typed::boolean(&Source::Flag, flag.name, on)
-            .map_err(|_| flag.refuse(settings, format!("invalid value of {gate}={on}")))?;
+        let on = typed::parse_bool(&Source::Flag, flag.name, on)
+            .map_err(|_| flag.invalid(settings, format!("invalid value of {gate}={on}")))?;
         match gate {
             "CompactHashCheck" => gates.compact_hash_check = on,
             "InitialCorruptCheck" => gates.initial_corrupt_check = on,
@@ -681,19 +684,22 @@ fn gates(settings: &Settings) -> Result<Gates, Refusal> {
             known if GATES.contains(&known) => {}
             _ => {
                 let reason = format!("unrecognized feature gate: {gate}");
-                return Err(flag.refuse(settings, reason));
+                return Err(flag.invalid(settings, reason));
             }
         }
     }
     if gates.lease_checkpoint_persist && !gates.lease_checkpoint {
         let reason = "enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
                       LeaseCheckpoint";
-        return Err(flag.refuse(settings, reason));
+        return Err(flag.invalid(settings, reason));
     }
     Ok(gates)
 }
 
-fn auth_token(settings: &Settings, notes: &mut Vec<Note>) -> Result<TokenSetting, Refusal> {
+fn auth_token(
+    settings: &RawSettings,
+    notes: &mut Vec<Notice>,
+) -> Result<TokenSetting, ConfigError> {
     let flag = flags::AUTH_TOKEN;
     let ttl = flags::AUTH_TOKEN_TTL;
     let lifetime = match ttl.read_clamped(settings, notes)? {
@@ -711,7 +717,7 @@ fn auth_token(settings: &Settings, notes: &mut Vec<Note>) -> Result<TokenSetting
         Some("jwt") => {}
         Some(_) => {
             let reason = "auth: invalid auth options; expected simple, or jwt with its options";
-            return Err(flag.refuse(settings, reason));
+            return Err(flag.invalid(settings, reason));
         }
     }
     let mut options = JwtOptions {
@@ -729,11 +735,11 @@ fn auth_token(settings: &Settings, notes: &mut Vec<Note>) -> Result<TokenSetting
             "ttl" => {
                 let parsed = duration::parse(value).map_err(|reason| {
                     let reason = format!("ttl: {reason}; expected a time such as 10m");
-                    flag.refuse(settings, reason)
+                    flag.invalid(settings, reason)
                 })?;
                 options.lifetime = parsed;
             }
-            _ => notes.push(Note::TokenOptionUnknown {
+            _ => notes.push(Notice::TokenOptionUnknown {
                 name: name.to_owned(),
             }),
         }
@@ -741,14 +747,14 @@ fn auth_token(settings: &Settings, notes: &mut Vec<Note>) -> Result<TokenSetting
     Ok(TokenSetting::Jwt(options))
 }
 
-fn bcrypt_cost(settings: &Settings, notes: &mut Vec<Note>) -> Result<u32, Refusal> {
+fn bcrypt_cost(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<u32, ConfigError> {
     let flag = flags::BCRYPT_COST;
     let cost = flag.read(settings)?;
     let allowed = u32::try_from(cost).ok();
     Ok(allowed
         .filter(|cost| BCRYPT_COSTS.contains(cost))
         .unwrap_or_else(|| {
-            notes.push(Note::Adjusted {
+            notes.push(Notice::Adjusted {
                 name: flag.name,
                 typed: cost.to_string(),
                 used: flag.default.to_owned(),
@@ -757,11 +763,14 @@ fn bcrypt_cost(settings: &Settings, notes: &mut Vec<Note>) -> Result<u32, Refusa
         }))
 }
 
-fn progress_interval(settings: &Settings, notes: &mut Vec<Note>) -> Result<Duration, Refusal> {
+fn progress_interval(
+    settings: &RawSettings,
+    notes: &mut Vec<Notice>,
+) -> Result<Duration, ConfigError> {
     let flag = flags::WATCH_PROGRESS_NOTIFY_INTERVAL;
     let interval = flag.read(settings)?;
     if interval < PROGRESS_INTERVAL_MIN {
-        notes.push(Note::Adjusted {
+        notes.push(Notice::Adjusted {
             name: flag.name,
             typed: flag.text(settings).to_owned(),
             used: format!("{}ms", PROGRESS_INTERVAL_MIN.as_millis()),
@@ -770,7 +779,7 @@ fn progress_interval(settings: &Settings, notes: &mut Vec<Note>) -> Result<Durat
     Ok(interval.max(PROGRESS_INTERVAL_MIN))
 }
 
-fn log_level(settings: &Settings) -> Result<LogLevel, Refusal> {
+fn log_level(settings: &RawSettings) -> Result<LogLevel, ConfigError> {
     let flag = flags::LOG_LEVEL;
     match flag.text(settings).to_lowercase().as_str() {
         "debug" => Ok(LogLevel::Debug),
@@ -782,18 +791,18 @@ fn log_level(settings: &Settings) -> Result<LogLevel, Refusal> {
                 "unrecognized level: {text:?}, expected debug, info, warn, error, dpanic, panic \
                  or fatal"
             );
-            Err(flag.refuse(settings, reason))
+            Err(flag.invalid(settings, reason))
         }
     }
 }
 
 /// etcd's rules: names of the standard streams, otherwise files; `/dev/null` disables all other outputs.
-fn log_outputs(settings: &Settings) -> Result<Vec<LogOutput>, Refusal> {
+fn log_outputs(settings: &RawSettings) -> Result<Vec<LogOutput>, ConfigError> {
     let flag = flags::LOG_OUTPUTS;
     let names: Vec<&str> = flag.text(settings).split(',').map(str::trim).collect();
     if names.len() > 1 && names.contains(&"default") {
         let reason = "multi logoutput for \"default\" is not supported yet: name stderr instead";
-        return Err(flag.refuse(settings, reason));
+        return Err(flag.invalid(settings, reason));
     }
     if names.contains(&"/dev/null") {
         return Ok(vec![LogOutput::File("/dev/null".into())]);
@@ -801,7 +810,7 @@ fn log_outputs(settings: &Settings) -> Result<Vec<LogOutput>, Refusal> {
     let mut outputs = Vec::new();
     for name in names {
         let output = match name {
-            "" => return Err(flag.refuse(settings, "one of the outputs is empty")),
+            "" => return Err(flag.invalid(settings, "one of the outputs is empty")),
             "default" | "stderr" | "systemd/journal" => LogOutput::Stderr,
             "stdout" => LogOutput::Stdout,
             file => LogOutput::File(file.strip_prefix("file://").unwrap_or(file).into()),
@@ -813,7 +822,7 @@ fn log_outputs(settings: &Settings) -> Result<Vec<LogOutput>, Refusal> {
     Ok(outputs)
 }
 
-fn log_format(settings: &Settings) -> Result<LogFormat, Refusal> {
+fn log_format(settings: &RawSettings) -> Result<LogFormat, ConfigError> {
     let flag = flags::LOG_FORMAT;
     match flag.text(settings) {
         "json" => Ok(LogFormat::Json),
@@ -821,7 +830,7 @@ fn log_format(settings: &Settings) -> Result<LogFormat, Refusal> {
         text => {
             let reason =
                 format!("unknown log format: {text}, supported values json, console, text");
-            Err(flag.refuse(settings, reason))
+            Err(flag.invalid(settings, reason))
         }
     }
 }

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::flags;
-use super::listen_tls::pair;
-use super::refusal::Refusal;
-use super::typed::Settings;
+use super::listen_tls::key_pair;
+use super::refusal::ConfigError;
+use super::typed::RawSettings;
 
 /// An existing etcd in which members register under a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,59 +25,59 @@ pub struct Discovery {
     /// Timeout for the response to a ping.
     pub keepalive_timeout: Duration,
     /// TLS settings; if set, endpoints without a scheme use TLS, too.
-    pub tls: Option<DialTls>,
+    pub tls: Option<DiscoveryTls>,
     /// The user that registers this member.
-    pub user: Option<User>,
+    pub user: Option<DiscoveryUser>,
 }
 
 /// TLS settings of a client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DialTls {
+pub struct DiscoveryTls {
     /// File of trusted CA certificates; `None` is the system CA store.
-    pub authorities: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     /// The client certificate and its key.
-    pub pair: Option<(PathBuf, PathBuf)>,
+    pub key_pair: Option<(PathBuf, PathBuf)>,
     /// Whether to accept any server certificate.
     pub skip_verify: bool,
 }
 
 /// A name and a password.
 #[derive(Clone, PartialEq, Eq)]
-pub struct User {
+pub struct DiscoveryUser {
     pub name: String,
     /// The password, masked in the log.
     pub password: String,
 }
 
-impl fmt::Debug for User {
+impl fmt::Debug for DiscoveryUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:***", self.name)
     }
 }
 
-pub(super) fn discovery(settings: &Settings) -> Result<Option<Discovery>, Refusal> {
+pub(super) fn discovery(settings: &RawSettings) -> Result<Option<Discovery>, ConfigError> {
     let (token, endpoints) = (flags::DISCOVERY_TOKEN, flags::DISCOVERY_ENDPOINTS);
     let reason = "both --discovery-token and --discovery-endpoints must be set";
     match (token.get(settings), endpoints.get(settings)) {
         (None, None) => return Ok(None),
-        (Some(_), None) => return Err(token.refuse(settings, reason)),
-        (None, Some(_)) => return Err(endpoints.refuse(settings, reason)),
+        (Some(_), None) => return Err(token.invalid(settings, reason)),
+        (None, Some(_)) => return Err(endpoints.invalid(settings, reason)),
         (Some(_), Some(_)) => {}
     }
     let mut urls = endpoints.text(settings).split(',');
     if urls.any(|part| part.trim().is_empty()) {
         let reason = "--discovery-endpoints must not contain empty endpoints";
-        return Err(endpoints.refuse(settings, reason));
+        return Err(endpoints.invalid(settings, reason));
     }
     let is_listed = flags::INITIAL_CLUSTER.get(settings).is_some();
     if is_listed || flags::DISCOVERY_SRV.get(settings).is_some() {
         let reason = "multiple discovery or bootstrap flags are set. Choose one of \
                       \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\"";
-        return Err(endpoints.refuse(settings, reason));
+        return Err(endpoints.invalid(settings, reason));
     }
     let word = token.text(settings);
     if word.contains('/') || word.chars().any(char::is_control) {
-        return Err(token.refuse(settings, "expected a word without '/'"));
+        return Err(token.invalid(settings, "expected a word without '/'"));
     }
     Ok(Some(Discovery {
         token: word.to_owned(),
@@ -91,23 +91,25 @@ pub(super) fn discovery(settings: &Settings) -> Result<Option<Discovery>, Refusa
     }))
 }
 
-fn tls(settings: &Settings) -> Result<Option<DialTls>, Refusal> {
-    let tls = DialTls {
-        authorities: flags::DISCOVERY_CACERT.path(settings),
-        pair: pair(settings, flags::DISCOVERY_CERT, flags::DISCOVERY_KEY)?,
+fn tls(settings: &RawSettings) -> Result<Option<DiscoveryTls>, ConfigError> {
+    let tls = DiscoveryTls {
+        ca_file: flags::DISCOVERY_CACERT.path(settings),
+        key_pair: key_pair(settings, flags::DISCOVERY_CERT, flags::DISCOVERY_KEY)?,
         skip_verify: flags::DISCOVERY_INSECURE_SKIP_TLS_VERIFY.read(settings)?,
     };
     let is_plain = flags::DISCOVERY_INSECURE_TRANSPORT.read(settings)?;
-    Ok(Some(tls).filter(|tls| !is_plain || *tls != DialTls::default()))
+    Ok(Some(tls).filter(|tls| !is_plain || *tls != DiscoveryTls::default()))
 }
 
-fn user(settings: &Settings) -> Result<Option<User>, Refusal> {
+fn user(settings: &RawSettings) -> Result<Option<DiscoveryUser>, ConfigError> {
     let password = flags::DISCOVERY_PASSWORD.get(settings);
     let Some(user) = flags::DISCOVERY_USER.get(settings) else {
         return match password {
             None => Ok(None),
             // Keep the password out of the message.
-            Some(_) => Err(Refusal::new("--discovery-password needs --discovery-user")),
+            Some(_) => Err(ConfigError::new(
+                "--discovery-password needs --discovery-user",
+            )),
         };
     };
     let (name, password) = match (password, user.text.split_once(':')) {
@@ -115,10 +117,10 @@ fn user(settings: &Settings) -> Result<Option<User>, Refusal> {
         (None, Some((name, password))) => (name, password),
         (None, None) => {
             let reason = "needs a password: set --discovery-password, or write NAME:PASSWORD";
-            return Err(flags::DISCOVERY_USER.refuse(settings, reason));
+            return Err(flags::DISCOVERY_USER.invalid(settings, reason));
         }
     };
-    Ok(Some(User {
+    Ok(Some(DiscoveryUser {
         name: name.to_owned(),
         password: password.to_owned(),
     }))

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_mean_what_they_mean_in_go() {
+    fn durations_parse_as_in_go() {
         let milliseconds = |n| Ok(Duration::from_millis(n));
         assert_eq!(parse("100ms"), milliseconds(100));
         assert_eq!(parse("1h30m"), milliseconds(5_400_000));
@@ -115,20 +115,20 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_refused_in_gos_words() {
-        let refusal = |text: &str| parse(text).expect_err(text);
-        assert_eq!(refusal("foo"), "time: invalid duration \"foo\"");
-        assert_eq!(refusal(""), "time: invalid duration \"\"");
-        assert_eq!(refusal("-1"), "time: missing unit in duration \"-1\"");
-        assert_eq!(refusal("10"), "time: missing unit in duration \"10\"");
-        assert_eq!(refusal("1d"), "time: unknown unit \"d\" in duration \"1d\"");
-        assert_eq!(refusal("-1s"), "time: negative duration \"-1s\"");
-        assert_eq!(refusal("1.2.3s"), "time: invalid duration \"1.2.3s\"");
+    fn invalid_durations_give_go_error_messages() {
+        let error = |text: &str| parse(text).expect_err(text);
+        assert_eq!(error("foo"), "time: invalid duration \"foo\"");
+        assert_eq!(error(""), "time: invalid duration \"\"");
+        assert_eq!(error("-1"), "time: missing unit in duration \"-1\"");
+        assert_eq!(error("10"), "time: missing unit in duration \"10\"");
+        assert_eq!(error("1d"), "time: unknown unit \"d\" in duration \"1d\"");
+        assert_eq!(error("-1s"), "time: negative duration \"-1s\"");
+        assert_eq!(error("1.2.3s"), "time: invalid duration \"1.2.3s\"");
         assert_eq!(
-            refusal("9999999999h"),
+            error("9999999999h"),
             "time: invalid duration \"9999999999h\""
         );
-        assert_eq!(refusal("5124096h"), "time: invalid duration \"5124096h\"");
-        assert_eq!(refusal("3é"), "time: unknown unit \"é\" in duration \"3é\"");
+        assert_eq!(error("5124096h"), "time: invalid duration \"5124096h\"");
+        assert_eq!(error("3é"), "time: unknown unit \"é\" in duration \"3é\"");
     }
 }

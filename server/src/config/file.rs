@@ -9,12 +9,12 @@ use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::options::DuplicateKeyPolicy;
 use serde_saphyr::{Spanned, UserMessageFormatter};
 
-use super::flag::{Kind, Row};
+use super::flag::{FlagSpec, ValueKind};
 use super::flags::{self, FLAGS};
-use super::foreign::{self, Foreign};
-use super::note::Note;
-use super::refusal::{Refusal, Source};
-use super::typed::{NO_PROXY, Setting, boolean};
+use super::foreign::{self, UnsupportedKind};
+use super::note::Notice;
+use super::refusal::{ConfigError, Source};
+use super::typed::{NO_PROXY, RawSetting, parse_bool};
 
 /// Maximum size of a configuration file; a larger one is a mistake and would only cost memory.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -24,7 +24,7 @@ pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
 const FILE_NODES_MAX: usize = 10_000;
 
 /// The settings of a file.
-pub(super) type FileSettings = Vec<(&'static Row, Setting)>;
+pub(super) type FileSettings = Vec<(&'static FlagSpec, RawSetting)>;
 
 /// etcd's sections for TLS settings, with the prefix of the flags that they stand for.
 const SECTIONS: [(&str, &str); 2] = [
@@ -39,13 +39,13 @@ const DISCOVERY: &str = "discovery-config";
 const SOCKET_OPTIONS: &str = "socket-options";
 
 /// Settings of older releases, which etcd ignores in a file. They resemble current ones, but are not typos.
-const FORMER: [&str; 2] = ["ca-file", "peer-ca-file"];
+const OBSOLETE_KEYS: [&str; 2] = ["ca-file", "peer-ca-file"];
 
 /// Parses `text`, the content of the file `path`: its settings, and notes for the operator.
-pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Note>), Refusal> {
-    let broken = |error: serde_saphyr::Error| {
+pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Notice>), ConfigError> {
+    let parse_error = |error: serde_saphyr::Error| {
         if let serde_saphyr::Error::Budget { .. } = error.without_snippet() {
-            return Refusal::new(format!(
+            return ConfigError::new(format!(
                 "{}: more than {FILE_NODES_MAX} values, or too deeply nested; is this the configuration file?",
                 path.display()
             ));
@@ -54,7 +54,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Note>)
         let reason = error
             .without_snippet()
             .render_with_formatter(&UserMessageFormatter);
-        Refusal::new(format!(
+        ConfigError::new(format!(
             "{}:{line}: not a YAML mapping of settings: {reason}",
             path.display()
         ))
@@ -65,8 +65,9 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Note>)
         // etcd reads YAML 1.1.
         legacy_octal_numbers: true,
     };
-    let Entries(entries) = serde_saphyr::from_str_with_options(text, options).map_err(broken)?;
-    let mut reader = Reader::default();
+    let Entries(entries) =
+        serde_saphyr::from_str_with_options(text, options).map_err(parse_error)?;
+    let mut reader = SettingsCollector::default();
     let entries = entries.into_iter().map(|(key, value)| {
         let source = Source::File {
             path: path.to_owned(),
@@ -74,19 +75,24 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Note>)
         };
         (key, (value.value, source))
     });
-    for (key, (value, source)) in reader.last_of_each(entries, |(_, source)| source.clone()) {
+    for (key, (value, source)) in reader.dedup_keep_last(entries, |(_, source)| source.clone()) {
         let section = SECTIONS
             .iter()
             .find(|(name, _)| key.eq_ignore_ascii_case(name));
         match (value, section) {
             (Value::Mapping(entries), Some((_, prefix))) => {
-                let entries = reader.last_of_each(entries.into_iter(), |_| source.clone());
+                let entries = reader.dedup_keep_last(entries.into_iter(), |_| source.clone());
                 for (key, value) in entries {
-                    reader.add(&key, &in_section(prefix, &key), &value, source.clone())?;
+                    reader.add(
+                        &key,
+                        &section_flag_name(prefix, &key),
+                        &value,
+                        source.clone(),
+                    )?;
                 }
             }
             (Value::Mapping(entries), _) if key.eq_ignore_ascii_case(DISCOVERY) => {
-                for (key, value) in discovery(entries) {
+                for (key, value) in discovery_flags(entries) {
                     reader.add(&key, &key, &value, source.clone())?;
                 }
             }
@@ -103,10 +109,10 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<(FileSettings, Vec<Note>)
 }
 
 /// The flags that the keys of [`DISCOVERY`] stand for.
-fn discovery(entries: Vec<(String, Value)>) -> Vec<(String, Value)> {
+fn discovery_flags(entries: Vec<(String, Value)>) -> Vec<(String, Value)> {
     let flags = entries.into_iter().flat_map(|(key, value)| {
         match (key.to_ascii_lowercase().as_str(), value) {
-            ("client" | "secure" | "auth", Value::Mapping(entries)) => discovery(entries),
+            ("client" | "secure" | "auth", Value::Mapping(entries)) => discovery_flags(entries),
             ("username", value) => vec![("discovery-user".to_owned(), value)],
             (key, value) => vec![(format!("discovery-{key}"), value)],
         }
@@ -115,7 +121,7 @@ fn discovery(entries: Vec<(String, Value)>) -> Vec<(String, Value)> {
 }
 
 /// The flag that a key of a section stands for.
-fn in_section(prefix: &str, key: &str) -> String {
+fn section_flag_name(prefix: &str, key: &str) -> String {
     let key = key.to_ascii_lowercase();
     match (prefix, key.as_str()) {
         ("", "allowed-hostname" | "allowed-hostnames") => "client-cert-allowed-hostname".to_owned(),
@@ -129,36 +135,36 @@ fn in_section(prefix: &str, key: &str) -> String {
 
 /// Collects the settings of a file.
 #[derive(Default)]
-struct Reader {
+struct SettingsCollector {
     settings: FileSettings,
-    notes: Vec<Note>,
+    notes: Vec<Notice>,
     /// The key of each setting as it is spelled in the file.
     keys: BTreeMap<&'static str, String>,
 }
 
-impl Reader {
+impl SettingsCollector {
     /// Drops the pairs whose key is repeated later: as in etcd, the last one wins.
-    fn last_of_each<V>(
+    fn dedup_keep_last<V>(
         &mut self,
         entries: impl Iterator<Item = (String, V)>,
         source: impl Fn(&V) -> Source,
     ) -> Vec<(String, V)> {
         let entries: Vec<(String, V)> = entries.collect();
-        let places = entries.iter().enumerate();
+        let positions = entries.iter().enumerate();
         let last: BTreeMap<String, usize> =
-            places.map(|(at, (key, _))| (key.clone(), at)).collect();
+            positions.map(|(at, (key, _))| (key.clone(), at)).collect();
         let mut kept = Vec::with_capacity(last.len());
         for (at, (key, value)) in entries.into_iter().enumerate() {
             match last[&key] == at {
                 true => kept.push((key, value)),
-                false => self.repeated(&key, source(&value)),
+                false => self.record_duplicate(&key, source(&value)),
             }
         }
         kept
     }
 
-    fn repeated(&mut self, key: &str, source: Source) {
-        self.notes.push(Note::KeyRepeated {
+    fn record_duplicate(&mut self, key: &str, source: Source) {
+        self.notes.push(Notice::KeyRepeated {
             key: key.to_owned(),
             source,
         });
@@ -167,20 +173,20 @@ impl Reader {
     /// Adds the setting `name`, whose key in the file is `raw_key`.
     fn add(
         &mut self,
-        typed: &str,
+        raw_key: &str,
         name: &str,
         value: &Value,
         source: Source,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ConfigError> {
         if let Some(gate) = foreign::gate(name) {
-            let on = boolean(&source, name, &value.to_string())?;
+            let on = parse_bool(&source, name, &value.to_string())?;
             self.add_gate(gate, on, source);
             return Ok(());
         }
         let name = match foreign::renamed(name) {
             Some(new) => {
-                self.notes.push(Note::Renamed {
-                    old: typed.to_owned(),
+                self.notes.push(Notice::Renamed {
+                    old: raw_key.to_owned(),
                     new: format!("--{new}"),
                 });
                 new
@@ -188,37 +194,37 @@ impl Reader {
             None => name,
         };
         let Some(flag) = flags::find(name).filter(|flag| settable(flag)) else {
-            let note = foreign_key(typed, name, value, source)?;
+            let note = unsupported_key(raw_key, name, value, source)?;
             self.notes.extend(note);
             return Ok(());
         };
         if let Some(text) = value.text_for(flag, &source)? {
-            self.set(typed, flag, Setting { text, source });
+            self.set(raw_key, flag, RawSetting { text, source });
         }
         Ok(())
     }
 
     /// Of keys that differ only in letter case, the last one in byte order wins: etcd reads them in that order.
-    fn set(&mut self, typed: &str, flag: &'static Row, setting: Setting) {
+    fn set(&mut self, raw_key: &str, flag: &'static FlagSpec, setting: RawSetting) {
         let mut settings = self.settings.iter_mut();
         let before = settings.find(|(other, _)| other.name == flag.name);
         let Some((_, before)) = before else {
-            self.keys.insert(flag.name, typed.to_owned());
+            self.keys.insert(flag.name, raw_key.to_owned());
             self.settings.push((flag, setting));
             return;
         };
-        let counts = self
+        let takes_precedence = self
             .keys
             .get(flag.name)
-            .is_none_or(|key| typed >= key.as_str());
-        let other = match counts {
+            .is_none_or(|key| raw_key >= key.as_str());
+        let other = match takes_precedence {
             true => std::mem::replace(before, setting),
             false => setting,
         };
-        if counts {
-            self.keys.insert(flag.name, typed.to_owned());
+        if takes_precedence {
+            self.keys.insert(flag.name, raw_key.to_owned());
         }
-        self.repeated(flag.name, other.source);
+        self.record_duplicate(flag.name, other.source);
     }
 
     fn add_gate(&mut self, gate: &str, on: bool, source: Source) {
@@ -227,52 +233,58 @@ impl Reader {
         let mut settings = self.settings.iter_mut();
         match settings.find(|(other, _)| other.name == flag.name) {
             Some((_, setting)) => setting.text = format!("{},{gate}", setting.text),
-            None => self.settings.push((flag, Setting { text: gate, source })),
+            None => self
+                .settings
+                .push((flag, RawSetting { text: gate, source })),
         }
     }
 }
 
 /// Whether a flag is a valid key of the file; some only make sense on a command line.
-fn settable(flag: &Row) -> bool {
-    flag.kind != Kind::Switch && flag.name != flags::CONFIG_FILE.name
+fn settable(flag: &FlagSpec) -> bool {
+    flag.kind != ValueKind::Switch && flag.name != flags::CONFIG_FILE.name
 }
 
-fn foreign_key(
-    typed: &str,
+fn unsupported_key(
+    raw_key: &str,
     name: &str,
     value: &Value,
     source: Source,
-) -> Result<Option<Note>, Refusal> {
+) -> Result<Option<Notice>, ConfigError> {
     if value.is_blank() {
         return Ok(None);
     }
-    let refuse = |reason: String| {
-        Err(Refusal::of_value(
+    let reject = |reason: String| {
+        Err(ConfigError::invalid_value(
             &source,
-            typed,
+            raw_key,
             &value.to_string(),
             reason,
         ))
     };
     if name == DISCOVERY || SECTIONS.iter().any(|(section, _)| *section == name) {
-        return refuse("expected a mapping of settings".to_owned());
+        return reject("expected a mapping of settings".to_owned());
     }
-    match foreign::meaning(name) {
-        Foreign::Needed => refuse(foreign::NEEDED_ADVICE.to_owned()),
-        _ if foreign::makes_a_proxy(name, &value.to_string()) => refuse(NO_PROXY.to_owned()),
-        Foreign::Unknown => match nearest(name).filter(|_| !FORMER.contains(&name)) {
-            Some(near) => refuse(format!(
-                "unknown setting; did you mean {near}? Remove it if it is not meant for this \
+    match foreign::classify(name) {
+        UnsupportedKind::Rejected => reject(foreign::REJECTED_ADVICE.to_owned()),
+        _ if foreign::enables_proxy(name, &value.to_string()) => reject(NO_PROXY.to_owned()),
+        UnsupportedKind::Unknown => {
+            match nearest(name).filter(|_| !OBSOLETE_KEYS.contains(&name)) {
+                Some(near) => reject(format!(
+                    "unknown setting; did you mean {near}? Remove it if it is not meant for this \
                  program"
-            )),
-            None => Ok(Some(ignored(typed, source))),
-        },
-        Foreign::Ignored | Foreign::IgnoredBoolean => Ok(Some(ignored(typed, source))),
+                )),
+                None => Ok(Some(ignored(raw_key, source))),
+            }
+        }
+        UnsupportedKind::Ignored | UnsupportedKind::IgnoredBoolean => {
+            Ok(Some(ignored(raw_key, source)))
+        }
     }
 }
 
-fn ignored(key: &str, source: Source) -> Note {
-    Note::KeyIgnored {
+fn ignored(key: &str, source: Source) -> Notice {
+    Notice::KeyIgnored {
         key: key.to_owned(),
         source,
     }
@@ -335,16 +347,16 @@ enum Value {
 
 impl Value {
     /// The value in the notation of the command line; `None` for null, which keeps the default.
-    fn text_for(&self, flag: &Row, source: &Source) -> Result<Option<String>, Refusal> {
-        let refuse = |allowed: &str| {
-            Err(Refusal::of_value(
+    fn text_for(&self, flag: &FlagSpec, source: &Source) -> Result<Option<String>, ConfigError> {
+        let reject = |allowed: &str| {
+            Err(ConfigError::invalid_value(
                 source,
                 flag.name,
                 &self.to_string(),
                 format!("expected {allowed}"),
             ))
         };
-        let unit = if flag.kind == Kind::Duration {
+        let unit = if flag.kind == ValueKind::Duration {
             "ns"
         } else {
             ""
@@ -352,22 +364,26 @@ impl Value {
         match (self, flag.kind) {
             (Value::Null, _) => Ok(None),
             (Value::Integer(number), _) => Ok(Some(format!("{number}{unit}"))),
-            (Value::Float(number), Kind::Number | Kind::Duration) => match whole(*number) {
-                Some(number) => Ok(Some(format!("{number}{unit}"))),
-                None => refuse("a whole number"),
-            },
-            (Value::Text(_), _) | (Value::Boolean(_), Kind::Boolean) => Ok(Some(self.to_string())),
-            (Value::Boolean(_) | Value::Float(_), _) => {
-                refuse("a text or a whole number; use quotes")
+            (Value::Float(number), ValueKind::Number | ValueKind::Duration) => {
+                match to_integer(*number) {
+                    Some(number) => Ok(Some(format!("{number}{unit}"))),
+                    None => reject("a whole number"),
+                }
             }
-            (Value::List(items), Kind::List) => {
+            (Value::Text(_), _) | (Value::Boolean(_), ValueKind::Boolean) => {
+                Ok(Some(self.to_string()))
+            }
+            (Value::Boolean(_) | Value::Float(_), _) => {
+                reject("a text or a whole number; use quotes")
+            }
+            (Value::List(items), ValueKind::List) => {
                 if items.iter().all(|item| matches!(item, Value::Text(_))) {
                     Ok(Some(self.to_string()))
                 } else {
-                    refuse("a list of texts")
+                    reject("a list of texts")
                 }
             }
-            (Value::List(_) | Value::Mapping(_), _) => refuse("one value"),
+            (Value::List(_) | Value::Mapping(_), _) => reject("one value"),
         }
     }
 
@@ -386,7 +402,7 @@ impl Value {
 }
 
 /// Converts a float such as `4e9` to an integer. Go formats numbers from 1e21 with an exponent, and then rejects them.
-fn whole(number: f64) -> Option<i128> {
+fn to_integer(number: f64) -> Option<i128> {
     let is_whole = number.fract() == 0.0 && number.abs() < 1e21;
     is_whole.then_some(number as i128)
 }

@@ -6,18 +6,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::duration;
-use super::note::Note;
-use super::refusal::{Refusal, Source};
-use super::typed::{self, Setting, Settings};
+use super::note::Notice;
+use super::refusal::{ConfigError, Source};
+use super::typed::{self, RawSetting, RawSettings};
 
 /// The metadata of a flag, for the help text and the configuration file.
-pub(super) struct Row {
+pub(super) struct FlagSpec {
     pub(super) name: &'static str,
     /// The section of the help text.
     pub(super) topic: &'static str,
     /// Placeholder for the value in the help text.
     pub(super) placeholder: &'static str,
-    pub(super) kind: Kind,
+    pub(super) kind: ValueKind,
     /// The default value as shown in the help text.
     pub(super) default: &'static str,
     pub(super) help: &'static str,
@@ -25,7 +25,7 @@ pub(super) struct Row {
 
 /// The types of value that the configuration file accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ValueKind {
     /// A string.
     Plain,
     /// A whole number.
@@ -56,7 +56,7 @@ pub(super) struct Text;
 pub(super) struct List;
 /// An integer that the caller interprets.
 #[derive(Clone, Copy)]
-pub(super) struct Whole;
+pub(super) struct Integer;
 /// An integer within bounds.
 #[derive(Clone, Copy)]
 pub(super) struct Number {
@@ -71,7 +71,7 @@ pub(super) struct Count;
 pub(super) struct Time;
 /// A duration; as in etcd, 0 selects the default.
 #[derive(Clone, Copy)]
-pub(super) struct Pause;
+pub(super) struct Interval;
 #[derive(Clone, Copy)]
 pub(super) struct Boolean;
 /// A flag without a value; the server prints something and exits.
@@ -79,73 +79,73 @@ pub(super) struct Boolean;
 pub(super) struct Switch;
 
 impl Text {
-    pub(super) const KIND: Kind = Kind::Plain;
+    pub(super) const KIND: ValueKind = ValueKind::Plain;
 }
 impl List {
-    pub(super) const KIND: Kind = Kind::List;
+    pub(super) const KIND: ValueKind = ValueKind::List;
 }
-impl Whole {
-    pub(super) const KIND: Kind = Kind::Number;
+impl Integer {
+    pub(super) const KIND: ValueKind = ValueKind::Number;
 }
 impl Number {
-    pub(super) const KIND: Kind = Kind::Number;
+    pub(super) const KIND: ValueKind = ValueKind::Number;
 }
 impl Count {
-    pub(super) const KIND: Kind = Kind::Number;
+    pub(super) const KIND: ValueKind = ValueKind::Number;
 }
 impl Time {
-    pub(super) const KIND: Kind = Kind::Duration;
+    pub(super) const KIND: ValueKind = ValueKind::Duration;
 }
-impl Pause {
-    pub(super) const KIND: Kind = Kind::Duration;
+impl Interval {
+    pub(super) const KIND: ValueKind = ValueKind::Duration;
 }
 impl Boolean {
-    pub(super) const KIND: Kind = Kind::Boolean;
+    pub(super) const KIND: ValueKind = ValueKind::Boolean;
 }
 impl Switch {
-    pub(super) const KIND: Kind = Kind::Switch;
+    pub(super) const KIND: ValueKind = ValueKind::Switch;
 }
 
 impl<V> Flag<V> {
     /// The explicit setting, if any. An empty value counts as unset, as in etcd's environment.
-    pub(super) fn get<'s>(&self, settings: &'s Settings) -> Option<&'s Setting> {
+    pub(super) fn get<'s>(&self, settings: &'s RawSettings) -> Option<&'s RawSetting> {
         settings.get(self.name)
     }
 
     /// The explicit value, or else the default.
-    pub(super) fn text<'s>(&self, settings: &'s Settings) -> &'s str {
+    pub(super) fn text<'s>(&self, settings: &'s RawSettings) -> &'s str {
         self.get(settings)
             .map_or(self.default, |setting| &setting.text)
     }
 
     /// Builds the error for an invalid value of this flag.
-    pub(super) fn refuse(&self, settings: &Settings, reason: impl Display) -> Refusal {
+    pub(super) fn invalid(&self, settings: &RawSettings, reason: impl Display) -> ConfigError {
         let source = self
             .get(settings)
             .map_or(&Source::Flag, |setting| &setting.source);
-        Refusal::of_value(source, self.name, self.text(settings), reason)
+        ConfigError::invalid_value(source, self.name, self.text(settings), reason)
     }
 
-    fn duration(&self, settings: &Settings) -> Result<Duration, Refusal> {
+    fn duration(&self, settings: &RawSettings) -> Result<Duration, ConfigError> {
         duration::parse(self.text(settings)).map_err(|reason| {
-            self.refuse(settings, format!("{reason}; expected a time such as 100ms"))
+            self.invalid(settings, format!("{reason}; expected a time such as 100ms"))
         })
     }
 
-    fn number(&self, settings: &Settings, min: u64, max: u64) -> Result<u64, Refusal> {
+    fn number(&self, settings: &RawSettings, min: u64, max: u64) -> Result<u64, ConfigError> {
         parse_number(self.text(settings))
             .and_then(|number| u64::try_from(number).ok())
             .filter(|number| (min..=max).contains(number))
             .ok_or_else(|| {
                 let reason = format!("expected a whole number from {min} to {max}");
-                self.refuse(settings, reason)
+                self.invalid(settings, reason)
             })
     }
 }
 
 impl Flag<Text> {
     /// The value as a path, if it is set.
-    pub(super) fn path(&self, settings: &Settings) -> Option<PathBuf> {
+    pub(super) fn path(&self, settings: &RawSettings) -> Option<PathBuf> {
         self.get(settings)
             .map(|setting| PathBuf::from(&setting.text))
     }
@@ -153,7 +153,7 @@ impl Flag<Text> {
 
 impl Flag<List> {
     /// The non-empty items.
-    pub(super) fn parts(&self, settings: &Settings) -> Vec<String> {
+    pub(super) fn parts(&self, settings: &RawSettings) -> Vec<String> {
         let parts = self.text(settings).split(',').map(str::trim);
         parts
             .filter(|part| !part.is_empty())
@@ -163,30 +163,30 @@ impl Flag<List> {
 }
 
 impl Flag<Boolean> {
-    pub(super) fn read(&self, settings: &Settings) -> Result<bool, Refusal> {
+    pub(super) fn read(&self, settings: &RawSettings) -> Result<bool, ConfigError> {
         let source = self
             .get(settings)
             .map_or(&Source::Flag, |setting| &setting.source);
-        typed::boolean(source, self.name, self.text(settings))
+        typed::parse_bool(source, self.name, self.text(settings))
     }
 }
 
 impl Flag<Number> {
-    pub(super) fn read(&self, settings: &Settings) -> Result<u64, Refusal> {
+    pub(super) fn read(&self, settings: &RawSettings) -> Result<u64, ConfigError> {
         self.number(settings, self.value.min, self.value.max)
     }
 
     /// For a maximum that etcd does not have: a larger value is clamped to it, with a notice.
     pub(super) fn read_clamped(
         &self,
-        settings: &Settings,
-        notes: &mut Vec<Note>,
-    ) -> Result<u64, Refusal> {
+        settings: &RawSettings,
+        notes: &mut Vec<Notice>,
+    ) -> Result<u64, ConfigError> {
         let (text, max) = (self.text(settings), self.value.max);
         if parse_number(text).is_none_or(|number| number <= max.into()) {
             return self.read(settings);
         }
-        notes.push(Note::Adjusted {
+        notes.push(Notice::Adjusted {
             name: self.name,
             typed: text.to_owned(),
             used: max.to_string(),
@@ -195,14 +195,14 @@ impl Flag<Number> {
     }
 
     /// For a flag whose maximum fits into a `u32`.
-    pub(super) fn read_small(&self, settings: &Settings) -> Result<u32, Refusal> {
+    pub(super) fn read_u32(&self, settings: &RawSettings) -> Result<u32, ConfigError> {
         let number = self.read(settings)?;
         Ok(u32::try_from(number).expect("the maximum is small"))
     }
 }
 
 impl Flag<Count> {
-    pub(super) fn read(&self, settings: &Settings) -> Result<NonZeroU64, Refusal> {
+    pub(super) fn read(&self, settings: &RawSettings) -> Result<NonZeroU64, ConfigError> {
         let number = self.number(settings, 0, u64::MAX)?;
         Ok(NonZeroU64::new(number).unwrap_or_else(|| {
             let default = self.default.parse();
@@ -212,13 +212,13 @@ impl Flag<Count> {
 }
 
 impl Flag<Time> {
-    pub(super) fn read(&self, settings: &Settings) -> Result<Duration, Refusal> {
+    pub(super) fn read(&self, settings: &RawSettings) -> Result<Duration, ConfigError> {
         self.duration(settings)
     }
 }
 
-impl Flag<Pause> {
-    pub(super) fn read(&self, settings: &Settings) -> Result<Duration, Refusal> {
+impl Flag<Interval> {
+    pub(super) fn read(&self, settings: &RawSettings) -> Result<Duration, ConfigError> {
         let default = || duration::parse(self.default).expect("the default is a time");
         match self.duration(settings)? {
             Duration::ZERO => Ok(default()),

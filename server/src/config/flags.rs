@@ -3,14 +3,16 @@
 //!
 //! A flag that is never read causes a dead code warning.
 
-use super::flag::{Boolean, Count, Flag, List, Number, Pause, Row, Switch, Text, Time, Whole};
+use super::flag::{
+    Boolean, Count, Flag, FlagSpec, Integer, Interval, List, Number, Switch, Text, Time,
+};
 
 /// Each learner costs the leader as much as a voter.
 const LEARNERS_MAX: u64 = 1_000;
 /// gRPC frames a message with a 32-bit length, and the receive limit is 512 KiB above this.
 const REQUEST_BYTES_MAX: u64 = i32::MAX as u64 - (512 << 10);
 /// A higher value would not limit anything.
-const ANSWER_MEMORY_BYTES_MAX: u64 = 1 << 40;
+const RESPONSE_MEMORY_BYTES_MAX: u64 = 1 << 40;
 /// A century, which cannot overflow the clock.
 const TOKEN_SECONDS_MAX: u64 = 100 * 366 * 24 * 3600;
 /// A gigabyte of pages in one commit.
@@ -29,7 +31,7 @@ macro_rules! flags {
             value: $type $({ min: $min, max: $max })?,
         };)*)*
 
-        pub(super) const FLAGS: &[Row] = &[$($(Row {
+        pub(super) const FLAGS: &[FlagSpec] = &[$($(FlagSpec {
             name: $name,
             topic: $topic,
             placeholder: $placeholder,
@@ -108,13 +110,13 @@ flags! {
             "last resort: remove all other members and continue as a one-member cluster";
     }
     "Limits" {
-        QUOTA_BACKEND_BYTES: Whole = "quota-backend-bytes" "BYTES" "0",
+        QUOTA_BACKEND_BYTES: Integer = "quota-backend-bytes" "BYTES" "0",
             "database size at which writes are rejected; 0 is 2 GiB, negative is no limit";
         NOSPACE_AUTO_DISARM: Boolean = "nospace-auto-disarm" "BOOL" "false",
             "disarm the NOSPACE alarm once the database is below its quota again";
         MAX_REQUEST_BYTES: Number(1, REQUEST_BYTES_MAX) = "max-request-bytes" "BYTES" "1572864",
             "maximum size of a client request";
-        ANSWER_MEMORY_BYTES: Number(0, ANSWER_MEMORY_BYTES_MAX) = "answer-memory-bytes" "BYTES" "0",
+        ANSWER_MEMORY_BYTES: Number(0, RESPONSE_MEMORY_BYTES_MAX) = "answer-memory-bytes" "BYTES" "0",
             "memory for responses in flight; 0 is a quarter of the machine's or cgroup's memory";
         MAX_TXN_OPS: Number(1, u64::MAX) = "max-txn-ops" "N" "128",
             "maximum operations in one transaction";
@@ -128,7 +130,7 @@ flags! {
             "history to keep: hours, a time such as 30m, or revisions; 0 disables";
         COMPACTION_BATCH_LIMIT: Count = "compaction-batch-limit" "N" "500",
             "revisions scanned in one batch of a compaction";
-        COMPACTION_SLEEP_INTERVAL: Pause = "compaction-sleep-interval" "TIME" "2ms",
+        COMPACTION_SLEEP_INTERVAL: Interval = "compaction-sleep-interval" "TIME" "2ms",
             "pause between two batches of a compaction";
     }
     "Authentication and TLS" {
@@ -204,7 +206,7 @@ flags! {
             "snapshot files to keep; 0 keeps all";
         MAX_WALS: Number(0, u32::MAX as u64) = "max-wals" "N" "5",
             "write-ahead log files to keep; 0 keeps all";
-        BACKEND_BATCH_INTERVAL: Pause = "backend-batch-interval" "TIME" "100ms",
+        BACKEND_BATCH_INTERVAL: Interval = "backend-batch-interval" "TIME" "100ms",
             "maximum time between commits to the database file";
         BACKEND_BATCH_LIMIT: Count = "backend-batch-limit" "N" "10000",
             "maximum changes per commit to the database file";
@@ -214,7 +216,7 @@ flags! {
             "pages that one commit moves to reclaim space";
         SPACE_RETURN_DISK_SHARE: Number(1, 100) = "space-return-disk-share" "PERCENT" "20",
             "maximum share of the time spent on these commits";
-        WATCH_PROGRESS_NOTIFY_INTERVAL: Pause = "watch-progress-notify-interval" "TIME" "10m",
+        WATCH_PROGRESS_NOTIFY_INTERVAL: Interval = "watch-progress-notify-interval" "TIME" "10m",
             "interval of progress notifications to idle watchers";
         GRPC_KEEPALIVE_INTERVAL: Time = "grpc-keepalive-interval" "TIME" "2h",
             "send a keepalive ping to connections idle this long; 0 disables";
@@ -258,6 +260,6 @@ flags! {
 }
 
 /// The flag called `name`.
-pub(super) fn find(name: &str) -> Option<&'static Row> {
+pub(super) fn find(name: &str) -> Option<&'static FlagSpec> {
     FLAGS.iter().find(|flag| flag.name == name)
 }

@@ -4,10 +4,10 @@ use super::flags::{FLAGS, find};
 
 /// etcd's settings that would create a different cluster than the operator wants if they were ignored. They are
 /// rejected in every source.
-const NEEDED: &[&str] = &["discovery", "discovery-config"];
+const REJECTED: &[&str] = &["discovery", "discovery-config"];
 
 /// The alternatives to the [`REJECTED`] settings, for the error message.
-pub(super) const NEEDED_ADVICE: &str = "discovery through etcd's v2 API is not supported, as in \
+pub(super) const REJECTED_ADVICE: &str = "discovery through etcd's v2 API is not supported, as in \
                                         etcd since 3.6; list the members with --initial-cluster or \
                                         --discovery-srv, or use --discovery-token and \
                                         --discovery-endpoints";
@@ -16,7 +16,7 @@ pub(super) const NEEDED_ADVICE: &str = "discovery through etcd's v2 API is not s
 const SECRET: &[&str] = &["discovery-password", "discovery-user"];
 
 /// The value of a setting for the log, masked if it is secret.
-pub(super) fn shown(name: &str, value: &str) -> String {
+pub(super) fn display_value(name: &str, value: &str) -> String {
     match SECRET.contains(&name) {
         true => "***".to_owned(),
         false => value.to_owned(),
@@ -119,15 +119,15 @@ pub(super) fn renamed(name: &str) -> Option<&str> {
 
 /// Whether this setting enables etcd 3.5's proxy mode. It must not be ignored: a member started instead of the proxy
 /// would create a cluster of its own.
-pub(super) fn makes_a_proxy(name: &str, value: &str) -> bool {
+pub(super) fn enables_proxy(name: &str, value: &str) -> bool {
     name == "proxy" && !["", "off", "false"].contains(&value)
 }
 
 /// The classification of a name that is not a supported flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Foreign {
+pub(super) enum UnsupportedKind {
     /// A setting of etcd that would be dangerous to ignore.
-    Needed,
+    Rejected,
     /// A setting of etcd with a value and without effect here.
     Ignored,
     /// A boolean setting of etcd without effect here.
@@ -137,34 +137,34 @@ pub(super) enum Foreign {
 }
 
 /// Classifies a name that is not a supported flag.
-pub(super) fn meaning(name: &str) -> Foreign {
-    if NEEDED.contains(&name) {
-        Foreign::Needed
+pub(super) fn classify(name: &str) -> UnsupportedKind {
+    if REJECTED.contains(&name) {
+        UnsupportedKind::Rejected
     } else if IGNORED.contains(&name) {
-        Foreign::Ignored
+        UnsupportedKind::Ignored
     } else if IGNORED_BOOLEANS.contains(&name) {
-        Foreign::IgnoredBoolean
+        UnsupportedKind::IgnoredBoolean
     } else {
-        Foreign::Unknown
+        UnsupportedKind::Unknown
     }
 }
 
 /// The flag whose name is closest to `input`, if it is close enough to be a typo.
-pub(super) fn nearest(typed: &str) -> Option<&'static str> {
-    nearest_of(typed, FLAGS.iter().map(|flag| flag.name))
+pub(super) fn nearest(input: &str) -> Option<&'static str> {
+    nearest_of(input, FLAGS.iter().map(|flag| flag.name))
 }
 
 /// The name that is closest to `input`, if it is close enough to be a typo.
 pub(super) fn nearest_of(
-    typed: &str,
+    input: &str,
     names: impl Iterator<Item = &'static str>,
 ) -> Option<&'static str> {
-    let typed = typed.to_lowercase().replace('_', "-");
-    let near_enough = (typed.chars().count() / 3).clamp(1, 4);
+    let input = input.to_lowercase().replace('_', "-");
+    let max_distance = (input.chars().count() / 3).clamp(1, 4);
     names
-        .map(|name| (edit_distance(&typed, name), name))
+        .map(|name| (edit_distance(&input, name), name))
         .min()
-        .filter(|(distance, _)| *distance <= near_enough)
+        .filter(|(distance, _)| *distance <= max_distance)
         .map(|(_, name)| name)
 }
 
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_of_the_finger_finds_the_flag() {
+    fn typo_suggests_nearest_flag() {
         assert_eq!(nearest("data-dri"), Some("data-dir"));
         assert_eq!(nearest("quota-backend-byte"), Some("quota-backend-bytes"));
         assert_eq!(nearest("listen_client_url"), Some("listen-client-urls"));
@@ -198,8 +198,8 @@ mod tests {
     }
 
     #[test]
-    fn no_flag_is_both_known_and_foreign() {
-        for name in NEEDED.iter().chain(IGNORED).chain(IGNORED_BOOLEANS) {
+    fn no_flag_is_both_supported_and_unsupported() {
+        for name in REJECTED.iter().chain(IGNORED).chain(IGNORED_BOOLEANS) {
             assert!(find(name).is_none(), "{name} is listed as foreign");
         }
     }

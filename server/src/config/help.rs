@@ -1,6 +1,6 @@
 use std::fmt::Write;
 
-use super::flag::Row;
+use super::flag::FlagSpec;
 use super::flags::FLAGS;
 use super::version::{ETCD_VERSION, HOLDFAST_VERSION};
 use crate::tools::Tool;
@@ -17,7 +17,7 @@ pub(super) fn help() -> String {
          Tools:\n",
     );
     for tool in Tool::ALL {
-        text.push_str(&format!("  {:10}{}\n", tool.word(), tool.summary()));
+        text.push_str(&format!("  {:10}{}\n", tool.name(), tool.summary()));
     }
     text.push_str(
         "\n\
@@ -33,7 +33,7 @@ pub(super) fn help() -> String {
     text
 }
 
-fn write_flag(text: &mut String, flag: &Row) -> std::fmt::Result {
+fn write_flag(text: &mut String, flag: &FlagSpec) -> std::fmt::Result {
     let mut head = format!("  --{}", flag.name);
     if !flag.placeholder.is_empty() {
         write!(head, "={}", flag.placeholder)?;
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_help_tells_every_flag_once_and_fits_a_terminal() {
+    fn help_lists_every_flag_once_and_fits_terminal() {
         let help = help();
         for flag in FLAGS {
             let line_starts = help
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_are_told() {
+    fn version_shows_holdfast_and_etcd_versions() {
         let version = version();
         assert!(version.starts_with(&format!("holdfast Version: {HOLDFAST_VERSION}\n")));
         assert!(

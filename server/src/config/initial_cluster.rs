@@ -6,8 +6,8 @@ use std::fmt::Display;
 use super::address::PeerUrl;
 use super::checked::URLS_MAX;
 use super::flags;
-use super::refusal::Refusal;
-use super::typed::Settings;
+use super::refusal::ConfigError;
+use super::typed::RawSettings;
 
 /// The maximum length of a DNS name.
 const DNS_NAME_BYTES_MAX: usize = 255;
@@ -32,12 +32,12 @@ pub struct DiscoverySrv {
 ///
 /// # Errors
 /// If `name` is not listed; the error names both settings.
-pub fn own_place(name: &str, initial_cluster: &[InitialMember]) -> Result<usize, Refusal> {
-    let place = initial_cluster
+pub fn own_index(name: &str, initial_cluster: &[InitialMember]) -> Result<usize, ConfigError> {
+    let index = initial_cluster
         .iter()
         .position(|member| member.name == name);
-    place.ok_or_else(|| {
-        Refusal::new(format!(
+    index.ok_or_else(|| {
+        ConfigError::new(format!(
             "couldn't find local name {name:?} in the initial cluster configuration; \
              add {name}=URL to --initial-cluster or change --name"
         ))
@@ -52,12 +52,12 @@ pub fn check_own_member(
     name: &str,
     advertised: &[PeerUrl],
     initial_cluster: &[InitialMember],
-) -> Result<usize, Refusal> {
-    let place = own_place(name, initial_cluster)?;
-    let own = &initial_cluster[place];
+) -> Result<usize, ConfigError> {
+    let index = own_index(name, initial_cluster)?;
+    let own = &initial_cluster[index];
     for url in &own.peer_urls {
         if !advertised.contains(url) {
-            return Err(Refusal::new(format!(
+            return Err(ConfigError::new(format!(
                 "--initial-cluster has {url} but missing from \
                  --initial-advertise-peer-urls={}",
                 join(advertised)
@@ -66,7 +66,7 @@ pub fn check_own_member(
     }
     for url in advertised {
         if !own.peer_urls.contains(url) {
-            return Err(Refusal::new(format!(
+            return Err(ConfigError::new(format!(
                 "--initial-advertise-peer-urls has {url} but missing from \
                  --initial-cluster={}={}",
                 own.name,
@@ -74,45 +74,47 @@ pub fn check_own_member(
             )));
         }
     }
-    Ok(place)
+    Ok(index)
 }
 
 pub(super) fn initial_cluster(
-    settings: &Settings,
+    settings: &RawSettings,
     own_name: &str,
     own_urls: &[PeerUrl],
-) -> Result<Vec<InitialMember>, Refusal> {
+) -> Result<Vec<InitialMember>, ConfigError> {
     let flag = flags::INITIAL_CLUSTER;
     match flag.get(settings) {
         None => Ok(vec![InitialMember {
             name: own_name.to_owned(),
             peer_urls: own_urls.to_vec(),
         }]),
-        Some(set) => InitialMember::list(&set.text).map_err(|reason| flag.refuse(settings, reason)),
+        Some(set) => {
+            InitialMember::parse_list(&set.text).map_err(|reason| flag.invalid(settings, reason))
+        }
     }
 }
 
-pub(super) fn discovery_srv(settings: &Settings) -> Result<Option<DiscoverySrv>, Refusal> {
+pub(super) fn discovery_srv(settings: &RawSettings) -> Result<Option<DiscoverySrv>, ConfigError> {
     let (domain, suffix) = (flags::DISCOVERY_SRV, flags::DISCOVERY_SRV_NAME);
     let Some(found) = domain.get(settings) else {
         return match suffix.get(settings) {
             None => Ok(None),
             Some(_) => {
                 let reason = "needs --discovery-srv, the domain of the records";
-                Err(suffix.refuse(settings, reason))
+                Err(suffix.invalid(settings, reason))
             }
         };
     };
     if flags::INITIAL_CLUSTER.get(settings).is_some() {
         let reason = "multiple discovery or bootstrap flags are set. Choose one of \
                       \"initial-cluster\" or \"discovery-srv\"";
-        return Err(domain.refuse(settings, reason));
+        return Err(domain.invalid(settings, reason));
     }
     for flag in [domain, suffix] {
         let text = flag.text(settings);
         let allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         if text.len() > DNS_NAME_BYTES_MAX || !text.chars().all(allowed) {
-            return Err(flag.refuse(settings, "expected a part of a DNS name"));
+            return Err(flag.invalid(settings, "expected a part of a DNS name"));
         }
     }
     Ok(Some(DiscoverySrv {
@@ -123,7 +125,7 @@ pub(super) fn discovery_srv(settings: &Settings) -> Result<Option<DiscoverySrv>,
 
 impl InitialMember {
     /// Parses `NAME=URL,…`; a member with several URLs appears several times. Empty parts are skipped, as in etcd.
-    pub fn list(text: &str) -> Result<Vec<InitialMember>, String> {
+    pub fn parse_list(text: &str) -> Result<Vec<InitialMember>, String> {
         let mut members: Vec<InitialMember> = Vec::new();
         let mut seen = BTreeSet::new();
         for part in text.split(',').filter(|part| !part.trim().is_empty()) {

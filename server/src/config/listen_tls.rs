@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use super::flag::{Flag, List, Text};
 use super::flags;
-use super::note::Note;
-use super::refusal::Refusal;
+use super::note::Notice;
+use super::refusal::ConfigError;
 use super::tls::{TlsSettings, cipher_suite};
-use super::typed::Settings;
+use super::typed::RawSettings;
 
 /// TLS settings of a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,9 +23,9 @@ pub enum ListenTls {
 }
 
 pub(super) fn tls(
-    settings: &Settings,
-    notes: &mut Vec<Note>,
-) -> Result<Option<ListenTls>, Refusal> {
+    settings: &RawSettings,
+    notes: &mut Vec<Notice>,
+) -> Result<Option<ListenTls>, ConfigError> {
     let common = common_tls(settings, Some(notes))?;
     let years = self_signed_years(settings)?;
     let listeners = [
@@ -34,13 +34,13 @@ pub(super) fn tls(
         flags::LISTEN_METRICS_URLS,
     ];
     let uses_https = first_https(settings, &listeners);
-    let Some((certificate, key)) = pair(settings, flags::CERT_FILE, flags::KEY_FILE)? else {
+    let Some((certificate, key)) = key_pair(settings, flags::CERT_FILE, flags::KEY_FILE)? else {
         return match (uses_https, flags::AUTO_TLS.read(settings)?) {
             (_, true) => Ok(Some(ListenTls::SelfSigned(years))),
             (None, false) => Ok(None),
             (Some(flag), false) if flag.name == flags::LISTEN_METRICS_URLS.name => {
                 let reason = "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url";
-                Err(flag.refuse(settings, reason))
+                Err(flag.invalid(settings, reason))
             }
             (Some(flag), false) => {
                 let mut urls = flag.text(settings).split(',').map(str::trim);
@@ -55,7 +55,7 @@ pub(super) fn tls(
                      --cert-file and --key-file, or --auto-tls",
                     address.unwrap_or_default()
                 );
-                Err(flag.refuse(settings, reason))
+                Err(flag.invalid(settings, reason))
             }
         };
     };
@@ -66,8 +66,8 @@ pub(super) fn tls(
     Ok(Some(ListenTls::Files(TlsSettings {
         certificate,
         key,
-        authorities: flags::TRUSTED_CA_FILE.path(settings),
-        revocations: flags::CLIENT_CRL_FILE.path(settings),
+        ca_file: flags::TRUSTED_CA_FILE.path(settings),
+        crl_file: flags::CLIENT_CRL_FILE.path(settings),
         client_auth,
         allowed_hostnames: flags::CLIENT_CERT_ALLOWED_HOSTNAME.parts(settings),
         allowed_common_names: flags::CLIENT_CERT_ALLOWED_CN.parts(settings),
@@ -76,9 +76,9 @@ pub(super) fn tls(
 }
 
 pub(super) fn peer_tls(
-    settings: &Settings,
-    notes: &mut Vec<Note>,
-) -> Result<Option<ListenTls>, Refusal> {
+    settings: &RawSettings,
+    notes: &mut Vec<Notice>,
+) -> Result<Option<ListenTls>, ConfigError> {
     let common = common_tls(settings, None)?;
     let years = self_signed_years(settings)?;
     let common_names = flags::PEER_CERT_ALLOWED_CN;
@@ -88,26 +88,26 @@ pub(super) fn peer_tls(
         let reason = format!(
             "AllowedCNs and AllowedHostnames are mutually exclusive ({allowed_hostnames:?})"
         );
-        return Err(common_names.refuse(settings, reason));
+        return Err(common_names.invalid(settings, reason));
     }
-    let dialing_pair = pair(
+    let client_key_pair = key_pair(
         settings,
         flags::PEER_CLIENT_CERT_FILE,
         flags::PEER_CLIENT_KEY_FILE,
     )?;
     let uses_https = first_https(settings, &[flags::LISTEN_PEER_URLS]);
     let authorities = flags::PEER_TRUSTED_CA_FILE.path(settings);
-    let files = pair(settings, flags::PEER_CERT_FILE, flags::PEER_KEY_FILE)?;
+    let files = key_pair(settings, flags::PEER_CERT_FILE, flags::PEER_KEY_FILE)?;
     let Some((certificate, key)) = files else {
         return match (uses_https, flags::PEER_AUTO_TLS.read(settings)?) {
             (_, true) => Ok(Some(ListenTls::SelfSigned(years))),
             (None, false) => {
-                notes.extend(authorities.map(|_| Note::FlagIgnored {
+                notes.extend(authorities.map(|_| Notice::FlagIgnored {
                     name: format!("--{}", flags::PEER_TRUSTED_CA_FILE.name),
                 }));
                 Ok(None)
             }
-            (Some(flag), false) => Err(flag.refuse(
+            (Some(flag), false) => Err(flag.invalid(
                 settings,
                 "https needs a certificate, but KeyFile and CertFile are not presented: set \
                  --peer-cert-file and --peer-key-file, or --peer-auto-tls",
@@ -122,22 +122,25 @@ pub(super) fn peer_tls(
         certificate,
         key,
         client_auth,
-        authorities,
-        revocations: flags::PEER_CRL_FILE.path(settings),
+        ca_file: authorities,
+        crl_file: flags::PEER_CRL_FILE.path(settings),
         allowed_hostnames,
         allowed_common_names,
-        dialing_pair,
+        client_key_pair,
         ..common
     })))
 }
 
 /// The common settings for clients and members: TLS versions and cipher suites.
-fn common_tls(settings: &Settings, notes: Option<&mut Vec<Note>>) -> Result<TlsSettings, Refusal> {
+fn common_tls(
+    settings: &RawSettings,
+    notes: Option<&mut Vec<Notice>>,
+) -> Result<TlsSettings, ConfigError> {
     let version = |flag: Flag<Text>| match flag.get(settings) {
         None => Ok(None),
         Some(setting) if setting.text == "TLS1.2" => Ok(Some(2)),
         Some(setting) if setting.text == "TLS1.3" => Ok(Some(3)),
-        Some(_) => Err(flag.refuse(settings, "expected TLS1.2 or TLS1.3")),
+        Some(_) => Err(flag.invalid(settings, "expected TLS1.2 or TLS1.3")),
     };
     let (oldest, newest) = (
         version(flags::TLS_MIN_VERSION)?,
@@ -145,7 +148,7 @@ fn common_tls(settings: &Settings, notes: Option<&mut Vec<Note>>) -> Result<TlsS
     );
     if let (Some(3), Some(2)) = (oldest, newest) {
         let reason = "min version (TLS1.3) is greater than max version (TLS1.2)".to_owned();
-        return Err(Refusal::new(reason));
+        return Err(ConfigError::new(reason));
     }
     let (cipher_suites, unknown) = flags::CIPHER_SUITES
         .parts(settings)
@@ -155,7 +158,7 @@ fn common_tls(settings: &Settings, notes: Option<&mut Vec<Note>>) -> Result<TlsS
         notes.extend(
             unknown
                 .into_iter()
-                .map(|name| Note::CipherSuiteUnknown { name }),
+                .map(|name| Notice::CipherSuiteUnknown { name }),
         );
     }
     Ok(TlsSettings {
@@ -166,23 +169,23 @@ fn common_tls(settings: &Settings, notes: Option<&mut Vec<Note>>) -> Result<TlsS
     })
 }
 
-fn self_signed_years(settings: &Settings) -> Result<u64, Refusal> {
+fn self_signed_years(settings: &RawSettings) -> Result<u64, ConfigError> {
     let flag = flags::SELF_SIGNED_CERT_VALIDITY;
     match flag.read(settings)? {
         0 => {
             let reason = "selfSignedCertValidity is invalid,it should be greater than 0";
-            Err(flag.refuse(settings, reason))
+            Err(flag.invalid(settings, reason))
         }
         years => Ok(years),
     }
 }
 
 /// A certificate and its key; setting only one of them is an error.
-pub(super) fn pair(
-    settings: &Settings,
+pub(super) fn key_pair(
+    settings: &RawSettings,
     certificate: Flag<Text>,
     key: Flag<Text>,
-) -> Result<Option<(PathBuf, PathBuf)>, Refusal> {
+) -> Result<Option<(PathBuf, PathBuf)>, ConfigError> {
     let one = match (certificate.path(settings), key.path(settings)) {
         (Some(certificate), Some(key)) => return Ok(Some((certificate, key))),
         (None, None) => return Ok(None),
@@ -193,17 +196,17 @@ pub(super) fn pair(
         "KeyFile and CertFile must both be present; set --{} and --{}",
         certificate.name, key.name
     );
-    Err(one.refuse(settings, reason))
+    Err(one.invalid(settings, reason))
 }
 
-fn certificate_unused(settings: &Settings, listener: Flag<List>) -> Note {
-    Note::CertificateUnused {
+fn certificate_unused(settings: &RawSettings, listener: Flag<List>) -> Notice {
+    Notice::CertificateUnused {
         url: listener.text(settings).to_owned(),
     }
 }
 
 /// The first of these listeners with a URL that uses TLS.
-fn first_https(settings: &Settings, listeners: &[Flag<List>]) -> Option<Flag<List>> {
+fn first_https(settings: &RawSettings, listeners: &[Flag<List>]) -> Option<Flag<List>> {
     let uses_tls = |flag: &&Flag<List>| {
         let mut urls = flag.text(settings).split(',').map(str::trim);
         urls.any(|url| url.starts_with("https:") || url.starts_with("unixs:"))

@@ -23,21 +23,21 @@ mod typed;
 mod values;
 mod version;
 
-pub use address::{Address, AddressError, ClientUrl, Door, MetricsUrl, PeerUrl, Place};
+pub use address::{Address, AddressError, BindAddress, ClientUrl, MetricsUrl, PeerUrl, UrlTarget};
 pub use checked::{
     AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles,
     LogFormat, LogLevel, LogOutput, Quota,
 };
-pub use discovery::{DialTls, Discovery, User};
-pub use initial_cluster::{DiscoverySrv, InitialMember, check_own_member, own_place};
+pub use discovery::{Discovery, DiscoveryTls, DiscoveryUser};
+pub use initial_cluster::{DiscoverySrv, InitialMember, check_own_member, own_index};
 pub use listen_tls::ListenTls;
-pub use note::Note;
-pub use refusal::{Refusal, Source};
+pub use note::Notice;
+pub use refusal::{ConfigError, Source};
 pub use tls::TlsSettings;
 pub(crate) use tls::cipher_suite;
-pub use told::Told;
+pub use told::EffectiveSettings;
 pub use values::{MetricsDetail, SpaceReturnPace};
-pub use version::{ETCD_VERSION, FORM_OF_TODAY_SINCE, HOLDFAST_VERSION};
+pub use version::{CURRENT_ENTRY_FORMAT_SINCE, ETCD_VERSION, HOLDFAST_VERSION};
 
 #[cfg(test)]
 mod tests;

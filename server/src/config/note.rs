@@ -5,7 +5,7 @@ use super::{flags, foreign};
 
 /// A warning or remark about valid settings. Notices are collected until logging is initialized.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Note {
+pub enum Notice {
     /// An environment variable is in effect.
     VariableUsed {
         /// Its full name.
@@ -25,9 +25,7 @@ pub enum Note {
         name: String,
     },
     /// All settings come from a file.
-    FileLoaded {
-        path: PathBuf,
-    },
+    FileLoaded { path: PathBuf },
     /// A key of the file has no effect.
     KeyIgnored {
         key: String,
@@ -55,13 +53,9 @@ pub enum Note {
         new: String,
     },
     /// An unsupported cipher suite.
-    CipherSuiteUnknown {
-        name: String,
-    },
+    CipherSuiteUnknown { name: String },
     /// A certificate is configured, but a URL does not use TLS.
-    CertificateUnused {
-        url: String,
-    },
+    CertificateUnused { url: String },
     /// A value out of range was replaced.
     Adjusted {
         /// The flag's name.
@@ -72,15 +66,11 @@ pub enum Note {
         used: String,
     },
     /// An unknown option in `--auth-token`.
-    TokenOptionUnknown {
-        name: String,
-    },
+    TokenOptionUnknown { name: String },
     /// The member has the default name.
     DefaultName,
     /// The data directory is the default one.
-    DefaultDataDir {
-        path: PathBuf,
-    },
+    DefaultDataDir { path: PathBuf },
     /// The quota is so large that the database would be slow to copy and to open.
     QuotaAboveMaximum {
         /// The quota in bytes.
@@ -97,16 +87,16 @@ pub enum Note {
     },
 }
 
-impl Note {
+impl Notice {
     /// Lists the unknown and misplaced keys of the configuration file, if any. They may explain a failed startup.
-    pub fn unknown_keys(notes: &[Note]) -> Option<String> {
+    pub fn unknown_keys(notes: &[Notice]) -> Option<String> {
         let (mut file, mut keys) = (None, Vec::new());
         for note in notes {
-            if let Note::KeyIgnored {
+            if let Notice::KeyIgnored {
                 key,
                 source: Source::File { path, .. },
             } = note
-                && foreign::meaning(key) == foreign::Foreign::Unknown
+                && foreign::classify(key) == foreign::UnsupportedKind::Unknown
             {
                 file = Some(path);
                 keys.push(match flags::find(key) {
@@ -125,16 +115,16 @@ impl Note {
     /// Logs the notice, with etcd's wording where etcd has the message.
     pub fn log(&self) {
         match self {
-            Note::VariableUsed { name, value } => tracing::info!(
+            Notice::VariableUsed { name, value } => tracing::info!(
                 "variable-name" = name,
                 "variable-value" = value,
                 "recognized and used environment variable"
             ),
-            Note::VariableUnknown { name, meant: None } => tracing::warn!(
+            Notice::VariableUnknown { name, meant: None } => tracing::warn!(
                 "environment-variable" = name,
                 "unrecognized environment variable"
             ),
-            Note::VariableUnknown {
+            Notice::VariableUnknown {
                 name,
                 meant: Some(meant),
             } => tracing::warn!(
@@ -142,16 +132,16 @@ impl Note {
                 "did-you-mean" = meant,
                 "unrecognized environment variable"
             ),
-            Note::VariableSpecial { name } => tracing::warn!(
+            Notice::VariableSpecial { name } => tracing::warn!(
                 "environment-variable" = name,
                 "cannot set special environment variable"
             ),
-            Note::FileLoaded { path } => tracing::info!(
+            Notice::FileLoaded { path } => tracing::info!(
                 path = %path.display(),
                 "loaded server configuration, other configuration command line flags and \
                  environment variables will be ignored if provided"
             ),
-            Note::KeyIgnored { key, source } => {
+            Notice::KeyIgnored { key, source } => {
                 let line = source.line();
                 tracing::warn!(
                     key,
@@ -159,7 +149,7 @@ impl Note {
                     "ignoring an unknown key in the configuration file"
                 );
             }
-            Note::KeyRepeated { key, source } => {
+            Notice::KeyRepeated { key, source } => {
                 let line = source.line();
                 tracing::warn!(
                     key,
@@ -167,55 +157,55 @@ impl Note {
                     "duplicate key in the configuration file; this value is overridden"
                 );
             }
-            Note::MaxSnapshotsDeprecated => tracing::warn!(
+            Notice::MaxSnapshotsDeprecated => tracing::warn!(
                 "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."
             ),
-            Note::FlagIgnored { name } if name == "--v2-deprecation" => tracing::warn!(
+            Notice::FlagIgnored { name } if name == "--v2-deprecation" => tracing::warn!(
                 "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default \
                  value is enforced, ignoring user input."
             ),
-            Note::FlagIgnored { name } => tracing::warn!(
+            Notice::FlagIgnored { name } => tracing::warn!(
                 "flag-name" = name,
                 "ignoring an etcd setting that has no effect in Holdfast"
             ),
-            Note::Renamed { old, new } => {
+            Notice::Renamed { old, new } => {
                 tracing::warn!(
                     old,
                     new,
                     "a setting was renamed and its old name is deprecated"
                 );
             }
-            Note::CipherSuiteUnknown { name } => tracing::warn!(
+            Notice::CipherSuiteUnknown { name } => tracing::warn!(
                 "cipher-suite" = name,
                 "ignoring an unsupported cipher suite"
             ),
-            Note::CertificateUnused { url } => tracing::warn!(
+            Notice::CertificateUnused { url } => tracing::warn!(
                 url,
                 "a certificate is configured but the URL scheme is http; serving this URL without \
                  TLS"
             ),
-            Note::Adjusted { name, typed, used } => tracing::warn!(
+            Notice::Adjusted { name, typed, used } => tracing::warn!(
                 "flag-name" = name,
                 typed,
                 used,
                 "a setting is out of range; using another value"
             ),
-            Note::TokenOptionUnknown { name } => {
+            Notice::TokenOptionUnknown { name } => {
                 tracing::warn!(option = name, "unknown option of --auth-token");
             }
-            Note::DefaultName => tracing::warn!(
+            Notice::DefaultName => tracing::warn!(
                 "it isn't recommended to use default name, please set a value for --name"
             ),
-            Note::DefaultDataDir { path } => tracing::warn!(
+            Notice::DefaultDataDir { path } => tracing::warn!(
                 "data-dir" = %path.display(),
                 "'data-dir' was empty; using default"
             ),
-            Note::QuotaAboveMaximum { bytes, recommended } => tracing::warn!(
+            Notice::QuotaAboveMaximum { bytes, recommended } => tracing::warn!(
                 "quota-size-bytes" = bytes,
                 "quota-maximum-size-bytes" = recommended,
                 "quota exceeds the maximum value"
             ),
-            Note::RequestLimitAboveRecommended { bytes, recommended } => tracing::warn!(
+            Notice::RequestLimitAboveRecommended { bytes, recommended } => tracing::warn!(
                 "max-request-bytes" = bytes,
                 "recommended-request-bytes" = recommended,
                 "exceeded recommended request limit"

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::address::{Address, ClientUrl, Door, PeerUrl};
+use super::address::{Address, BindAddress, ClientUrl, PeerUrl};
 use super::checked::Config;
 use super::flags;
 use super::initial_cluster::InitialMember;
@@ -13,27 +13,27 @@ impl Config {
     ///
     /// These are etcd's rules, with one exception: an initial cluster that names the default URL keeps it.
     pub fn advertise_host(&mut self, host: IpAddr) -> bool {
-        let of_clients = own_url(&self.listen_client_urls[0], host).filter(|_| {
+        let client_url = own_url(&self.listen_client_urls[0], host).filter(|_| {
             is_default(
                 &self.advertise_client_urls,
                 flags::LISTEN_CLIENT_URLS.default,
             )
         });
-        let of_members = own_url(&self.listen_peer_urls[0], host)
+        let peer_url = own_url(&self.listen_peer_urls[0], host)
             .filter(|_| {
                 is_default(
                     &self.initial_advertise_peer_urls,
                     flags::LISTEN_PEER_URLS.default,
                 )
             })
-            .filter(|_| self.names_default_url_alone_or_not());
-        let is_told = of_clients.is_some() || of_members.is_some();
-        if let Some(url) = of_clients {
+            .filter(|_| self.can_replace_default_peer_url());
+        let is_replaced = client_url.is_some() || peer_url.is_some();
+        if let Some(url) = client_url {
             let url =
                 ClientUrl::to_advertise(&url).expect("an address and a port make a valid URL");
             self.advertise_client_urls = vec![url];
         }
-        if let Some(url) = of_members {
+        if let Some(url) = peer_url {
             let url = PeerUrl::to_advertise(&url).expect("an address and a port make a valid URL");
             if let [own] = self.initial_cluster.as_mut_slice()
                 && is_default(&own.peer_urls, flags::LISTEN_PEER_URLS.default)
@@ -42,11 +42,11 @@ impl Config {
             }
             self.initial_advertise_peer_urls = vec![url];
         }
-        is_told
+        is_replaced
     }
 
     /// Whether the initial cluster has only one member, or does not contain the default URL.
-    fn names_default_url_alone_or_not(&self) -> bool {
+    fn can_replace_default_peer_url(&self) -> bool {
         let is_local =
             |member: &InitialMember| is_default(&member.peer_urls, flags::LISTEN_PEER_URLS.default);
         self.initial_cluster.len() == 1 || !self.initial_cluster.iter().any(is_local)
@@ -55,12 +55,12 @@ impl Config {
 
 /// The URL of `listen` with the address `host`, if `listen` binds the IPv4 wildcard address.
 fn own_url(listen: &Address, host: IpAddr) -> Option<String> {
-    let Some(Door::Port(address)) = listen.door() else {
+    let Some(BindAddress::Port(address)) = listen.bind_address() else {
         return None;
     };
-    let is_everywhere = address.is_ipv4() && address.ip().is_unspecified();
+    let is_wildcard = address.is_ipv4() && address.ip().is_unspecified();
     // Like etcd, keep the scheme of the default URL.
-    is_everywhere.then(|| format!("http://{}", std::net::SocketAddr::new(host, address.port())))
+    is_wildcard.then(|| format!("http://{}", std::net::SocketAddr::new(host, address.port())))
 }
 
 fn is_default<U: std::ops::Deref<Target = Address>>(urls: &[U], default: &str) -> bool {

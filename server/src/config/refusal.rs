@@ -31,25 +31,25 @@ impl Source {
 /// exits with [`ConfigError::EXIT_CODE`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Refusal(String);
+pub struct ConfigError(String);
 
-impl Refusal {
+impl ConfigError {
     /// The exit code for an invalid configuration.
     pub const EXIT_CODE: u8 = 2;
 
     /// An error that is not about a single setting.
-    pub(super) fn new(text: impl AsRef<str>) -> Refusal {
-        Refusal(visible(text.as_ref()))
+    pub(super) fn new(text: impl AsRef<str>) -> ConfigError {
+        ConfigError(escape_control(text.as_ref()))
     }
 
     /// An error about the `value` of the flag `name`, in the notation of its source.
-    pub(super) fn of_value(
+    pub(super) fn invalid_value(
         source: &Source,
         name: &str,
         value: &str,
         reason: impl fmt::Display,
-    ) -> Refusal {
-        Refusal::new(match source {
+    ) -> ConfigError {
+        ConfigError::new(match source {
             Source::Flag => format!("--{name}={value}: {reason}"),
             Source::Environment => format!("{}={value}: {reason}", environment_name(name)),
             Source::File { path, line } => {
@@ -60,7 +60,7 @@ impl Refusal {
 }
 
 /// Escapes control characters, as in `\r`: a terminal would interpret them, and journalctl would hide the line.
-fn visible(text: &str) -> String {
+fn escape_control(text: &str) -> String {
     let mut visible = String::with_capacity(text.len());
     for letter in text.chars() {
         match letter.is_control() {

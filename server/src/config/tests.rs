@@ -23,7 +23,7 @@ fn run(
         file.map(str::to_owned)
             .ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
     };
-    Config::from_sources(&arguments, &environment, read).map_err(|refusal| refusal.to_string())
+    Config::from_sources(&arguments, &environment, read).map_err(|error| error.to_string())
 }
 
 fn config(invocation: Result<Invocation, String>) -> Config {
@@ -56,11 +56,11 @@ fn peer_url(text: &str) -> PeerUrl {
 fn check_bootstrap(config: &Config) -> Result<usize, String> {
     let advertised = &config.initial_advertise_peer_urls;
     check_own_member(&config.name, advertised, &config.initial_cluster)
-        .map_err(|refusal| refusal.to_string())
+        .map_err(|error| error.to_string())
 }
 
 #[test]
-fn without_settings_etcds_defaults_hold() {
+fn defaults_match_etcd() {
     let config = with_flags(&[]);
     let expected = Config {
         name: "default".into(),
@@ -91,7 +91,7 @@ fn without_settings_etcds_defaults_hold() {
         quota: Quota::Bytes(2_147_483_648),
         max_request_bytes: 1_572_864,
         max_txn_ops: 128,
-        answer_memory_bytes: None,
+        response_memory_bytes: None,
         auto_compaction: AutoCompaction::Off,
         tls: None,
         peer_tls: None,
@@ -132,12 +132,12 @@ fn without_settings_etcds_defaults_hold() {
         log_level: LogLevel::Info,
         log_format: LogFormat::Json,
         log_outputs: vec![LogOutput::Stderr],
-        defragment_from: 0,
+        defrag_threshold_bytes: 0,
         metrics: MetricsDetail::Basic,
         listen_metrics_urls: Vec::new(),
         notes: vec![
-            Note::DefaultName,
-            Note::DefaultDataDir {
+            Notice::DefaultName,
+            Notice::DefaultDataDir {
                 path: "default.etcd".into(),
             },
         ],
@@ -154,7 +154,7 @@ const ACCEPTED: &[Accepted] = &[
     ("data-dir", "/d", |c| {
         c.data_dir = "/d".into();
         c.notes
-            .retain(|note| !matches!(note, Note::DefaultDataDir { .. }));
+            .retain(|note| !matches!(note, Notice::DefaultDataDir { .. }));
     }),
     (
         "auth-token",
@@ -296,7 +296,7 @@ const ACCEPTED: &[Accepted] = &[
         c.space_return.disk_percent = 100;
     }),
     ("answer-memory-bytes", "67108864", |c| {
-        c.answer_memory_bytes = Some(67_108_864);
+        c.response_memory_bytes = Some(67_108_864);
     }),
     ("nospace-auto-disarm", "true", |c| {
         c.nospace_auto_disarm = true;
@@ -318,14 +318,14 @@ const ACCEPTED: &[Accepted] = &[
     }),
     ("quota-backend-bytes", "8589934593", |c| {
         c.quota = Quota::Bytes((8 << 30) + 1);
-        c.notes.push(Note::QuotaAboveMaximum {
+        c.notes.push(Notice::QuotaAboveMaximum {
             bytes: (8 << 30) + 1,
             recommended: 8 << 30,
         });
     }),
     ("max-request-bytes", "10485761", |c| {
         c.max_request_bytes = 10_485_761;
-        c.notes.push(Note::RequestLimitAboveRecommended {
+        c.notes.push(Notice::RequestLimitAboveRecommended {
             bytes: 10_485_761,
             recommended: 10_485_760,
         });
@@ -369,10 +369,10 @@ const ACCEPTED: &[Accepted] = &[
     }),
     ("max-snapshots", "0", |c| {
         c.max_snapshots = KeepFiles::All;
-        c.notes.push(Note::MaxSnapshotsDeprecated);
+        c.notes.push(Notice::MaxSnapshotsDeprecated);
     }),
     ("bootstrap-defrag-threshold-megabytes", "2", |c| {
-        c.defragment_from = 2 << 20;
+        c.defrag_threshold_bytes = 2 << 20;
     }),
     ("max-wals", "1", |c| {
         c.max_wals = KeepFiles::Newest(count(1));
@@ -410,7 +410,7 @@ const ACCEPTED: &[Accepted] = &[
 ];
 
 #[test]
-fn every_setting_means_the_same_as_flag_variable_and_key() {
+fn flag_variable_and_file_key_are_equivalent() {
     for (name, value, change) in ACCEPTED {
         let mut expected = with_flags(&[]);
         change(&mut expected);
@@ -422,7 +422,7 @@ fn every_setting_means_the_same_as_flag_variable_and_key() {
             "--{case}"
         );
         assert_eq!(
-            with_flags(&apart(name, value)),
+            with_flags(&separate_arguments(name, value)),
             expected,
             "--{name} {value}"
         );
@@ -434,7 +434,7 @@ fn every_setting_means_the_same_as_flag_variable_and_key() {
 
         let variable = refusal::environment_name(name);
         let mut by_variable = config(run(&[], &[(&variable, value)], None));
-        let used = Note::VariableUsed {
+        let used = Notice::VariableUsed {
             name: variable,
             value: (*value).into(),
         };
@@ -444,7 +444,7 @@ fn every_setting_means_the_same_as_flag_variable_and_key() {
         let mut by_key = with_file(&format!("{name}: \"{value}\"\n"));
         assert_eq!(
             by_key.notes.remove(0),
-            Note::FileLoaded {
+            Notice::FileLoaded {
                 path: "f.yml".into()
             }
         );
@@ -453,17 +453,17 @@ fn every_setting_means_the_same_as_flag_variable_and_key() {
 }
 
 /// Flag and value as two arguments, except for booleans.
-fn apart(name: &str, value: &str) -> Vec<&'static str> {
+fn separate_arguments(name: &str, value: &str) -> Vec<&'static str> {
     let flag = flags::find(name).expect("a flag of ours");
     let argument = match flag.kind {
-        flag::Kind::Boolean => vec![format!("--{name}={value}")],
+        flag::ValueKind::Boolean => vec![format!("--{name}={value}")],
         _ => vec![format!("--{name}"), value.to_owned()],
     };
     argument.into_iter().map(|text| &*text.leak()).collect()
 }
 
 /// Invalid values, with a part of the error that says what is allowed.
-const REFUSED: &[(&str, &str, &str)] = &[
+const REJECTED: &[(&str, &str, &str)] = &[
     (
         "listen-client-urls",
         "127.0.0.1:2379",
@@ -706,13 +706,13 @@ const REFUSED: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn a_value_out_of_range_is_refused_with_its_name_and_what_is_allowed() {
-    for (name, value, allowed) in REFUSED {
+fn invalid_value_error_names_setting_and_allowed_values() {
+    for (name, value, allowed) in REJECTED {
         let variable = refusal::environment_name(name);
         let cases = [
             (
                 format!("--{name}={value}: "),
-                run(&apart(name, value), &[], None),
+                run(&separate_arguments(name, value), &[], None),
             ),
             (
                 format!("{variable}={value}: "),
@@ -742,8 +742,8 @@ fn a_value_out_of_range_is_refused_with_its_name_and_what_is_allowed() {
 }
 
 #[test]
-fn every_flag_has_a_good_and_a_bad_value_in_these_tables() {
-    let anything_goes = [
+fn every_flag_has_valid_and_invalid_test_values() {
+    let accept_any_value = [
         "metrics",
         "discovery-dial-timeout",
         "discovery-request-timeout",
@@ -775,7 +775,7 @@ fn every_flag_has_a_good_and_a_bad_value_in_these_tables() {
         "tls-max-version",
         "trusted-ca-file",
     ];
-    let tested_apart = [
+    let tested_separately = [
         "name",
         "listen-client-urls",
         "client-cert-allowed-cn",
@@ -818,18 +818,18 @@ fn every_flag_has_a_good_and_a_bad_value_in_these_tables() {
         "trusted-ca-file",
     ];
     for flag in flags::FLAGS {
-        if flag.kind == flag::Kind::Switch || flag.name == "config-file" {
+        if flag.kind == flag::ValueKind::Switch || flag.name == "config-file" {
             continue;
         }
         let accepted = ACCEPTED.iter().any(|(name, ..)| *name == flag.name);
-        let refused = REFUSED.iter().any(|(name, ..)| *name == flag.name);
+        let refused = REJECTED.iter().any(|(name, ..)| *name == flag.name);
         assert!(
-            accepted || tested_apart.contains(&flag.name),
+            accepted || tested_separately.contains(&flag.name),
             "no good value of {}",
             flag.name
         );
         assert!(
-            refused || anything_goes.contains(&flag.name),
+            refused || accept_any_value.contains(&flag.name),
             "no bad value of {}",
             flag.name
         );
@@ -837,25 +837,25 @@ fn every_flag_has_a_good_and_a_bad_value_in_these_tables() {
 }
 
 #[test]
-fn a_name_names_the_data_and_the_initial_member() {
+fn name_sets_default_data_dir_and_initial_member() {
     let config = with_flags(&["--name", "m1"]);
     assert_eq!(config.data_dir, PathBuf::from("m1.etcd"));
     assert_eq!(config.initial_cluster[0].name, "m1");
     assert_eq!(
         config.notes,
-        [Note::DefaultDataDir {
+        [Notice::DefaultDataDir {
             path: "m1.etcd".into()
         }]
     );
     assert!(
         with_flags(&["--name=default"])
             .notes
-            .contains(&Note::DefaultName)
+            .contains(&Notice::DefaultName)
     );
 }
 
 #[test]
-fn clients_are_told_urls_when_the_listeners_are_set() {
+fn listen_client_urls_require_advertise_client_urls() {
     let config = with_flags(&[
         "--listen-client-urls=http://0.0.0.0:2379,http://127.0.0.1:4001",
         "--advertise-client-urls=http://example.com:2379",
@@ -876,10 +876,10 @@ fn clients_are_told_urls_when_the_listeners_are_set() {
             run(&[], &[("ETCD_LISTEN_CLIENT_URLS", listen)], None),
         ),
     ] {
-        let refusal = result.expect_err(text);
+        let error = result.expect_err(text);
         assert!(
-            refusal.contains("--advertise-client-urls is required"),
-            "{refusal}"
+            error.contains("--advertise-client-urls is required"),
+            "{error}"
         );
     }
     // In a file, each setting has its own default.
@@ -889,23 +889,23 @@ fn clients_are_told_urls_when_the_listeners_are_set() {
 }
 
 #[test]
-fn where_nobody_said_it_the_host_s_own_address_is_told() {
+fn default_advertise_urls_use_host_address() {
     let check = |flags: &[&str], clients: &str, members: &str| {
         let mut config = with_flags(flags);
         let before = config.clone();
-        let is_told = config.advertise_host("10.0.0.5".parse().expect("an address"));
-        assert_eq!(is_told, config != before, "{flags:?}");
+        let is_replaced = config.advertise_host("10.0.0.5".parse().expect("an address"));
+        assert_eq!(is_replaced, config != before, "{flags:?}");
         assert_eq!(config.advertise_client_urls, [client_url(clients)]);
         assert_eq!(config.initial_advertise_peer_urls, [peer_url(members)]);
         check_bootstrap(&config).expect("the member is in its initial cluster");
     };
     let (clients, members) = ("http://localhost:2379", "http://localhost:2380");
     let listen_clients = "--listen-client-urls=http://0.0.0.0:1";
-    let told_clients = "--advertise-client-urls=http://localhost:2379";
+    let advertise_clients = "--advertise-client-urls=http://localhost:2379";
     let listen_members = "--listen-peer-urls=http://0.0.0.0:2";
     check(&[], clients, members);
     check(
-        &[listen_clients, told_clients],
+        &[listen_clients, advertise_clients],
         "http://10.0.0.5:1",
         members,
     );
@@ -936,7 +936,7 @@ fn where_nobody_said_it_the_host_s_own_address_is_told() {
 }
 
 #[test]
-fn the_last_of_several_flags_counts() {
+fn last_repeated_flag_wins() {
     assert_eq!(
         with_flags(&["--max-txn-ops=1", "--max-txn-ops=2"]).max_txn_ops,
         2
@@ -944,20 +944,20 @@ fn the_last_of_several_flags_counts() {
 }
 
 #[test]
-fn an_empty_value_counts_as_unset() {
+fn empty_value_counts_as_unset() {
     let config = config(run(&["--wal-dir="], &[("ETCD_MAX_TXN_OPS", "")], None));
     assert_eq!((config.wal_dir, config.max_txn_ops), (None, 128));
 }
 
 #[test]
-fn flag_and_variable_of_the_same_name_are_refused() {
+fn setting_both_flag_and_variable_is_rejected() {
     let text = run(&["--name=a"], &[("ETCD_NAME", "a")], None).expect_err("conflict");
     assert!(text.contains("ETCD_NAME is shadowed"), "{text}");
     assert!(text.contains("--name"), "{text}");
 }
 
 #[test]
-fn a_file_excludes_flags_and_variables() {
+fn config_file_overrides_flags_and_variables() {
     let file = Some("name: of-file\n");
     let arguments = ["--config-file=f.yml", "--name=of-flag", "--max-txn-ops=3"];
     let environment = [
@@ -976,7 +976,7 @@ fn a_file_excludes_flags_and_variables() {
 }
 
 #[test]
-fn a_missing_or_broken_file_is_refused_with_its_name() {
+fn missing_or_invalid_file_error_names_the_file() {
     let text = run(&["--config-file=f.yml"], &[], None).expect_err("missing");
     assert!(
         text.starts_with("cannot read --config-file f.yml: "),
@@ -992,7 +992,7 @@ fn a_missing_or_broken_file_is_refused_with_its_name() {
 }
 
 #[test]
-fn a_file_may_write_values_as_etcd_does_and_as_people_do() {
+fn config_file_accepts_etcd_and_yaml_value_forms() {
     let config = with_file(
         "name: m\n\
          data-dir: /d\n\
@@ -1028,9 +1028,9 @@ fn a_file_may_write_values_as_etcd_does_and_as_people_do() {
 }
 
 #[test]
-fn unknown_keys_are_noted_with_their_line() {
+fn unknown_keys_are_reported_with_line_number() {
     let config = with_file("name: m\ndata-dir: d\nx-common: here\nlogger: zap\n");
-    let ignored = |key: &str, line| Note::KeyIgnored {
+    let ignored = |key: &str, line| Notice::KeyIgnored {
         key: key.into(),
         source: Source::File {
             path: "f.yml".into(),
@@ -1044,13 +1044,13 @@ fn unknown_keys_are_noted_with_their_line() {
 }
 
 /// The error for a file with this content, without the file's name.
-fn file_refusal(text: &str) -> String {
-    let refusal = run(&["--config-file=f"], &[], Some(text)).expect_err(text);
-    refusal.trim_start_matches("f:").to_owned()
+fn file_error(text: &str) -> String {
+    let error = run(&["--config-file=f"], &[], Some(text)).expect_err(text);
+    error.trim_start_matches("f:").to_owned()
 }
 
 #[test]
-fn keys_count_in_any_letter_case() {
+fn file_keys_are_case_insensitive() {
     let config = with_file(
         "Name: m\nQuota-Backend-Bytes: 4294967296\nPeer-Transport-Security: {Auto-TLS: true}\n",
     );
@@ -1060,8 +1060,8 @@ fn keys_count_in_any_letter_case() {
 }
 
 #[test]
-fn of_repeated_keys_the_last_one_counts_and_the_others_are_told() {
-    let repeated = |key: &str, line| Note::KeyRepeated {
+fn last_duplicate_key_wins_with_warning() {
+    let repeated = |key: &str, line| Notice::KeyRepeated {
         key: key.into(),
         source: Source::File {
             path: "f.yml".into(),
@@ -1086,27 +1086,27 @@ fn of_repeated_keys_the_last_one_counts_and_the_others_are_told() {
 }
 
 #[test]
-fn numbers_and_truths_are_read_as_etcd_reads_them() {
+fn numbers_and_booleans_parse_as_in_etcd() {
     let quota = |text: &str| with_file(&format!("quota-backend-bytes: {text}\n")).quota;
     for text in ["4e9", "4.0e9", "4_000_000_000", "0xEE6B2800"] {
         assert_eq!(quota(text), Quota::Bytes(4_000_000_000), "{text}");
     }
     assert_eq!(quota("010"), Quota::Bytes(8));
     assert_eq!(
-        file_refusal("quota-backend-bytes: 1.5\n"),
+        file_error("quota-backend-bytes: 1.5\n"),
         "1: quota-backend-bytes: 1.5: expected a whole number"
     );
-    assert!(file_refusal("max-txn-ops: 1e21\n").contains("expected a whole number"));
+    assert!(file_error("max-txn-ops: 1e21\n").contains("expected a whole number"));
     assert!(!with_file("strict-reconfig-check: no\n").strict_reconfig_check);
     for text in ["1.10", "yes"] {
-        let refusal = file_refusal(&format!("name: {text}\n"));
-        assert!(refusal.contains("use quotes"), "{refusal}");
+        let error = file_error(&format!("name: {text}\n"));
+        assert!(error.contains("use quotes"), "{error}");
     }
 }
 
 /// Ignoring `data_dir` would start the member in a new, empty directory.
 #[test]
-fn a_key_that_is_nearly_one_is_refused() {
+fn misspelled_file_key_is_rejected() {
     let cases = [
         ("data_dir: /d\n", "data_dir: /d", "data-dir"),
         ("DataDir: /d\n", "DataDir: /d", "data-dir"),
@@ -1126,25 +1126,25 @@ fn a_key_that_is_nearly_one_is_refused() {
             "trusted-ca-file",
         ),
     ];
-    for (text, typed, meant) in cases {
-        let expected = format!("1: {typed}: unknown setting; did you mean {meant}?");
-        let refusal = file_refusal(text);
-        assert!(refusal.starts_with(&expected), "{refusal}");
+    for (text, input, meant) in cases {
+        let expected = format!("1: {input}: unknown setting; did you mean {meant}?");
+        let error = file_error(text);
+        assert!(error.starts_with(&expected), "{error}");
     }
     with_file("data_dir:\n");
 }
 
 #[test]
-fn a_host_that_was_a_proxy_does_not_become_a_member() {
-    let refusals = [
+fn proxy_mode_is_rejected() {
+    let errors = [
         run(&["--proxy=on"], &[], None),
         run(&["--proxy", "readonly"], &[], None),
         run(&[], &[("ETCD_PROXY", "on")], None),
         run(&["--config-file=f"], &[], Some("proxy: 'on'\n")),
         run(&["--config-file=f"], &[], Some("proxy: on\n")),
     ];
-    for refusal in refusals {
-        let text = refusal.expect_err("a proxy");
+    for error in errors {
+        let text = error.expect_err("a proxy");
         assert!(text.contains("proxy mode is not supported"), "{text}");
     }
     for flags in [&["--proxy=off"][..], &["--proxy", "off"]] {
@@ -1154,19 +1154,19 @@ fn a_host_that_was_a_proxy_does_not_become_a_member() {
 }
 
 #[test]
-fn what_a_file_has_left_around_a_value_is_named() {
-    let refusal = |value: &str| {
+fn stray_quotes_and_line_endings_are_rejected() {
+    let error = |value: &str| {
         let variable = [("ETCD_DATA_DIR", value)];
         run(&[], &variable, None).expect_err(value)
     };
-    let text = refusal("/d\r");
+    let text = error("/d\r");
     assert!(
         text.starts_with(r"ETCD_DATA_DIR=/d\r: it ends in a carriage return"),
         "{text}"
     );
-    assert!(refusal("/d\n").contains("contains a line break"));
+    assert!(error("/d\n").contains("contains a line break"));
     for quoted in ["\"/d\"", "'/d'"] {
-        assert!(refusal(quoted).contains("quotation marks"), "{quoted}");
+        assert!(error(quoted).contains("quotation marks"), "{quoted}");
     }
     let cluster = [("ETCD_INITIAL_CLUSTER", "a=\"http://h:1\"")];
     let text = run(&[], &cluster, None).expect_err("quotes within a list");
@@ -1183,7 +1183,7 @@ fn what_a_file_has_left_around_a_value_is_named() {
 }
 
 #[test]
-fn settings_of_etcd_that_would_make_another_cluster_are_refused_unless_blank() {
+fn v2_discovery_is_rejected_unless_blank() {
     let text = run(
         &["--config-file=f"],
         &[],
@@ -1203,7 +1203,7 @@ fn settings_of_etcd_that_would_make_another_cluster_are_refused_unless_blank() {
 }
 
 #[test]
-fn members_that_find_each_other_need_a_token_and_an_etcd() {
+fn discovery_requires_token_and_endpoints() {
     let config = with_flags(&[
         "--discovery-token=t",
         "--discovery-endpoints=http://a:1,b:2",
@@ -1218,7 +1218,7 @@ fn members_that_find_each_other_need_a_token_and_an_etcd() {
         keepalive_time: Duration::from_secs(2),
         keepalive_timeout: Duration::from_secs(6),
         tls: None,
-        user: Some(User {
+        user: Some(DiscoveryUser {
             name: "root".into(),
             password: "secret".into(),
         }),
@@ -1235,9 +1235,9 @@ fn members_that_find_each_other_need_a_token_and_an_etcd() {
     let expected = Discovery {
         endpoints: vec!["https://a:1".into()],
         request_timeout: Duration::from_secs(1),
-        tls: Some(DialTls {
-            authorities: Some("a".into()),
-            pair: Some(("c".into(), "k".into())),
+        tls: Some(DiscoveryTls {
+            ca_file: Some("a".into()),
+            key_pair: Some(("c".into(), "k".into())),
             skip_verify: false,
         }),
         ..expected
@@ -1270,7 +1270,7 @@ fn members_that_find_each_other_need_a_token_and_an_etcd() {
 }
 
 #[test]
-fn members_are_named_by_a_list_or_by_dns() {
+fn discovery_srv_excludes_initial_cluster() {
     let config = with_flags(&["--discovery-srv=example.com", "--discovery-srv-name=east"]);
     let expected = DiscoverySrv {
         domain: "example.com".into(),
@@ -1285,7 +1285,7 @@ fn members_are_named_by_a_list_or_by_dns() {
 }
 
 #[test]
-fn settings_of_etcd_that_change_nothing_are_accepted_and_told() {
+fn ignored_etcd_flags_are_accepted_with_warning() {
     let config = with_flags(&[
         "--name=m",
         "--data-dir=d",
@@ -1294,7 +1294,7 @@ fn settings_of_etcd_that_change_nothing_are_accepted_and_told() {
         "--pre-vote",
         "--peer-trusted-ca-file=p",
     ]);
-    let ignored = |name: &str| Note::FlagIgnored { name: name.into() };
+    let ignored = |name: &str| Notice::FlagIgnored { name: name.into() };
     let expected = [
         ignored("--logger"),
         ignored("--pre-vote"),
@@ -1305,7 +1305,7 @@ fn settings_of_etcd_that_change_nothing_are_accepted_and_told() {
 }
 
 #[test]
-fn older_names_of_settings_count_and_are_told() {
+fn deprecated_names_work_with_warning() {
     let flags = [
         "--name=m",
         "--data-dir=d",
@@ -1318,7 +1318,7 @@ fn older_names_of_settings_count_and_are_told() {
         Duration::from_secs(5)
     );
     assert!(config.lease_checkpoint);
-    let renamed = |old: &str| Note::Renamed {
+    let renamed = |old: &str| Notice::Renamed {
         old: old.into(),
         new: "--watch-progress-notify-interval".into(),
     };
@@ -1345,11 +1345,11 @@ fn older_names_of_settings_count_and_are_told() {
 }
 
 #[test]
-fn certificates_are_set_by_flags_or_together_in_the_file() {
+fn client_tls_is_set_by_flags_or_file_section() {
     let expected = TlsSettings {
         certificate: "c".into(),
         key: "k".into(),
-        authorities: Some("ca".into()),
+        ca_file: Some("ca".into()),
         client_auth: true,
         allowed_common_names: vec!["root".into()],
         cipher_suites: vec!["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256".into()],
@@ -1370,7 +1370,7 @@ fn certificates_are_set_by_flags_or_together_in_the_file() {
     let config = with_flags(&flags);
     assert_eq!(config.tls, Some(ListenTls::Files(expected.clone())));
     let name = "TLS_RSA_WITH_AES_128_CBC_SHA".to_owned();
-    assert!(config.notes.contains(&Note::CipherSuiteUnknown { name }));
+    assert!(config.notes.contains(&Notice::CipherSuiteUnknown { name }));
     let file = "listen-client-urls: https://127.0.0.1:1\n\
                 advertise-client-urls: https://127.0.0.1:1\n\
                 client-transport-security:\n  cert-file: c\n  key-file: k\n  \
@@ -1382,14 +1382,14 @@ fn certificates_are_set_by_flags_or_together_in_the_file() {
 }
 
 #[test]
-fn members_certificates_are_set_by_flags_or_together_in_the_file() {
+fn peer_tls_is_set_by_flags_or_file_section() {
     let expected = TlsSettings {
         certificate: "c".into(),
         key: "k".into(),
-        authorities: Some("ca".into()),
+        ca_file: Some("ca".into()),
         client_auth: true,
         allowed_common_names: vec!["a".into(), "b".into()],
-        dialing_pair: Some(("dc".into(), "dk".into())),
+        client_key_pair: Some(("dc".into(), "dk".into())),
         ..TlsSettings::default()
     };
     let flags = [
@@ -1425,14 +1425,14 @@ fn members_certificates_are_set_by_flags_or_together_in_the_file() {
     let config = with_flags(&flags);
     let expected = TlsSettings {
         client_auth: false,
-        revocations: Some("r".into()),
+        crl_file: Some("r".into()),
         allowed_hostnames: vec!["h".into()],
         allowed_common_names: Vec::new(),
-        dialing_pair: None,
+        client_key_pair: None,
         ..expected
     };
     assert_eq!(config.peer_tls, Some(ListenTls::Files(expected)));
-    assert!(config.notes.contains(&Note::CertificateUnused {
+    assert!(config.notes.contains(&Notice::CertificateUnused {
         url: "http://localhost:2380".into()
     }));
 
@@ -1448,7 +1448,7 @@ fn members_certificates_are_set_by_flags_or_together_in_the_file() {
 }
 
 #[test]
-fn older_names_of_the_comparisons_of_members_count() {
+fn deprecated_corruption_check_flags_work() {
     let config = with_flags(&[
         "--experimental-initial-corrupt-check",
         "--experimental-corrupt-check-time=240m",
@@ -1466,24 +1466,24 @@ fn older_names_of_the_comparisons_of_members_count() {
 }
 
 #[test]
-fn unknown_flags_are_refused_with_the_nearest_known_one() {
-    let refusal = |argument: &str| run(&[argument], &[], None).expect_err(argument);
+fn unknown_flag_is_rejected_with_suggestion() {
+    let error = |argument: &str| run(&[argument], &[], None).expect_err(argument);
     assert_eq!(
-        refusal("--data-dri=x"),
+        error("--data-dri=x"),
         "flag provided but not defined: --data-dri; did you mean --data-dir?"
     );
     assert_eq!(
-        refusal("-frobnicate"),
+        error("-frobnicate"),
         "flag provided but not defined: --frobnicate; --help lists the flags"
     );
-    assert!(refusal("serve").contains("\"serve\" is not a valid flag"));
-    assert!(refusal("--").contains("is not a valid flag"));
-    assert!(refusal("---name=a").contains("is not a valid flag"));
-    assert_eq!(refusal("--name"), "flag needs an argument: --name");
+    assert!(error("serve").contains("\"serve\" is not a valid flag"));
+    assert!(error("--").contains("is not a valid flag"));
+    assert!(error("---name=a").contains("is not a valid flag"));
+    assert_eq!(error("--name"), "flag needs an argument: --name");
 }
 
 #[test]
-fn unknown_variables_are_noted_and_foreign_ones_ignored() {
+fn only_unknown_etcd_variables_cause_warnings() {
     let environment = [
         ("ETCD_FROBNICATE", "1"),
         ("ETCDCTL_API", "3"),
@@ -1491,22 +1491,22 @@ fn unknown_variables_are_noted_and_foreign_ones_ignored() {
         ("HOME", "/"),
     ];
     let config = config(run(&["--name=m", "--data-dir=d"], &environment, None));
-    let unknown = Note::VariableUnknown {
+    let unknown = Notice::VariableUnknown {
         name: "ETCD_FROBNICATE".into(),
         meant: None,
     };
-    let special = Note::VariableSpecial {
+    let special = Notice::VariableSpecial {
         name: "ETCD_VERSION".into(),
     };
     assert_eq!(config.notes, [unknown, special]);
 }
 
 #[test]
-fn a_variable_is_known_by_its_exact_name() {
+fn variable_names_must_match_exactly() {
     let environment = [("ETCD_data_dir", "x"), ("ETCD_MAX-WALS", "1")];
     let config = config(run(&["--name=m", "--data-dir=d"], &environment, None));
     assert_eq!(config.data_dir, PathBuf::from("d"));
-    let unknown = |name: &str, meant: &str| Note::VariableUnknown {
+    let unknown = |name: &str, meant: &str| Notice::VariableUnknown {
         name: name.into(),
         meant: Some(meant.into()),
     };
@@ -1518,7 +1518,7 @@ fn a_variable_is_known_by_its_exact_name() {
 }
 
 #[test]
-fn help_and_version_are_printed_whatever_else_is_set() {
+fn help_and_version_ignore_other_settings() {
     for argument in ["--help", "-h", "-help", "--help=true"] {
         let printed = run(&[argument, "--nonsense"], &[("ETCD_NAME", "=")], None);
         assert!(matches!(printed, Ok(Invocation::Print(text)) if text.contains("--data-dir")));
@@ -1528,7 +1528,7 @@ fn help_and_version_are_printed_whatever_else_is_set() {
     assert!(
         with_flags(&["--version=false"])
             .notes
-            .contains(&Note::DefaultName)
+            .contains(&Notice::DefaultName)
     );
     let text = run(&["--version=perhaps"], &[], None).expect_err("no boolean");
     assert_eq!(text, "--version=perhaps: expected true or false");
@@ -1536,7 +1536,7 @@ fn help_and_version_are_printed_whatever_else_is_set() {
 
 /// [X8]
 #[test]
-fn revisions_are_kept_in_revision_mode() {
+fn revision_mode_retention_is_a_revision_count() {
     let with = |retention: &str| {
         let retention = format!("--auto-compaction-retention={retention}");
         run(&["--auto-compaction-mode=revision", &retention], &[], None)
@@ -1558,11 +1558,10 @@ fn revisions_are_kept_in_revision_mode() {
 
 #[test]
 fn bootstrap_settings_must_agree() {
-    let refusal =
-        |arguments: &[&str]| check_bootstrap(&with_flags(arguments)).expect_err("disagree");
-    let text = refusal(&["--name=a", "--initial-cluster=b=http://localhost:2380"]);
+    let error = |arguments: &[&str]| check_bootstrap(&with_flags(arguments)).expect_err("disagree");
+    let text = error(&["--name=a", "--initial-cluster=b=http://localhost:2380"]);
     assert!(text.contains("couldn't find local name \"a\""), "{text}");
-    let text = refusal(&["--initial-cluster=default=http://h:1"]);
+    let text = error(&["--initial-cluster=default=http://h:1"]);
     assert!(
         text.contains(
             "--initial-cluster has http://h:1 but missing from \
@@ -1570,7 +1569,7 @@ fn bootstrap_settings_must_agree() {
         ),
         "{text}"
     );
-    let text = refusal(&[
+    let text = error(&[
         "--initial-cluster=default=http://h:1",
         "--initial-advertise-peer-urls=http://h:1,http://h:2",
     ]);
@@ -1587,24 +1586,24 @@ fn bootstrap_settings_must_agree() {
 }
 
 #[test]
-fn what_is_not_utf_8_is_refused() {
+fn non_utf8_input_is_rejected() {
     use std::os::unix::ffi::OsStringExt;
     let broken = OsString::from_vec(vec![b'-', b'-', 0xff]);
-    let refusal = Config::from_process(std::slice::from_ref(&broken), &[]).expect_err("not UTF-8");
-    assert!(refusal.to_string().contains("not UTF-8"));
-    let refusal = Config::from_process(&[], &[("ETCD_NAME".into(), broken)]).expect_err("value");
-    assert_eq!(refusal.to_string(), "the value of ETCD_NAME is not UTF-8");
+    let error = Config::from_process(std::slice::from_ref(&broken), &[]).expect_err("not UTF-8");
+    assert!(error.to_string().contains("not UTF-8"));
+    let error = Config::from_process(&[], &[("ETCD_NAME".into(), broken)]).expect_err("value");
+    assert_eq!(error.to_string(), "the value of ETCD_NAME is not UTF-8");
 }
 
 #[test]
-fn a_real_file_is_read_and_a_huge_one_is_not() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let path = folder.path().join("holdfast.yml");
+fn config_file_encoding_and_size_are_checked() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let path = dir.path().join("holdfast.yml");
     std::fs::write(&path, "name: real\n").expect("write");
     let argument = OsString::from(format!("--config-file={}", path.display()));
     let invocation = Config::from_process(std::slice::from_ref(&argument), &[]);
     assert_eq!(
-        config(invocation.map_err(|refusal| refusal.to_string())).name,
+        config(invocation.map_err(|error| error.to_string())).name,
         "real"
     );
     let units = "\u{feff}name: größe\n".encode_utf16();
@@ -1613,7 +1612,7 @@ fn a_real_file_is_read_and_a_huge_one_is_not() {
     for bytes in [&little, &big] {
         std::fs::write(&path, bytes).expect("write");
         let invocation = Config::from_process(std::slice::from_ref(&argument), &[]);
-        let read = config(invocation.map_err(|refusal| refusal.to_string()));
+        let read = config(invocation.map_err(|error| error.to_string()));
         assert_eq!(read.name, "größe");
     }
     // Without a byte order mark, truncated within a character, or in Latin-1.
@@ -1623,29 +1622,29 @@ fn a_real_file_is_read_and_a_huge_one_is_not() {
         b"name: gr\xf6\xdfe\n",
     ] {
         std::fs::write(&path, bytes).expect("write");
-        let refusal = Config::from_process(std::slice::from_ref(&argument), &[]);
-        let refusal = refusal.expect_err("no text").to_string();
+        let error = Config::from_process(std::slice::from_ref(&argument), &[]);
+        let error = error.expect_err("no text").to_string();
         assert!(
-            refusal.ends_with("it is not UTF-8 text; save it as UTF-8"),
-            "{refusal}"
+            error.ends_with("it is not UTF-8 text; save it as UTF-8"),
+            "{error}"
         );
     }
     let file = std::fs::File::create(&path).expect("create");
     file.set_len(file::FILE_BYTES_MAX + 1).expect("grow");
-    let refusal = Config::from_process(&[argument], &[]).expect_err("too large");
-    assert!(refusal.to_string().contains("larger than"), "{refusal}");
+    let error = Config::from_process(&[argument], &[]).expect_err("too large");
+    assert!(error.to_string().contains("larger than"), "{error}");
 }
 
 #[test]
-fn members_are_dialed_from_an_address_that_is_told_to_others_if_that_is_wanted() {
+fn set_member_local_addr_uses_advertised_address() {
     const GATE: &str = "--feature-gates=SetMemberLocalAddr=true";
     const URLS: &str =
         "http://127.0.0.1:2380,http://node:2380,http://10.1.2.3:2380,http://10.1.2.4:2380";
     let urls = ["--initial-advertise-peer-urls", URLS];
     let cluster = URLS.replace("http:", "default=http:");
-    let told = [&urls[..], &["--initial-cluster", &cluster]].concat();
-    assert_eq!(with_flags(&told).peer_local_address, None);
-    let config = with_flags(&[&told[..], &[GATE]].concat());
+    let advertised = [&urls[..], &["--initial-cluster", &cluster]].concat();
+    assert_eq!(with_flags(&advertised).peer_local_address, None);
+    let config = with_flags(&[&advertised[..], &[GATE]].concat());
     let expected = "10.1.2.3".parse().expect("an address");
     assert_eq!(config.peer_local_address, Some(expected));
 }

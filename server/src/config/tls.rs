@@ -13,18 +13,18 @@ pub struct TlsSettings {
     /// Its key, in PEM.
     pub key: PathBuf,
     /// CA certificates that verify clients, in PEM. If set, client certificates are required.
-    pub authorities: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     /// Certificate revocation lists, in PEM or DER.
-    pub revocations: Option<PathBuf>,
+    pub crl_file: Option<PathBuf>,
     /// Whether the common name of a client certificate is a user name. Client certificates are then required, too;
-    /// without `authorities`, the system CA store verifies them.
+    /// without `ca_file`, the system CA store verifies them.
     pub client_auth: bool,
     /// A client certificate must contain one of these host names; empty allows any.
     pub allowed_hostnames: Vec<String>,
     /// A client certificate must have one of these common names; empty allows any.
     pub allowed_common_names: Vec<String>,
     /// The client certificate for outgoing connections and its key; `None` is the server's own.
-    pub dialing_pair: Option<(PathBuf, PathBuf)>,
+    pub client_key_pair: Option<(PathBuf, PathBuf)>,
     /// Allowed cipher suites for TLS 1.2; empty allows all.
     pub cipher_suites: Vec<String>,
     /// Disables TLS 1.2.

@@ -5,11 +5,11 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::flag::{Kind, Row};
+use super::flag::{FlagSpec, ValueKind};
 use super::flags;
-use super::foreign::{self, Foreign};
-use super::note::Note;
-use super::refusal::{Refusal, Source, environment_name};
+use super::foreign::{self, UnsupportedKind};
+use super::note::Notice;
+use super::refusal::{ConfigError, Source, environment_name};
 use super::{file, help};
 
 /// The prefix of all of etcd's environment variables.
@@ -22,40 +22,40 @@ pub(super) const NO_PROXY: &str = "proxy mode is not supported: this host would 
 
 /// One setting in its original text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Setting {
+pub(super) struct RawSetting {
     pub(super) text: String,
     pub(super) source: Source,
 }
 
 /// The requested action.
-pub(super) enum Typed {
+pub(super) enum RawInvocation {
     /// Print this text.
     Print(String),
     /// Run a server with these settings.
-    Serve(Settings),
+    Serve(RawSettings),
 }
 
 /// The effective settings by flag name, and notices for the operator about the others.
 #[derive(Default)]
-pub(super) struct Settings {
-    by_name: ByName,
-    pub(super) notes: Vec<Note>,
+pub(super) struct RawSettings {
+    by_name: SettingMap,
+    pub(super) notes: Vec<Notice>,
 }
 
-impl Settings {
+impl RawSettings {
     /// Like [`RawSettings::get`], for settings where an empty value has a meaning.
-    pub(super) fn get_even_if_empty(&self, name: &str) -> Option<&Setting> {
+    pub(super) fn get_even_if_empty(&self, name: &str) -> Option<&RawSetting> {
         self.by_name.get(name)
     }
 
     /// All settings that are not empty.
-    pub(super) fn all(&self) -> impl Iterator<Item = (&'static str, &Setting)> {
+    pub(super) fn all(&self) -> impl Iterator<Item = (&'static str, &RawSetting)> {
         let all = self.by_name.iter().map(|(name, setting)| (*name, setting));
         all.filter(|(_, setting)| !setting.text.is_empty())
     }
 
     /// The setting of the flag `name`. An empty value counts as unset, as in etcd's environment.
-    pub(super) fn get(&self, name: &str) -> Option<&Setting> {
+    pub(super) fn get(&self, name: &str) -> Option<&RawSetting> {
         self.by_name
             .get(name)
             .filter(|setting| !setting.text.is_empty())
@@ -69,76 +69,75 @@ pub(super) fn collect(
     arguments: &[OsString],
     environment: &[(OsString, OsString)],
     read_file: impl Fn(&Path) -> io::Result<String>,
-) -> Result<Typed, Refusal> {
+) -> Result<RawInvocation, ConfigError> {
     let Arguments {
-        settings: typed,
+        settings: raw,
         print,
-        notes: typed_notes,
+        notes: flag_notes,
     } = parse_arguments(arguments)?;
     if let Some(text) = print {
-        return Ok(Typed::Print(text));
+        return Ok(RawInvocation::Print(text));
     }
-    if let Some(path) = config_file(&typed, environment) {
-        return from_file(path, read_file).map(Typed::Serve);
+    if let Some(path) = config_file(&raw, environment) {
+        return from_file(path, read_file).map(RawInvocation::Serve);
     }
     let (variables, variable_notes) = parse_environment(environment)?;
-    let mut notes = typed_notes;
+    let mut notes = flag_notes;
     notes.extend(variable_notes);
-    let mut by_name = typed;
+    let mut by_name = raw;
     for (name, variable) in variables {
         if by_name.contains_key(name) {
-            return Err(Refusal::new(format!(
+            return Err(ConfigError::new(format!(
                 "conflicting environment variable {} is shadowed by corresponding command-line \
                  flag --{name} (either unset environment variable or disable flag)",
                 environment_name(name),
             )));
         }
-        notes.push(Note::VariableUsed {
+        notes.push(Notice::VariableUsed {
             name: environment_name(name),
-            value: foreign::shown(name, &variable.text),
+            value: foreign::display_value(name, &variable.text),
         });
         by_name.insert(name, variable);
     }
-    check_texts(&by_name)?;
-    Ok(Typed::Serve(Settings { by_name, notes }))
+    reject_stray_characters(&by_name)?;
+    Ok(RawInvocation::Serve(RawSettings { by_name, notes }))
 }
 
-pub(super) type ByName = BTreeMap<&'static str, Setting>;
+pub(super) type SettingMap = BTreeMap<&'static str, RawSetting>;
 
-fn config_file(typed: &ByName, environment: &[(OsString, OsString)]) -> Option<PathBuf> {
+fn config_file(raw: &SettingMap, environment: &[(OsString, OsString)]) -> Option<PathBuf> {
     let variable = environment_name(flags::CONFIG_FILE.name);
-    let typed = typed
+    let raw = raw
         .get(flags::CONFIG_FILE.name)
         .map(|setting| PathBuf::from(&setting.text));
     let set = environment.iter().find(|(name, _)| *name == *variable);
-    typed
-        .filter(|path| !path.as_os_str().is_empty())
+    raw.filter(|path| !path.as_os_str().is_empty())
         .or_else(|| set.map(|(_, value)| PathBuf::from(value)))
         .filter(|path| !path.as_os_str().is_empty())
 }
 
 struct Arguments {
-    settings: ByName,
+    settings: SettingMap,
     print: Option<String>,
-    notes: Vec<Note>,
+    notes: Vec<Notice>,
 }
 
 /// Parses flags by Go's rules: one dash or two, `--x=v` or `--x v`; the last occurrence wins.
-fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, Refusal> {
+fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, ConfigError> {
     let mut settings = BTreeMap::new();
     let mut notes = Vec::new();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let argument = text_of(argument)?;
-        let Some(typed) = argument
+        let Some(raw) = argument
             .strip_prefix("--")
             .or_else(|| argument.strip_prefix('-'))
         else {
             return Err(not_a_flag(argument));
         };
-        let (name, value) = match typed.split_once('=') {
+        let (name, value) = match raw.split_once('=') {
             Some((name, value)) => (name, Some(value)),
-            None => (typed, None),
+            None => (raw, None),
         };
         if name.is_empty() || name.starts_with('-') {
             return Err(not_a_flag(argument));
@@ -146,18 +145,20 @@ fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, Refusal> {
         let name = if name == "h" { flags::HELP.name } else { name };
         let name = current_name(name, &format!("--{name}"), &mut notes);
         let Some(flag) = flags::find(name) else {
-            let takes_next = match (foreign::gate(name), foreign::meaning(name)) {
+            let takes_next = match (foreign::gate(name), foreign::classify(name)) {
                 (Some(gate), _) => {
-                    let on = boolean(&Source::Flag, name, value.unwrap_or("true"))?;
+                    let on = parse_bool(&Source::Flag, name, value.unwrap_or("true"))?;
                     add_gate(&mut settings, gate, on, Source::Flag);
                     false
                 }
-                (None, Foreign::Ignored) => value.is_none(),
-                (None, Foreign::IgnoredBoolean) => false,
-                (None, Foreign::Needed | Foreign::Unknown) => return Err(unknown_flag(name)),
+                (None, UnsupportedKind::Ignored) => value.is_none(),
+                (None, UnsupportedKind::IgnoredBoolean) => false,
+                (None, UnsupportedKind::Rejected | UnsupportedKind::Unknown) => {
+                    return Err(unknown_flag(name));
+                }
             };
             if foreign::gate(name).is_none() {
-                notes.push(Note::FlagIgnored {
+                notes.push(Notice::FlagIgnored {
                     name: format!("--{name}"),
                 });
             }
@@ -166,14 +167,21 @@ fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, Refusal> {
                 false => Some(value.unwrap_or_default()),
             };
             let Some(value) = value else {
-                return Err(Refusal::new(format!("flag needs an argument: --{name}")));
+                return Err(ConfigError::new(format!(
+                    "flag needs an argument: --{name}"
+                )));
             };
-            if foreign::makes_a_proxy(name, value) {
-                return Err(Refusal::of_value(&Source::Flag, name, value, NO_PROXY));
+            if foreign::enables_proxy(name, value) {
+                return Err(ConfigError::invalid_value(
+                    &Source::Flag,
+                    name,
+                    value,
+                    NO_PROXY,
+                ));
             }
             continue;
         };
-        if flag.kind == Kind::Switch {
+        if flag.kind == ValueKind::Switch {
             if switch(flag, value)? {
                 let print = if flag.name == flags::VERSION.name {
                     help::version()
@@ -190,15 +198,19 @@ fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, Refusal> {
         }
         let text = match value {
             Some(value) => value.to_owned(),
-            None if flag.kind == Kind::Boolean => "true".to_owned(),
+            None if flag.kind == ValueKind::Boolean => "true".to_owned(),
             None => match rest.next() {
                 Some(value) => text_of(value)?.to_owned(),
-                None => return Err(Refusal::new(format!("flag needs an argument: --{name}"))),
+                None => {
+                    return Err(ConfigError::new(format!(
+                        "flag needs an argument: --{name}"
+                    )));
+                }
             },
         };
         settings.insert(
             flag.name,
-            Setting {
+            RawSetting {
                 text,
                 source: Source::Flag,
             },
@@ -213,93 +225,93 @@ fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, Refusal> {
 
 /// Rejects carriage returns, control characters and quotation marks that a value picked up from a file: they would
 /// change the name of a directory, member or host.
-fn check_texts(settings: &ByName) -> Result<(), Refusal> {
-    for (name, Setting { text, source }) in settings {
-        let is_list = flags::find(name).is_some_and(|flag| flag.kind == Kind::List);
+fn reject_stray_characters(settings: &SettingMap) -> Result<(), ConfigError> {
+    for (name, RawSetting { text, source }) in settings {
+        let is_list = flags::find(name).is_some_and(|flag| flag.kind == ValueKind::List);
         // JSON values may contain quotation marks and line ends.
         let parts: Vec<&str> = match is_list {
             _ if text.starts_with('{') => continue,
             true => text.split(',').map(str::trim).collect(),
             false => vec![text],
         };
-        let refuse = |reason| Err(Refusal::of_value(source, name, text, reason));
+        let reject = |reason| Err(ConfigError::invalid_value(source, name, text, reason));
         if parts.iter().any(|part| part.ends_with('\r')) {
-            return refuse(
+            return reject(
                 "it ends in a carriage return, probably from Windows line endings; save the file \
                  that sets it with Unix line endings",
             );
         }
         if parts.iter().any(|part| part.contains(char::is_control)) {
-            return refuse("it contains a line break or another control character");
+            return reject("it contains a line break or another control character");
         }
         let has_quotes = |part: &&str| part.contains('"') || part.starts_with('\'');
         if parts.iter().any(has_quotes) {
-            return refuse("the quotation marks would become part of the value; remove them");
+            return reject("the quotation marks would become part of the value; remove them");
         }
     }
     Ok(())
 }
 
 /// The current name of a setting. Adds a notice if `name` is deprecated; `spelling` is how the operator wrote it.
-fn current_name<'n>(name: &'n str, place: &str, notes: &mut Vec<Note>) -> &'n str {
+fn current_name<'n>(name: &'n str, spelling: &str, notes: &mut Vec<Notice>) -> &'n str {
     let Some(new) = foreign::renamed(name) else {
         return name;
     };
-    notes.push(Note::Renamed {
-        old: place.to_owned(),
+    notes.push(Notice::Renamed {
+        old: spelling.to_owned(),
         new: format!("--{new}"),
     });
     new
 }
 
 /// Adds a feature gate to the setting `feature-gates`.
-pub(super) fn add_gate(settings: &mut ByName, gate: &str, on: bool, source: Source) {
+pub(super) fn add_gate(settings: &mut SettingMap, gate: &str, on: bool, source: Source) {
     let name = flags::FEATURE_GATES.name;
     let gate = format!("{gate}={on}");
     settings
         .entry(name)
         .and_modify(|setting| setting.text = format!("{},{gate}", setting.text))
-        .or_insert(Setting { text: gate, source });
+        .or_insert(RawSetting { text: gate, source });
 }
 
-fn text_of(argument: &OsString) -> Result<&str, Refusal> {
+fn text_of(argument: &OsString) -> Result<&str, ConfigError> {
     argument.to_str().ok_or_else(|| {
-        Refusal::new(format!(
+        ConfigError::new(format!(
             "the argument {} is not UTF-8",
             argument.to_string_lossy()
         ))
     })
 }
 
-fn not_a_flag(argument: &str) -> Refusal {
-    Refusal::new(format!(
+fn not_a_flag(argument: &str) -> ConfigError {
+    ConfigError::new(format!(
         "{argument:?} is not a valid flag; flags are written --name=value"
     ))
 }
 
-fn unknown_flag(name: &str) -> Refusal {
-    let hint = match (foreign::meaning(name), foreign::nearest(name)) {
-        (Foreign::Needed, _) => format!("; {}", foreign::NEEDED_ADVICE),
+fn unknown_flag(name: &str) -> ConfigError {
+    let hint = match (foreign::classify(name), foreign::nearest(name)) {
+        (UnsupportedKind::Rejected, _) => format!("; {}", foreign::REJECTED_ADVICE),
         (_, Some(nearest)) => format!("; did you mean --{nearest}?"),
         (_, None) => "; --help lists the flags".to_owned(),
     };
-    Refusal::new(format!("flag provided but not defined: --{name}{hint}"))
+    ConfigError::new(format!("flag provided but not defined: --{name}{hint}"))
 }
 
 /// The spellings of a boolean that Go accepts.
 const TRUE: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
 const FALSE: [&str; 6] = ["0", "f", "F", "false", "FALSE", "False"];
 
-fn switch(flag: &Row, value: Option<&str>) -> Result<bool, Refusal> {
-    boolean(&Source::Flag, flag.name, value.unwrap_or("true"))
+fn switch(flag: &FlagSpec, value: Option<&str>) -> Result<bool, ConfigError> {
+    parse_bool(&Source::Flag, flag.name, value.unwrap_or("true"))
 }
 
 /// Parses a boolean as Go does.
-pub(super) fn boolean(source: &Source, name: &str, text: &str) -> Result<bool, Refusal> {
+pub(super) fn parse_bool(source: &Source, name: &str, text: &str) -> Result<bool, ConfigError> {
     match text {
         text if TRUE.contains(&text) => Ok(true),
         text if FALSE.contains(&text) => Ok(false),
-        _ => Err(Refusal::of_value(
+        _ => Err(ConfigError::invalid_value(
             source,
             name,
             text,
@@ -308,7 +320,9 @@ pub(super) fn boolean(source: &Source, name: &str, text: &str) -> Result<bool, R
     }
 }
 
-fn parse_environment(environment: &[(OsString, OsString)]) -> Result<(ByName, Vec<Note>), Refusal> {
+fn parse_environment(
+    environment: &[(OsString, OsString)],
+) -> Result<(SettingMap, Vec<Notice>), ConfigError> {
     let mut variables = BTreeMap::new();
     let mut notes = Vec::new();
     for (variable, value) in environment {
@@ -323,17 +337,17 @@ fn parse_environment(environment: &[(OsString, OsString)]) -> Result<(ByName, Ve
         }
         let variable = format!("{ENVIRONMENT_PREFIX}{suffix}");
         if suffix == "VERSION" {
-            notes.push(Note::VariableSpecial { name: variable });
+            notes.push(Notice::VariableSpecial { name: variable });
             continue;
         }
         let text = value
             .to_str()
-            .ok_or_else(|| Refusal::new(format!("the value of {variable} is not UTF-8")))?
+            .ok_or_else(|| ConfigError::new(format!("the value of {variable} is not UTF-8")))?
             .to_owned();
         let name = suffix.to_lowercase().replace('_', "-");
         let is_exact = environment_name(&name) == variable;
         if let Some(gate) = foreign::gate(&name).filter(|_| is_exact) {
-            let on = boolean(&Source::Environment, &name, &text)?;
+            let on = parse_bool(&Source::Environment, &name, &text)?;
             add_gate(&mut variables, gate, on, Source::Environment);
             continue;
         }
@@ -341,43 +355,47 @@ fn parse_environment(environment: &[(OsString, OsString)]) -> Result<(ByName, Ve
             true => current_name(&name, &variable, &mut notes).to_owned(),
             false => name,
         };
-        let known = flags::find(&name).filter(|flag| flag.kind != Kind::Switch && is_exact);
+        let known = flags::find(&name).filter(|flag| flag.kind != ValueKind::Switch && is_exact);
         match known {
             Some(flag) => {
                 variables.insert(
                     flag.name,
-                    Setting {
+                    RawSetting {
                         text,
                         source: Source::Environment,
                     },
                 );
             }
-            None => notes.extend(foreign_variable(variable, &name, &text)?),
+            None => notes.extend(unsupported_variable(variable, &name, &text)?),
         }
     }
     Ok((variables, notes))
 }
 
-fn foreign_variable(variable: String, name: &str, text: &str) -> Result<Option<Note>, Refusal> {
-    let asks_for_nothing = FALSE.contains(&text) || text == "*";
-    match foreign::meaning(name) {
-        Foreign::Needed if asks_for_nothing => Ok(None),
-        Foreign::Needed => Err(Refusal::of_value(
+fn unsupported_variable(
+    variable: String,
+    name: &str,
+    text: &str,
+) -> Result<Option<Notice>, ConfigError> {
+    let is_disabled = FALSE.contains(&text) || text == "*";
+    match foreign::classify(name) {
+        UnsupportedKind::Rejected if is_disabled => Ok(None),
+        UnsupportedKind::Rejected => Err(ConfigError::invalid_value(
             &Source::Environment,
             name,
             text,
-            foreign::NEEDED_ADVICE,
+            foreign::REJECTED_ADVICE,
         )),
-        _ if foreign::makes_a_proxy(name, text) => Err(Refusal::of_value(
+        _ if foreign::enables_proxy(name, text) => Err(ConfigError::invalid_value(
             &Source::Environment,
             name,
             text,
             NO_PROXY,
         )),
-        Foreign::Ignored | Foreign::IgnoredBoolean => {
-            Ok(Some(Note::FlagIgnored { name: variable }))
+        UnsupportedKind::Ignored | UnsupportedKind::IgnoredBoolean => {
+            Ok(Some(Notice::FlagIgnored { name: variable }))
         }
-        Foreign::Unknown => Ok(Some(Note::VariableUnknown {
+        UnsupportedKind::Unknown => Ok(Some(Notice::VariableUnknown {
             name: variable,
             meant: foreign::nearest(name).map(environment_name),
         })),
@@ -387,19 +405,19 @@ fn foreign_variable(variable: String, name: &str, text: &str) -> Result<Option<N
 fn from_file(
     path: PathBuf,
     read_file: impl Fn(&Path) -> io::Result<String>,
-) -> Result<Settings, Refusal> {
+) -> Result<RawSettings, ConfigError> {
     let text = read_file(&path).map_err(|error| {
-        Refusal::new(format!(
+        ConfigError::new(format!(
             "cannot read --config-file {}: {error}",
             path.display()
         ))
     })?;
     let (settings, mut notes) = file::parse(&path, &text)?;
-    notes.insert(0, Note::FileLoaded { path });
+    notes.insert(0, Notice::FileLoaded { path });
     let by_name = settings
         .into_iter()
         .map(|(flag, setting)| (flag.name, setting))
         .collect();
-    check_texts(&by_name)?;
-    Ok(Settings { by_name, notes })
+    reject_stray_characters(&by_name)?;
+    Ok(RawSettings { by_name, notes })
 }

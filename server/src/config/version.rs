@@ -5,4 +5,4 @@ pub const HOLDFAST_VERSION: &str = env!("CARGO_PKG_VERSION");
 pub const ETCD_VERSION: &str = "3.7.4";
 
 /// Versions of etcd before this one (major, minor) exit on log entries that they do not know.
-pub const FORM_OF_TODAY_SINCE: (u64, u64) = (3, 5);
+pub const CURRENT_ENTRY_FORMAT_SINCE: (u64, u64) = (3, 5);

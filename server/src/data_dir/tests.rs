@@ -4,17 +4,17 @@ use std::path::Path;
 
 use bytes::Bytes;
 use consensus::ConfigurationChange;
-use member::from_log_entry;
+use member::from_wal_entry;
 use prost::Message;
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
-use state_machine::{MemberChange, Position, member_change, schema};
-use storage::disk::Open;
+use state_machine::{LogPosition, MemberChange, decode_member_change, schema};
+use storage::disk::OpenMode;
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 use storage::raft_snapshot::RaftSnapshot;
 use storage::wal::{Index, NodeId, Record, Term};
 
 use super::*;
-use crate::bootstrap::tests::{Fake, config};
+use crate::bootstrap::tests::{FakeQuerier, config};
 
 const EXISTING: &str = "--initial-cluster-state=existing";
 const FORCE: &str = "--force-new-cluster";
@@ -23,16 +23,20 @@ const FORCE: &str = "--force-new-cluster";
 const OWN: u64 = 8_665_890_131_966_107_680;
 const OTHERS: [u64; 2] = [6_444_467_272_944_729_417, 17_163_953_333_949_424_206];
 
-fn open_on(disk: &SimulatedDisk, flags: &[&str], ask: &Fake) -> Result<Opened, StartError> {
+fn open_on(
+    disk: &SimulatedDisk,
+    flags: &[&str],
+    peers: &FakeQuerier,
+) -> Result<OpenedDataDir, StartError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    open(&config(flags), &disk, ask)
+    open(&config(flags), &disk, peers)
 }
 
-fn reopen_on(disk: &SimulatedDisk, flags: &[&str]) -> Result<Opened, StartError> {
-    open_on(disk, flags, &Fake::silent())
+fn reopen_on(disk: &SimulatedDisk, flags: &[&str]) -> Result<OpenedDataDir, StartError> {
+    open_on(disk, flags, &FakeQuerier::unresponsive())
 }
 
-fn refusal(opened: Result<Opened, StartError>) -> String {
+fn start_error(opened: Result<OpenedDataDir, StartError>) -> String {
     match opened {
         Ok(_) => panic!("it starts"),
         Err(error) => error.to_string(),
@@ -42,18 +46,18 @@ fn refusal(opened: Result<Opened, StartError>) -> String {
 /// A disk with the directory of a member of three, stopped right after its creation.
 fn new_member() -> SimulatedDisk {
     let disk = SimulatedDisk::new();
-    drop(open_on(&disk, &[], &Fake::silent()).unwrap());
+    drop(open_on(&disk, &[], &FakeQuerier::unresponsive()).unwrap());
     disk
 }
 
-fn paths() -> Paths {
-    paths_of(&config(&[]))
+fn paths() -> DataDirPaths {
+    data_paths(&config(&[]))
 }
 
 /// Applies the log up to `last`, and commits.
-fn apply_to(opened: &mut Opened, last: u64) {
+fn apply_to(opened: &mut OpenedDataDir, last: u64) {
     for entry in &opened.initial.entries {
-        let position = Position {
+        let position = LogPosition {
             index: entry.index.0,
             term: entry.term.0,
         };
@@ -64,7 +68,7 @@ fn apply_to(opened: &mut Opened, last: u64) {
             EntryKind::ConfigurationChange => {
                 let change = ConfigurationChange::decode(&entry.data).unwrap();
                 let context = change.context.unwrap_or_default();
-                let change = member_change(change.kind as i32, change.node_id.0, &context);
+                let change = decode_member_change(change.kind as i32, change.node_id.0, &context);
                 opened
                     .machine
                     .apply_member_change(position, change.unwrap())
@@ -78,7 +82,7 @@ fn apply_to(opened: &mut Opened, last: u64) {
 }
 
 /// Starts a member, applies entries up to `last`, and stops it.
-fn drop_applied(disk: &SimulatedDisk, last: u64) {
+fn apply_and_stop(disk: &SimulatedDisk, last: u64) {
     let mut opened = reopen_on(disk, &[]).unwrap();
     apply_to(&mut opened, last);
 }
@@ -110,7 +114,7 @@ fn state(commit: u64) -> wal::HardState {
 }
 
 /// The first three entries are the members, four to ten are puts, of which eight are committed.
-fn worked_member() -> SimulatedDisk {
+fn member_with_entries() -> SimulatedDisk {
     let disk = new_member();
     let mut opened = reopen_on(&disk, &[]).unwrap();
     let entries: Vec<wal::Entry> = (4..=10).map(|index| put(index, 2)).collect();
@@ -120,7 +124,7 @@ fn worked_member() -> SimulatedDisk {
     disk
 }
 
-fn same_start(opened: &Opened, expected: &Opened) {
+fn assert_same_start(opened: &OpenedDataDir, expected: &OpenedDataDir) {
     assert_eq!(opened.identity, expected.identity);
     assert_eq!(opened.initial.hard_state, expected.initial.hard_state);
     assert_eq!(opened.initial.snapshot, expected.initial.snapshot);
@@ -129,10 +133,10 @@ fn same_start(opened: &Opened, expected: &Opened) {
 
 /// The running checksum in the last record covers everything before it.
 #[test]
-fn the_log_of_a_new_member_of_three_is_that_of_etcd_byte_for_byte() {
+fn new_member_wal_is_byte_identical_to_etcd() {
     let disk = new_member();
     let name = "0000000000000000-0000000000000000.wal";
-    let file = disk.open(&paths().wal.join(name), Open::Read).unwrap();
+    let file = disk.open(&paths().wal.join(name), OpenMode::Read).unwrap();
     let expected: [u8; 32] = [
         0x0f, 0, 0, 0, 0, 0, 0, 0x81, 0x08, 0x03, 0x10, 0xfa, 0xb8, 0xd4, 0x06, 0x1a, 0x06, 0x08,
         0x01, 0x10, 0x00, 0x18, 0x03, 0, 0, 0, 0, 0, 0, 0, 0, 0,
@@ -143,63 +147,63 @@ fn the_log_of_a_new_member_of_three_is_that_of_etcd_byte_for_byte() {
 }
 
 #[test]
-fn a_member_of_three_is_opened_again_as_it_was_left() {
+fn reopened_member_has_same_state() {
     let disk = SimulatedDisk::new();
-    let made = open_on(&disk, &[], &Fake::silent()).unwrap();
-    assert!(made.new);
-    assert_eq!(made.remotes, []);
-    assert_eq!(made.initial.hard_state.commit.0, 3);
+    let created = open_on(&disk, &[], &FakeQuerier::unresponsive()).unwrap();
+    assert!(created.is_new);
+    assert_eq!(created.remotes, []);
+    assert_eq!(created.initial.hard_state.commit.0, 3);
     // The flags for a first start no longer matter.
-    drop(made.log);
-    drop(made.store);
+    drop(created.log);
+    drop(created.store);
     let again = reopen_on(&disk, &[EXISTING]).unwrap();
-    assert!(!again.new);
-    assert_eq!(again.identity, made.identity);
-    assert_eq!(again.initial.entries, made.initial.entries);
-    assert_eq!(again.initial.hard_state, made.initial.hard_state);
+    assert!(!again.is_new);
+    assert_eq!(again.identity, created.identity);
+    assert_eq!(again.initial.entries, created.initial.entries);
+    assert_eq!(again.initial.hard_state, created.initial.hard_state);
 }
 
 #[test]
-fn a_member_that_joins_begins_with_an_empty_log_and_knows_the_others() {
+fn joining_member_has_empty_log_and_knows_peers() {
     let disk = SimulatedDisk::new();
-    let made = open_on(&disk, &[EXISTING], &Fake::running_cluster()).unwrap();
-    assert_eq!(made.identity.member, MemberId(7));
-    assert_eq!(made.identity.cluster, ClusterId(0xabc));
-    let remotes: Vec<u64> = made.remotes.iter().map(|member| member.id.0).collect();
+    let created = open_on(&disk, &[EXISTING], &FakeQuerier::running_cluster()).unwrap();
+    assert_eq!(created.identity.member, MemberId(7));
+    assert_eq!(created.identity.cluster, ClusterId(0xabc));
+    let remotes: Vec<u64> = created.remotes.iter().map(|member| member.id.0).collect();
     assert_eq!(remotes, [2, 3]);
-    assert_eq!(made.initial.entries, []);
-    assert_eq!(made.initial.hard_state, consensus::HardState::default());
-    drop((made.log, made.store));
+    assert_eq!(created.initial.entries, []);
+    assert_eq!(created.initial.hard_state, consensus::HardState::default());
+    drop((created.log, created.store));
     let again = reopen_on(&disk, &[]).unwrap();
-    assert_eq!(again.identity, made.identity);
+    assert_eq!(again.identity, created.identity);
     assert_eq!(again.initial.entries, []);
 }
 
 #[test]
-fn a_stop_while_a_directory_is_made_leaves_one_that_is_begun_again_or_is_whole() {
-    for (flags, ask) in [
-        (&[][..], Fake::silent()),
-        (&[EXISTING], Fake::running_cluster()),
+fn data_dir_creation_is_crash_safe() {
+    for (flags, peers) in [
+        (&[][..], FakeQuerier::unresponsive()),
+        (&[EXISTING], FakeQuerier::running_cluster()),
     ] {
-        let whole = open_on(&SimulatedDisk::new(), flags, &ask).unwrap();
+        let whole = open_on(&SimulatedDisk::new(), flags, &peers).unwrap();
         let mut call = 0;
         loop {
             call += 1;
             let disk = SimulatedDisk::new();
             disk.stop_at(call);
-            let made = open_on(&disk, flags, &ask);
+            let created = open_on(&disk, flags, &peers);
             for loss in [PowerLoss::NothingKept, PowerLoss::AllKept]
                 .into_iter()
                 .chain((0..3).map(PowerLoss::Random))
             {
                 let found = disk.crash(loss);
                 let has_log = wal::Log::exists(&found, &paths().wal).unwrap();
-                assert!(has_log || made.is_err(), "call {call}, {loss:?}");
-                let opened = open_on(&found, flags, &ask).unwrap();
-                assert_eq!(opened.new, !has_log);
-                same_start(&opened, &whole);
+                assert!(has_log || created.is_err(), "call {call}, {loss:?}");
+                let opened = open_on(&found, flags, &peers).unwrap();
+                assert_eq!(opened.is_new, !has_log);
+                assert_same_start(&opened, &whole);
             }
-            if made.is_ok() {
+            if created.is_ok() {
                 break;
             }
         }
@@ -209,20 +213,20 @@ fn a_stop_while_a_directory_is_made_leaves_one_that_is_begun_again_or_is_whole()
 
 /// Files that a killed startup created without a sync are durable once the next startup has finished.
 #[test]
-fn a_start_after_one_that_was_killed_leaves_a_directory_that_outlives_a_power_loss() {
+fn restart_after_killed_startup_makes_dir_durable() {
     let mut call = 0;
     loop {
         call += 1;
         let disk = SimulatedDisk::new();
         disk.stop_at(call);
-        let made = reopen_on(&disk, &[]).is_ok();
+        let created = reopen_on(&disk, &[]).is_ok();
         disk.resume();
         let second = reopen_on(&disk, &[]).unwrap();
         let found = disk.crash(PowerLoss::NothingKept);
         let opened = reopen_on(&found, &[]).unwrap();
-        assert!(!opened.new, "killed at call {call}");
-        same_start(&opened, &second);
-        if made {
+        assert!(!opened.is_new, "killed at call {call}");
+        assert_same_start(&opened, &second);
+        if created {
             break;
         }
     }
@@ -230,9 +234,9 @@ fn a_start_after_one_that_was_killed_leaves_a_directory_that_outlives_a_power_lo
 }
 
 #[test]
-fn a_member_that_joined_may_stop_before_it_learns_of_itself() {
+fn joined_member_restarts_before_applying_own_addition() {
     let disk = SimulatedDisk::new();
-    let mut opened = open_on(&disk, &[EXISTING], &Fake::running_cluster()).unwrap();
+    let mut opened = open_on(&disk, &[EXISTING], &FakeQuerier::running_cluster()).unwrap();
     let first = Member {
         id: MemberId(2),
         peer_urls: vec!["http://127.0.0.1:31002".to_owned()],
@@ -242,12 +246,12 @@ fn a_member_that_joined_may_stop_before_it_learns_of_itself() {
     };
     let entries: Vec<wal::Entry> = bootstrap::bootstrap_entries(vec![first])
         .iter()
-        .map(to_log_entry)
+        .map(to_wal_entry)
         .chain([put(2, 1)])
         .collect();
     opened.log.append(&entries, Some(&state(2))).unwrap();
     opened.log.sync().unwrap();
-    opened.initial.entries = entries.iter().map(from_log_entry).collect();
+    opened.initial.entries = entries.iter().map(from_wal_entry).collect();
     apply_to(&mut opened, 2);
     drop(opened);
     let opened = reopen_on(&disk, &[]).unwrap();
@@ -256,10 +260,10 @@ fn a_member_that_joined_may_stop_before_it_learns_of_itself() {
 }
 
 #[test]
-fn a_database_of_another_cluster_is_refused() {
-    let disk = worked_member();
+fn database_of_another_cluster_is_rejected() {
+    let disk = member_with_entries();
     let mut opened = reopen_on(&disk, &[]).unwrap();
-    let position = Position { index: 5, term: 2 };
+    let position = LogPosition { index: 5, term: 2 };
     let change = MemberChange::Add(Member {
         id: MemberId(99),
         peer_urls: vec!["http://x:1".to_owned()],
@@ -274,12 +278,12 @@ fn a_database_of_another_cluster_is_refused() {
     let batch = opened.machine.take_batch();
     opened.store.commit(batch).unwrap();
     drop(opened);
-    let text = refusal(reopen_on(&disk, &[]));
+    let text = start_error(reopen_on(&disk, &[]));
     assert!(text.contains("they belong to different clusters"), "{text}");
 }
 
 #[test]
-fn a_directory_of_a_later_version_is_refused_and_left_as_it_is() {
+fn newer_data_dir_is_rejected_and_unmodified() {
     let version = |text: &str| Bytes::from(text.to_owned());
     let keys = [
         (schema::META, schema::STORAGE_VERSION),
@@ -287,14 +291,14 @@ fn a_directory_of_a_later_version_is_refused_and_left_as_it_is() {
     ];
     for (bucket, key) in keys {
         for (found, is_known) in [("3.7.0", true), ("3.8.0", false), ("4.0.0", false)] {
-            let disk = worked_member();
+            let disk = member_with_entries();
             let mut opened = reopen_on(&disk, &[]).unwrap();
             let mut batch = opened.machine.take_batch();
             batch.put(bucket, Bytes::from_static(key), version(found));
             opened.store.commit(batch).unwrap();
             drop(opened);
             let database = || {
-                let file = disk.open(&paths().db, Open::Read).unwrap();
+                let file = disk.open(&paths().db, OpenMode::Read).unwrap();
                 let mut bytes = vec![0; usize::try_from(file.size().unwrap()).unwrap()];
                 file.read_at(&mut bytes, 0).unwrap();
                 bytes
@@ -303,10 +307,10 @@ fn a_directory_of_a_later_version_is_refused_and_left_as_it_is() {
             let opened = reopen_on(&disk, &[]);
             assert_eq!(opened.is_ok(), is_known, "{found}");
             if !is_known {
-                let refusal = refusal(opened);
+                let message = start_error(opened);
                 assert!(
-                    refusal.contains(&format!("its version is {found}")),
-                    "{refusal}"
+                    message.contains(&format!("its version is {found}")),
+                    "{message}"
                 );
                 assert!(database() == before, "{found}");
             }
@@ -315,7 +319,7 @@ fn a_directory_of_a_later_version_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn what_cannot_be_decoded_is_refused() {
+fn undecodable_log_entries_are_rejected() {
     let check = |kind: wal::EntryKind, data: &'static [u8], expected: &str| {
         let disk = new_member();
         let mut opened = reopen_on(&disk, &[]).unwrap();
@@ -328,7 +332,7 @@ fn what_cannot_be_decoded_is_refused() {
         opened.log.append(&[entry], None).unwrap();
         opened.log.sync().unwrap();
         drop(opened);
-        let text = refusal(reopen_on(&disk, &[]));
+        let text = start_error(reopen_on(&disk, &[]));
         assert!(text.contains(expected), "{text}");
     };
     let entry = "entry 4 of the log: ";
@@ -339,8 +343,8 @@ fn what_cannot_be_decoded_is_refused() {
 }
 
 #[test]
-fn a_forced_new_cluster_is_one_of_this_member_with_what_was_agreed_on() {
-    let disk = worked_member();
+fn force_new_cluster_keeps_self_and_committed_entries() {
+    let disk = member_with_entries();
     let opened = reopen_on(&disk, &[FORCE]).unwrap();
     let kinds: Vec<(u64, EntryKind)> = opened
         .initial
@@ -390,12 +394,12 @@ fn a_forced_new_cluster_is_one_of_this_member_with_what_was_agreed_on() {
 }
 
 #[test]
-fn a_stop_while_a_new_cluster_is_forced_is_made_up_for_by_the_next_start() {
-    let expected = reopen_on(&worked_member(), &[FORCE]).unwrap();
+fn force_new_cluster_is_crash_safe() {
+    let expected = reopen_on(&member_with_entries(), &[FORCE]).unwrap();
     let mut call = 0;
     loop {
         call += 1;
-        let disk = worked_member();
+        let disk = member_with_entries();
         disk.stop_at(disk.calls() + call);
         let done = reopen_on(&disk, &[FORCE]).is_ok();
         for loss in (0..4).map(PowerLoss::Random) {
@@ -410,7 +414,7 @@ fn a_stop_while_a_new_cluster_is_forced_is_made_up_for_by_the_next_start() {
 }
 
 #[test]
-fn a_member_that_was_removed_cannot_force_a_new_cluster() {
+fn removed_member_cannot_force_new_cluster() {
     let disk = new_member();
     let mut opened = reopen_on(&disk, &[]).unwrap();
     let removal = ConfigurationChange {
@@ -427,8 +431,8 @@ fn a_member_that_was_removed_cannot_force_a_new_cluster() {
     opened.log.append(&[entry], Some(&state(4))).unwrap();
     opened.log.sync().unwrap();
     drop(opened);
-    drop_applied(&disk, 4);
-    let text = refusal(reopen_on(&disk, &[FORCE]));
+    apply_and_stop(&disk, 4);
+    let text = start_error(reopen_on(&disk, &[FORCE]));
     assert!(text.contains("was removed from its cluster"), "{text}");
     // Without the flag it starts, and learns of its removal from the others.
     reopen_on(&disk, &[]).unwrap();
@@ -436,7 +440,7 @@ fn a_member_that_was_removed_cannot_force_a_new_cluster() {
 
 /// The steps of replacing the database with one received from a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Received {
+enum InstallStep {
     Unfinished,
     Database,
     Snapshot,
@@ -446,16 +450,16 @@ enum Received {
 }
 
 /// A member that has applied entry 8 and receives a snapshot at 50, up to this step.
-fn receiving(step: Received) -> SimulatedDisk {
-    let disk = worked_member();
+fn member_receiving_snapshot(step: InstallStep) -> SimulatedDisk {
+    let disk = member_with_entries();
     let mut opened = reopen_on(&disk, &[]).unwrap();
     apply_to(&mut opened, 8);
     let snap = paths().snap;
 
     // 1. The database, as this member's will be at entry 50.
     let received = snap.join(match step {
-        Received::Unfinished => "tmp123".to_owned(),
-        _ => member::received_name(Index(50)),
+        InstallStep::Unfinished => "tmp123".to_owned(),
+        _ => member::snapshot_db_name(Index(50)),
     });
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut store = Store::create(shared, &received).unwrap();
@@ -463,15 +467,15 @@ fn receiving(step: Received) -> SimulatedDisk {
         StateMachine::open(store.committed().clone(), settings(&config(&[]))).unwrap();
     for entry in &opened.initial.entries[..3] {
         let change = ConfigurationChange::decode(&entry.data).unwrap();
-        let change = member_change(0, change.node_id.0, &change.context.unwrap()).unwrap();
-        let position = Position {
+        let change = decode_member_change(0, change.node_id.0, &change.context.unwrap()).unwrap();
+        let position = LogPosition {
             index: entry.index.0,
             term: 1,
         };
         machine.apply_member_change(position, change).unwrap();
     }
     machine
-        .apply(Position { index: 50, term: 2 }, &put(50, 2).data)
+        .apply(LogPosition { index: 50, term: 2 }, &put(50, 2).data)
         .unwrap();
     store.commit(machine.take_batch()).unwrap();
     drop(store);
@@ -489,20 +493,20 @@ fn receiving(step: Received) -> SimulatedDisk {
         },
         data: machine.members().to_v2_tree(50),
     };
-    if step >= Received::Snapshot {
+    if step >= InstallStep::Snapshot {
         snapshot.save(&disk, &snap).unwrap();
     }
-    if step >= Received::Mark {
+    if step >= InstallStep::Mark {
         opened.log.save_snapshot(&snapshot.mark()).unwrap();
     }
-    if step >= Received::Commit {
+    if step >= InstallStep::Commit {
         opened.log.append(&[], Some(&state(50))).unwrap();
         opened.log.sync().unwrap();
     }
     drop(opened);
 
     // 3. The final name.
-    if step >= Received::Renamed {
+    if step >= InstallStep::Renamed {
         disk.rename(&received, &paths().db).unwrap();
         disk.sync_dir(&snap).unwrap();
     }
@@ -511,23 +515,23 @@ fn receiving(step: Received) -> SimulatedDisk {
 
 /// [D10]
 #[test]
-fn a_database_that_a_leader_sent_takes_effect_at_a_start_once_the_log_names_it() {
+fn received_snapshot_is_installed_once_committed_in_wal() {
     for step in [
-        Received::Unfinished,
-        Received::Database,
-        Received::Snapshot,
-        Received::Mark,
-        Received::Commit,
-        Received::Renamed,
+        InstallStep::Unfinished,
+        InstallStep::Database,
+        InstallStep::Snapshot,
+        InstallStep::Mark,
+        InstallStep::Commit,
+        InstallStep::Renamed,
     ] {
-        let disk = receiving(step);
+        let disk = member_receiving_snapshot(step);
         let opened = reopen_on(&disk, &[]).unwrap();
-        let expected = if step >= Received::Commit { 50 } else { 8 };
+        let expected = if step >= InstallStep::Commit { 50 } else { 8 };
         assert_eq!(opened.machine.applied().index, expected, "{step:?}");
-        let begins = if step >= Received::Commit { 50 } else { 0 };
+        let begins = if step >= InstallStep::Commit { 50 } else { 0 };
         assert_eq!(opened.initial.snapshot.index.0, begins, "{step:?}");
-        let received = paths().snap.join(member::received_name(Index(50)));
-        let orphan = step > Received::Unfinished && step < Received::Commit;
+        let received = paths().snap.join(member::snapshot_db_name(Index(50)));
+        let orphan = step > InstallStep::Unfinished && step < InstallStep::Commit;
         assert_eq!(disk.exists(&received).unwrap(), orphan, "{step:?}");
         assert!(!disk.exists(&paths().snap.join("tmp123")).unwrap());
     }
@@ -535,12 +539,12 @@ fn a_database_that_a_leader_sent_takes_effect_at_a_start_once_the_log_names_it()
 
 /// From 3.8 on, etcd writes no raft snapshot files, only their markers in the WAL.
 #[test]
-fn a_directory_without_raft_snapshots_begins_at_the_last_mark_of_its_log() {
-    let disk = receiving(Received::Renamed);
+fn dir_without_snap_files_starts_at_last_wal_snapshot() {
+    let disk = member_receiving_snapshot(InstallStep::Renamed);
     let found = |disk| {
         let opened = reopen_on(disk, &[]).unwrap();
         assert_eq!(opened.initial.snapshot.index.0, 50);
-        let consensus::Initial {
+        let consensus::InitialState {
             hard_state,
             snapshot,
             entries,
@@ -557,11 +561,11 @@ fn a_directory_without_raft_snapshots_begins_at_the_last_mark_of_its_log() {
 
 /// [D4]
 #[test]
-fn a_stop_while_a_received_database_is_taken_over_changes_nothing_for_the_next_start() {
+fn received_snapshot_install_is_crash_safe() {
     let mut call = 0;
     loop {
         call += 1;
-        let disk = receiving(Received::Commit);
+        let disk = member_receiving_snapshot(InstallStep::Commit);
         disk.stop_at(disk.calls() + call);
         let done = reopen_on(&disk, &[]).is_ok();
         for loss in (0..4).map(PowerLoss::Random) {
@@ -577,7 +581,7 @@ fn a_stop_while_a_received_database_is_taken_over_changes_nothing_for_the_next_s
                 .append(std::slice::from_ref(&next), Some(&state(51)))
                 .unwrap();
             opened.log.sync().unwrap();
-            let position = Position { index: 51, term: 2 };
+            let position = LogPosition { index: 51, term: 2 };
             opened.machine.apply(position, &next.data).unwrap();
             opened.store.commit(opened.machine.take_batch()).unwrap();
             drop(opened);
@@ -592,37 +596,37 @@ fn a_stop_while_a_received_database_is_taken_over_changes_nothing_for_the_next_s
 }
 
 #[test]
-fn a_received_database_that_is_not_whole_is_refused_and_the_own_one_stays() {
-    let received = paths().snap.join(member::received_name(Index(50)));
-    let disk = receiving(Received::Commit);
-    let file = disk.open(&received, Open::Write).unwrap();
+fn damaged_received_database_does_not_replace_local_one() {
+    let received = paths().snap.join(member::snapshot_db_name(Index(50)));
+    let disk = member_receiving_snapshot(InstallStep::Commit);
+    let file = disk.open(&received, OpenMode::Write).unwrap();
     file.set_size(100).unwrap();
     drop(file);
-    let text = refusal(reopen_on(&disk, &[]));
+    let text = start_error(reopen_on(&disk, &[]));
     assert!(text.contains("0000000000000032.snap.db"), "{text}");
-    let (own, _lock) = storage::read_only(&disk, &paths().db).unwrap();
+    let (own, _lock) = storage::open_read_only(&disk, &paths().db).unwrap();
     assert_eq!(read_position(&own).unwrap().index, 8);
 
     // A database that is missing, or older than its name says, is rejected as well.
-    let disk = receiving(Received::Commit);
+    let disk = member_receiving_snapshot(InstallStep::Commit);
     disk.remove(&received).unwrap();
-    let text = refusal(reopen_on(&disk, &[]));
+    let text = start_error(reopen_on(&disk, &[]));
     assert!(
         text.contains("holds entries up to 8, but the log starts after snapshot 50"),
         "{text}"
     );
-    let disk = receiving(Received::Commit);
+    let disk = member_receiving_snapshot(InstallStep::Commit);
     disk.remove(&received).unwrap();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     drop(Store::create(shared, &received).unwrap());
-    let text = refusal(reopen_on(&disk, &[]));
+    let text = start_error(reopen_on(&disk, &[]));
     assert!(text.contains("holds entries up to 0"), "{text}");
 }
 
 #[test]
-fn received_databases_go_when_the_own_one_has_passed_them_and_unfinished_ones_at_once() {
-    let disk = worked_member();
-    drop_applied(&disk, 8);
+fn stale_and_partial_received_databases_are_removed() {
+    let disk = member_with_entries();
+    apply_and_stop(&disk, 8);
     let names = [
         "0000000000000007.snap.db",
         "0000000000000008.snap.db",
@@ -633,7 +637,8 @@ fn received_databases_go_when_the_own_one_has_passed_them_and_unfinished_ones_at
         "unknown",
     ];
     for name in names {
-        disk.open(&paths().snap.join(name), Open::Create).unwrap();
+        disk.open(&paths().snap.join(name), OpenMode::Create)
+            .unwrap();
     }
     let left = || -> Vec<String> {
         let found = disk.list(&paths().snap).unwrap().into_iter();
@@ -641,7 +646,7 @@ fn received_databases_go_when_the_own_one_has_passed_them_and_unfinished_ones_at
         found.collect()
     };
     // While the member runs, others may be in transit.
-    member::remove_received(&disk, &paths().snap, Index(7)).unwrap();
+    member::remove_stale_snapshot_dbs(&disk, &paths().snap, Index(7)).unwrap();
     assert_eq!(left(), names[1..]);
     drop(reopen_on(&disk, &[]).unwrap());
     assert_eq!(left(), ["0000000000000009.snap.db", "9.snap.db", "unknown"]);
@@ -650,12 +655,12 @@ fn received_databases_go_when_the_own_one_has_passed_them_and_unfinished_ones_at
 /// `snapshot restore` creates directories of several members, whose logs start with the members and a snapshot
 /// that covers them.
 #[test]
-fn a_directory_of_several_members_that_was_restored_is_opened() {
+fn restored_multi_member_dir_opens() {
     let disk = SimulatedDisk::new();
-    let beginning = bootstrap::begin(&config(&[]), &Fake::silent()).unwrap();
+    let bootstrapped = bootstrap::bootstrap(&config(&[]), &FakeQuerier::unresponsive()).unwrap();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    for folder in ["/data", "/data/member", "/data/member/snap"] {
-        disk.create_dir(Path::new(folder)).unwrap();
+    for dir in ["/data", "/data/member", "/data/member/snap"] {
+        disk.create_dir(Path::new(dir)).unwrap();
     }
     let members = bootstrap::first_members(&config(&[]).initial_cluster, "tok1");
     let cluster = state_machine::NewCluster::new(members);
@@ -683,17 +688,17 @@ fn a_directory_of_several_members_that_was_restored_is_opened() {
         vote: voters[0],
         commit: Index(3),
     };
-    let records: Vec<Record> = beginning
+    let records: Vec<Record> = bootstrapped
         .entries
         .iter()
-        .map(|entry| Record::Entry(to_log_entry(entry)))
+        .map(|entry| Record::Entry(to_wal_entry(entry)))
         .chain([Record::State(hard_state), Record::Snapshot(snapshot.mark())])
         .collect();
     let metadata = wal::Metadata {
-        node_id: NodeId(beginning.identity.member.0),
-        cluster_id: wal::ClusterId(beginning.identity.cluster.0),
+        node_id: NodeId(bootstrapped.identity.member.0),
+        cluster_id: wal::ClusterId(bootstrapped.identity.cluster.0),
     };
-    wal::Log::make(
+    wal::Log::create_files(
         &disk,
         &paths().wal,
         metadata,
@@ -703,7 +708,7 @@ fn a_directory_of_several_members_that_was_restored_is_opened() {
     .unwrap();
 
     let opened = reopen_on(&disk, &[]).unwrap();
-    assert_eq!(opened.identity, beginning.identity);
+    assert_eq!(opened.identity, bootstrapped.identity);
     assert_eq!(opened.initial.snapshot.conf_state.voters.len(), 3);
     assert_eq!(opened.initial.entries, []);
     drop(opened);
@@ -714,7 +719,7 @@ fn a_directory_of_several_members_that_was_restored_is_opened() {
 
 /// [LE-1]
 #[test]
-fn the_shortest_time_to_live_outlives_an_election() {
+fn minimum_lease_ttl_outlasts_an_election() {
     let of = |heartbeat, election| {
         ttl_min(
             Duration::from_millis(heartbeat),

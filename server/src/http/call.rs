@@ -17,9 +17,9 @@ use tokio::time::Sleep;
 use tonic::Status;
 
 use super::BoxError;
-use super::pages::{CallLimits, Pages};
+use super::pages::{CallLimits, StatusProvider};
 use super::request_body::RequestBody;
-use crate::calls::{self, Call, Streams};
+use crate::calls::{self, RpcMethod, StreamingMode};
 use crate::clock;
 use crate::metrics::{CallMetrics, Counter, RequestMetrics, code_name};
 use crate::response_memory::MemoryPermit;
@@ -39,16 +39,16 @@ pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The body of a gRPC request.
 #[derive(Debug)]
 pub struct CallBody {
-    body: Source,
-    counted: Counted,
-    call: Option<&'static Call>,
+    body: BodySource,
+    counter: MessageCounter,
+    call: Option<&'static RpcMethod>,
     /// When the current message must be complete.
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
 /// The source of a request.
 #[derive(Debug)]
-pub(super) enum Source {
+pub(super) enum BodySource {
     /// A client connection.
     Client(RequestBody),
     /// The JSON gateway, which translated it.
@@ -59,36 +59,36 @@ pub(super) enum Source {
 #[derive(Debug)]
 pub struct CallResponse<B> {
     body: B,
-    counted: Counted,
-    ending: Ending,
-    room: MemoryPermit,
+    counter: MessageCounter,
+    completion: CompletionGuard,
+    permit: MemoryPermit,
 }
 
 impl<B> CallResponse<B> {
     /// The memory permit of the response, for a response that is derived from it.
-    pub(super) fn room(&self) -> MemoryPermit {
-        self.room.clone()
+    pub(super) fn permit(&self) -> MemoryPermit {
+        self.permit.clone()
     }
 }
 
 /// The remote address of the connection of a request.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Remote(pub(super) SocketAddr);
+pub(super) struct RemoteAddress(pub(super) SocketAddr);
 
 /// The remote address of a request.
 pub(super) fn remote(extensions: &Extensions) -> Option<SocketAddr> {
-    extensions.get().map(|Remote(address)| *address)
+    extensions.get().map(|RemoteAddress(address)| *address)
 }
 
 /// Wraps the body of a request and starts counting the call.
-pub(super) fn begin(
-    request: Request<Source>,
+pub(super) fn start(
+    request: Request<BodySource>,
     remote: Option<SocketAddr>,
-    pages: &dyn Pages,
-) -> (Request<CallBody>, Begun) {
-    let metrics = pages.metrics();
+    provider: &dyn StatusProvider,
+) -> (Request<CallBody>, StartedCall) {
+    let metrics = provider.metrics();
     let call = calls::find(request.uri().path());
-    let counts = call.map(|call| metrics.grpc.of(call));
+    let counts = call.map(|call| metrics.grpc.for_call(call));
     if let (Some(call), Some(counts)) = (call, counts) {
         let version = request.headers().get("client-api-version");
         counts.started.inc();
@@ -97,55 +97,59 @@ pub(super) fn begin(
             .count_client(call.is_stream(), version.and_then(|v| v.to_str().ok()));
     }
     let network = &metrics.network;
-    let limits = pages.call_limits();
-    let received = Counted::new(
+    let limits = provider.call_limits();
+    let received = MessageCounter::new(
         network.client_grpc_received_bytes.clone(),
         counts.map(|counts| counts.messages_received.clone()),
         limits.message_bytes,
     );
-    let sent = Counted::new(
+    let sent = MessageCounter::new(
         network.client_grpc_sent_bytes.clone(),
         counts.map(|counts| counts.messages_sent.clone()),
         usize::MAX,
     );
-    let trace = Arc::new(Trace::of_client(clock::monotonic(), remote));
-    let ending = Ending::new(call, counts.cloned(), remote, pages, (&limits, trace));
+    let trace = Arc::new(Trace::for_client(clock::monotonic(), remote));
+    let completion =
+        CompletionGuard::new(call, counts.cloned(), remote, provider, (&limits, trace));
     (
         request.map(|body| CallBody {
             body,
-            counted: received,
+            counter: received,
             call,
             deadline: None,
         }),
-        Begun { sent, ending },
+        StartedCall { sent, completion },
     )
 }
 
 /// A call that has no response yet.
-pub(super) struct Begun {
-    sent: Counted,
-    ending: Ending,
+pub(super) struct StartedCall {
+    sent: MessageCounter,
+    completion: CompletionGuard,
 }
 
-impl Begun {
+impl StartedCall {
     /// Waits for the service and traces the stages of the call.
-    pub(super) async fn traced<T>(&self, answer: impl Future<Output = T>) -> T {
-        match &self.ending.timed {
-            Some(timed) => trace::CURRENT.scope(timed.trace.clone(), answer).await,
-            None => answer.await,
+    pub(super) async fn traced<T>(&self, future: impl Future<Output = T>) -> T {
+        match &self.completion.timing {
+            Some(timing) => trace::CURRENT.scope(timing.trace.clone(), future).await,
+            None => future.await,
         }
     }
 
     /// Wraps the response.
-    pub(super) fn answered<B: Body>(self, response: Response<B>) -> Response<CallResponse<B>> {
-        let Begun { sent, mut ending } = self;
-        ending.code = status_of(response.headers());
-        let room = response.extensions().get().cloned().unwrap_or_default();
+    pub(super) fn wrap_response<B: Body>(self, response: Response<B>) -> Response<CallResponse<B>> {
+        let StartedCall {
+            sent,
+            mut completion,
+        } = self;
+        completion.code = status_of(response.headers());
+        let permit = response.extensions().get().cloned().unwrap_or_default();
         response.map(|body| CallResponse {
             body,
-            counted: sent,
-            ending,
-            room,
+            counter: sent,
+            completion,
+            permit,
         })
     }
 }
@@ -181,73 +185,75 @@ fn status_of(headers: &HeaderMap) -> Option<u32> {
 
 /// Records the completion of a call on drop. If it has no code by then, the client canceled the call.
 #[derive(Debug)]
-struct Ending {
+struct CompletionGuard {
     counts: Option<Arc<CallMetrics>>,
     started: Instant,
     code: Option<u32>,
-    timed: Option<Timed>,
+    timing: Option<CallTiming>,
 }
 
-impl Ending {
+impl CompletionGuard {
     fn new(
-        call: Option<&'static Call>,
+        call: Option<&'static RpcMethod>,
         counts: Option<Arc<CallMetrics>>,
         remote: Option<SocketAddr>,
-        pages: &dyn Pages,
+        provider: &dyn StatusProvider,
         (limits, trace): (&CallLimits, Arc<Trace>),
-    ) -> Ending {
+    ) -> CompletionGuard {
         let started = trace.started();
-        let timed = call.filter(|call| !call.is_stream()).map(|call| Timed {
-            call,
-            remote,
-            trace,
-            slow: limits.slow,
-            metrics: pages.metrics().requests.clone(),
-            sent: 0,
-        });
-        Ending {
+        let timing = call
+            .filter(|call| !call.is_stream())
+            .map(|call| CallTiming {
+                call,
+                remote,
+                trace,
+                slow: limits.slow_threshold,
+                metrics: provider.metrics().requests.clone(),
+                sent: 0,
+            });
+        CompletionGuard {
             counts,
             started,
             code: None,
-            timed,
+            timing,
         }
     }
 }
 
 /// The client address and the metrics for the calls of one connection. Each connection has its own: calls hold a
 /// reference, and a reference count shared by all connections would cause contention between their threads.
-pub(crate) struct Origin {
+pub(crate) struct CallOrigin {
     /// Provides the metrics and limits.
-    pub(crate) pages: Arc<dyn Pages>,
+    pub(crate) provider: Arc<dyn StatusProvider>,
     /// The client's address.
     pub(crate) remote: Option<SocketAddr>,
 }
 
 /// A unary call whose request has arrived completely. If it is dropped before it ends, the client canceled it.
-pub(super) struct WholeCall {
-    origin: Arc<Origin>,
-    call: &'static Call,
+pub(super) struct UnaryCall {
+    origin: Arc<CallOrigin>,
+    call: &'static RpcMethod,
     trace: Arc<Trace>,
     /// The gRPC code, and the size of the response including its prefix.
     ended: Option<(u32, usize)>,
 }
 
-impl WholeCall {
+impl UnaryCall {
     /// Starts counting a call with a message of this size.
-    pub(super) fn begin(
-        call: &'static Call,
+    pub(super) fn start(
+        call: &'static RpcMethod,
         version: Option<&str>,
-        origin: &Arc<Origin>,
+        origin: &Arc<CallOrigin>,
         (received, trace): (usize, Arc<Trace>),
-    ) -> WholeCall {
-        let metrics = origin.pages.metrics();
-        let counts = metrics.grpc.of(call);
+    ) -> UnaryCall {
+        let metrics = origin.provider.metrics();
+        let counts = metrics.grpc.for_call(call);
         counts.started.inc();
         counts.messages_received.inc();
         metrics.grpc.count_client(false, version);
         let network = &metrics.network;
         network.client_grpc_received_bytes.inc_by(received as u64);
-        WholeCall {
+        UnaryCall {
             origin: origin.clone(),
             call,
             trace,
@@ -267,13 +273,13 @@ impl WholeCall {
     }
 }
 
-impl Drop for WholeCall {
+impl Drop for UnaryCall {
     fn drop(&mut self) {
         let (code, sent) = self.ended.unwrap_or((CANCELED, 0));
-        let pages = &self.origin.pages;
-        let metrics = pages.metrics();
-        let counts = metrics.grpc.of(self.call);
-        let ended = slow_request::Ended {
+        let provider = &self.origin.provider;
+        let metrics = provider.metrics();
+        let counts = metrics.grpc.for_call(self.call);
+        let ended = slow_request::CompletedCall {
             path: &self.call.path,
             remote: self.origin.remote,
             trace: &self.trace,
@@ -290,12 +296,20 @@ impl Drop for WholeCall {
             handling.observe((ended.at - self.trace.started()).as_secs_f64());
         }
         counts.count_handled(code);
-        note_end(&ended, &metrics.requests, pages.call_limits().slow);
+        record_completion(
+            &ended,
+            &metrics.requests,
+            provider.call_limits().slow_threshold,
+        );
     }
 }
 
 /// Records the stage durations of a call that went through the raft log, and logs a slow call.
-fn note_end(ended: &slow_request::Ended<'_>, metrics: &RequestMetrics, slow: Duration) {
+fn record_completion(
+    ended: &slow_request::CompletedCall<'_>,
+    metrics: &RequestMetrics,
+    slow: Duration,
+) {
     if ended.trace.is_logged() {
         metrics.observe_stages(ended.trace, ended.at);
     }
@@ -307,8 +321,8 @@ fn note_end(ended: &slow_request::Ended<'_>, metrics: &RequestMetrics, slow: Dur
 
 /// A call that is logged if it is slow.
 #[derive(Debug)]
-struct Timed {
-    call: &'static Call,
+struct CallTiming {
+    call: &'static RpcMethod,
     remote: Option<SocketAddr>,
     trace: Arc<Trace>,
     slow: Duration,
@@ -317,9 +331,9 @@ struct Timed {
     sent: u64,
 }
 
-impl Timed {
+impl CallTiming {
     fn end(&self, code: u32) {
-        let ended = slow_request::Ended {
+        let ended = slow_request::CompletedCall {
             path: &self.call.path,
             remote: self.remote,
             trace: &self.trace,
@@ -327,15 +341,15 @@ impl Timed {
             code: code_name(code),
             response_bytes: self.sent.saturating_sub(PREFIX_BYTES as u64),
         };
-        note_end(&ended, &self.metrics, self.slow);
+        record_completion(&ended, &self.metrics, self.slow);
     }
 }
 
-impl Drop for Ending {
+impl Drop for CompletionGuard {
     fn drop(&mut self) {
         let code = self.code.unwrap_or(CANCELED);
-        if let Some(timed) = &self.timed {
-            timed.end(code);
+        if let Some(timing) = &self.timing {
+            timing.end(code);
         }
         if let Some(counts) = &self.counts {
             if let Some(handling) = &counts.handling {
@@ -350,95 +364,99 @@ impl Drop for Ending {
 pub(super) struct StreamCall {
     received_bytes: Counter,
     sent_bytes: Counter,
-    ending: Ending,
+    completion: CompletionGuard,
 }
 
 impl StreamCall {
-    pub(super) fn begin(call: &'static Call, version: Option<&str>, origin: &Origin) -> StreamCall {
-        let pages = &*origin.pages;
-        let metrics = pages.metrics();
-        let counts = metrics.grpc.of(call);
+    pub(super) fn start(
+        call: &'static RpcMethod,
+        version: Option<&str>,
+        origin: &CallOrigin,
+    ) -> StreamCall {
+        let provider = &*origin.provider;
+        let metrics = provider.metrics();
+        let counts = metrics.grpc.for_call(call);
         counts.started.inc();
         metrics.grpc.count_client(true, version);
-        let limits = pages.call_limits();
+        let limits = provider.call_limits();
         StreamCall {
             received_bytes: metrics.network.client_grpc_received_bytes.clone(),
             sent_bytes: metrics.network.client_grpc_sent_bytes.clone(),
-            ending: Ending::new(
+            completion: CompletionGuard::new(
                 Some(call),
                 Some(counts.clone()),
                 origin.remote,
-                pages,
+                provider,
                 (&limits, Arc::new(Trace::new(clock::monotonic()))),
             ),
         }
     }
 
     /// Counts a request message of this size.
-    pub(super) fn received(&self, bytes: usize) {
+    pub(super) fn record_received(&self, bytes: usize) {
         self.received_bytes.inc_by(bytes as u64);
-        if let Some(counts) = &self.ending.counts {
+        if let Some(counts) = &self.completion.counts {
             counts.messages_received.inc();
         }
     }
 
     /// Counts a response message of this size.
-    pub(super) fn sent(&self, bytes: usize) {
+    pub(super) fn record_sent(&self, bytes: usize) {
         self.sent_bytes.inc_by(bytes as u64);
-        if let Some(counts) = &self.ending.counts {
+        if let Some(counts) = &self.completion.counts {
             counts.messages_sent.inc();
         }
     }
 
     /// Records the final gRPC code.
     pub(super) fn end(&mut self, code: u32) {
-        self.ending.code = Some(code);
+        self.completion.code = Some(code);
     }
 }
 
 /// Counts the messages in a byte stream that arrives in arbitrary chunks.
 #[derive(Debug)]
-struct Counted {
+struct MessageCounter {
     bytes: Counter,
     messages: Option<Counter>,
     /// The received part of the next message's prefix.
     prefix: [u8; PREFIX_BYTES],
     prefix_len: usize,
     /// Messages whose prefix is complete.
-    begun: u64,
+    started_messages: u64,
     /// Bytes of the current message that have not arrived yet.
-    missing: usize,
+    remaining: usize,
     /// Maximum size of a message in bytes.
     limit: usize,
     /// The size of a message that exceeds the limit.
     too_large: Option<usize>,
 }
 
-impl Counted {
-    fn new(bytes: Counter, messages: Option<Counter>, limit: usize) -> Counted {
-        Counted {
+impl MessageCounter {
+    fn new(bytes: Counter, messages: Option<Counter>, limit: usize) -> MessageCounter {
+        MessageCounter {
             bytes,
             messages,
             prefix: [0; PREFIX_BYTES],
             prefix_len: 0,
-            begun: 0,
-            missing: 0,
+            started_messages: 0,
+            remaining: 0,
             limit,
             too_large: None,
         }
     }
 
     fn is_between_messages(&self) -> bool {
-        self.missing == 0 && self.prefix_len == 0
+        self.remaining == 0 && self.prefix_len == 0
     }
 
     fn count(&mut self, mut data: &[u8]) {
-        let mut of_messages = 0;
+        let mut payload_bytes = 0;
         while !data.is_empty() {
-            if self.missing > 0 {
-                let step = self.missing.min(data.len());
-                self.missing -= step;
-                of_messages += step as u64;
+            if self.remaining > 0 {
+                let step = self.remaining.min(data.len());
+                self.remaining -= step;
+                payload_bytes += step as u64;
                 data = &data[step..];
                 continue;
             }
@@ -446,37 +464,38 @@ impl Counted {
             self.prefix_len += 1;
             if self.prefix_len == PREFIX_BYTES {
                 let [_, length @ ..] = self.prefix;
-                self.missing = u32::from_be_bytes(length) as usize;
-                if self.missing > self.limit {
-                    self.too_large = Some(self.missing);
+                self.remaining = u32::from_be_bytes(length) as usize;
+                if self.remaining > self.limit {
+                    self.too_large = Some(self.remaining);
                 }
                 self.prefix_len = 0;
-                self.begun += 1;
+                self.started_messages += 1;
                 if let Some(messages) = &self.messages {
                     messages.inc();
                 }
             }
         }
-        self.bytes.inc_by(of_messages);
+        self.bytes.inc_by(payload_bytes);
     }
 }
 
 impl CallBody {
     /// The method of the call; `None` if it is unknown.
-    pub fn call(&self) -> Option<&'static Call> {
+    pub fn call(&self) -> Option<&'static RpcMethod> {
         self.call
     }
 
     /// Whether the call has client streaming.
     fn is_stream(&self) -> bool {
-        self.call
-            .is_some_and(|call| matches!(call.streams, Streams::Client | Streams::Both))
+        self.call.is_some_and(|call| {
+            matches!(call.streaming, StreamingMode::Client | StreamingMode::Both)
+        })
     }
 
     /// Whether the one message of a call without client streaming is complete. Like etcd, the server then does not wait
     /// for the client to half-close the stream.
     fn has_only_message(&self) -> bool {
-        !self.is_stream() && self.counted.begun > 0 && self.counted.is_between_messages()
+        !self.is_stream() && self.counter.started_messages > 0 && self.counter.is_between_messages()
     }
 
     /// Fails if the rest of a message or request is overdue.
@@ -484,7 +503,7 @@ impl CallBody {
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if self.is_stream() && self.counted.is_between_messages() {
+        if self.is_stream() && self.counter.is_between_messages() {
             self.deadline = None;
             return Poll::Pending;
         }
@@ -509,8 +528,8 @@ impl Body for CallBody {
             return Poll::Ready(None);
         }
         let frame = match &mut this.body {
-            Source::Client(body) => Pin::new(body).poll_frame(context),
-            Source::Gateway(body) => Pin::new(body).poll_frame(context),
+            BodySource::Client(body) => Pin::new(body).poll_frame(context),
+            BodySource::Gateway(body) => Pin::new(body).poll_frame(context),
         };
         let Poll::Ready(frame) = frame else {
             return this.poll_deadline(context);
@@ -518,13 +537,13 @@ impl Body for CallBody {
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
-            let before = this.counted.begun;
-            this.counted.count(data);
-            if this.is_stream() && this.counted.begun > before {
+            let before = this.counter.started_messages;
+            this.counter.count(data);
+            if this.is_stream() && this.counter.started_messages > before {
                 this.deadline = None;
             }
-            if let Some(bytes) = this.counted.too_large {
-                let limit = this.counted.limit;
+            if let Some(bytes) = this.counter.too_large {
+                let limit = this.counter.limit;
                 let text = format!("grpc: received message larger than max ({bytes} vs. {limit})");
                 return Poll::Ready(Some(Err(Status::resource_exhausted(text).into())));
             }
@@ -534,15 +553,15 @@ impl Body for CallBody {
 
     fn is_end_stream(&self) -> bool {
         match &self.body {
-            Source::Client(body) => body.is_end_stream(),
-            Source::Gateway(body) => body.is_end_stream(),
+            BodySource::Client(body) => body.is_end_stream(),
+            BodySource::Gateway(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.body {
-            Source::Client(body) => body.size_hint(),
-            Source::Gateway(body) => body.size_hint(),
+            BodySource::Client(body) => body.size_hint(),
+            BodySource::Gateway(body) => body.size_hint(),
         }
     }
 }
@@ -560,19 +579,20 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallResponse<B> {
         match &frame {
             Some(Ok(frame)) => {
                 if let Some(data) = frame.data_ref() {
-                    this.counted.count(data);
-                    if let Some(timed) = &mut this.ending.timed {
-                        timed.sent += data.len() as u64;
+                    this.counter.count(data);
+                    if let Some(timing) = &mut this.completion.timing {
+                        timing.sent += data.len() as u64;
                     }
                 } else if let Some(trailers) = frame.trailers_ref() {
-                    this.ending.code = status_of(trailers).or(this.ending.code);
+                    this.completion.code = status_of(trailers).or(this.completion.code);
                 }
             }
-            Some(Err(_)) => this.ending.code = Some(UNKNOWN),
-            None => this.ending.code = this.ending.code.or(Some(UNKNOWN)),
+            Some(Err(_)) => this.completion.code = Some(UNKNOWN),
+            None => this.completion.code = this.completion.code.or(Some(UNKNOWN)),
         }
-        let keeping = |frame: Frame<Bytes>| frame.map_data(|data| this.room.kept_by(data));
-        Poll::Ready(frame.map(|frame| frame.map(keeping)))
+        let attach_permit =
+            |frame: Frame<Bytes>| frame.map_data(|data| this.permit.attach_to(data));
+        Poll::Ready(frame.map(|frame| frame.map(attach_permit)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -589,7 +609,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_counted_wherever_the_stream_is_cut() {
+    fn message_count_is_independent_of_chunk_boundaries() {
         let mut stream = Vec::new();
         for length in [0usize, 1, 4, 5, 300] {
             stream.push(0);
@@ -598,8 +618,9 @@ mod tests {
         }
         for step in 1..stream.len() {
             let (bytes, messages) = (Counter::default(), Counter::default());
-            let mut counted = Counted::new(bytes.clone(), Some(messages.clone()), usize::MAX);
-            stream.chunks(step).for_each(|chunk| counted.count(chunk));
+            let mut counter =
+                MessageCounter::new(bytes.clone(), Some(messages.clone()), usize::MAX);
+            stream.chunks(step).for_each(|chunk| counter.count(chunk));
             assert_eq!(
                 (bytes.get(), messages.get()),
                 (310, 5),

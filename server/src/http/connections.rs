@@ -22,7 +22,7 @@ const METRICS_CONNECTIONS_MIN: u64 = 16;
     "file descriptor limit of the process is too low: {limit}, of which the server itself needs \
      {RESERVED_FILES}; raise it with LimitNOFILE= in the systemd unit or with ulimit -n"
 )]
-pub struct TooFewFiles {
+pub struct FileLimitError {
     limit: u64,
 }
 
@@ -42,11 +42,11 @@ impl ConnectionBudget {
     ///
     /// # Errors
     /// If the limit leaves no connection.
-    pub fn of_process() -> Result<ConnectionBudget, TooFewFiles> {
+    pub fn from_rlimit() -> Result<ConnectionBudget, FileLimitError> {
         let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
         let available = limit.saturating_sub(RESERVED_FILES);
         if available == 0 {
-            return Err(TooFewFiles { limit });
+            return Err(FileLimitError { limit });
         }
         let share = available.min(CONNECTIONS_MAX) / SHARE_DIVISOR;
         let slots = |count: u64| ConnectionSlots::new(count as usize);
@@ -84,7 +84,7 @@ impl ConnectionSlots {
     }
 
     /// Takes a slot, which is released when the permit is dropped; `None` if none is free.
-    pub(super) fn take(&self) -> Option<OwnedSemaphorePermit> {
+    pub(super) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
         self.free.clone().try_acquire_owned().ok()
     }
 }

@@ -8,28 +8,28 @@ use std::task::Poll;
 
 /// Canceled calls on a connection before the server throttles it. Clients cancel in bulk when they exit or when their
 /// timeouts fire together.
-const GIVEN_UP_MAX: u32 = 100;
+const CANCELED_MAX: u32 = 100;
 
 /// The number of canceled calls on a connection, minus the completed ones. It is capped at twice the limit, so that
 /// throttling ends soon after a burst.
 #[derive(Clone, Default)]
-pub(super) struct GivenUp(Arc<AtomicU32>);
+pub(super) struct CancelThrottle(Arc<AtomicU32>);
 
 /// A call in progress; if it is dropped before the response, it was canceled.
-struct Running<'c>(&'c GivenUp);
+struct CancelGuard<'c>(&'c CancelThrottle);
 
-impl GivenUp {
+impl CancelThrottle {
     /// Runs a call. On a throttled connection, it first yields once, so that a call that is already canceled does not
     /// start.
-    pub(super) async fn answer<T>(&self, answer: impl Future<Output = T>) -> T {
-        let running = Running(self);
-        if self.0.load(Ordering::Relaxed) >= GIVEN_UP_MAX {
-            pause().await;
+    pub(super) async fn run<T>(&self, answer: impl Future<Output = T>) -> T {
+        let running = CancelGuard(self);
+        if self.0.load(Ordering::Relaxed) >= CANCELED_MAX {
+            yield_once().await;
         }
-        let answered = answer.await;
+        let response = answer.await;
         std::mem::forget(running);
-        self.count(|given_up| given_up.checked_sub(1));
-        answered
+        self.count(|canceled| canceled.checked_sub(1));
+        response
     }
 
     fn count(&self, change: impl Fn(u32) -> Option<u32>) {
@@ -40,15 +40,15 @@ impl GivenUp {
     }
 }
 
-impl Drop for Running<'_> {
+impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
         self.0
-            .count(|given_up| (given_up < 2 * GIVEN_UP_MAX).then_some(given_up + 1));
+            .count(|canceled| (canceled < 2 * CANCELED_MAX).then_some(canceled + 1));
     }
 }
 
 /// Yields once: hyper then checks whether the call was canceled, and drops it.
-async fn pause() {
+async fn yield_once() {
     let mut paused = false;
     poll_fn(|context| {
         if std::mem::replace(&mut paused, true) {
@@ -69,28 +69,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_of_a_careless_client_begins_when_it_was_not_given_up_meanwhile() {
-        let calls = GivenUp::default();
+    fn throttled_connection_yields_before_starting_calls() {
+        let calls = CancelThrottle::default();
         let mut context = Context::from_waker(Waker::noop());
-        let mut begins_at_once = || {
-            let mut call = pin!(calls.answer(async {}));
-            let is_answered = call.as_mut().poll(&mut context).is_ready();
-            assert!(is_answered || call.poll(&mut context).is_ready());
-            is_answered
+        let mut starts_immediately = || {
+            let mut call = pin!(calls.run(async {}));
+            let is_ready = call.as_mut().poll(&mut context).is_ready();
+            assert!(is_ready || call.poll(&mut context).is_ready());
+            is_ready
         };
-        let give_up = |times: u32| {
+        let cancel = |times: u32| {
             for _ in 0..times {
                 let mut context = Context::from_waker(Waker::noop());
-                let call = pin!(calls.answer(pending::<()>()));
+                let call = pin!(calls.run(pending::<()>()));
                 assert!(call.poll(&mut context).is_pending());
             }
         };
-        give_up(GIVEN_UP_MAX - 1);
-        assert!(begins_at_once());
-        give_up(10 * GIVEN_UP_MAX);
-        for _ in 0..=GIVEN_UP_MAX {
-            assert!(!begins_at_once());
+        cancel(CANCELED_MAX - 1);
+        assert!(starts_immediately());
+        cancel(10 * CANCELED_MAX);
+        for _ in 0..=CANCELED_MAX {
+            assert!(!starts_immediately());
         }
-        assert!(begins_at_once());
+        assert!(starts_immediately());
     }
 }

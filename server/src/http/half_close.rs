@@ -23,7 +23,7 @@ pub(crate) struct HalfClose(Arc<State>);
 #[derive(Default)]
 struct State {
     is_allowed: AtomicBool,
-    happened: Notify,
+    eof_seen: Notify,
 }
 
 impl HalfClose {
@@ -36,27 +36,27 @@ impl HalfClose {
     }
 
     /// Begins the next request, which the end of input cancels unless its handler calls [`HalfClose::allow`].
-    pub(super) fn begin<B>(&self, request: &mut Request<B>) {
+    pub(super) fn start_request<B>(&self, request: &mut Request<B>) {
         self.0.is_allowed.store(false, Ordering::Relaxed);
         request.extensions_mut().insert(self.clone());
     }
 
     /// Maps the result of a read of `bytes` bytes to the result that hyper sees.
-    pub(super) fn filter(&self, read: io::Result<()>, bytes: usize) -> Poll<io::Result<()>> {
+    pub(super) fn filter_read(&self, read: io::Result<()>, bytes: usize) -> Poll<io::Result<()>> {
         let is_end = match &read {
             Ok(()) => bytes == 0,
             // TLS without a close_notify.
             Err(error) => error.kind() == ErrorKind::UnexpectedEof,
         };
         if is_end && self.0.is_allowed.load(Ordering::Relaxed) {
-            self.0.happened.notify_one();
+            self.0.eof_seen.notify_one();
             return Poll::Pending;
         }
         Poll::Ready(read)
     }
 
     /// Waits until the end of input was hidden. The caller must then close the connection after the response.
-    pub(super) async fn happened(&self) {
-        self.0.happened.notified().await;
+    pub(super) async fn wait_for_eof(&self) {
+        self.0.eof_seen.notified().await;
     }
 }

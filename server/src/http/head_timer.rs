@@ -12,9 +12,9 @@ use hyper::rt::{Sleep, Timer};
 
 /// The number of bytes received on a connection.
 #[derive(Clone, Default)]
-pub(super) struct Heard(Arc<AtomicU64>);
+pub(super) struct ReceivedBytes(Arc<AtomicU64>);
 
-impl Heard {
+impl ReceivedBytes {
     pub(super) fn add(&self, bytes: usize) {
         self.0.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -25,13 +25,13 @@ impl Heard {
 }
 
 /// hyper requests a sleep when it starts waiting for a head, and polls it after each read.
-pub(super) struct HeadTimer(pub(super) Heard);
+pub(super) struct HeadTimer(pub(super) ReceivedBytes);
 
 impl Timer for HeadTimer {
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
         Box::pin(HeadSleep {
-            heard: self.0.clone(),
-            heard_before: self.0.bytes(),
+            received: self.0.clone(),
+            received_before: self.0.bytes(),
             duration,
             running: None,
         })
@@ -47,8 +47,8 @@ impl Timer for HeadTimer {
 }
 
 struct HeadSleep {
-    heard: Heard,
-    heard_before: u64,
+    received: ReceivedBytes,
+    received_before: u64,
     duration: Duration,
     running: Option<Pin<Box<tokio::time::Sleep>>>,
 }
@@ -59,7 +59,7 @@ impl Future for HeadSleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.running.is_none() && self.heard.bytes() == self.heard_before {
+        if self.running.is_none() && self.received.bytes() == self.received_before {
             // The next received byte wakes the task.
             return Poll::Pending;
         }

@@ -17,34 +17,34 @@ use super::listener::{self, Connection};
 
 /// The worker threads; they exit when the last clone is dropped.
 #[derive(Clone)]
-pub struct Lanes {
-    lanes: Arc<[Lane]>,
+pub struct ConnectionWorkers {
+    workers: Arc<[Worker]>,
     /// The runtime for long-running requests.
     pub(super) calls: Handle,
 }
 
-struct Lane {
+struct Worker {
     runtime: Handle,
     /// Cloned for each connection, so the reference count is the load.
     connections: Arc<()>,
     /// The thread ends when this is dropped.
-    _end: oneshot::Sender<()>,
+    _shutdown: oneshot::Sender<()>,
 }
 
 /// The assignment of a connection to a worker thread.
-pub(super) struct Place {
+pub(super) struct WorkerSlot {
     runtime: Handle,
-    counted: Arc<()>,
+    connection_count: Arc<()>,
 }
 
-impl Lanes {
+impl ConnectionWorkers {
     /// Starts a thread for every second core: consensus and applying need the others. Long-running requests run on
     /// `calls`.
-    pub fn start(calls: Handle) -> io::Result<Lanes> {
+    pub fn start(calls: Handle) -> io::Result<ConnectionWorkers> {
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        let lanes = (0..cores.div_ceil(2)).map(|_| Lane::start());
-        let lanes = lanes.collect::<io::Result<_>>()?;
-        Ok(Lanes { lanes, calls })
+        let workers = (0..cores.div_ceil(2)).map(|_| Worker::start());
+        let workers = workers.collect::<io::Result<_>>()?;
+        Ok(ConnectionWorkers { workers, calls })
     }
 
     /// Assigns the connection to the thread with the fewest connections, and registers it with that thread's I/O
@@ -52,42 +52,42 @@ impl Lanes {
     ///
     /// # Errors
     /// On an OS error, the connection is unchanged.
-    pub(super) fn take(&self, connection: &mut Connection) -> io::Result<Place> {
-        let lanes = self.lanes.iter();
-        let lane = lanes.min_by_key(|lane| Arc::strong_count(&lane.connections));
-        let lane = lane.expect("there is at least one");
-        let place = Place {
-            runtime: lane.runtime.clone(),
-            counted: lane.connections.clone(),
+    pub(super) fn assign(&self, connection: &mut Connection) -> io::Result<WorkerSlot> {
+        let workers = self.workers.iter();
+        let worker = workers.min_by_key(|worker| Arc::strong_count(&worker.connections));
+        let worker = worker.expect("there is at least one");
+        let slot = WorkerSlot {
+            runtime: worker.runtime.clone(),
+            connection_count: worker.connections.clone(),
         };
-        let _entered = lane.runtime.enter();
-        listener::register_again(connection)?;
-        Ok(place)
+        let _entered = worker.runtime.enter();
+        listener::reregister(connection)?;
+        Ok(slot)
     }
 }
 
-impl Lane {
-    fn start() -> io::Result<Lane> {
+impl Worker {
+    fn start() -> io::Result<Worker> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (end, ended) = oneshot::channel::<()>();
         let thread = thread::Builder::new().name("connections".to_owned());
         thread.spawn(move || runtime.block_on(ended))?;
-        Ok(Lane {
+        Ok(Worker {
             runtime: handle,
             connections: Arc::default(),
-            _end: end,
+            _shutdown: end,
         })
     }
 }
 
-impl Place {
+impl WorkerSlot {
     /// Serves the connection on its worker until it ends or this future is dropped.
     pub(super) async fn run(self, served: impl Future<Output = ()> + Send + 'static) {
-        let counted = self.counted;
+        let connection_count = self.connection_count;
         let task = self.runtime.spawn(async move {
             served.await;
-            drop(counted);
+            drop(connection_count);
         });
         // As in every task, a panic ends the connection and has already been logged.
         let _ = AbortOnDropHandle::new(task).await;
@@ -103,14 +103,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_is_served_on_its_thread_until_the_caller_gives_up() {
-        let lanes = Lanes::start(Handle::current()).unwrap();
+    async fn connection_runs_on_worker_thread_until_canceled() {
+        let workers = ConnectionWorkers::start(Handle::current()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
         let (mut client, mut connection) = (client.unwrap(), Either::Left(accepted.unwrap().0));
-        let place = lanes.take(&mut connection).unwrap();
-        let served = tokio::spawn(place.run(async move {
+        let slot = workers.assign(&mut connection).unwrap();
+        let served = tokio::spawn(slot.run(async move {
             assert_eq!(thread::current().name(), Some("connections"));
             while let Ok(byte) = connection.read_u8().await {
                 connection.write_u8(byte + 1).await.unwrap();

@@ -11,7 +11,7 @@ use nix::sys::socket::sockopt::{Ipv6V6Only, KeepAlive, TcpKeepIdle, TcpKeepInter
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixSocket, UnixStream};
 use tokio_util::either::Either;
 
-use crate::config::{Door, Place};
+use crate::config::{BindAddress, UrlTarget};
 
 /// Connections that wait to be accepted. The kernel limits this to `net.core.somaxconn`.
 const BACKLOG: u32 = i32::MAX as u32;
@@ -37,10 +37,10 @@ pub(crate) type Connection = Either<TcpStream, UnixStream>;
 impl Listener {
     /// Opens a socket. The wildcards `0.0.0.0` and `[::]` accept connections over IPv4 and IPv6. With
     /// `reuse_port`, a TCP address may overlap with those of other such sockets.
-    pub async fn open(door: &Door, reuse_port: bool) -> io::Result<Listener> {
-        match door {
-            Door::Port(address) => listen(*address, reuse_port).map(Listener::Port),
-            Door::File(path) => listen_at(path).await,
+    pub async fn open(bind_address: &BindAddress, reuse_port: bool) -> io::Result<Listener> {
+        match bind_address {
+            BindAddress::Port(address) => listen(*address, reuse_port).map(Listener::Port),
+            BindAddress::File(path) => listen_unix(path).await,
         }
     }
 
@@ -57,7 +57,7 @@ impl Listener {
         match self {
             Listener::Port(listener) => {
                 let (stream, from) = listener.accept().await?;
-                if let Err(error) = prepare(&stream) {
+                if let Err(error) = set_socket_options(&stream) {
                     tracing::debug!(%error, "cannot set the options of a connection");
                 }
                 // A dual-stack socket reports IPv4 addresses in IPv6 form.
@@ -83,7 +83,7 @@ impl Drop for SocketFile {
 ///
 /// # Errors
 /// On an OS error, the connection is unchanged.
-pub(super) fn register_again(connection: &mut Connection) -> io::Result<()> {
+pub(super) fn reregister(connection: &mut Connection) -> io::Result<()> {
     *connection = match connection {
         Either::Left(stream) => {
             let socket = stream.as_fd().try_clone_to_owned()?;
@@ -98,16 +98,16 @@ pub(super) fn register_again(connection: &mut Connection) -> io::Result<()> {
 }
 
 /// Connects to the target of a URL; over TCP, from the address `local` if it is set.
-pub(crate) async fn dial(place: &Place, local: Option<IpAddr>) -> io::Result<Connection> {
-    match (place, local) {
-        (Place::Port(host, port), None) => TcpStream::connect((host.as_str(), *port))
+pub(crate) async fn dial(target: &UrlTarget, local: Option<IpAddr>) -> io::Result<Connection> {
+    match (target, local) {
+        (UrlTarget::Port(host, port), None) => TcpStream::connect((host.as_str(), *port))
             .await
             .map(Either::Left),
-        (Place::Port(host, port), Some(local)) => {
+        (UrlTarget::Port(host, port), Some(local)) => {
             let connected = connect_from(local, host, *port).await;
             connected.map(Either::Left)
         }
-        (Place::File(path), _) => UnixStream::connect(path).await.map(Either::Right),
+        (UrlTarget::File(path), _) => UnixStream::connect(path).await.map(Either::Right),
     }
 }
 
@@ -135,8 +135,8 @@ fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     if !address.ip().is_unspecified() {
         return listen_on(address, reuse_port);
     }
-    let both = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), address.port());
-    match listen_on(both, reuse_port) {
+    let dual_stack = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), address.port());
+    match listen_on(dual_stack, reuse_port) {
         // The system may have no IPv6, or the port may be in use there.
         Err(_) if address.is_ipv4() => listen_on(address, reuse_port),
         listening => listening,
@@ -162,8 +162,8 @@ fn listen_on(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-async fn listen_at(path: &Path) -> io::Result<Listener> {
-    remove_left_behind(path).await?;
+async fn listen_unix(path: &Path) -> io::Result<Listener> {
+    remove_stale_socket(path).await?;
     let socket = UnixSocket::new_stream()?;
     socket.bind(path)?;
     let file = SocketFile(path.to_owned());
@@ -171,7 +171,7 @@ async fn listen_at(path: &Path) -> io::Result<Listener> {
 }
 
 /// Removes the socket file of a killed server. Unlike etcd, it keeps files of other types and sockets that are in use.
-async fn remove_left_behind(path: &Path) -> io::Result<()> {
+async fn remove_stale_socket(path: &Path) -> io::Result<()> {
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     match UnixStream::connect(path).await {
         Err(error) if is_socket && error.kind() == ErrorKind::ConnectionRefused => {
@@ -182,7 +182,7 @@ async fn remove_left_behind(path: &Path) -> io::Result<()> {
 }
 
 /// Enables `TCP_NODELAY`, and TCP keepalive to detect dead clients.
-fn prepare(stream: &TcpStream) -> io::Result<()> {
+fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     setsockopt(stream, KeepAlive, &true)?;
     setsockopt(stream, TcpKeepIdle, &KEEPALIVE_SECONDS)?;
@@ -198,15 +198,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_client_is_asked_for_life_after_30_s() {
-        let door = Door::Port("127.0.0.1:0".parse().unwrap());
-        let listener = Listener::open(&door, false).await.unwrap();
+    async fn tcp_keepalive_probes_start_after_30_s() {
+        let bind_address = BindAddress::Port("127.0.0.1:0".parse().unwrap());
+        let listener = Listener::open(&bind_address, false).await.unwrap();
         let Listener::Port(port) = &listener else {
             panic!("expected a TCP listener");
         };
         let address = port.local_addr().unwrap();
-        let (_client, taken) = tokio::join!(TcpStream::connect(address), listener.accept());
-        let (Either::Left(stream), Some(_)) = taken.unwrap() else {
+        let (_client, accepted) = tokio::join!(TcpStream::connect(address), listener.accept());
+        let (Either::Left(stream), Some(_)) = accepted.unwrap() else {
             panic!("expected a TCP connection");
         };
         assert!(getsockopt(&stream, KeepAlive).unwrap());
@@ -216,16 +216,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_socket_that_nobody_listens_on_gives_way() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("socket");
-        let door = Door::File(path.clone());
+    async fn only_stale_unix_socket_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("socket");
+        let bind_address = BindAddress::File(path.clone());
         let in_use = |opened: io::Result<Listener>| {
             opened.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
         };
 
-        let first = Listener::open(&door, false).await.unwrap();
-        assert!(in_use(Listener::open(&door, false).await));
+        let first = Listener::open(&bind_address, false).await.unwrap();
+        assert!(in_use(Listener::open(&bind_address, false).await));
         assert!(UnixStream::connect(&path).await.is_ok());
         drop(first);
         assert!(!path.exists());
@@ -233,10 +233,10 @@ mod tests {
         // The socket file of a killed server.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         assert!(path.exists());
-        drop(Listener::open(&door, false).await.unwrap());
+        drop(Listener::open(&bind_address, false).await.unwrap());
 
         std::fs::write(&path, "precious").unwrap();
-        assert!(in_use(Listener::open(&door, false).await));
+        assert!(in_use(Listener::open(&bind_address, false).await));
         assert_eq!(std::fs::read(&path).unwrap(), b"precious");
     }
 }

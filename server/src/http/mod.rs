@@ -24,21 +24,25 @@ mod write_timeout;
 pub(crate) use call::PREFIX_BYTES;
 pub use call::{CallBody, CallResponse};
 pub use client_certificate::ClientCertificate;
-pub use connections::{ConnectionBudget, ConnectionSlots, TooFewFiles};
+pub use connections::{ConnectionBudget, ConnectionSlots, FileLimitError};
 pub use gateway::gateway_frame;
 pub(crate) use half_close::HalfClose;
 pub(crate) use http2::Disconnect;
-pub use http2::conversation::{Answers, Conversing, Dialogue};
-pub use http2::unary::{CallHead, Desk, Reply, Unary, UnaryAnswer, UnaryRequest};
-pub use lanes::Lanes;
+pub use http2::conversation::{ResponseSink, StreamHandler, StreamSetup};
+pub use http2::unary::{
+    CallHead, FastPathService, UnaryHandler, UnaryReply, UnaryRequest, UnaryResponse,
+};
+pub use lanes::ConnectionWorkers;
 pub use listener::Listener;
 pub(crate) use listener::{Connection, dial};
-pub use pages::{Alarms, CallLimits, Check, Pages, Versions};
-pub(crate) use pages::{PROGRAM, is_program, redirect};
+pub use pages::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
+pub(crate) use pages::{SERVER_HEADER, is_holdfast_header, redirect};
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::accept_all;
-pub use serve::{ConnectionLimits, Encryption, Listening, Policy, Serves, serve, serve_metrics};
-pub(crate) use tls::trusted;
+pub use serve::{
+    ConnectionLimits, Encryption, HttpPolicy, ListenerConfig, Protocols, serve, serve_metrics,
+};
+pub(crate) use tls::load_trusted_cas;
 pub use tls::{Tls, TlsError, self_signed};
 
 /// The error type of request and response bodies.

@@ -1,7 +1,7 @@
 //! Rejects certificates without an allowed name during the handshake, as etcd does: the TLS alert then shows the client
 //! that its certificate is the cause.
 
-use certificates::Verifier;
+use certificates::CertVerifier;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -11,30 +11,32 @@ use crate::config::TlsSettings;
 
 /// Verifies the chain first, then the names.
 #[derive(Debug)]
-pub(super) struct OnlyAllowed {
-    pub(super) verifier: Verifier,
+pub(super) struct AllowedNameVerifier {
+    pub(super) verifier: CertVerifier,
     pub(super) settings: TlsSettings,
 }
 
-impl OnlyAllowed {
-    fn chains(&self) -> &dyn ClientCertVerifier {
+impl AllowedNameVerifier {
+    fn chain_verifier(&self) -> &dyn ClientCertVerifier {
         &self.verifier
     }
 }
 
-impl ClientCertVerifier for OnlyAllowed {
+impl ClientCertVerifier for AllowedNameVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chains().root_hint_subjects()
+        self.chain_verifier().root_hint_subjects()
     }
 
     fn verify_client_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.chains().verify_client_cert(shown, others, now)?;
-        match self.settings.allow(shown) {
+        let verified = self
+            .chain_verifier()
+            .verify_client_cert(end_entity, intermediates, now)?;
+        match self.settings.check_allowed_names(end_entity) {
             Ok(_) => Ok(verified),
             Err(reason) => {
                 tracing::warn!(reason, "rejected a certificate without an allowed name");
@@ -46,24 +48,24 @@ impl ClientCertVerifier for OnlyAllowed {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains()
-            .verify_tls12_signature(message, shown, signature)
+        self.chain_verifier()
+            .verify_tls12_signature(message, end_entity, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains()
-            .verify_tls13_signature(message, shown, signature)
+        self.chain_verifier()
+            .verify_tls13_signature(message, end_entity, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains().supported_verify_schemes()
+        self.chain_verifier().supported_verify_schemes()
     }
 }

@@ -15,10 +15,10 @@ use crate::config::ETCD_VERSION;
 use crate::metrics::{HealthEndpoint, Metrics};
 
 /// The future result of a health check; the error is the reason for the failure.
-pub type Check<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
+pub type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
 
 /// Provides the member's state to the HTTP endpoints.
-pub trait Pages: Send + Sync + 'static {
+pub trait StatusProvider: Send + Sync + 'static {
     /// All metrics; the endpoints update some of them.
     fn metrics(&self) -> &Metrics;
 
@@ -50,10 +50,10 @@ pub trait Pages: Send + Sync + 'static {
     fn alarms(&self) -> Alarms;
 
     /// Reads a key from this member's own state, within the request timeout.
-    fn serializable_read(&self) -> Check<'_>;
+    fn serializable_read(&self) -> CheckFuture<'_>;
 
     /// Reads a key with a linearizable read, within the request timeout.
-    fn linearizable_read(&self) -> Check<'_>;
+    fn linearizable_read(&self) -> CheckFuture<'_>;
 
     /// The content of `/debug/vars`: a JSON object with one variable per line.
     fn variables(&self) -> String;
@@ -68,7 +68,7 @@ pub struct CallLimits {
     /// Maximum size in bytes of a client's message.
     pub message_bytes: usize,
     /// Calls that take longer are logged.
-    pub slow: Duration,
+    pub slow_threshold: Duration,
 }
 
 /// Active alarms.
@@ -91,21 +91,21 @@ pub struct Versions {
 
 /// The kind of listener that received a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Audience {
+pub(super) enum ListenerKind {
     /// A client listener: serves all endpoints and allows cross-origin requests.
     Clients,
     /// A metrics listener: serves only metrics and health checks.
     Monitoring,
 }
 
-pub(super) type Page = Response<Bytes>;
+pub(super) type BufferedResponse = Response<Bytes>;
 
 /// The `Server` header. It distinguishes Holdfast from etcd, whose responses are otherwise the same.
-pub(crate) const PROGRAM: HeaderValue =
+pub(crate) const SERVER_HEADER: HeaderValue =
     HeaderValue::from_static(concat!("holdfast/", env!("CARGO_PKG_VERSION")));
 
 /// Whether a header is [`SERVER_HEADER`], of any version.
-pub(crate) fn is_program(server: &HeaderValue) -> bool {
+pub(crate) fn is_holdfast_header(server: &HeaderValue) -> bool {
     server.as_bytes().starts_with(b"holdfast/")
 }
 const PLAIN: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -124,12 +124,12 @@ pub(super) fn allow_origin(headers: &mut HeaderMap, origin: HeaderValue) {
 }
 
 /// Go's response for an unknown path.
-pub(super) fn not_found() -> Page {
+pub(super) fn not_found() -> BufferedResponse {
     error(StatusCode::NOT_FOUND, "404 page not found")
 }
 
 /// The response to a request with a host name that is not allowed, as in DNS rebinding.
-pub(super) fn misdirected(host: &str) -> Page {
+pub(super) fn misdirected(host: &str) -> BufferedResponse {
     let text = format!(
         "The host name of the request is not allowed: {host:?}.\n\
          Use a name in --host-whitelist, add this name to that list, or use TLS."
@@ -166,46 +166,46 @@ pub(crate) fn redirect(uri: &Uri) -> Option<Response<Bytes>> {
 }
 
 /// Handles a request that is not a gRPC call.
-pub(super) async fn answer(
-    pages: &dyn Pages,
-    audience: Audience,
+pub(super) async fn handle(
+    provider: &dyn StatusProvider,
+    listener_kind: ListenerKind,
     method: &Method,
     uri: &Uri,
-) -> Page {
+) -> BufferedResponse {
     if let Some(redirect) = redirect(uri) {
         return redirect;
     }
     let path = uri.path();
     if path == "/metrics" {
-        pages.refresh_metrics();
-        let mut text = pages.metrics().text();
-        text.extend(pages.prefix_metrics());
+        provider.refresh_metrics();
+        let mut text = provider.metrics().text();
+        text.extend(provider.prefix_metrics());
         return with_type(StatusCode::OK, METRICS, text);
     }
     let query = Query::parse(uri.query().unwrap_or_default());
-    let Some(resource) = Resource::find(path, audience) else {
+    let Some(resource) = Resource::find(path, listener_kind) else {
         return not_found();
     };
     if *method != Method::GET {
-        return only_get();
+        return method_not_allowed();
     }
     match resource {
-        Resource::Version => version(pages),
-        Resource::Variables => with_type(StatusCode::OK, VARIABLES, pages.variables()),
-        Resource::Health => health(pages, &query).await,
+        Resource::Version => version(provider),
+        Resource::Variables => with_type(StatusCode::OK, VARIABLES, provider.variables()),
+        Resource::Health => health(provider, &query).await,
         Resource::Checks(endpoint, checks) => {
             let excluded: &[String] = if path.matches('/').count() == 1 {
                 &query.exclude
             } else {
                 &[]
             };
-            run_checks(pages, endpoint, checks, excluded, query.verbose).await
+            run_checks(provider, endpoint, checks, excluded, query.verbose).await
         }
     }
 }
 
 /// The response to a method other than GET.
-pub(super) fn only_get() -> Page {
+pub(super) fn method_not_allowed() -> BufferedResponse {
     let mut page = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     page.headers_mut()
         .insert(ALLOW, HeaderValue::from_static("GET"));
@@ -237,10 +237,12 @@ const READYZ: &[HealthCheck] = &[
 ];
 
 impl Resource {
-    fn find(path: &str, audience: Audience) -> Option<Resource> {
+    fn find(path: &str, listener_kind: ListenerKind) -> Option<Resource> {
         match path {
-            "/debug/vars" => (audience == Audience::Clients).then_some(Resource::Variables),
-            "/version" => (audience == Audience::Clients).then_some(Resource::Version),
+            "/debug/vars" => {
+                (listener_kind == ListenerKind::Clients).then_some(Resource::Variables)
+            }
+            "/version" => (listener_kind == ListenerKind::Clients).then_some(Resource::Version),
             "/health" => Some(Resource::Health),
             _ => {
                 let mut parts = path.strip_prefix('/')?.splitn(2, '/');
@@ -269,23 +271,23 @@ impl HealthCheck {
         }
     }
 
-    async fn run(self, pages: &dyn Pages) -> Result<(), String> {
+    async fn run(self, provider: &dyn StatusProvider) -> Result<(), String> {
         match self {
-            HealthCheck::DataCorruption if pages.alarms().corrupt => {
+            HealthCheck::DataCorruption if provider.alarms().corrupt => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
-            HealthCheck::NonLearner if pages.is_learner() => {
+            HealthCheck::NonLearner if provider.is_learner() => {
                 Err("not supported for learner".to_owned())
             }
             HealthCheck::DataCorruption | HealthCheck::NonLearner => Ok(()),
-            HealthCheck::SerializableRead => pages.serializable_read().await,
-            HealthCheck::LinearizableRead => pages.linearizable_read().await,
+            HealthCheck::SerializableRead => provider.serializable_read().await,
+            HealthCheck::LinearizableRead => provider.linearizable_read().await,
         }
     }
 }
 
-fn version(pages: &dyn Pages) -> Page {
-    let versions = pages.versions();
+fn version(provider: &dyn StatusProvider) -> BufferedResponse {
+    let versions = provider.versions();
     let body = format!(
         "{{\"etcdserver\":{},\"etcdcluster\":{},\"storage\":{}}}",
         json(ETCD_VERSION),
@@ -293,13 +295,13 @@ fn version(pages: &dyn Pages) -> Page {
         json(versions.storage.as_deref().unwrap_or("unknown")),
     );
     let mut page = with_type(StatusCode::OK, JSON, body);
-    page.headers_mut().insert(SERVER, PROGRAM);
+    page.headers_mut().insert(SERVER, SERVER_HEADER);
     page
 }
 
-async fn health(pages: &dyn Pages, query: &Query) -> Page {
-    let reason = unhealthy(pages, query).await;
-    let counts = &pages.metrics().server;
+async fn health(provider: &dyn StatusProvider, query: &Query) -> BufferedResponse {
+    let reason = unhealthy_reason(provider, query).await;
+    let counts = &provider.metrics().server;
     match reason {
         None => {
             counts.health_success.inc();
@@ -319,24 +321,24 @@ async fn health(pages: &dyn Pages, query: &Query) -> Page {
 }
 
 /// The first reason why `/health` is false.
-async fn unhealthy(pages: &dyn Pages, query: &Query) -> Option<String> {
-    let alarms = pages.alarms();
+async fn unhealthy_reason(provider: &dyn StatusProvider, query: &Query) -> Option<String> {
+    let alarms = provider.alarms();
     for (raised, name) in [(alarms.no_space, "NOSPACE"), (alarms.corrupt, "CORRUPT")] {
         if raised && !query.exclude.iter().any(|excluded| excluded == name) {
             return Some(format!("ALARM {name}"));
         }
     }
     if query.serializable {
-        return pages
+        return provider
             .serializable_read()
             .await
             .err()
             .map(|error| format!("RANGE ERROR:{error}"));
     }
-    if !pages.has_leader() {
+    if !provider.has_leader() {
         return Some("RAFT NO LEADER".to_owned());
     }
-    pages
+    provider
         .linearizable_read()
         .await
         .err()
@@ -345,12 +347,12 @@ async fn unhealthy(pages: &dyn Pages, query: &Query) -> Option<String> {
 
 /// Runs all `checks` in order, even if one fails.
 async fn run_checks(
-    pages: &dyn Pages,
+    provider: &dyn StatusProvider,
     endpoint: HealthEndpoint,
     checks: &[HealthCheck],
     excluded: &[String],
     verbose: bool,
-) -> Page {
+) -> BufferedResponse {
     let mut lines = String::new();
     let mut healthy = true;
     for check in checks {
@@ -358,8 +360,8 @@ async fn run_checks(
         if excluded.iter().any(|other| other == name) {
             continue;
         }
-        let outcome = check.run(pages).await;
-        pages
+        let outcome = check.run(provider).await;
+        provider
             .metrics()
             .server
             .count_health_check(endpoint, name, outcome.is_ok());
@@ -393,7 +395,7 @@ fn json(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-fn with_type(status: StatusCode, content_type: HeaderValue, body: String) -> Page {
+fn with_type(status: StatusCode, content_type: HeaderValue, body: String) -> BufferedResponse {
     let mut page = Response::new(Bytes::from(body));
     *page.status_mut() = status;
     page.headers_mut().insert(CONTENT_TYPE, content_type);
@@ -401,7 +403,7 @@ fn with_type(status: StatusCode, content_type: HeaderValue, body: String) -> Pag
 }
 
 /// An error as Go's servers write it: plain text with a final line break.
-fn error(status: StatusCode, text: &str) -> Page {
+fn error(status: StatusCode, text: &str) -> BufferedResponse {
     let mut page = with_type(status, PLAIN, format!("{text}\n"));
     page.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, NOSNIFF);
     page
@@ -422,11 +424,11 @@ impl Query {
         let mut serializable = None;
         for pair in text.split('&') {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            match decode(name).as_str() {
-                "exclude" => query.exclude.push(decode(value)),
+            match percent_decode(name).as_str() {
+                "exclude" => query.exclude.push(percent_decode(value)),
                 "verbose" => query.verbose = true,
                 "serializable" => {
-                    serializable.get_or_insert(decode(value) == "true");
+                    serializable.get_or_insert(percent_decode(value) == "true");
                 }
                 _ => {}
             }
@@ -437,7 +439,7 @@ impl Query {
 }
 
 /// Decodes percent-encoding; invalid sequences stay unchanged.
-fn decode(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((&first, after)) = rest.split_first() {
@@ -468,14 +470,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_are_read_as_go_reads_them() {
+    fn query_strings_parse_as_in_go() {
         let query = Query::parse("exclude=NOSPACE&exclude=a%5Fb+c&verbose&serializable=true");
         assert_eq!(query.exclude, ["NOSPACE", "a_b c"]);
         assert!(query.verbose && query.serializable);
         assert!(!Query::parse("serializable=false&serializable=true").serializable);
         assert!(!Query::parse("serializable=1").serializable);
         assert_eq!(Query::parse(""), Query::default());
-        assert_eq!(decode("%zz%4"), "%zz%4");
-        assert_eq!(decode("%ff"), "\u{fffd}");
+        assert_eq!(percent_decode("%zz%4"), "%zz%4");
+        assert_eq!(percent_decode("%ff"), "\u{fffd}");
     }
 }

@@ -10,7 +10,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// The hosts and addresses in a certificate.
 #[derive(Debug, Default)]
-struct Named {
+struct SubjectAltNames {
     addresses: Vec<IpAddr>,
     hosts: Vec<String>,
 }
@@ -18,32 +18,32 @@ struct Named {
 /// Checks that the certificate contains `address` or a host name that resolves to it. A certificate without hosts and
 /// addresses is valid from everywhere.
 pub(super) async fn check(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<(), String> {
-    let named = Named::by(leaf)?;
+    let sans = SubjectAltNames::from_certificate(leaf)?;
     // An IPv6 listener reports IPv4 addresses in IPv6 form.
     let address = address.to_canonical();
-    let names_nothing = named.addresses.is_empty() && named.hosts.is_empty();
-    if names_nothing || named.addresses.contains(&address) {
+    let has_no_names = sans.addresses.is_empty() && sans.hosts.is_empty();
+    if has_no_names || sans.addresses.contains(&address) {
         return Ok(());
     }
-    if is_one_of(&named.hosts, address).await {
+    if matches_any_host(&sans.hosts, address).await {
         return Ok(());
     }
     // Go's wording, which runbooks search for.
-    Err(match named.hosts.is_empty() {
+    Err(match sans.hosts.is_empty() {
         true => {
-            let valid: Vec<String> = named.addresses.iter().map(ToString::to_string).collect();
+            let valid: Vec<String> = sans.addresses.iter().map(ToString::to_string).collect();
             let valid = valid.join(", ");
             format!("x509: certificate is valid for {valid}, not {address}")
         }
         false => format!(
             "tls: \"{address}\" does not match any of DNSNames {:?}",
-            named.hosts
+            sans.hosts
         ),
     })
 }
 
-impl Named {
-    fn by(leaf: &CertificateDer<'_>) -> Result<Named, String> {
+impl SubjectAltNames {
+    fn from_certificate(leaf: &CertificateDer<'_>) -> Result<SubjectAltNames, String> {
         let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| {
             format!(
                 "cannot parse the certificate: \
@@ -53,27 +53,27 @@ impl Named {
         let names = parsed
             .subject_alternative_name()
             .map_err(|error| format!("cannot parse the names in the certificate: {error}"))?;
-        let mut named = Named::default();
+        let mut sans = SubjectAltNames::default();
         for name in names.iter().flat_map(|names| &names.value.general_names) {
             match name {
-                GeneralName::DNSName(host) => named.hosts.push((*host).to_owned()),
-                GeneralName::IPAddress(bytes) => named.addresses.extend(address(bytes)),
+                GeneralName::DNSName(host) => sans.hosts.push((*host).to_owned()),
+                GeneralName::IPAddress(bytes) => sans.addresses.extend(address(bytes)),
                 _ => {}
             }
         }
-        Ok(named)
+        Ok(sans)
     }
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let of_4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    let of_6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
-    of_4.or(of_6).ok()
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
+    v4.or(v6).ok()
 }
 
 /// Whether one of these hosts has the address. Wildcards such as `*.x` cannot be resolved, so they are matched with the
 /// names from a reverse lookup.
-async fn is_one_of(hosts: &[String], address: IpAddr) -> bool {
+async fn matches_any_host(hosts: &[String], address: IpAddr) -> bool {
     for host in hosts.iter().filter(|host| !host.starts_with("*.")) {
         let resolved = tokio::net::lookup_host((host.as_str(), 0)).await;
         if resolved.is_ok_and(|mut all| all.any(|found| found.ip().to_canonical() == address)) {
@@ -82,7 +82,7 @@ async fn is_one_of(hosts: &[String], address: IpAddr) -> bool {
     }
     let names = match hosts.is_empty() {
         true => Vec::new(),
-        false => names_of(address).await.unwrap_or_default(),
+        false => reverse_lookup(address).await.unwrap_or_default(),
     };
     names.iter().any(|name| {
         hosts.iter().any(|host| match host.strip_prefix('*') {
@@ -93,7 +93,7 @@ async fn is_one_of(hosts: &[String], address: IpAddr) -> bool {
 }
 
 /// The host names of an address, from a reverse lookup.
-async fn names_of(address: IpAddr) -> Option<Vec<String>> {
+async fn reverse_lookup(address: IpAddr) -> Option<Vec<String>> {
     let resolver = TokioResolver::builder_tokio().ok()?.build().ok()?;
     let lookup = resolver.reverse_lookup(address).await.ok()?;
     let name = |data: &RData| match data {

@@ -7,72 +7,72 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
 /// Maximum number of pending connections. A normal client completes its handshake within milliseconds.
-const NEWCOMERS_MAX: usize = 1024;
+const PENDING_MAX: usize = 1024;
 
 /// The pending connections of a listener. Above the limit, the oldest one is closed, so that new clients are served
 /// even if many connections stay silent.
 #[derive(Clone)]
-pub(super) struct Newcomers {
+pub(super) struct PendingConnections {
     max: usize,
-    waiting: Arc<Mutex<Waiting>>,
+    queue: Arc<Mutex<PendingQueue>>,
 }
 
 #[derive(Default)]
-struct Waiting {
-    arrived: u64,
+struct PendingQueue {
+    next_number: u64,
     by_arrival: BTreeMap<u64, Arc<Notify>>,
 }
 
 /// A pending connection; it counts until it is dropped.
-pub(super) struct Newcomer {
-    of: Newcomers,
+pub(super) struct PendingConnection {
+    owner: PendingConnections,
     number: u64,
-    outnumbered: Arc<Notify>,
+    evicted: Arc<Notify>,
 }
 
-impl Newcomers {
+impl PendingConnections {
     /// Allows pending connections to use at most half of `slots`.
-    pub(super) fn new(slots: usize) -> Newcomers {
-        Newcomers {
-            max: NEWCOMERS_MAX.min(slots / 2).max(1),
-            waiting: Arc::default(),
+    pub(super) fn new(slots: usize) -> PendingConnections {
+        PendingConnections {
+            max: PENDING_MAX.min(slots / 2).max(1),
+            queue: Arc::default(),
         }
     }
 
     /// Adds a connection; above the limit, the oldest one is closed.
-    pub(super) fn enter(&self) -> Newcomer {
-        let outnumbered = Arc::new(Notify::new());
-        let mut waiting = self.lock();
-        let number = waiting.arrived;
-        waiting.arrived += 1;
-        waiting.by_arrival.insert(number, outnumbered.clone());
-        if waiting.by_arrival.len() > self.max
-            && let Some((_, oldest)) = waiting.by_arrival.pop_first()
+    pub(super) fn register(&self) -> PendingConnection {
+        let evicted = Arc::new(Notify::new());
+        let mut queue = self.lock();
+        let number = queue.next_number;
+        queue.next_number += 1;
+        queue.by_arrival.insert(number, evicted.clone());
+        if queue.by_arrival.len() > self.max
+            && let Some((_, oldest)) = queue.by_arrival.pop_first()
         {
             oldest.notify_one();
         }
-        Newcomer {
-            of: self.clone(),
+        PendingConnection {
+            owner: self.clone(),
             number,
-            outnumbered,
+            evicted,
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, PendingQueue> {
         // The state is consistent between any two calls.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Newcomer {
+impl PendingConnection {
     /// Waits until the connection must be closed.
-    pub(super) async fn outnumbered(&self) {
-        self.outnumbered.notified().await;
+    pub(super) async fn evicted(&self) {
+        self.evicted.notified().await;
     }
 }
 
-impl Drop for Newcomer {
+impl Drop for PendingConnection {
     fn drop(&mut self) {
-        self.of.lock().by_arrival.remove(&self.number);
+        self.owner.lock().by_arrival.remove(&self.number);
     }
 }

@@ -15,16 +15,16 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HANDSHAKE: u8 = 0x16;
 
 /// A connection that replays the first bytes after detection.
-pub(super) struct Greeted<S> {
-    first: BytesMut,
+pub(super) struct SniffedStream<S> {
+    peeked: BytesMut,
     stream: S,
 }
 
-impl<S> Greeted<S> {
+impl<S> SniffedStream<S> {
     /// Wraps a connection from which nothing was read.
-    pub(super) fn new(stream: S) -> Greeted<S> {
-        Greeted {
-            first: BytesMut::new(),
+    pub(super) fn new(stream: S) -> SniffedStream<S> {
+        SniffedStream {
+            peeked: BytesMut::new(),
             stream,
         }
     }
@@ -34,16 +34,16 @@ impl<S> Greeted<S> {
     }
 
     /// Whether the client uses HTTP/2.
-    pub(super) fn speaks_http2(&self) -> bool {
-        self.first == PREFACE
+    pub(super) fn is_http2(&self) -> bool {
+        self.peeked == PREFACE
     }
 }
 
-impl<S: AsyncRead + Unpin> Greeted<S> {
+impl<S: AsyncRead + Unpin> SniffedStream<S> {
     /// Reads until the client's HTTP version is known or the client disconnects.
-    pub(super) async fn greeted(mut self) -> io::Result<Greeted<S>> {
-        while self.first.len() < PREFACE.len() && PREFACE.starts_with(&self.first) {
-            if self.read(PREFACE.len() - self.first.len()).await? == 0 {
+    pub(super) async fn detect_http_version(mut self) -> io::Result<SniffedStream<S>> {
+        while self.peeked.len() < PREFACE.len() && PREFACE.starts_with(&self.peeked) {
+            if self.read(PREFACE.len() - self.peeked.len()).await? == 0 {
                 break;
             }
         }
@@ -51,46 +51,46 @@ impl<S: AsyncRead + Unpin> Greeted<S> {
     }
 
     /// Reads the first byte; returns whether it starts a TLS handshake.
-    pub(super) async fn begins_tls(&mut self) -> io::Result<bool> {
-        if self.first.is_empty() {
+    pub(super) async fn detect_tls(&mut self) -> io::Result<bool> {
+        if self.peeked.is_empty() {
             self.read(1).await?;
         }
-        Ok(self.first.first() == Some(&HANDSHAKE))
+        Ok(self.peeked.first() == Some(&HANDSHAKE))
     }
 
     /// Whether the client uses HTTP/2. If so, the connection preface is discarded: it carries no other information.
-    pub(super) fn take_http2_greeting(&mut self) -> bool {
-        let speaks = self.speaks_http2();
-        if speaks {
-            self.first.clear();
+    pub(super) fn take_http2_preface(&mut self) -> bool {
+        let is_http2 = self.is_http2();
+        if is_http2 {
+            self.peeked.clear();
         }
-        speaks
+        is_http2
     }
 
     async fn read(&mut self, bytes_max: usize) -> io::Result<usize> {
-        self.first.reserve(PREFACE.len());
+        self.peeked.reserve(PREFACE.len());
         let mut stream = (&mut self.stream).take(bytes_max as u64);
-        stream.read_buf(&mut self.first).await
+        stream.read_buf(&mut self.peeked).await
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Greeted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for SniffedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.first.is_empty() {
+        if self.peeked.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, into);
         }
-        let taken = self.first.len().min(into.remaining());
-        into.put_slice(&self.first[..taken]);
-        self.first.advance(taken);
+        let taken = self.peeked.len().min(into.remaining());
+        into.put_slice(&self.peeked[..taken]);
+        self.peeked.advance(taken);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for SniffedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -110,9 +110,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Greeted<S> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, pieces)
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -127,8 +127,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_begins_with_its_greeting_however_that_is_cut() {
-        for said in [
+    async fn sniffed_bytes_are_replayed() {
+        for sent in [
             &b"GET / HTTP/1.1\r\n\r\n"[..],
             b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\nframes",
             b"PRI * HTTP/1.1\r\n\r\n",
@@ -137,15 +137,15 @@ mod tests {
         ] {
             let (mut client, server) = tokio::io::duplex(7);
             let writing = tokio::spawn(async move {
-                client.write_all(said).await.expect("written");
+                client.write_all(sent).await.expect("written");
             });
             let mut read = Vec::new();
-            let mut stream = Greeted::new(server);
-            assert!(!stream.begins_tls().await.expect("read"));
-            let mut stream = stream.greeted().await.expect("read");
+            let mut stream = SniffedStream::new(server);
+            assert!(!stream.detect_tls().await.expect("read"));
+            let mut stream = stream.detect_http_version().await.expect("read");
             stream.read_to_end(&mut read).await.expect("read");
             writing.await.expect("no panic");
-            assert_eq!(read, said);
+            assert_eq!(read, sent);
         }
     }
 }

@@ -27,26 +27,26 @@ use tonic::Status;
 use tower_service::Service;
 
 use super::BoxError;
-use super::call::{self, CallBody, CallResponse, Origin, Remote, Source};
+use super::call::{self, BodySource, CallBody, CallOrigin, CallResponse, RemoteAddress};
 use super::client_certificate::ClientCertificate;
 use super::connections::ConnectionSlots;
 use super::gateway::{self, GatewayBody};
-use super::given_up::GivenUp;
+use super::given_up::CancelThrottle;
 use super::half_close::{self, HalfClose};
-use super::head_timer::{HeadTimer, Heard};
-use super::http2::unary::{Unary, UnaryCalls};
-use super::http2::{self, Http2};
-use super::lanes::{Lanes, Place};
+use super::head_timer::{HeadTimer, ReceivedBytes};
+use super::http2::unary::{FastPath, FastPathService};
+use super::http2::{self, Http2Server};
+use super::lanes::{ConnectionWorkers, WorkerSlot};
 use super::listener::{Connection, Listener};
-use super::pages::{self, Audience, Pages};
-use super::pending_connections::Newcomers;
-use super::protocol_detection::Greeted;
+use super::pages::{self, ListenerKind, StatusProvider};
+use super::pending_connections::PendingConnections;
+use super::protocol_detection::SniffedStream;
 use super::request_body::RequestBody;
 use super::status_page;
 use super::tls::Tls;
 use super::write_timeout::WriteTimeout;
 use crate::clock;
-use crate::response_memory::{MemoryPermit, reads_too_slowly};
+use crate::response_memory::{MemoryPermit, detect_slow_reader};
 
 /// Maximum size of the headers of a request; tokens are the largest.
 const HEADER_BYTES_MAX: u32 = 64 << 10;
@@ -65,7 +65,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const LIMIT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A listening socket with its settings.
-pub struct Listening {
+pub struct ListenerConfig {
     pub listener: Listener,
     /// Whether TLS is used.
     pub encryption: Encryption,
@@ -73,7 +73,7 @@ pub struct Listening {
     pub slots: ConnectionSlots,
     pub limits: ConnectionLimits,
     /// The worker threads for HTTP/2 connections; if `None`, connections are served on the accepting runtime.
-    pub lanes: Option<Lanes>,
+    pub workers: Option<ConnectionWorkers>,
 }
 
 /// Whether clients use TLS.
@@ -106,31 +106,31 @@ pub struct ConnectionLimits {
 
 /// The protocols that a listener serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Serves {
+pub enum Protocols {
     /// gRPC, the HTTP endpoints and the gateway.
     All,
     /// Only gRPC.
-    Calls,
+    Grpc,
     /// Only the HTTP endpoints and the gateway.
-    Pages,
+    Http,
 }
 
-impl Serves {
+impl Protocols {
     /// The name in etcd's log.
     pub fn name(self) -> &'static str {
         match self {
-            Serves::All => "grpc+http",
-            Serves::Calls => "grpc",
-            Serves::Pages => "http",
+            Protocols::All => "grpc+http",
+            Protocols::Grpc => "grpc",
+            Protocols::Http => "http",
         }
     }
 }
 
 /// Settings for requests that are not gRPC.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Policy {
+pub struct HttpPolicy {
     /// The protocols to serve.
-    pub serves: Serves,
+    pub protocols: Protocols,
     /// Origins allowed to read responses; `*` is any.
     pub origins: Vec<String>,
     /// Host names allowed in requests without TLS; `*` is any.
@@ -145,11 +145,11 @@ pub struct Policy {
 /// type `application/grpc` go to the fast path `unary` if it accepts them, or else to `grpc`; all others go to the
 /// gateway or the HTTP endpoints.
 pub async fn serve<G, B>(
-    listening: Listening,
+    listener_config: ListenerConfig,
     grpc: G,
-    unary: Option<Arc<dyn Unary>>,
-    pages: Arc<dyn Pages>,
-    policy: Policy,
+    unary: Option<Arc<dyn FastPathService>>,
+    provider: Arc<dyn StatusProvider>,
+    policy: HttpPolicy,
     shutdown: impl Future<Output = ()>,
 ) where
     G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible>
@@ -161,109 +161,111 @@ pub async fn serve<G, B>(
     B::Error: Into<BoxError> + Send + Sync,
 {
     let policy = Arc::new(policy);
-    let unary = unary.filter(|_| policy.serves != Serves::Pages);
-    let unary = unary.map(|service| UnaryCalls {
+    let unary = unary.filter(|_| policy.protocols != Protocols::Http);
+    let unary = unary.map(|service| FastPath {
         service,
-        origin: Arc::new(Origin {
-            pages: pages.clone(),
+        origin: Arc::new(CallOrigin {
+            provider: provider.clone(),
             remote: None,
         }),
     });
-    let calls = calls_runtime(listening.lanes.as_ref());
+    let calls = calls_runtime(listener_config.workers.as_ref());
     let handle = move |request: Request<RequestBody>| {
         if !gateway::waits_indefinitely(&request) {
             HalfClose::allow(&request);
         }
-        let (grpc, pages, policy) = (grpc.clone(), pages.clone(), policy.clone());
-        client_request(grpc, pages, policy, calls.clone(), request)
+        let (grpc, provider, policy) = (grpc.clone(), provider.clone(), policy.clone());
+        client_request(grpc, provider, policy, calls.clone(), request)
     };
-    accept_all(listening, shutdown, handle, unary).await;
+    accept_all(listener_config, shutdown, handle, unary).await;
 }
 
 /// The runtime for gRPC calls and gateway requests.
-fn calls_runtime(lanes: Option<&Lanes>) -> Handle {
-    lanes.map_or_else(Handle::current, |lanes| lanes.calls.clone())
+fn calls_runtime(workers: Option<&ConnectionWorkers>) -> Handle {
+    workers.map_or_else(Handle::current, |workers| workers.calls.clone())
 }
 
 /// Serves only metrics and health checks until `shutdown` completes.
 pub async fn serve_metrics(
-    listening: Listening,
-    pages: Arc<dyn Pages>,
+    listener_config: ListenerConfig,
+    provider: Arc<dyn StatusProvider>,
     shutdown: impl Future<Output = ()>,
 ) {
     let handle = move |request| {
         HalfClose::allow(&request);
-        let pages = pages.clone();
-        async move { page::<Full<Bytes>>(&*pages, Audience::Monitoring, &request).await }
+        let provider = provider.clone();
+        async move { page::<Full<Bytes>>(&*provider, ListenerKind::Monitoring, &request).await }
     };
-    accept_all(listening, shutdown, handle, None).await;
+    accept_all(listener_config, shutdown, handle, None).await;
 }
 
 async fn client_request<G, B>(
     mut grpc: G,
-    pages: Arc<dyn Pages>,
-    policy: Arc<Policy>,
+    provider: Arc<dyn StatusProvider>,
+    policy: Arc<HttpPolicy>,
     calls: Handle,
     request: Request<RequestBody>,
-) -> Response<Answer<B>>
+) -> Response<ResponseBody<B>>
 where
     G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible> + Send + 'static,
     G::Future: Send,
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<BoxError> + Send + Sync,
 {
-    if policy.serves == Serves::Pages || !is_grpc(&request) {
-        return browser_request(grpc, pages, &policy, &calls, request).await;
+    if policy.protocols == Protocols::Http || !is_grpc(&request) {
+        return http_request(grpc, provider, &policy, &calls, request).await;
     }
-    if let Some(refusal) = malformed_call(&request) {
-        return refusal.map(Answer::Page);
+    if let Some(rejection) = malformed_call(&request) {
+        return rejection.map(ResponseBody::Page);
     }
     let remote = call::remote(request.extensions());
-    let (request, begun) = call::begin(request.map(Source::Client), remote, &*pages);
+    let (request, started) = call::start(request.map(BodySource::Client), remote, &*provider);
     let Ok(()) = std::future::poll_fn(|context| grpc.poll_ready(context)).await;
-    let Ok(response) = begun.traced(grpc.call(request)).await;
-    begun.answered(response).map(Answer::Call)
+    let Ok(response) = started.traced(grpc.call(request)).await;
+    started.wrap_response(response).map(ResponseBody::Call)
 }
 
 /// Handles requests that are not gRPC calls.
-async fn browser_request<G, B>(
+async fn http_request<G, B>(
     grpc: G,
-    pages: Arc<dyn Pages>,
-    policy: &Policy,
+    provider: Arc<dyn StatusProvider>,
+    policy: &HttpPolicy,
     calls: &Handle,
     request: Request<RequestBody>,
-) -> Response<Answer<B>>
+) -> Response<ResponseBody<B>>
 where
     G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible> + Send + 'static,
     G::Future: Send,
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<BoxError> + Send + Sync,
 {
-    if policy.serves == Serves::Calls {
-        return pages::not_found().map(|body| Answer::Page(Full::new(body)));
+    if policy.protocols == Protocols::Grpc {
+        return pages::not_found().map(|body| ResponseBody::Page(Full::new(body)));
     }
     let is_plain = request.extensions().get::<Encrypted>().is_none();
     if is_plain && !policy.allows_host(&request) {
         let host = host_of(&request).unwrap_or_default();
-        return pages::misdirected(&host).map(|body| Answer::Page(Full::new(body)));
+        return pages::misdirected(&host).map(|body| ResponseBody::Page(Full::new(body)));
     }
     let origin = policy.allowed_origin(request.headers());
     let mut response = if request.method() == Method::OPTIONS {
-        Response::new(Answer::Page(Full::default()))
+        Response::new(ResponseBody::Page(Full::default()))
     } else if let Some(redirect) = pages::redirect(request.uri()) {
         gateway::drain(request.into_body()).await;
-        redirect.map(|body| Answer::Page(Full::new(body)))
-    } else if policy.gateway && gateway::is_ours(request.uri().path()) {
+        redirect.map(|body| ResponseBody::Page(Full::new(body)))
+    } else if policy.gateway && gateway::is_gateway_path(request.uri().path()) {
         // Health checks share this runtime, and must not wait for the call or its JSON.
-        let served = calls.spawn(async move { gateway::serve(grpc, &*pages, request).await });
+        let served = calls.spawn(async move { gateway::serve(grpc, &*provider, request).await });
         let served = AbortOnDropHandle::new(served).await;
-        served.unwrap_or_else(gateway::failed).map(Answer::Gateway)
+        served
+            .unwrap_or_else(gateway::task_failure_response)
+            .map(ResponseBody::Gateway)
     } else if policy.status_page
-        && let Some(page) = status_page::answer(&*pages, request.method(), request.uri().path())
+        && let Some(page) = status_page::handle(&*provider, request.method(), request.uri().path())
     {
-        page.map(|body| Answer::Page(Full::new(body)))
+        page.map(|body| ResponseBody::Page(Full::new(body)))
     } else {
-        page(&*pages, Audience::Clients, &request).await
+        page(&*provider, ListenerKind::Clients, &request).await
     };
     if let Some(origin) = origin {
         pages::allow_origin(response.headers_mut(), origin);
@@ -271,7 +273,7 @@ where
     response
 }
 
-impl Policy {
+impl HttpPolicy {
     fn allows_host(&self, request: &Request<RequestBody>) -> bool {
         let is_listed = |host: &str| self.hosts.iter().any(|allowed| allowed == host);
         is_listed("*") || host_of(request).is_some_and(|host| is_listed(&host))
@@ -338,35 +340,35 @@ fn malformed_call(request: &Request<RequestBody>) -> Option<Response<Full<Bytes>
 }
 
 async fn page<B>(
-    pages: &dyn Pages,
-    audience: Audience,
+    provider: &dyn StatusProvider,
+    listener_kind: ListenerKind,
     request: &Request<RequestBody>,
-) -> Response<Answer<B>> {
-    let page = pages::answer(pages, audience, request.method(), request.uri()).await;
-    page.map(|body| Answer::Page(Full::new(body)))
+) -> Response<ResponseBody<B>> {
+    let page = pages::handle(provider, listener_kind, request.method(), request.uri()).await;
+    page.map(|body| ResponseBody::Page(Full::new(body)))
 }
 
 /// Accepts connections and serves each in its own task until `shutdown` completes. Then waits for the tasks and aborts
 /// those that take too long.
 pub(crate) async fn accept_all<H, R, B>(
-    listening: Listening,
+    listener_config: ListenerConfig,
     shutdown: impl Future<Output = ()>,
     handle: H,
-    unary: Option<UnaryCalls>,
+    unary: Option<FastPath>,
 ) where
     H: Fn(Request<RequestBody>) -> R + Clone + Send + 'static,
     R: Future<Output = Response<B>> + Send + 'static,
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let Listening {
+    let ListenerConfig {
         listener,
         encryption,
         slots,
         limits,
-        lanes,
-    } = listening;
-    let newcomers = Newcomers::new(slots.total());
+        workers,
+    } = listener_config;
+    let pending = PendingConnections::new(slots.total());
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     let mut shutdown = pin!(shutdown);
@@ -387,7 +389,7 @@ pub(crate) async fn accept_all<H, R, B>(
             }
         };
         // Closing the connection lets the client try another member at once.
-        let Some(slot) = slots.take() else {
+        let Some(slot) = slots.try_acquire() else {
             let now = clock::monotonic();
             if warned.is_none_or(|at| now - at >= LIMIT_WARNING_INTERVAL) {
                 warned = Some(now);
@@ -399,19 +401,19 @@ pub(crate) async fn accept_all<H, R, B>(
                      raise the file descriptor limit"
                 );
             }
-            if let Some(slot) = lingering.take() {
+            if let Some(slot) = lingering.try_acquire() {
                 tasks.spawn(close_gracefully(stream, slot));
             }
             continue;
         };
-        let opening = Opening {
+        let context = HandshakeContext {
             from,
-            newcomers: newcomers.clone(),
+            pending: pending.clone(),
             encryption: encryption.clone(),
             stop: stopped.clone(),
-            lanes: lanes.clone(),
+            workers: workers.clone(),
         };
-        let served = serve_socket(stream, opening, limits, handle.clone(), unary.clone());
+        let served = serve_socket(stream, context, limits, handle.clone(), unary.clone());
         tasks.spawn(async move {
             served.await;
             drop(slot);
@@ -442,99 +444,103 @@ async fn close_gracefully(mut stream: Connection, _slot: OwnedSemaphorePermit) {
 }
 
 /// The context of a connection during its handshake.
-struct Opening {
+struct HandshakeContext {
     from: Option<SocketAddr>,
-    newcomers: Newcomers,
+    pending: PendingConnections,
     encryption: Encryption,
     stop: watch::Receiver<bool>,
-    lanes: Option<Lanes>,
+    workers: Option<ConnectionWorkers>,
 }
 
-impl Opening {
+impl HandshakeContext {
     /// Waits for a handshake; `None` if it times out, or if the connection must be closed for newer ones or a shutdown.
     async fn finish<T>(&mut self, handshake: impl Future<Output = T>) -> Option<T> {
-        let newcomer = self.newcomers.enter();
+        let pending = self.pending.register();
         tokio::select! {
             shaken = timeout(FIRST_BYTES_TIMEOUT, handshake) => shaken.ok(),
-            () = newcomer.outnumbered() => None,
+            () = pending.evicted() => None,
             () = stopped(&mut self.stop) => None,
         }
     }
 
     /// Assigns an HTTP/2 connection to a worker thread, if there are any.
-    fn place(&self, speaks_http2: bool, connection: &mut Connection) -> Option<Place> {
-        let lanes = self.lanes.as_ref().filter(|_| speaks_http2)?;
-        let place = lanes.take(connection);
-        place
-            .inspect_err(|error| tracing::debug!(%error, "cannot move a connection"))
+    fn assign_worker(&self, is_http2: bool, connection: &mut Connection) -> Option<WorkerSlot> {
+        let workers = self.workers.as_ref().filter(|_| is_http2)?;
+        let slot = workers.assign(connection);
+        slot.inspect_err(|error| tracing::debug!(%error, "cannot move a connection"))
             .ok()
     }
 
-    fn accepted(self, certificate: Option<ClientCertificate>) -> Accepted {
-        Accepted {
+    fn accepted(self, certificate: Option<ClientCertificate>) -> ConnectionContext {
+        ConnectionContext {
             stop: self.stop,
-            client: http2::Client {
+            client: http2::ClientInfo {
                 remote: self.from,
                 certificate,
             },
-            runtime: calls_runtime(self.lanes.as_ref()),
-            pages_runtime: Handle::current(),
+            runtime: calls_runtime(self.workers.as_ref()),
+            http_runtime: Handle::current(),
         }
     }
 }
 
 /// The context of a connection after its handshake.
-struct Accepted {
+struct ConnectionContext {
     stop: watch::Receiver<bool>,
-    client: http2::Client,
+    client: http2::ClientInfo,
     /// The runtime for gRPC calls that have their own task.
     runtime: Handle,
     /// The runtime for all other requests.
-    pages_runtime: Handle,
+    http_runtime: Handle,
 }
 
 /// Serves one connection, with TLS if it is required or if it is optional and the client uses it. The connection state
 /// is allocated only after the handshake, since many connections may never complete it.
 async fn serve_socket<H, R, B>(
     stream: Connection,
-    mut opening: Opening,
+    mut context: HandshakeContext,
     limits: ConnectionLimits,
     handle: H,
-    unary: Option<UnaryCalls>,
+    unary: Option<FastPath>,
 ) where
     H: Fn(Request<RequestBody>) -> R + Send + 'static,
     R: Future<Output = Response<B>> + Send + 'static,
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let mut stream = Greeted::new(stream);
-    let tls = match opening.encryption.clone() {
+    let mut stream = SniffedStream::new(stream);
+    let tls = match context.encryption.clone() {
         Encryption::Off => None,
         Encryption::Required(tls) => Some(tls),
-        Encryption::Optional(tls) => match opening.finish(stream.begins_tls()).await {
-            Some(Ok(begins_tls)) => Some(tls).filter(|_| begins_tls),
+        Encryption::Optional(tls) => match context.finish(stream.detect_tls()).await {
+            Some(Ok(is_tls)) => Some(tls).filter(|_| is_tls),
             _ => return,
         },
     };
     let Some(tls) = tls else {
-        if let Some(Ok(mut stream)) = opening.finish(stream.greeted()).await {
-            let place = opening.place(stream.speaks_http2(), stream.get_mut());
-            let accepted = opening.accepted(None);
+        if let Some(Ok(mut stream)) = context.finish(stream.detect_http_version()).await {
+            let slot = context.assign_worker(stream.is_http2(), stream.get_mut());
+            let accepted = context.accepted(None);
             let served = serve_connection(stream, limits, accepted, handle, unary);
-            run_at(place, Box::pin(served)).await;
+            run_on_worker(slot, Box::pin(served)).await;
         }
         return;
     };
-    let from = opening.from;
-    let shaken = async {
+    let from = context.from;
+    let handshake = async {
         let stream = tls.acceptor().accept(stream).await?;
         let (_, session) = stream.get_ref();
-        let client = tls.client(session.peer_certificates(), from).await;
+        let client = tls
+            .authorize_client(session.peer_certificates(), from)
+            .await;
         let client = client.map_err(io::Error::other)?;
-        Ok::<_, io::Error>((client, Greeted::new(stream).greeted().await?))
+        Ok::<_, io::Error>((
+            client,
+            SniffedStream::new(stream).detect_http_version().await?,
+        ))
     };
-    let (client, mut stream) = match opening.finish(shaken).await {
-        Some(Ok(shaken)) => shaken,
+    let (client, mut stream) = match context.finish(handshake).await {
+        Some(Ok(handshake)) => handshake,
         Some(Err(error)) => {
             tls.log_rejection(from, &error);
             return;
@@ -549,17 +555,17 @@ async fn serve_socket<H, R, B>(
         }
         handle(request)
     };
-    let speaks_http2 = stream.speaks_http2();
+    let is_http2 = stream.is_http2();
     let (encrypted, _) = stream.get_mut().get_mut();
-    let place = opening.place(speaks_http2, encrypted.get_mut());
-    let accepted = opening.accepted(certificate);
+    let slot = context.assign_worker(is_http2, encrypted.get_mut());
+    let accepted = context.accepted(certificate);
     let served = serve_connection(stream, limits, accepted, handle, unary);
-    run_at(place, Box::pin(served)).await;
+    run_on_worker(slot, Box::pin(served)).await;
 }
 
 /// Serves a connection on its worker thread, or in the current task if it has none.
-async fn run_at(place: Option<Place>, served: Pin<Box<dyn Future<Output = ()> + Send>>) {
-    match place {
+async fn run_on_worker(slot: Option<WorkerSlot>, served: Pin<Box<dyn Future<Output = ()> + Send>>) {
+    match slot {
         Some(place) => place.run(served).await,
         None => served.await,
     }
@@ -567,11 +573,11 @@ async fn run_at(place: Option<Place>, served: Pin<Box<dyn Future<Output = ()> + 
 
 /// Serves the requests of one connection over HTTP/1 or HTTP/2, according to its first bytes.
 async fn serve_connection<S, H, R, B>(
-    mut stream: Greeted<S>,
+    mut stream: SniffedStream<S>,
     limits: ConnectionLimits,
-    accepted: Accepted,
+    accepted: ConnectionContext,
     handle: H,
-    unary: Option<UnaryCalls>,
+    unary: Option<FastPath>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     H: Fn(Request<RequestBody>) -> R,
@@ -579,63 +585,63 @@ async fn serve_connection<S, H, R, B>(
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let Accepted {
+    let ConnectionContext {
         mut stop,
         client,
         runtime,
-        pages_runtime,
+        http_runtime,
     } = accepted;
-    let late = Arc::new(Notify::new());
-    let connection = late.clone();
-    let given_up = GivenUp::default();
-    let from = client.remote.map(Remote);
+    let disconnect = Arc::new(Notify::new());
+    let connection = disconnect.clone();
+    let throttle = CancelThrottle::default();
+    let from = client.remote.map(RemoteAddress);
     let respond = move |mut request: Request<RequestBody>| {
         if let Some(from) = from {
             request.extensions_mut().insert(from);
         }
         // Box the future: it is kilobytes large, and every wrapping future would hold and move a copy.
         let (response, connection) = (Box::pin(handle(request)), connection.clone());
-        let given_up = given_up.clone();
+        let throttle = throttle.clone();
         async move {
-            let response = given_up.answer(response).await;
-            if let Some(room) = response.extensions().get::<MemoryPermit>() {
-                room.sent_by(&connection);
+            let response = throttle.run(response).await;
+            if let Some(permit) = response.extensions().get::<MemoryPermit>() {
+                permit.mark_sending(&connection);
             }
             response
         }
     };
-    let heard = Heard::default();
-    let speaks_http2 = stream.take_http2_greeting();
-    let stream = WriteTimeout::new(stream, limits.write_stall_max, heard.clone());
+    let received = ReceivedBytes::default();
+    let is_http2 = stream.take_http2_preface();
+    let stream = WriteTimeout::new(stream, limits.write_stall_max, received.clone());
     let sent = stream.sent.clone();
     let served = async {
-        if speaks_http2 {
-            let settings = http2::Settings {
+        if is_http2 {
+            let settings = http2::Http2Settings {
                 streams: limits.streams,
                 head_bytes: HEADER_BYTES_MAX,
                 keepalive_interval: limits.keepalive_interval,
                 keepalive_timeout: limits.keepalive_timeout,
                 runtime,
-                pages_runtime,
+                http_runtime,
             };
-            let client = (client, late.clone());
-            let mut connection = Http2::new(stream, &settings, client, respond, unary);
+            let client = (client, disconnect.clone());
+            let mut connection = Http2Server::new(stream, &settings, client, respond, unary);
             tokio::select! {
                 ended = connection.run() => return ended.map_err(BoxError::from),
                 () = stopped(&mut stop) => {}
             }
-            connection.leave();
+            connection.begin_shutdown();
             return connection.run().await.map_err(BoxError::from);
         }
         let half_close = stream.half_close.clone();
         let of_requests = half_close.clone();
         let service = service_fn(move |mut request: Request<Incoming>| {
-            of_requests.begin(&mut request);
+            of_requests.start_request(&mut request);
             let response = respond(request.map(RequestBody::Http1));
             async move { Ok::<_, Infallible>(response.await) }
         });
         let connection = http1::Builder::new()
-            .timer(HeadTimer(heard))
+            .timer(HeadTimer(received))
             .header_read_timeout(FIRST_BYTES_TIMEOUT)
             .max_buf_size(HEADER_BYTES_MAX as usize)
             .serve_connection(TokioIo::new(stream), service)
@@ -644,7 +650,7 @@ async fn serve_connection<S, H, R, B>(
         tokio::select! {
             ended = connection.as_mut() => return ended.map_err(BoxError::from),
             () = stopped(&mut stop) => {}
-            () = half_close.happened() => {}
+            () = half_close.wait_for_eof() => {}
         }
         connection.as_mut().graceful_shutdown();
         let ended = timeout(half_close::RESPONSE_TIMEOUT, connection).await?;
@@ -656,7 +662,7 @@ async fn serve_connection<S, H, R, B>(
                 tracing::debug!(%error, "a connection failed");
             }
         }
-        () = reads_too_slowly(&late, &sent) => {
+        () = detect_slow_reader(&disconnect, &sent) => {
             tracing::warn!("closed a connection: the client reads a large response too slowly \
                             while others wait");
         }
@@ -670,13 +676,13 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 }
 
 /// The body of a response.
-enum Answer<B> {
+enum ResponseBody<B> {
     Call(CallResponse<B>),
     Gateway(GatewayBody),
     Page(Full<Bytes>),
 }
 
-impl<B> Body for Answer<B>
+impl<B> Body for ResponseBody<B>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<BoxError>,
@@ -689,9 +695,9 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
-            Answer::Call(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
-            Answer::Gateway(body) => Pin::new(body).poll_frame(context),
-            Answer::Page(body) => Pin::new(body)
+            ResponseBody::Call(body) => Pin::new(body).poll_frame(context).map_err(Into::into),
+            ResponseBody::Gateway(body) => Pin::new(body).poll_frame(context),
+            ResponseBody::Page(body) => Pin::new(body)
                 .poll_frame(context)
                 .map_err(|never| match never {}),
         }
@@ -699,17 +705,17 @@ where
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Answer::Call(body) => body.is_end_stream(),
-            Answer::Gateway(body) => body.is_end_stream(),
-            Answer::Page(body) => body.is_end_stream(),
+            ResponseBody::Call(body) => body.is_end_stream(),
+            ResponseBody::Gateway(body) => body.is_end_stream(),
+            ResponseBody::Page(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Answer::Call(body) => body.size_hint(),
-            Answer::Gateway(body) => body.size_hint(),
-            Answer::Page(body) => body.size_hint(),
+            ResponseBody::Call(body) => body.size_hint(),
+            ResponseBody::Gateway(body) => body.size_hint(),
+            ResponseBody::Page(body) => body.size_hint(),
         }
     }
 }

@@ -30,7 +30,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 /// A member whose state the test sets.
 #[derive(Default)]
-pub(super) struct Member {
+pub(super) struct FakeMember {
     metrics: Metrics,
     leaderless: AtomicBool,
     learner: AtomicBool,
@@ -41,7 +41,7 @@ pub(super) struct Member {
     unversioned: AtomicBool,
 }
 
-impl Pages for Member {
+impl StatusProvider for FakeMember {
     fn metrics(&self) -> &Metrics {
         &self.metrics
     }
@@ -60,7 +60,7 @@ impl Pages for Member {
     fn call_limits(&self) -> CallLimits {
         CallLimits {
             message_bytes: 4 << 20,
-            slow: Duration::from_millis(300),
+            slow_threshold: Duration::from_millis(300),
         }
     }
 
@@ -83,7 +83,7 @@ impl Pages for Member {
         }
     }
 
-    fn serializable_read(&self) -> Check<'_> {
+    fn serializable_read(&self) -> CheckFuture<'_> {
         let broken = self.unreadable.load(Ordering::Relaxed);
         Box::pin(async move {
             if broken {
@@ -94,7 +94,7 @@ impl Pages for Member {
         })
     }
 
-    fn linearizable_read(&self) -> Check<'_> {
+    fn linearizable_read(&self) -> CheckFuture<'_> {
         let broken = self.no_quorum.load(Ordering::Relaxed);
         Box::pin(async move {
             tokio::task::yield_now().await;
@@ -119,14 +119,15 @@ impl Pages for Member {
 
 /// A health service with one known name and one call that never returns.
 #[derive(Default)]
-struct Echo {
+struct FakeHealth {
     entered: Arc<Notify>,
 }
 
-type Answers = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, tonic::Status>> + Send>>;
+type ResponseStream =
+    Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, tonic::Status>> + Send>>;
 
 #[tonic::async_trait]
-impl Health for Echo {
+impl Health for FakeHealth {
     async fn check(
         &self,
         request: tonic::Request<HealthCheckRequest>,
@@ -148,14 +149,14 @@ impl Health for Echo {
         Ok(tonic::Response::new(HealthListResponse::default()))
     }
 
-    type WatchStream = Answers;
+    type WatchStream = ResponseStream;
 
     async fn watch(
         &self,
         _: tonic::Request<HealthCheckRequest>,
-    ) -> Result<tonic::Response<Answers>, tonic::Status> {
-        let answers = tokio_stream::iter([Ok(serving()), Ok(serving()), Ok(serving())]);
-        Ok(tonic::Response::new(Box::pin(answers)))
+    ) -> Result<tonic::Response<ResponseStream>, tonic::Status> {
+        let responses = tokio_stream::iter([Ok(serving()), Ok(serving()), Ok(serving())]);
+        Ok(tonic::Response::new(Box::pin(responses)))
     }
 }
 
@@ -166,16 +167,16 @@ fn serving() -> HealthCheckResponse {
 }
 
 /// A running listener. Dropping `stop` also stops it.
-struct Running {
+struct TestServer {
     address: SocketAddr,
-    member: Arc<Member>,
+    member: Arc<FakeMember>,
     entered: Arc<Notify>,
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
-fn listening(listener: TcpListener, slots: usize) -> Listening {
-    Listening {
+fn listener_config(listener: TcpListener, slots: usize) -> ListenerConfig {
+    ListenerConfig {
         listener: Listener::Port(listener),
         encryption: Encryption::Off,
         slots: ConnectionSlots::new(slots),
@@ -185,13 +186,13 @@ fn listening(listener: TcpListener, slots: usize) -> Listening {
             keepalive_timeout: Duration::from_secs(20),
             write_stall_max: None,
         },
-        lanes: Some(Lanes::start(tokio::runtime::Handle::current()).unwrap()),
+        workers: Some(ConnectionWorkers::start(tokio::runtime::Handle::current()).unwrap()),
     }
 }
 
-fn everything() -> Policy {
-    Policy {
-        serves: Serves::All,
+fn permissive_policy() -> HttpPolicy {
+    HttpPolicy {
+        protocols: Protocols::All,
         origins: vec!["*".to_owned()],
         hosts: vec!["*".to_owned()],
         gateway: false,
@@ -199,26 +200,30 @@ fn everything() -> Policy {
     }
 }
 
-async fn clients(slots: usize) -> Running {
-    let echo = Echo::default();
+async fn start_client_listener(slots: usize) -> TestServer {
+    let echo = FakeHealth::default();
     let entered = echo.entered.clone();
     let service = HealthServer::new(echo);
     start(entered, |listener, member, shutdown| {
         tokio::spawn(serve(
-            listening(listener, slots),
+            listener_config(listener, slots),
             service,
             None,
             member,
-            everything(),
+            permissive_policy(),
             shutdown,
         ))
     })
     .await
 }
 
-async fn monitoring() -> Running {
+async fn start_metrics_listener() -> TestServer {
     start(Arc::default(), |listener, member, shutdown| {
-        tokio::spawn(serve_metrics(listening(listener, 8), member, shutdown))
+        tokio::spawn(serve_metrics(
+            listener_config(listener, 8),
+            member,
+            shutdown,
+        ))
     })
     .await
 }
@@ -227,19 +232,19 @@ async fn start(
     entered: Arc<Notify>,
     serve: impl FnOnce(
         TcpListener,
-        Arc<Member>,
+        Arc<FakeMember>,
         Pin<Box<dyn Future<Output = ()> + Send>>,
     ) -> JoinHandle<()>,
-) -> Running {
+) -> TestServer {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = listener.local_addr().expect("address");
-    let member = Arc::new(Member::default());
+    let member = Arc::new(FakeMember::default());
     let (stop, stopped) = oneshot::channel::<()>();
     let shutdown = Box::pin(async move {
         let _ = stopped.await;
     });
     let task = serve(listener, member.clone(), shutdown);
-    Running {
+    TestServer {
         address,
         member,
         entered,
@@ -248,9 +253,9 @@ async fn start(
     }
 }
 
-impl Running {
+impl TestServer {
     async fn request(&self, method: Method, path: &str) -> Response<Bytes> {
-        within(async {
+        with_timeout(async {
             let stream = TcpStream::connect(self.address).await.expect("connect");
             let (mut sender, connection) =
                 hyper::client::conn::http1::handshake(TokioIo::new(stream))
@@ -280,18 +285,18 @@ impl Running {
         (response.status().as_u16(), body)
     }
 
-    async fn health_client(&self) -> HealthClient<Http2> {
+    async fn health_client(&self) -> HealthClient<Http2Channel> {
         let origin = format!("http://{}", self.address).parse().expect("URL");
-        HealthClient::with_origin(Http2::connect(self.address).await, origin)
+        HealthClient::with_origin(Http2Channel::connect(self.address).await, origin)
     }
 
     async fn stop(self) {
         let _ = self.stop.send(());
-        within(self.task).await.expect("the listener ends");
+        with_timeout(self.task).await.expect("the listener ends");
     }
 }
 
-async fn within<F: Future>(future: F) -> F::Output {
+async fn with_timeout<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(DEADLINE, future)
         .await
         .expect("within the deadline")
@@ -299,21 +304,21 @@ async fn within<F: Future>(future: F) -> F::Output {
 
 /// One HTTP/2 connection as a tower service.
 #[derive(Clone)]
-struct Http2(hyper::client::conn::http2::SendRequest<tonic::body::Body>);
+struct Http2Channel(hyper::client::conn::http2::SendRequest<tonic::body::Body>);
 
-impl Http2 {
-    async fn connect(address: SocketAddr) -> Http2 {
+impl Http2Channel {
+    async fn connect(address: SocketAddr) -> Http2Channel {
         let stream = TcpStream::connect(address).await.expect("connect");
         let (sender, connection) =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
                 .await
                 .expect("hello");
         tokio::spawn(connection);
-        Http2(sender)
+        Http2Channel(sender)
     }
 }
 
-impl tower_service::Service<Request<tonic::body::Body>> for Http2 {
+impl tower_service::Service<Request<tonic::body::Body>> for Http2Channel {
     type Response = Response<hyper::body::Incoming>;
     type Error = hyper::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, hyper::Error>> + Send>>;
@@ -330,7 +335,7 @@ impl tower_service::Service<Request<tonic::body::Body>> for Http2 {
     }
 }
 
-fn ask(service: &str) -> HealthCheckRequest {
+fn check_request(service: &str) -> HealthCheckRequest {
     HealthCheckRequest {
         service: service.into(),
     }
@@ -341,8 +346,8 @@ fn set(state: &AtomicBool) {
 }
 
 #[tokio::test]
-async fn the_version_is_told_without_a_line_break() {
-    let server = clients(8).await;
+async fn version_response_has_no_trailing_newline() {
+    let server = start_client_listener(8).await;
     let response = server.request(Method::GET, "/version").await;
     assert_eq!(response.headers()["content-type"], "application/json");
     let program = response.headers()["server"].to_str().expect("text");
@@ -361,8 +366,8 @@ async fn the_version_is_told_without_a_line_break() {
 }
 
 #[tokio::test]
-async fn health_tells_the_first_reason() {
-    let server = clients(8).await;
+async fn health_reports_first_failure_reason() {
+    let server = start_client_listener(8).await;
     let healthy = (200, "{\"health\":\"true\",\"reason\":\"\"}".to_owned());
     let unhealthy = |reason: &str| {
         (
@@ -415,7 +420,7 @@ async fn health_tells_the_first_reason() {
 
 #[tokio::test]
 async fn livez_and_readyz_run_their_checks() {
-    let server = clients(8).await;
+    let server = start_client_listener(8).await;
     let ok = (200, "ok\n".to_owned());
     assert_eq!(server.get("/livez").await, ok);
     assert_eq!(server.get("/readyz").await, ok);
@@ -476,8 +481,8 @@ async fn livez_and_readyz_run_their_checks() {
 }
 
 #[tokio::test]
-async fn metrics_are_text_and_fresh() {
-    let server = clients(8).await;
+async fn metrics_are_refreshed_and_in_text_format() {
+    let server = start_client_listener(8).await;
     server.get("/readyz").await;
     let response = server.request(Method::POST, "/metrics").await;
     assert_eq!(
@@ -498,8 +503,8 @@ async fn metrics_are_text_and_fresh() {
 }
 
 #[tokio::test]
-async fn other_paths_and_methods_are_refused_as_go_does() {
-    let server = clients(8).await;
+async fn unknown_paths_and_methods_are_rejected_as_in_go() {
+    let server = start_client_listener(8).await;
     for path in ["/", "/nothing", "/health/", "/v3/kv/range", "/metrics/x"] {
         assert_eq!(
             server.get(path).await,
@@ -518,8 +523,8 @@ async fn other_paths_and_methods_are_refused_as_go_does() {
 }
 
 #[tokio::test]
-async fn browsers_of_other_origins_may_ask_a_client_listener() {
-    let server = clients(8).await;
+async fn client_listener_allows_cors_requests() {
+    let server = start_client_listener(8).await;
     let response = server.request(Method::OPTIONS, "/any/path").await;
     assert_eq!(
         (response.status(), response.body()),
@@ -538,8 +543,8 @@ async fn browsers_of_other_origins_may_ask_a_client_listener() {
 
 /// [HT-18]
 #[tokio::test]
-async fn a_metrics_listener_serves_metrics_and_health_only() {
-    let server = monitoring().await;
+async fn metrics_listener_serves_only_metrics_and_health() {
+    let server = start_metrics_listener().await;
     for path in [
         "/metrics",
         "/health",
@@ -564,12 +569,14 @@ async fn a_metrics_listener_serves_metrics_and_health_only() {
 }
 
 #[tokio::test]
-async fn one_port_takes_grpc_and_pages_over_http_2() {
-    let server = clients(8).await;
+async fn one_port_serves_grpc_and_http_over_http2() {
+    let server = start_client_listener(8).await;
     let mut client = server.health_client().await;
-    let answer = within(client.check(ask(""))).await.expect("serving");
-    assert_eq!(answer.into_inner(), serving());
-    let status = within(client.check(ask("other")))
+    let response = with_timeout(client.check(check_request("")))
+        .await
+        .expect("serving");
+    assert_eq!(response.into_inner(), serving());
+    let status = with_timeout(client.check(check_request("other")))
         .await
         .expect_err("unknown");
     assert_eq!(
@@ -577,11 +584,11 @@ async fn one_port_takes_grpc_and_pages_over_http_2() {
         (tonic::Code::NotFound, "unknown service")
     );
 
-    let Http2(mut sender) = Http2::connect(server.address).await;
+    let Http2Channel(mut sender) = Http2Channel::connect(server.address).await;
     let request = Request::get(format!("http://{}/version", server.address))
         .body(tonic::body::Body::empty())
         .expect("a request");
-    let response = within(sender.send_request(request))
+    let response = with_timeout(sender.send_request(request))
         .await
         .expect("an answer");
     assert_eq!(response.headers()["content-type"], "application/json");
@@ -590,17 +597,23 @@ async fn one_port_takes_grpc_and_pages_over_http_2() {
 
 #[tokio::test]
 async fn calls_are_counted_by_method_code_message_and_byte() {
-    let server = clients(8).await;
+    let server = start_client_listener(8).await;
     let mut client = server.health_client().await;
-    within(client.check(ask(""))).await.expect("serving");
-    within(client.check(ask("other")))
+    with_timeout(client.check(check_request("")))
+        .await
+        .expect("serving");
+    with_timeout(client.check(check_request("other")))
         .await
         .expect_err("unknown");
-    let mut stream = within(client.watch(ask("")))
+    let mut stream = with_timeout(client.watch(check_request("")))
         .await
         .expect("a stream")
         .into_inner();
-    while within(stream.message()).await.expect("a message").is_some() {}
+    while with_timeout(stream.message())
+        .await
+        .expect("a message")
+        .is_some()
+    {}
     drop(stream);
     let check = "grpc_method=\"Check\",grpc_service=\"grpc.health.v1.Health\",grpc_type=\"unary\"";
     let watch =
@@ -627,7 +640,7 @@ async fn calls_are_counted_by_method_code_message_and_byte() {
 }
 
 /// Waits for metrics: a client may receive the response before the server has dropped the call.
-async fn wait_for_lines(server: &Running, lines: &[String]) {
+async fn wait_for_lines(server: &TestServer, lines: &[String]) {
     let mut text = String::new();
     let all = async {
         loop {
@@ -647,11 +660,11 @@ async fn wait_for_lines(server: &Running, lines: &[String]) {
 }
 
 #[tokio::test]
-async fn a_call_whose_client_leaves_counts_as_canceled() {
-    let server = clients(8).await;
+async fn abandoned_call_counts_as_canceled() {
+    let server = start_client_listener(8).await;
     let mut client = server.health_client().await;
-    let call = tokio::spawn(async move { client.check(ask("stuck")).await });
-    within(server.entered.notified()).await;
+    let call = tokio::spawn(async move { client.check(check_request("stuck")).await });
+    with_timeout(server.entered.notified()).await;
     call.abort();
     let check = "grpc_method=\"Check\",grpc_service=\"grpc.health.v1.Health\",grpc_type=\"unary\"";
     let line = format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{check}}} 1");
@@ -660,17 +673,17 @@ async fn a_call_whose_client_leaves_counts_as_canceled() {
 }
 
 #[tokio::test]
-async fn a_stop_ends_idle_connections_and_calls_that_hang() {
-    let server = clients(8).await;
+async fn shutdown_closes_idle_connections_and_stuck_calls() {
+    let server = start_client_listener(8).await;
     let mut silent = TcpStream::connect(server.address).await.expect("connect");
     let mut client = server.health_client().await;
-    let call = tokio::spawn(async move { client.check(ask("stuck")).await });
-    within(server.entered.notified()).await;
+    let call = tokio::spawn(async move { client.check(check_request("stuck")).await });
+    with_timeout(server.entered.notified()).await;
     let address = server.address;
     server.stop().await;
-    assert!(within(call).await.expect("the task ends").is_err());
+    assert!(with_timeout(call).await.expect("the task ends").is_err());
     let mut rest = Vec::new();
-    let _ = within(silent.read_to_end(&mut rest)).await;
+    let _ = with_timeout(silent.read_to_end(&mut rest)).await;
     assert!(rest.is_empty());
     assert!(
         TcpStream::connect(address).await.is_err(),
@@ -679,42 +692,44 @@ async fn a_stop_ends_idle_connections_and_calls_that_hang() {
 }
 
 #[tokio::test]
-async fn oversized_headers_are_refused_and_the_server_goes_on() {
-    let server = clients(8).await;
+async fn server_survives_rejecting_oversized_headers() {
+    let server = start_client_listener(8).await;
     let mut stream = TcpStream::connect(server.address).await.expect("connect");
     let head = format!(
         "GET /version HTTP/1.1\r\nhost: h\r\nx: {}\r\n\r\n",
         "y".repeat(200_000)
     );
     // The server may close before it has read everything.
-    let _ = within(stream.write_all(head.as_bytes())).await;
-    let mut answer = Vec::new();
-    let _ = within(stream.read_to_end(&mut answer)).await;
+    let _ = with_timeout(stream.write_all(head.as_bytes())).await;
+    let mut response = Vec::new();
+    let _ = with_timeout(stream.read_to_end(&mut response)).await;
     assert!(
-        !answer.starts_with(b"HTTP/1.1 200"),
+        !response.starts_with(b"HTTP/1.1 200"),
         "{}",
-        String::from_utf8_lossy(&answer)
+        String::from_utf8_lossy(&response)
     );
     assert_eq!(server.get("/livez").await.0, 200);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn nonsense_bytes_do_not_disturb_others() {
-    let server = clients(8).await;
+async fn garbage_input_does_not_affect_other_clients() {
+    let server = start_client_listener(8).await;
     let mut stream = TcpStream::connect(server.address).await.expect("connect");
-    within(stream.write_all(&[0xff; 64])).await.expect("write");
-    let mut answer = Vec::new();
-    let _ = within(stream.read_to_end(&mut answer)).await;
+    with_timeout(stream.write_all(&[0xff; 64]))
+        .await
+        .expect("write");
+    let mut response = Vec::new();
+    let _ = with_timeout(stream.read_to_end(&mut response)).await;
     assert_eq!(server.get("/livez").await.0, 200);
     server.stop().await;
 }
 
 #[tokio::test]
-async fn a_message_larger_than_a_frame_passes() {
-    let server = clients(8).await;
+async fn message_larger_than_a_frame_is_received() {
+    let server = start_client_listener(8).await;
     let mut client = server.health_client().await;
-    let status = within(client.check(ask(&"x".repeat(3 << 20))))
+    let status = with_timeout(client.check(check_request(&"x".repeat(3 << 20))))
         .await
         .expect_err("unknown");
     assert_eq!(status.code(), tonic::Code::NotFound, "{status}");
@@ -733,36 +748,40 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 /// Clients cancel in bulk, and all their timeouts fire at once after a machine was suspended.
 #[tokio::test]
-async fn a_burst_of_cancelled_calls_leaves_the_connection_open() {
+async fn burst_of_canceled_calls_keeps_connection_open() {
     const CALLS: u32 = 4_000;
     const HEADERS: u8 = 1;
     const RESET: u8 = 3;
     const SETTINGS: u8 = 4;
     const PING: u8 = 6;
     const GO_AWAY: u8 = 7;
-    let server = clients(8).await;
+    let server = start_client_listener(8).await;
     let path = b"/grpc.health.v1.Health/Check";
     // POST, http, the path, and the content type.
     let mut head = vec![0x83, 0x86, 0x04, path.len() as u8];
     head.extend(path);
     head.extend([0x0f, 0x10, 16]);
     head.extend(b"application/grpc");
-    let mut said = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    said.extend(frame(SETTINGS, 0, 0, &[]));
+    let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    sent.extend(frame(SETTINGS, 0, 0, &[]));
     for call in 0..CALLS {
         let stream = 2 * call + 1;
-        said.extend(frame(HEADERS, 0x4, stream, &head));
-        said.extend(frame(RESET, 0, stream, &[0, 0, 0, 8]));
+        sent.extend(frame(HEADERS, 0x4, stream, &head));
+        sent.extend(frame(RESET, 0, stream, &[0, 0, 0, 8]));
     }
-    said.extend(frame(PING, 0, 0, b"12345678"));
+    sent.extend(frame(PING, 0, 0, b"12345678"));
     let mut stream = TcpStream::connect(server.address).await.expect("connect");
-    within(stream.write_all(&said)).await.expect("written");
+    with_timeout(stream.write_all(&sent))
+        .await
+        .expect("written");
     loop {
         let mut head = [0; 9];
-        within(stream.read_exact(&mut head)).await.expect("a frame");
+        with_timeout(stream.read_exact(&mut head))
+            .await
+            .expect("a frame");
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         let mut payload = vec![0; length as usize];
-        within(stream.read_exact(&mut payload))
+        with_timeout(stream.read_exact(&mut payload))
             .await
             .expect("its payload");
         match head[3] {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-use certificates::{Authorities, FileError, Leaf, Verifier};
+use certificates::{CertVerifier, FileError, LeafCertificate, TrustStore};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::client_certificate::ClientCertificate;
-use super::only_allowed::OnlyAllowed;
+use super::only_allowed::AllowedNameVerifier;
 use super::peer_address_check;
 use crate::config::{TlsSettings, cipher_suite};
 
@@ -40,18 +40,18 @@ pub enum TlsError {
 /// TLS for a listener.
 pub struct Tls {
     settings: TlsSettings,
-    is_for_members: bool,
-    only_from_named_hosts: bool,
-    current: Mutex<Current>,
+    is_peer_listener: bool,
+    verify_remote_address: bool,
+    current: Mutex<LoadedConfig>,
 }
 
-struct Current {
+struct LoadedConfig {
     config: Arc<ServerConfig>,
-    stamps: Vec<Stamp>,
+    stamps: Vec<FileStamp>,
 }
 
 /// Detects a changed file: its modification time, size and inode, as a symlink may point to another file.
-type Stamp = Option<(SystemTime, u64, u64)>;
+type FileStamp = Option<(SystemTime, u64, u64)>;
 
 impl Tls {
     /// Loads all files.
@@ -60,26 +60,26 @@ impl Tls {
         let config = settings.load()?;
         Ok(Tls {
             settings,
-            is_for_members: false,
-            only_from_named_hosts: false,
-            current: Mutex::new(Current { config, stamps }),
+            is_peer_listener: false,
+            verify_remote_address: false,
+            current: Mutex::new(LoadedConfig { config, stamps }),
         })
     }
 
     /// Marks the listener as one for members instead of clients.
     #[must_use]
-    pub fn for_members(self) -> Tls {
+    pub fn for_peers(self) -> Tls {
         Tls {
-            is_for_members: true,
+            is_peer_listener: true,
             ..self
         }
     }
 
     /// Accepts a certificate only from the hosts in its subject alternative names.
     #[must_use]
-    pub fn only_from_named_hosts(self) -> Tls {
+    pub fn verify_remote_address(self) -> Tls {
         Tls {
-            only_from_named_hosts: true,
+            verify_remote_address: true,
             ..self
         }
     }
@@ -110,7 +110,7 @@ impl Tls {
     }
 
     /// The identity in the certificate of a client at the address `from`, or why the client is rejected.
-    pub(super) async fn client(
+    pub(super) async fn authorize_client(
         &self,
         certificates: Option<&[CertificateDer<'_>]>,
         from: Option<SocketAddr>,
@@ -118,36 +118,36 @@ impl Tls {
         let Some(leaf) = certificates.and_then(<[_]>::first) else {
             return Ok(None);
         };
-        if let Some(from) = from.filter(|_| self.only_from_named_hosts) {
+        if let Some(from) = from.filter(|_| self.verify_remote_address) {
             peer_address_check::check(leaf, from.ip()).await?;
         }
-        self.settings.allow(leaf)
+        self.settings.check_allowed_names(leaf)
     }
 
     /// Logs a rejected connection, as etcd does. A client that only disconnected is logged at debug level.
     pub(super) fn log_rejection(&self, from: Option<SocketAddr>, error: &io::Error) {
         let from = from.map_or_else(String::new, |from| from.to_string());
-        let why = certificates::cause(error);
-        let door = match self.is_for_members {
+        let cause = certificates::describe_handshake_error(error);
+        let text = match self.is_peer_listener {
             true => "rejected connection on peer endpoint",
             false => "rejected connection on client endpoint",
         };
         match error.kind() {
             ErrorKind::UnexpectedEof => {
-                tracing::debug!("remote-addr" = from, error = why, "{door}");
+                tracing::debug!("remote-addr" = from, error = cause, "{text}");
             }
-            _ => tracing::warn!("remote-addr" = from, error = why, "{door}"),
+            _ => tracing::warn!("remote-addr" = from, error = cause, "{text}"),
         }
     }
 }
 
 impl TlsSettings {
     /// The identity in a certificate, or why it is rejected although its chain is valid.
-    pub(super) fn allow(
+    pub(super) fn check_allowed_names(
         &self,
         leaf: &CertificateDer<'_>,
     ) -> Result<Option<ClientCertificate>, String> {
-        if !self.allowed_hostnames.is_empty() && !self.bears_allowed_name(leaf) {
+        if !self.allowed_hostnames.is_empty() && !self.has_allowed_hostname(leaf) {
             return Err("the certificate has none of the allowed host names".to_owned());
         }
         let allowed = &self.allowed_common_names;
@@ -175,17 +175,18 @@ impl TlsSettings {
         }))
     }
 
-    fn bears_allowed_name(&self, leaf: &CertificateDer<'_>) -> bool {
+    fn has_allowed_hostname(&self, leaf: &CertificateDer<'_>) -> bool {
         let names = &self.allowed_hostnames;
-        Leaf::read(leaf).is_ok_and(|leaf| names.iter().any(|name| leaf.names(name)))
+        LeafCertificate::parse(leaf)
+            .is_ok_and(|leaf| names.iter().any(|name| leaf.is_valid_for(name)))
     }
 
-    fn stamps(&self) -> Vec<Stamp> {
+    fn stamps(&self) -> Vec<FileStamp> {
         let files = [
             Some(&self.certificate),
             Some(&self.key),
-            self.authorities.as_ref(),
-            self.revocations.as_ref(),
+            self.ca_file.as_ref(),
+            self.crl_file.as_ref(),
         ];
         let stamp = |path: &PathBuf| {
             let metadata = std::fs::metadata(path).ok()?;
@@ -196,7 +197,7 @@ impl TlsSettings {
 
     fn load(&self) -> Result<Arc<ServerConfig>, TlsError> {
         // 1. The server's certificate.
-        let pair = certificates::pair(&self.certificate, &self.key)?;
+        let pair = certificates::load_key_pair(&self.certificate, &self.key)?;
 
         // 2. Versions and ciphers.
         let provider = Arc::new(CryptoProvider {
@@ -214,9 +215,9 @@ impl TlsSettings {
             .map_err(|error| TlsError::Settings(error.to_string()))?;
 
         // 3. Client certificates.
-        let builder = match self.asks_for_certificates() {
+        let builder = match self.requires_client_cert() {
             false => builder.with_no_client_auth(),
-            true => builder.with_client_cert_verifier(Arc::new(OnlyAllowed {
+            true => builder.with_client_cert_verifier(Arc::new(AllowedNameVerifier {
                 verifier: self.verifier()?,
                 settings: self.clone(),
             })),
@@ -228,15 +229,15 @@ impl TlsSettings {
 
     /// Whether client certificates are required. As in etcd, setting CA certificates is enough: the operator expects
     /// that other clients are rejected.
-    fn asks_for_certificates(&self) -> bool {
-        self.client_auth || self.authorities.is_some()
+    fn requires_client_cert(&self) -> bool {
+        self.client_auth || self.ca_file.is_some()
     }
 
-    fn verifier(&self) -> Result<Verifier, TlsError> {
-        let verifier = Verifier::new(trusted(self.authorities.as_deref())?);
-        let verifier = verifier.without(&self.revocations()?);
+    fn verifier(&self) -> Result<CertVerifier, TlsError> {
+        let verifier = CertVerifier::new(load_trusted_cas(self.ca_file.as_deref())?);
+        let verifier = verifier.with_crls(&self.load_crls()?);
         verifier.map_err(|error| {
-            let path = self.revocations.as_deref().unwrap_or(Path::new(""));
+            let path = self.crl_file.as_deref().unwrap_or(Path::new(""));
             FileError::content(path, format!("not a revocation list: {error}")).into()
         })
     }
@@ -252,13 +253,13 @@ impl TlsSettings {
             .copied()
             .filter(|suite| suite.tls13().is_some())
             .collect();
-        let of_1_3 = chosen.len();
+        let tls13_count = chosen.len();
         chosen.extend(
             self.cipher_suites
                 .iter()
                 .filter_map(|name| cipher_suite(name)),
         );
-        if chosen.len() == of_1_3 && self.only_1_2 {
+        if chosen.len() == tls13_count && self.only_1_2 {
             return Err(TlsError::Settings(
                 "--cipher-suites has no suite that is supported for TLS 1.2".to_owned(),
             ));
@@ -266,8 +267,8 @@ impl TlsSettings {
         Ok(chosen)
     }
 
-    fn revocations(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-        let Some(path) = &self.revocations else {
+    fn load_crls(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+        let Some(path) = &self.crl_file else {
             return Ok(Vec::new());
         };
         let bytes = std::fs::read(path).map_err(|source| FileError::Read {
@@ -286,17 +287,13 @@ impl TlsSettings {
     }
 }
 
-/// Generates a self-signed certificate for `hosts`, unless there is one: `cert.pem` and `key.pem` in `folder`.
-pub fn self_signed(
-    folder: &Path,
-    hosts: Vec<String>,
-    years: u64,
-) -> io::Result<(PathBuf, PathBuf)> {
-    let (certificate, key) = (folder.join("cert.pem"), folder.join("key.pem"));
+/// Generates a self-signed certificate for `hosts`, unless there is one: `cert.pem` and `key.pem` in `dir`.
+pub fn self_signed(dir: &Path, hosts: Vec<String>, years: u64) -> io::Result<(PathBuf, PathBuf)> {
+    let (certificate, key) = (dir.join("cert.pem"), dir.join("key.pem"));
     if certificate.exists() && key.exists() {
         return Ok((certificate, key));
     }
-    let made = (|| {
+    let generated = (|| {
         let mut parameters = rcgen::CertificateParams::new(hosts)?;
         let now = time::OffsetDateTime::from(crate::clock::wall());
         parameters.not_before = now;
@@ -304,8 +301,9 @@ pub fn self_signed(
         let pair = rcgen::KeyPair::generate()?;
         Ok((parameters.self_signed(&pair)?.pem(), pair.serialize_pem()))
     })();
-    let (certificate_pem, key_pem) = made.map_err(|error: rcgen::Error| io::Error::other(error))?;
-    std::fs::create_dir_all(folder)?;
+    let (certificate_pem, key_pem) =
+        generated.map_err(|error: rcgen::Error| io::Error::other(error))?;
+    std::fs::create_dir_all(dir)?;
     std::fs::write(&certificate, certificate_pem)?;
     write_secret(&key, key_pem.as_bytes())?;
     Ok((certificate, key))
@@ -323,12 +321,12 @@ fn write_secret(path: &Path, content: &[u8]) -> io::Result<()> {
 ///
 /// # Errors
 /// If the file is invalid or the system CA store is empty.
-pub(crate) fn trusted(authorities: Option<&Path>) -> Result<Authorities, TlsError> {
-    let Some(path) = authorities else {
-        return Authorities::of_system().map_err(|why| {
+pub(crate) fn load_trusted_cas(ca_file: Option<&Path>) -> Result<TrustStore, TlsError> {
+    let Some(path) = ca_file else {
+        return TrustStore::from_system().map_err(|cause| {
             let flags = "--trusted-ca-file, or --peer-trusted-ca-file for members";
-            TlsError::Settings(format!("{why}; set {flags}"))
+            TlsError::Settings(format!("{cause}; set {flags}"))
         });
     };
-    Ok(Authorities::of_file(path)?)
+    Ok(TrustStore::from_file(path)?)
 }

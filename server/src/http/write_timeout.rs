@@ -12,27 +12,31 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 use super::half_close::HalfClose;
-use super::head_timer::Heard;
+use super::head_timer::ReceivedBytes;
 
 /// A connection that fails if no pending data can be written for some time.
 pub(super) struct WriteTimeout<S> {
     stream: S,
     /// `None` waits forever.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     /// Runs while a write is blocked.
-    end: Option<Pin<Box<Sleep>>>,
-    heard: Heard,
+    timer: Option<Pin<Box<Sleep>>>,
+    received: ReceivedBytes,
     pub(super) sent: Arc<AtomicU64>,
     pub(super) half_close: HalfClose,
 }
 
 impl<S> WriteTimeout<S> {
-    pub(super) fn new(stream: S, patience: Option<Duration>, heard: Heard) -> WriteTimeout<S> {
+    pub(super) fn new(
+        stream: S,
+        timeout: Option<Duration>,
+        received: ReceivedBytes,
+    ) -> WriteTimeout<S> {
         WriteTimeout {
             stream,
-            patience,
-            end: None,
-            heard,
+            timeout,
+            timer: None,
+            received,
             sent: Arc::default(),
             half_close: HalfClose::default(),
         }
@@ -46,22 +50,22 @@ impl<S> WriteTimeout<S> {
         if let Poll::Ready(Ok(bytes)) = &written {
             self.sent.fetch_add(*bytes as u64, Ordering::Relaxed);
         }
-        self.watch(context, written)
+        self.check_stall(context, written)
     }
 
-    fn watch<T>(
+    fn check_stall<T>(
         &mut self,
         context: &mut Context<'_>,
         written: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let Some(patience) = self.patience.filter(|_| written.is_pending()) else {
-            self.end = None;
+        let Some(timeout) = self.timeout.filter(|_| written.is_pending()) else {
+            self.timer = None;
             return written;
         };
-        let end = self.end.get_or_insert_with(|| Box::pin(sleep(patience)));
-        end.as_mut().poll(context).map(|()| {
-            let what = "the peer stopped reading";
-            Err(io::Error::new(io::ErrorKind::TimedOut, what))
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        timer.as_mut().poll(context).map(|()| {
+            let message = "the peer stopped reading";
+            Err(io::Error::new(io::ErrorKind::TimedOut, message))
         })
     }
 }
@@ -76,8 +80,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut this.stream).poll_read(context, buffer));
         let bytes = buffer.filled().len() - before;
-        this.heard.add(bytes);
-        this.half_close.filter(read, bytes)
+        this.received.add(bytes);
+        this.half_close.filter_read(read, bytes)
     }
 }
 
@@ -95,10 +99,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let written = Pin::new(&mut this.stream).poll_write_vectored(context, pieces);
+        let written = Pin::new(&mut this.stream).poll_write_vectored(context, slices);
         this.count(context, written)
     }
 
@@ -109,12 +113,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let flushed = Pin::new(&mut this.stream).poll_flush(context);
-        this.watch(context, flushed)
+        this.check_stall(context, flushed)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let ended = Pin::new(&mut this.stream).poll_shutdown(context);
-        this.watch(context, ended)
+        this.check_stall(context, ended)
     }
 }

@@ -6,9 +6,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use super::catalog::{Labels, add};
+use super::catalog::{Labels, register};
 use super::cells::Counter;
-use crate::calls::{self, Call, Streams};
+use crate::calls::{self, RpcMethod, StreamingMode};
 use crate::config::MetricsDetail;
 
 /// Clients report their own version, so the label cardinality is capped; further versions are counted together.
@@ -50,12 +50,12 @@ pub(crate) fn code_name(code: u32) -> &'static str {
 }
 
 /// The label for a call with these streams.
-fn grpc_type(streams: Streams) -> &'static str {
+fn grpc_type(streams: StreamingMode) -> &'static str {
     match streams {
-        Streams::None => "unary",
-        Streams::Client => "client_stream",
-        Streams::Server => "server_stream",
-        Streams::Both => "bidi_stream",
+        StreamingMode::None => "unary",
+        StreamingMode::Client => "client_stream",
+        StreamingMode::Server => "server_stream",
+        StreamingMode::Both => "bidi_stream",
     }
 }
 
@@ -107,16 +107,16 @@ impl GrpcMetrics {
             let buckets: fn() -> Histogram = || Histogram::new(HANDLING_BUCKETS);
             let name = "grpc_server_handling_seconds";
             let help = "Time until RPCs were completed on the server";
-            add(registry, name, help, Family::new_with_constructor(buckets))
+            register(registry, name, help, Family::new_with_constructor(buckets))
         });
-        let mut calls: Vec<&Call> = calls::all().collect();
+        let mut calls: Vec<&RpcMethod> = calls::all().collect();
         calls.sort_unstable_by_key(|call| call.number);
-        let of_call = |call: &Call| {
+        let call_metrics = |call: &RpcMethod| {
             // In etcd's order, since scripts match whole lines.
             let labels = vec![
                 ("grpc_method", call.method.clone()),
                 ("grpc_service", call.service.clone()),
-                ("grpc_type", grpc_type(call.streams).to_owned()),
+                ("grpc_type", grpc_type(call.streaming).to_owned()),
             ];
             let handled = CODES.map(|code| {
                 let mut labels = labels.clone();
@@ -134,7 +134,7 @@ impl GrpcMetrics {
             };
             Arc::new(metrics)
         };
-        let methods = calls.into_iter().map(of_call).collect();
+        let methods = calls.into_iter().map(call_metrics).collect();
         let clients = Family::<Labels, Counter>::default();
         registry.register(
             "etcd_server_client_requests",
@@ -149,7 +149,7 @@ impl GrpcMetrics {
     }
 
     /// The counters of a method.
-    pub fn of(&self, call: &Call) -> &Arc<CallMetrics> {
+    pub fn for_call(&self, call: &RpcMethod) -> &Arc<CallMetrics> {
         &self.methods[call.number]
     }
 
@@ -158,21 +158,22 @@ impl GrpcMetrics {
         let version = version
             .filter(|version| !version.is_empty() && version.len() <= CLIENT_VERSION_BYTES_MAX)
             .unwrap_or(CLIENT_VERSION_UNKNOWN);
-        let (last, places) = self.client_versions[usize::from(is_stream)]
+        let (last, slots) = self.client_versions[usize::from(is_stream)]
             .split_last()
             .expect("there is more than one");
-        for place in places {
-            let (known, counter) = place.get_or_init(|| self.client(is_stream, version));
+        for slot in slots {
+            let (known, counter) = slot.get_or_init(|| self.client_counter(is_stream, version));
             if known == version {
                 counter.inc();
                 return;
             }
         }
-        let (_, others) = last.get_or_init(|| self.client(is_stream, CLIENT_VERSION_UNKNOWN));
+        let (_, others) =
+            last.get_or_init(|| self.client_counter(is_stream, CLIENT_VERSION_UNKNOWN));
         others.inc();
     }
 
-    fn client(&self, is_stream: bool, version: &str) -> (String, Counter) {
+    fn client_counter(&self, is_stream: bool, version: &str) -> (String, Counter) {
         let kind = if is_stream { "stream" } else { "unary" };
         let labels = vec![
             ("type", kind.to_owned()),
@@ -197,11 +198,11 @@ mod tests {
     use super::*;
 
     fn of_path<'m>(metrics: &'m GrpcMetrics, path: &str) -> &'m CallMetrics {
-        metrics.of(calls::find(path).expect("a method"))
+        metrics.for_call(calls::find(path).expect("a method"))
     }
 
     #[test]
-    fn each_method_exists_from_the_start_with_every_code() {
+    fn all_methods_and_codes_are_preregistered() {
         let mut registry = Registry::default();
         let metrics = GrpcMetrics::new(&mut registry, MetricsDetail::Basic);
         let put = of_path(&metrics, "/etcdserverpb.KV/Put");
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_invent_versions_do_not_fill_the_memory() {
+    fn client_version_label_cardinality_is_bounded() {
         let mut registry = Registry::default();
         let metrics = GrpcMetrics::new(&mut registry, MetricsDetail::Basic);
         metrics.count_client(false, None);

@@ -13,7 +13,7 @@ use state_machine::AppliedOperation;
 use super::calls::GrpcMetrics;
 use super::cells::Counter;
 use super::compaction::CompactionMetrics;
-use super::durations::Durations;
+use super::durations::DurationHistogram;
 use super::exposition;
 use super::lease::LeaseMetrics;
 use super::peer::PeerMetrics;
@@ -60,11 +60,11 @@ impl Metrics {
 
     /// All metrics at zero.
     pub fn new() -> Metrics {
-        Metrics::with(MetricsDetail::Basic)
+        Metrics::with_detail(MetricsDetail::Basic)
     }
 
     /// All metrics of this level of detail, at zero.
-    pub fn with(detail: MetricsDetail) -> Metrics {
+    pub fn with_detail(detail: MetricsDetail) -> Metrics {
         let mut registry = Registry::default();
         let metrics = Metrics {
             server: ServerMetrics::new(&mut registry),
@@ -141,8 +141,8 @@ pub struct ServerMetrics {
     learner_promote_failures: Family<Labels, Counter>,
     alarms: Family<Labels, Gauge>,
     features: Family<Labels, Gauge>,
-    apply_duration: Vec<[OperationTimes; 2]>,
-    range_duration: [OperationTimes; 2],
+    apply_duration: Vec<[OperationDurations; 2]>,
+    range_duration: [OperationDurations; 2],
     id: Family<Labels, Gauge>,
     cluster_version: Family<Labels, Gauge>,
     health_check: Family<Labels, Gauge>,
@@ -150,7 +150,7 @@ pub struct ServerMetrics {
 }
 
 /// The operations whose application is timed, with etcd's names.
-const APPLIED: [(AppliedOperation, &str); 4] = [
+const APPLIED_OPERATIONS: [(AppliedOperation, &str); 4] = [
     (AppliedOperation::Put, "Put"),
     (AppliedOperation::DeleteRange, "DeleteRange"),
     (AppliedOperation::Txn, "Txn"),
@@ -178,7 +178,7 @@ impl HealthEndpoint {
 
 impl ServerMetrics {
     fn new(r: &mut Registry) -> ServerMetrics {
-        let version: Family<Labels, Gauge> = add(
+        let version: Family<Labels, Gauge> = register(
             r,
             "etcd_server_version",
             "1, labelled with the version of this server",
@@ -262,19 +262,19 @@ impl ServerMetrics {
                 "etcd_server_snapshot_apply_in_progress_total",
                 "Whether a leader's snapshot is being applied",
             ),
-            learner_promote_failures: add(
+            learner_promote_failures: register(
                 r,
                 "etcd_server_learner_promote_failures",
                 "Failed promotions of learners while this member led, by reason",
                 Family::default(),
             ),
-            alarms: add(
+            alarms: register(
                 r,
                 "etcd_debugging_server_alarms",
                 "1 for each active alarm",
                 Family::default(),
             ),
-            features: add(
+            features: register(
                 r,
                 "etcd_server_feature_enabled",
                 "Whether a feature gate is enabled",
@@ -282,25 +282,25 @@ impl ServerMetrics {
             ),
             apply_duration: apply_durations(r),
             range_duration: range_durations(r),
-            id: add(
+            id: register(
                 r,
                 "etcd_server_id",
                 "1, labelled with the id of this member",
                 Family::default(),
             ),
-            cluster_version: add(
+            cluster_version: register(
                 r,
                 "etcd_cluster_version",
                 "1, labelled with the cluster version",
                 Family::default(),
             ),
-            health_check: add(
+            health_check: register(
                 r,
                 "etcd_server_healthcheck",
                 "Whether the last run of a health check succeeded",
                 Family::default(),
             ),
-            health_checks: add(
+            health_checks: register(
                 r,
                 "etcd_server_healthchecks",
                 "Runs of health checks",
@@ -310,13 +310,19 @@ impl ServerMetrics {
     }
 
     /// How long applying an operation takes, by whether it succeeded.
-    pub fn apply_duration(&self, operation: AppliedOperation, success: bool) -> &OperationTimes {
-        let place = APPLIED.iter().position(|(other, _)| *other == operation);
-        &self.apply_duration[place.expect("every operation is listed")][usize::from(success)]
+    pub fn apply_duration(
+        &self,
+        operation: AppliedOperation,
+        success: bool,
+    ) -> &OperationDurations {
+        let index = APPLIED_OPERATIONS
+            .iter()
+            .position(|(other, _)| *other == operation);
+        &self.apply_duration[index.expect("every operation is listed")][usize::from(success)]
     }
 
     /// How long a range takes, by whether it succeeded.
-    pub fn range_duration(&self, success: bool) -> &OperationTimes {
+    pub fn range_duration(&self, success: bool) -> &OperationDurations {
         &self.range_duration[usize::from(success)]
     }
 
@@ -459,13 +465,13 @@ impl MvccMetrics {
                 "etcd_debugging_mvcc_total_put_size_in_bytes",
                 "Bytes of the keys and values that were put",
             ),
-            hash_duration: add(
+            hash_duration: register(
                 r,
                 "etcd_mvcc_hash_duration_seconds",
                 "Time to hash the database",
                 Histogram::new(exponential_buckets(0.01, 2.0, 15)),
             ),
-            hash_rev_duration: add(
+            hash_rev_duration: register(
                 r,
                 "etcd_mvcc_hash_rev_duration_seconds",
                 "Time to hash the history up to a revision",
@@ -510,38 +516,38 @@ pub struct DiskMetrics {
 
 impl DiskMetrics {
     fn new(r: &mut Registry) -> DiskMetrics {
-        let millisecond_up = || Histogram::new(exponential_buckets(0.001, 2.0, 14));
+        let from_one_millisecond = || Histogram::new(exponential_buckets(0.001, 2.0, 14));
         DiskMetrics {
-            wal_fsync_duration: add(
+            wal_fsync_duration: register(
                 r,
                 "etcd_disk_wal_fsync_duration_seconds",
                 "Time to sync the write-ahead log",
-                millisecond_up(),
+                from_one_millisecond(),
             ),
-            wal_write_duration: add(
+            wal_write_duration: register(
                 r,
                 "etcd_disk_wal_write_duration_seconds",
                 "Time to write to the write-ahead log",
-                millisecond_up(),
+                from_one_millisecond(),
             ),
             wal_write_bytes: gauge(
                 r,
                 "etcd_disk_wal_write_bytes_total",
                 "Bytes written to the write-ahead log",
             ),
-            backend_commit_duration: add(
+            backend_commit_duration: register(
                 r,
                 "etcd_disk_backend_commit_duration_seconds",
                 "Time to commit the database",
-                millisecond_up(),
+                from_one_millisecond(),
             ),
-            backend_defrag_duration: add(
+            backend_defrag_duration: register(
                 r,
                 "etcd_disk_backend_defrag_duration_seconds",
                 "Time to defragment the database",
                 Histogram::new(exponential_buckets(0.1, 2.0, 13)),
             ),
-            backend_snapshot_duration: add(
+            backend_snapshot_duration: register(
                 r,
                 "etcd_disk_backend_snapshot_duration_seconds",
                 "Time to copy the database",
@@ -552,43 +558,43 @@ impl DiskMetrics {
                 "etcd_disk_defrag_inflight",
                 "Whether the database is being defragmented",
             ),
-            backend_commit_spill_duration: add(
+            backend_commit_spill_duration: register(
                 r,
                 "etcd_debugging_disk_backend_commit_spill_duration_seconds",
                 "Time to prepare the changed pages of a commit",
-                millisecond_up(),
+                from_one_millisecond(),
             ),
-            backend_commit_write_duration: add(
+            backend_commit_write_duration: register(
                 r,
                 "etcd_debugging_disk_backend_commit_write_duration_seconds",
                 "Time to write the changed pages of a commit",
-                millisecond_up(),
+                from_one_millisecond(),
             ),
-            snap_fsync_duration: add(
+            snap_fsync_duration: register(
                 r,
                 "etcd_snap_fsync_duration_seconds",
                 "Time to sync a snapshot of the log",
-                millisecond_up(),
+                from_one_millisecond(),
             ),
-            snap_marshalling_duration: add(
+            snap_marshalling_duration: register(
                 r,
                 "etcd_debugging_snap_save_marshalling_duration_seconds",
                 "Time to encode a snapshot of the log",
-                millisecond_up(),
+                from_one_millisecond(),
             ),
-            snap_save_duration: add(
+            snap_save_duration: register(
                 r,
                 "etcd_debugging_snap_save_total_duration_seconds",
                 "Time to save a snapshot of the log",
-                millisecond_up(),
+                from_one_millisecond(),
             ),
-            snap_db_fsync_duration: add(
+            snap_db_fsync_duration: register(
                 r,
                 "etcd_snap_db_fsync_duration_seconds",
                 "Time to sync a database received from another member",
-                millisecond_up(),
+                from_one_millisecond(),
             ),
-            snap_db_save_duration: add(
+            snap_db_save_duration: register(
                 r,
                 "etcd_snap_db_save_total_duration_seconds",
                 "Time to receive and save a database from another member",
@@ -602,11 +608,11 @@ impl DiskMetrics {
 #[derive(Debug)]
 pub struct SpaceMetrics {
     /// Unused bytes of the database file.
-    pub bytes_to_go: Gauge,
+    pub reclaimable_bytes: Gauge,
     /// Pages moved towards the start of the file.
     pub moved_pages: Counter,
     /// Bytes truncated from its end.
-    pub cut_bytes: Counter,
+    pub truncated_bytes: Counter,
     /// NOSPACE alarms cleared because the database was below its quota again.
     pub alarms_cleared: Counter,
 }
@@ -614,7 +620,7 @@ pub struct SpaceMetrics {
 impl SpaceMetrics {
     fn new(r: &mut Registry) -> SpaceMetrics {
         SpaceMetrics {
-            bytes_to_go: gauge(
+            reclaimable_bytes: gauge(
                 r,
                 "holdfast_space_return_bytes_to_go",
                 "Unused bytes of the database file",
@@ -624,7 +630,7 @@ impl SpaceMetrics {
                 "holdfast_space_return_moved_pages",
                 "Pages moved towards the start of the database file",
             ),
-            cut_bytes: counter(
+            truncated_bytes: counter(
                 r,
                 "holdfast_space_return_cut_bytes",
                 "Bytes truncated from the end of the database file",
@@ -661,7 +667,7 @@ impl NetworkMetrics {
                 "etcd_network_client_grpc_received_bytes",
                 "Bytes received from gRPC clients",
             ),
-            stream_failures: add(
+            stream_failures: register(
                 r,
                 "etcd_network_server_stream_failures",
                 "Streams that failed on the server's side",
@@ -679,7 +685,7 @@ impl NetworkMetrics {
     }
 }
 
-pub(super) fn add<M: Metric + Clone>(
+pub(super) fn register<M: Metric + Clone>(
     registry: &mut Registry,
     name: &str,
     help: &str,
@@ -691,7 +697,7 @@ pub(super) fn add<M: Metric + Clone>(
 
 /// Registers a counter. `name` omits the suffix `_total`, which is added on output.
 pub(super) fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
-    add(registry, name, help, Counter::default())
+    register(registry, name, help, Counter::default())
 }
 
 pub(super) fn gauge<M: Metric + Clone + Default>(
@@ -699,19 +705,19 @@ pub(super) fn gauge<M: Metric + Clone + Default>(
     name: &str,
     help: &str,
 ) -> M {
-    add(registry, name, help, M::default())
+    register(registry, name, help, M::default())
 }
 
 /// From 0.1 ms to 52 s.
-pub type OperationTimes = Durations<100, 20>;
+pub type OperationDurations = DurationHistogram<100, 20>;
 
-type DurationFamily = Family<Labels, OperationTimes>;
+type DurationFamily = Family<Labels, OperationDurations>;
 
 fn duration_family(registry: &mut Registry, name: &str, help: &str) -> DurationFamily {
-    add(registry, name, help, Family::default())
+    register(registry, name, help, Family::default())
 }
 
-fn failure_and_success(family: &DurationFamily, labels: &Labels) -> [OperationTimes; 2] {
+fn failure_and_success(family: &DurationFamily, labels: &Labels) -> [OperationDurations; 2] {
     ["false", "true"].map(|success| {
         let mut labels = labels.clone();
         labels.push(("success", success.to_owned()));
@@ -719,10 +725,10 @@ fn failure_and_success(family: &DurationFamily, labels: &Labels) -> [OperationTi
     })
 }
 
-fn apply_durations(registry: &mut Registry) -> Vec<[OperationTimes; 2]> {
+fn apply_durations(registry: &mut Registry) -> Vec<[OperationDurations; 2]> {
     let name = "etcd_server_apply_duration_seconds";
     let family = duration_family(registry, name, "Time to apply a request");
-    APPLIED
+    APPLIED_OPERATIONS
         .iter()
         .map(|(_, operation)| {
             let labels = vec![
@@ -734,7 +740,7 @@ fn apply_durations(registry: &mut Registry) -> Vec<[OperationTimes; 2]> {
         .collect()
 }
 
-fn range_durations(registry: &mut Registry) -> [OperationTimes; 2] {
+fn range_durations(registry: &mut Registry) -> [OperationDurations; 2] {
     let name = "etcd_server_range_duration_seconds";
     failure_and_success(
         &duration_family(registry, name, "Time to answer a range"),
@@ -887,7 +893,7 @@ mod tests {
     ];
 
     /// Metrics with a value under each name.
-    fn used() -> Metrics {
+    fn populated_metrics() -> Metrics {
         let metrics = Metrics::new();
         metrics.server.set_member_id(0x8e9e_05c5_2164_694d);
         metrics.server.set_cluster_version("3.5");
@@ -909,8 +915,8 @@ mod tests {
     }
 
     #[test]
-    fn names_and_types_are_etcds() {
-        let text = used().text();
+    fn names_and_types_match_etcd() {
+        let text = populated_metrics().text();
         let found: BTreeMap<&str, &str> = text
             .lines()
             .filter_map(|line| line.strip_prefix("# TYPE "))
@@ -921,8 +927,8 @@ mod tests {
     }
 
     #[test]
-    fn every_sample_belongs_to_the_type_above_it() {
-        let text = used().text();
+    fn every_sample_follows_its_type_line() {
+        let text = populated_metrics().text();
         let mut family = ("", "");
         for line in text.lines() {
             if let Some(rest) = line.strip_prefix("# TYPE ") {
@@ -942,8 +948,8 @@ mod tests {
     }
 
     #[test]
-    fn labels_and_buckets_are_etcds() {
-        let metrics = used();
+    fn labels_and_buckets_match_etcd() {
+        let metrics = populated_metrics();
         metrics.disk.wal_fsync_duration.observe(0.0015);
         metrics
             .server

@@ -10,65 +10,65 @@ use std::thread;
 use prometheus_client::metrics::counter::{self, Atomic};
 
 /// A counter of events.
-pub type Counter = counter::Counter<u64, Cells<AtomicU64>>;
+pub type Counter = counter::Counter<u64, Sharded<AtomicU64>>;
 
 /// More shards than CPUs, because idle threads also have one.
-static COUNT: LazyLock<usize> = LazyLock::new(|| {
-    let processors = thread::available_parallelism().map_or(1, usize::from);
-    (4 * processors).min(64)
+static SHARD_COUNT: LazyLock<usize> = LazyLock::new(|| {
+    let cpus = thread::available_parallelism().map_or(1, usize::from);
+    (4 * cpus).min(64)
 });
 
 thread_local! {
     /// The shard of this thread. With many threads, some share one.
-    static OWN: usize = {
+    static SHARD_INDEX: usize = {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
-        NEXT.fetch_add(1, Ordering::Relaxed) % *COUNT
+        NEXT.fetch_add(1, Ordering::Relaxed) % *SHARD_COUNT
     };
 }
 
 /// Per-thread shards of `T`, allocated on first use.
 #[derive(Debug)]
-pub struct Cells<T>(OnceLock<Box<[Apart<T>]>>);
+pub struct Sharded<T>(OnceLock<Box<[CachePadded<T>]>>);
 
 /// Padded to avoid false sharing. CPUs prefetch cache lines in pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-struct Apart<T>(T);
+struct CachePadded<T>(T);
 
-impl<T> Default for Cells<T> {
-    fn default() -> Cells<T> {
-        Cells(OnceLock::new())
+impl<T> Default for Sharded<T> {
+    fn default() -> Sharded<T> {
+        Sharded(OnceLock::new())
     }
 }
 
-impl<T: Default> Cells<T> {
+impl<T: Default> Sharded<T> {
     /// The shard of the current thread.
-    pub(super) fn own(&self) -> &T {
+    pub(super) fn local(&self) -> &T {
         let cells = self
             .0
-            .get_or_init(|| (0..*COUNT).map(|_| Apart::default()).collect());
+            .get_or_init(|| (0..*SHARD_COUNT).map(|_| CachePadded::default()).collect());
         // The thread-local is gone while a thread exits.
-        &cells[OWN.try_with(|own| *own).unwrap_or(0)].0
+        &cells[SHARD_INDEX.try_with(|own| *own).unwrap_or(0)].0
     }
 
     /// All shards; empty before the first update.
-    pub(super) fn all(&self) -> impl Iterator<Item = &T> {
+    pub(super) fn shards(&self) -> impl Iterator<Item = &T> {
         self.0.get().into_iter().flatten().map(|cell| &cell.0)
     }
 }
 
-impl Atomic<u64> for Cells<AtomicU64> {
+impl Atomic<u64> for Sharded<AtomicU64> {
     fn inc(&self) -> u64 {
         self.inc_by(1)
     }
 
     /// Returns the previous value of this thread's shard.
-    fn inc_by(&self, more: u64) -> u64 {
-        self.own().fetch_add(more, Ordering::Relaxed)
+    fn inc_by(&self, amount: u64) -> u64 {
+        self.local().fetch_add(amount, Ordering::Relaxed)
     }
 
     fn get(&self) -> u64 {
-        let cells = self.all().map(|cell| cell.load(Ordering::Relaxed));
+        let cells = self.shards().map(|cell| cell.load(Ordering::Relaxed));
         cells.fold(0, u64::wrapping_add)
     }
 }
@@ -78,15 +78,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_lost_between_threads() {
+    fn concurrent_increments_are_not_lost() {
         let counter = Counter::default();
         assert_eq!(counter.get(), 0);
         thread::scope(|scope| {
             for _ in 0..100 {
                 scope.spawn(|| {
-                    for more in 0..100 {
+                    for amount in 0..100 {
                         counter.inc();
-                        counter.inc_by(more);
+                        counter.inc_by(amount);
                     }
                 });
             }

@@ -4,7 +4,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use super::catalog::{add, counter, gauge};
+use super::catalog::{counter, gauge, register};
 use super::cells::Counter;
 
 /// What compactions do, and how long they delay other work.
@@ -36,19 +36,19 @@ impl CompactionMetrics {
                 "etcd_debugging_mvcc_db_compaction_last",
                 "When the last compaction ended, in seconds since 1970; 0 if none has since the start",
             ),
-            pause: add(
+            pause: register(
                 r,
                 "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
                 "Time that a step of a compaction delayed other work",
                 from(1.0, 13),
             ),
-            total: add(
+            total: register(
                 r,
                 "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
                 "Time that a compaction took",
                 from(100.0, 14),
             ),
-            index_pause: add(
+            index_pause: register(
                 r,
                 "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
                 "Time that a step of a compaction in the index delayed other work",

@@ -9,62 +9,64 @@ use std::time::Duration;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
-use super::cells::Cells;
+use super::cells::Sharded;
 
 /// A histogram with exponential buckets: up to `FIRST` microseconds, doubling from there, plus an overflow bucket.
 #[derive(Debug)]
-pub struct Durations<const FIRST: u64, const BUCKETS: usize>(Arc<Cells<Counts<BUCKETS>>>);
+pub struct DurationHistogram<const FIRST: u64, const BUCKETS: usize>(
+    Arc<Sharded<BucketCounts<BUCKETS>>>,
+);
 
 #[derive(Debug)]
-struct Counts<const BUCKETS: usize> {
+struct BucketCounts<const BUCKETS: usize> {
     buckets: [AtomicU64; BUCKETS],
-    longer: AtomicU64,
+    overflow: AtomicU64,
     nanoseconds: AtomicU64,
 }
 
-impl<const BUCKETS: usize> Default for Counts<BUCKETS> {
+impl<const BUCKETS: usize> Default for BucketCounts<BUCKETS> {
     fn default() -> Self {
-        Counts {
+        BucketCounts {
             buckets: [const { AtomicU64::new(0) }; BUCKETS],
-            longer: AtomicU64::new(0),
+            overflow: AtomicU64::new(0),
             nanoseconds: AtomicU64::new(0),
         }
     }
 }
 
-impl<const FIRST: u64, const BUCKETS: usize> Default for Durations<FIRST, BUCKETS> {
+impl<const FIRST: u64, const BUCKETS: usize> Default for DurationHistogram<FIRST, BUCKETS> {
     fn default() -> Self {
-        Durations(Arc::default())
+        DurationHistogram(Arc::default())
     }
 }
 
-impl<const FIRST: u64, const BUCKETS: usize> Clone for Durations<FIRST, BUCKETS> {
+impl<const FIRST: u64, const BUCKETS: usize> Clone for DurationHistogram<FIRST, BUCKETS> {
     fn clone(&self) -> Self {
-        Durations(self.0.clone())
+        DurationHistogram(self.0.clone())
     }
 }
 
-impl<const FIRST: u64, const BUCKETS: usize> Durations<FIRST, BUCKETS> {
-    pub fn observe(&self, took: Duration) {
-        let nanoseconds = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+impl<const FIRST: u64, const BUCKETS: usize> DurationHistogram<FIRST, BUCKETS> {
+    pub fn observe(&self, duration: Duration) {
+        let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         // The bucket index is the number of doublings of the first bound.
         let times = nanoseconds.saturating_sub(1) / (FIRST * 1000);
         let bucket = (u64::BITS - times.leading_zeros()) as usize;
-        let counts = self.0.own();
-        let count = counts.buckets.get(bucket).unwrap_or(&counts.longer);
+        let counts = self.0.local();
+        let count = counts.buckets.get(bucket).unwrap_or(&counts.overflow);
         count.fetch_add(1, Ordering::Relaxed);
         counts.nanoseconds.fetch_add(nanoseconds, Ordering::Relaxed);
     }
 }
 
-impl<const FIRST: u64, const BUCKETS: usize> EncodeMetric for Durations<FIRST, BUCKETS> {
+impl<const FIRST: u64, const BUCKETS: usize> EncodeMetric for DurationHistogram<FIRST, BUCKETS> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
         let mut bound = FIRST as f64 / 1e6;
         let mut buckets = Vec::with_capacity(BUCKETS + 1);
-        let sum = |number: &dyn Fn(&Counts<BUCKETS>) -> &AtomicU64| -> u64 {
+        let sum = |number: &dyn Fn(&BucketCounts<BUCKETS>) -> &AtomicU64| -> u64 {
             let cells = self
                 .0
-                .all()
+                .shards()
                 .map(|cell| number(cell).load(Ordering::Relaxed));
             cells.fold(0, u64::wrapping_add)
         };
@@ -72,7 +74,7 @@ impl<const FIRST: u64, const BUCKETS: usize> EncodeMetric for Durations<FIRST, B
             buckets.push((bound, sum(&|cell| &cell.buckets[bucket])));
             bound *= 2.0;
         }
-        buckets.push((f64::INFINITY, sum(&|cell| &cell.longer)));
+        buckets.push((f64::INFINITY, sum(&|cell| &cell.overflow)));
         let count = buckets.iter().map(|(_, count)| count).sum();
         let seconds = sum(&|cell| &cell.nanoseconds) as f64 / 1e9;
         encoder.encode_histogram::<NoLabelSet>(seconds, count, &buckets, None)
@@ -83,7 +85,7 @@ impl<const FIRST: u64, const BUCKETS: usize> EncodeMetric for Durations<FIRST, B
     }
 }
 
-impl<const FIRST: u64, const BUCKETS: usize> TypedMetric for Durations<FIRST, BUCKETS> {
+impl<const FIRST: u64, const BUCKETS: usize> TypedMetric for DurationHistogram<FIRST, BUCKETS> {
     const TYPE: MetricType = MetricType::Histogram;
 }
 
@@ -97,14 +99,14 @@ mod tests {
 
     /// Tests each bound, just above it, and far beyond the last one.
     #[test]
-    fn it_counts_as_the_library_does() {
-        let own = Durations::<100, 18>::default();
+    fn buckets_match_prometheus_client_histogram() {
+        let own = DurationHistogram::<100, 18>::default();
         let general = Histogram::new(exponential_buckets(0.0001, 2.0, 18));
         let doubled = (0..20).map(|times| Duration::from_micros(100) * (1 << times));
         let around = doubled.flat_map(|bound| [bound, bound + Duration::from_nanos(1)]);
-        for took in around.chain([Duration::ZERO, Duration::from_nanos(1)]) {
-            own.observe(took);
-            general.observe(took.as_secs_f64());
+        for duration in around.chain([Duration::ZERO, Duration::from_nanos(1)]) {
+            own.observe(duration);
+            general.observe(duration.as_secs_f64());
         }
         let text = |metric: Box<dyn Fn(&mut Registry)>| {
             let mut registry = Registry::default();

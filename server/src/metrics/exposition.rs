@@ -39,15 +39,15 @@ fn to_0_0_4(open_metrics: &str) -> String {
             .and_then(|rest| rest.split_once(' '))
         {
             bare = BARE_COUNTERS.into_iter().find(|counter| *counter == name);
-            let ending = if kind == "counter" && bare.is_none() {
+            let suffix = if kind == "counter" && bare.is_none() {
                 "_total"
             } else {
                 ""
             };
             if let Some((_, help)) = help.take() {
-                text.push_str(&format!("# HELP {name}{ending} {help}\n"));
+                text.push_str(&format!("# HELP {name}{suffix} {help}\n"));
             }
-            text.push_str(&format!("# TYPE {name}{ending} {kind}\n"));
+            text.push_str(&format!("# TYPE {name}{suffix} {kind}\n"));
         } else if !line.starts_with('#') {
             push_sample(&mut text, line, bare);
         }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_metric_is_written_as_0_0_4_has_it() {
+    fn all_metric_types_are_written_in_format_0_0_4() {
         let mut registry = Registry::default();
         let counter: Counter = Counter::default();
         counter.inc_by(3);

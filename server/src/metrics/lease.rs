@@ -3,7 +3,7 @@
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use super::catalog::{add, counter};
+use super::catalog::{counter, register};
 use super::cells::Counter;
 
 /// `etcd_debugging_lease_*`, and the expired leases.
@@ -32,7 +32,7 @@ impl LeaseMetrics {
                 "etcd_debugging_server_lease_expired",
                 "Leases that expired",
             ),
-            ttl: add(
+            ttl: register(
                 r,
                 "etcd_debugging_lease_ttl_total",
                 "Granted TTLs in seconds",

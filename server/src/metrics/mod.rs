@@ -16,14 +16,14 @@ mod watch;
 pub(crate) use calls::code_name;
 pub use calls::{CallMetrics, GrpcMetrics};
 pub use catalog::{
-    DiskMetrics, HealthEndpoint, Metrics, MvccMetrics, NetworkMetrics, OperationTimes,
+    DiskMetrics, HealthEndpoint, Metrics, MvccMetrics, NetworkMetrics, OperationDurations,
     ServerMetrics,
 };
-pub use cells::{Cells, Counter};
+pub use cells::{Counter, Sharded};
 pub use compaction::CompactionMetrics;
-pub use durations::Durations;
+pub use durations::DurationHistogram;
 pub use lease::LeaseMetrics;
-pub(crate) use peer::InFlight;
+pub(crate) use peer::InFlightGuard;
 pub use peer::PeerMetrics;
 pub(crate) use prefixes::prefix_metrics;
 pub use requests::{RequestKind, RequestMetrics};

@@ -8,16 +8,16 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-use super::catalog::{Labels, add};
+use super::catalog::{Labels, register};
 use super::exposition;
-use crate::usage::Sum;
+use crate::usage::KeyUsage;
 
 /// The sizes of prefixes in Prometheus' text format.
-pub(crate) fn prefix_metrics(sizes: &[(Vec<u8>, Sum)]) -> String {
+pub(crate) fn prefix_metrics(sizes: &[(Vec<u8>, KeyUsage)]) -> String {
     let mut registry = Registry::default();
-    let mut gauges = |name: &str, help: &str, value: fn(&Sum) -> u64| {
+    let mut gauges = |name: &str, help: &str, value: fn(&KeyUsage) -> u64| {
         let family = Family::<Labels, Gauge<u64, AtomicU64>>::default();
-        let family = add(&mut registry, name, help, family);
+        let family = register(&mut registry, name, help, family);
         for (prefix, sum) in sizes {
             let labels = vec![("prefix", label(prefix))];
             family.get_or_create(&labels).set(value(sum));

@@ -30,8 +30,8 @@ impl Collector for ProcessCollector {
             Some(value) => encode_one(&mut encoder, name, help, &ConstCounter::new(value)),
             None => Ok(()),
         };
-        let stat = Stat::of_process();
-        let traffic = Traffic::of_process();
+        let stat = ProcStat::read();
+        let traffic = NetworkTraffic::read();
         counter(
             "process_cpu_seconds",
             "User and system CPU time spent in seconds",
@@ -101,15 +101,15 @@ fn soft_limit(resource: Resource) -> Option<f64> {
 
 /// The fields of `/proc/self/stat` that the metrics show.
 #[derive(Debug, PartialEq)]
-struct Stat {
+struct ProcStat {
     cpu_seconds: f64,
     resident_bytes: f64,
     virtual_bytes: f64,
     start_time_seconds: Option<f64>,
 }
 
-impl Stat {
-    fn of_process() -> Option<Stat> {
+impl ProcStat {
+    fn read() -> Option<ProcStat> {
         let positive =
             |value: nix::Result<Option<i64>>| value.ok().flatten().filter(|number| *number > 0);
         let ticks = positive(sysconf(SysconfVar::CLK_TCK)).unwrap_or(TICKS_PER_SECOND_DEFAULT);
@@ -120,18 +120,18 @@ impl Stat {
         let boot = since_boot
             .map(|since_boot| clock::since_unix_epoch().as_secs_f64() - since_boot.as_secs_f64());
         let text = fs::read_to_string("/proc/self/stat").ok()?;
-        Stat::parse(&text, ticks as f64, page as f64, boot)
+        ProcStat::parse(&text, ticks as f64, page as f64, boot)
     }
 
     /// The fields follow the program's name, which is in parentheses and may itself contain blanks and
     /// parentheses: `1 (name) S 0 …`.
-    fn parse(text: &str, ticks: f64, page: f64, boot: Option<f64>) -> Option<Stat> {
+    fn parse(text: &str, ticks: f64, page: f64, boot: Option<f64>) -> Option<ProcStat> {
         let (_, after_name) = text.rsplit_once(')')?;
         let fields: Vec<&str> = after_name.split_ascii_whitespace().collect();
         // Numbers as in proc(5), where the first field after the name is the third.
         let field = |number: usize| fields.get(number - 3)?.parse::<f64>().ok();
         let (user, system) = (field(14)?, field(15)?);
-        Some(Stat {
+        Some(ProcStat {
             cpu_seconds: (user + system) / ticks,
             start_time_seconds: boot.and_then(|boot| Some(boot + field(22)? / ticks)),
             virtual_bytes: field(23)?,
@@ -142,18 +142,18 @@ impl Stat {
 
 /// The octets in `/proc/self/net/netstat`: those of the network namespace, as in etcd.
 #[derive(Debug, PartialEq)]
-struct Traffic {
+struct NetworkTraffic {
     received: f64,
     sent: f64,
 }
 
-impl Traffic {
-    fn of_process() -> Option<Traffic> {
-        Traffic::parse(&fs::read_to_string("/proc/self/net/netstat").ok()?)
+impl NetworkTraffic {
+    fn read() -> Option<NetworkTraffic> {
+        NetworkTraffic::parse(&fs::read_to_string("/proc/self/net/netstat").ok()?)
     }
 
     /// Reads a line of names and a line of values, both starting with `IpExt:`.
-    fn parse(text: &str) -> Option<Traffic> {
+    fn parse(text: &str) -> Option<NetworkTraffic> {
         let mut lines = text.lines().filter_map(|line| line.strip_prefix("IpExt:"));
         let (names, values) = (lines.next()?, lines.next()?);
         let value_of = |wanted: &str| {
@@ -163,7 +163,7 @@ impl Traffic {
                 .find(|(name, _)| *name == wanted)
                 .and_then(|(_, value)| value.parse().ok())
         };
-        Some(Traffic {
+        Some(NetworkTraffic {
             received: value_of("InOctets")?,
             sent: value_of("OutOctets")?,
         })
@@ -175,37 +175,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_is_read_from_behind_its_name() {
+    fn proc_stat_parses_name_with_parentheses() {
         let text = "7 (a) b) S 1 1 1 0 -1 4 9 0 0 0 250 50 0 0 20 0 4 0 1000 8192 3 18446744073709551615\n";
-        let stat = Stat::parse(text, 100.0, 4096.0, Some(5000.0)).expect("parses");
-        let expected = Stat {
+        let stat = ProcStat::parse(text, 100.0, 4096.0, Some(5000.0)).expect("parses");
+        let expected = ProcStat {
             cpu_seconds: 3.0,
             resident_bytes: 12288.0,
             virtual_bytes: 8192.0,
             start_time_seconds: Some(5010.0),
         };
         assert_eq!(stat, expected);
-        assert_eq!(Stat::parse("7 (a) S 1", 100.0, 4096.0, None), None);
+        assert_eq!(ProcStat::parse("7 (a) S 1", 100.0, 4096.0, None), None);
     }
 
     #[test]
-    fn this_process_started_before_now() {
-        let stat = Stat::of_process().expect("Linux");
+    fn process_start_time_is_in_the_past() {
+        let stat = ProcStat::read().expect("Linux");
         let started = stat.start_time_seconds.expect("the clocks are there");
         assert!(started <= clock::since_unix_epoch().as_secs_f64() + 1.0);
         assert!(stat.resident_bytes > 0.0);
     }
 
     #[test]
-    fn traffic_is_found_by_name() {
+    fn netstat_columns_are_found_by_name() {
         let text = "TcpExt: A B\nTcpExt: 1 2\nIpExt: X InOctets OutOctets\nIpExt: 1 20 30\n";
         assert_eq!(
-            Traffic::parse(text),
-            Some(Traffic {
+            NetworkTraffic::parse(text),
+            Some(NetworkTraffic {
                 received: 20.0,
                 sent: 30.0
             })
         );
-        assert_eq!(Traffic::parse("IpExt: InOctets\n"), None);
+        assert_eq!(NetworkTraffic::parse("IpExt: InOctets\n"), None);
     }
 }

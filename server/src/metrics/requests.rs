@@ -8,24 +8,24 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use prost::encoding::decode_key;
 
-use super::catalog::{Labels, add};
-use super::durations::Durations;
+use super::catalog::{Labels, register};
+use super::durations::DurationHistogram;
 use crate::calls;
 use crate::trace::{Stage, Trace};
 
 /// From 1 ms to 8 s.
-type RequestTimes = Durations<1000, 14>;
+type RequestDurations = DurationHistogram<1000, 14>;
 /// From 0.1 ms to 13 s.
-type StageTimes = Durations<100, 18>;
+type StageDurations = DurationHistogram<100, 18>;
 
 /// Durations of requests.
 #[derive(Debug)]
 pub struct RequestMetrics {
-    durations: Family<Labels, RequestTimes>,
+    durations: Family<Labels, RequestDurations>,
     /// By field number of `InternalRaftRequest`, ascending; read-only transactions are last.
-    kinds: Vec<Kind>,
+    kinds: Vec<KindMetrics>,
     range: RequestKind,
-    stages: [StageTimes; Stage::ALL.len()],
+    stages: [StageDurations; Stage::ALL.len()],
 }
 
 /// A kind of request, as etcd distinguishes them.
@@ -33,16 +33,16 @@ pub struct RequestMetrics {
 pub struct RequestKind(usize);
 
 #[derive(Debug)]
-struct Kind {
+struct KindMetrics {
     field: u32,
     name: String,
     /// For failures and for successes, created on first use.
-    durations: [OnceLock<RequestTimes>; 2],
+    durations: [OnceLock<RequestDurations>; 2],
 }
 
-impl Kind {
-    fn new(field: u32, name: String) -> Kind {
-        Kind {
+impl KindMetrics {
+    fn new(field: u32, name: String) -> KindMetrics {
+        KindMetrics {
             field,
             name,
             durations: Default::default(),
@@ -52,13 +52,13 @@ impl Kind {
 
 impl RequestMetrics {
     pub(super) fn new(r: &mut Registry) -> RequestMetrics {
-        let durations = add(
+        let durations = register(
             r,
             "etcd_server_request_duration_seconds",
             "Time to answer a request, by kind",
             Family::default(),
         );
-        let stages: Family<Labels, StageTimes> = add(
+        let stages: Family<Labels, StageDurations> = register(
             r,
             "holdfast_request_stage_duration_seconds",
             "Time that requests through the log spend in each stage",
@@ -66,11 +66,11 @@ impl RequestMetrics {
         );
         let entry = calls::message("etcdserverpb.InternalRaftRequest");
         let entry = entry.expect("a message of ours");
-        let mut kinds: Vec<Kind> = entry
+        let mut kinds: Vec<KindMetrics> = entry
             .fields()
-            .map(|field| Kind::new(field.number(), in_one_word(field.name())))
+            .map(|field| KindMetrics::new(field.number(), to_pascal_case(field.name())))
             .collect();
-        kinds.push(Kind::new(u32::MAX, "ReadonlyTxn".to_owned()));
+        kinds.push(KindMetrics::new(u32::MAX, "ReadonlyTxn".to_owned()));
         let range = kinds.iter().position(|kind| kind.name == "Range");
         RequestMetrics {
             durations,
@@ -125,7 +125,7 @@ impl RequestMetrics {
 }
 
 /// `DeleteRange` for `delete_range`.
-fn in_one_word(name: &str) -> String {
+fn to_pascal_case(name: &str) -> String {
     let words = name.split('_').map(|word| {
         let (first, rest) = word.split_at(1);
         first.to_uppercase() + rest
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_named_as_etcd_names_them() {
+    fn request_type_labels_match_etcd() {
         let mut registry = Registry::default();
         let metrics = RequestMetrics::new(&mut registry);
         let request = InternalRaftRequest {
@@ -169,6 +169,6 @@ mod tests {
             }
         }
         assert!(!text.contains("LeaseGrant"), "{text}");
-        assert_eq!(in_one_word("delete_range"), "DeleteRange");
+        assert_eq!(to_pascal_case("delete_range"), "DeleteRange");
     }
 }

@@ -4,7 +4,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-use super::catalog::{add, counter, gauge};
+use super::catalog::{counter, gauge, register};
 use super::cells::Counter;
 
 /// `etcd_debugging_mvcc_*watch*` and the events.
@@ -35,7 +35,7 @@ impl WatchMetrics {
     pub(super) fn new(r: &mut Registry) -> WatchMetrics {
         let loops = |r: &mut Registry, name: &str, help| {
             let name = format!("etcd_debugging_server_watch_send_loop_{name}_seconds");
-            add(
+            register(
                 r,
                 &name,
                 help,

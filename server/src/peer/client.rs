@@ -13,12 +13,12 @@ use hyper::client::conn::http1::SendRequest;
 use tokio::sync::Semaphore;
 
 use super::connect::{DialError, Dialer, authority};
-use super::{BoxBody, CLUSTER_ID, whole};
+use super::{BoxBody, CLUSTER_ID, full_body};
 use crate::config::ListenTls;
 use crate::identity::ClusterId;
 
 /// Maximum size of a response; the largest one is a list of members. The keys of a lease are never requested.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Connections for single renewals. The leader accepts a limited number of connections from all members together, and those
 /// for raft must always find a slot.
 const RENEWAL_CONNECTIONS_MAX: usize = 16;
@@ -55,8 +55,8 @@ impl Pool {
 
     fn take(&self, url: &str) -> Option<SendRequest<BoxBody>> {
         let mut idle = self.idle();
-        let place = idle.iter().rposition(|(to, _)| to == url)?;
-        Some(idle.remove(place).1)
+        let index = idle.iter().rposition(|(to, _)| to == url)?;
+        Some(idle.remove(index).1)
     }
 
     fn put(&self, url: &str, connection: SendRequest<BoxBody>) {
@@ -75,7 +75,7 @@ impl Pool {
 
 /// A POST request.
 #[derive(Debug, Clone)]
-pub struct Question {
+pub struct PeerRequest {
     /// The path of the URL.
     pub path: String,
     /// The content type of the body; empty for none.
@@ -85,7 +85,7 @@ pub struct Question {
     pub body: Bytes,
 }
 
-impl Question {
+impl PeerRequest {
     /// The path of lease renewals.
     pub(crate) const RENEWAL: &str = "/leases";
     /// The path of batches of renewals; etcd does not have it.
@@ -101,7 +101,7 @@ impl PeerClient {
         dial_timeout: Duration,
     ) -> PeerClient {
         PeerClient {
-            dialer: Dialer::new(tls, dial_timeout).from(local_address),
+            dialer: Dialer::new(tls, dial_timeout).with_local_address(local_address),
             renewal_batches: Pool::new(1),
             renewals: Pool::new(RENEWAL_CONNECTIONS_MAX),
             calls: Pool::new(CALL_CONNECTIONS_MAX),
@@ -110,24 +110,25 @@ impl PeerClient {
     }
 
     /// Sends a POST request. It may arrive twice if a pooled connection breaks.
-    pub(crate) async fn ask(
+    pub(crate) async fn post(
         &self,
         url: &str,
-        question: &Question,
+        peer_request: &PeerRequest,
     ) -> Result<Response<Bytes>, DialError> {
-        let mut request = Request::post(&question.path).header(HOST, authority(url));
-        if !question.content_type.is_empty() {
-            request = request.header(CONTENT_TYPE, question.content_type);
+        let mut request = Request::post(&peer_request.path).header(HOST, authority(url));
+        if !peer_request.content_type.is_empty() {
+            request = request.header(CONTENT_TYPE, peer_request.content_type);
         }
-        if let Some(authorization) = &question.authorization {
+        if let Some(authorization) = &peer_request.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        let pool = match question.path.as_str() {
-            Question::RENEWAL_BATCH => &self.renewal_batches,
-            Question::RENEWAL => &self.renewals,
+        let pool = match peer_request.path.as_str() {
+            PeerRequest::RENEWAL_BATCH => &self.renewal_batches,
+            PeerRequest::RENEWAL => &self.renewals,
             _ => &self.calls,
         };
-        self.send(pool, url, request, question.body.clone()).await
+        self.send(pool, url, request, peer_request.body.clone())
+            .await
     }
 
     /// Sends a GET request with a timeout.
@@ -135,10 +136,11 @@ impl PeerClient {
         &self,
         url: &str,
         path: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
         let request = Request::get(path).header(HOST, authority(url));
-        self.send_within(url, request, Bytes::new(), patience).await
+        self.send_with_timeout(url, request, Bytes::new(), timeout)
+            .await
     }
 
     /// Sends a GET request with a JSON body and a timeout. Fails if the peer is in another cluster, which may have
@@ -149,14 +151,14 @@ impl PeerClient {
         path: &str,
         cluster: ClusterId,
         json: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
         let own = format!("{:x}", cluster.0);
         let request = Request::get(path)
             .header(HOST, authority(url))
             .header(CLUSTER_ID, &own)
             .header(CONTENT_TYPE, "application/json");
-        let response = self.send_within(url, request, json, patience).await?;
+        let response = self.send_with_timeout(url, request, json, timeout).await?;
         match response.headers().get(CLUSTER_ID) {
             Some(theirs) if theirs.as_bytes() != own.as_bytes() => Err(format!(
                 "the peer belongs to another cluster, {}",
@@ -166,16 +168,16 @@ impl PeerClient {
         }
     }
 
-    async fn send_within(
+    async fn send_with_timeout(
         &self,
         url: &str,
         request: Builder,
         body: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, String> {
-        tokio::time::timeout(patience, self.send(&self.queries, url, request, body))
+        tokio::time::timeout(timeout, self.send(&self.queries, url, request, body))
             .await
-            .map_err(|_| format!("no answer within {} s", patience.as_secs()))?
+            .map_err(|_| format!("no answer within {} s", timeout.as_secs()))?
             .map_err(|error| error.to_string())
     }
 
@@ -188,7 +190,7 @@ impl PeerClient {
         body: Bytes,
     ) -> Result<Response<Bytes>, DialError> {
         let request = request.body(body);
-        let request = request.map_err(|error| DialError::lasting(error.to_string()))?;
+        let request = request.map_err(|error| DialError::permanent(error.to_string()))?;
         let _permit = pool.permits.acquire().await.expect("never closed");
         // The peer may have closed an idle connection, or restarted: then a new connection is tried.
         if let Some(mut connection) = pool.take(url)
@@ -209,12 +211,12 @@ async fn exchange(
     request: Request<Bytes>,
 ) -> Result<Response<Bytes>, DialError> {
     connection.ready().await?;
-    let response = connection.send_request(request.map(whole)).await?;
+    let response = connection.send_request(request.map(full_body)).await?;
     let (head, body) = response.into_parts();
-    match Limited::new(body, ANSWER_BYTES_MAX).collect().await {
+    match Limited::new(body, RESPONSE_BYTES_MAX).collect().await {
         Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
-        Err(error) if error.is::<LengthLimitError>() => Err(DialError::lasting(format!(
-            "the response is larger than {ANSWER_BYTES_MAX} bytes"
+        Err(error) if error.is::<LengthLimitError>() => Err(DialError::permanent(format!(
+            "the response is larger than {RESPONSE_BYTES_MAX} bytes"
         ))),
         Err(error) => Err(error.to_string().into()),
     }

@@ -4,7 +4,7 @@
 const TOLERANCE: u64 = 1_000;
 
 /// The milliseconds to add to this member's clock, given the previous value and how far each other member is ahead.
-pub(super) fn corrected(previous: i64, mut offsets: Vec<i64>) -> i64 {
+pub(super) fn next_correction(previous: i64, mut offsets: Vec<i64>) -> i64 {
     offsets.push(0);
     offsets.sort_unstable();
     // Of two middle values, the one that is closer to this member's clock.
@@ -35,7 +35,7 @@ mod tests {
             (9_000, &[20, 30], 0),
         ] {
             assert_eq!(
-                corrected(previous, offsets.to_vec()),
+                next_correction(previous, offsets.to_vec()),
                 expected,
                 "{offsets:?}"
             );

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use certificates::Verifier;
+use certificates::CertVerifier;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::setsockopt;
@@ -20,14 +20,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::BoxBody;
-use crate::config::{DialTls, ListenTls, PeerUrl};
-use crate::http::{Connection, dial, trusted};
+use crate::config::{DiscoveryTls, ListenTls, PeerUrl};
+use crate::http::{Connection, dial, load_trusted_cas};
 
 /// Idle time before the first TCP keepalive probe, and the interval between probes.
 pub(super) const KEEPALIVE_SECONDS: u32 = 15;
 /// Closes a connection if the peer acknowledges no data, or its receive window stays closed, for this long. This is
 /// longer than a busy disk can block the receiver of a snapshot.
-pub(super) const UNACKNOWLEDGED_MS_MAX: u32 = 120_000;
+pub(super) const TCP_USER_TIMEOUT_MS: u32 = 120_000;
 
 /// Connects to other members. Certificates are reloaded each time: connecting is rare, and a renewed certificate must
 /// take effect immediately.
@@ -49,7 +49,7 @@ impl Dialer {
     }
 
     /// Connects from this local address, which the other member may check against the certificate.
-    pub(crate) fn from(self, local_address: Option<IpAddr>) -> Dialer {
+    pub(crate) fn with_local_address(self, local_address: Option<IpAddr>) -> Dialer {
         Dialer {
             local_address,
             ..self
@@ -65,30 +65,30 @@ impl Dialer {
 
     async fn connect_to(&self, url: &str) -> Result<SendRequest<BoxBody>, DialError> {
         let url = PeerUrl::to_advertise(url).map_err(|error| error.to_string())?;
-        let stream = dial(url.place(), self.local_address).await;
-        let stream = stream.map_err(|error| DialError::of_system(&error))?;
+        let stream = dial(url.target(), self.local_address).await;
+        let stream = stream.map_err(|error| DialError::from_io(&error))?;
         if let Connection::Left(stream) = &stream {
-            prepare(stream).map_err(|error| error.to_string())?;
+            set_socket_options(stream).map_err(|error| error.to_string())?;
         }
         if !url.is_secure() {
-            return Ok(speak(stream).await?);
+            return Ok(http1_handshake(stream).await?);
         }
-        let connector = TlsConnector::from(dialing_config(self.tls.as_ref())?);
+        let connector = TlsConnector::from(peer_client_config(self.tls.as_ref())?);
         let name =
             ServerName::try_from(url.host().to_owned()).map_err(|error| error.to_string())?;
         let stream = connector.connect(name, stream).await;
-        let stream = stream.map_err(|error| DialError::of_handshake(&error))?;
-        Ok(speak(stream).await?)
+        let stream = stream.map_err(|error| DialError::from_handshake(&error))?;
+        Ok(http1_handshake(stream).await?)
     }
 }
 
 /// Enables `TCP_NODELAY`, and detects dead hosts even while only waiting for a response.
-pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
+pub(super) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     setsockopt(stream, KeepAlive, &true)?;
     setsockopt(stream, TcpKeepIdle, &KEEPALIVE_SECONDS)?;
     setsockopt(stream, TcpKeepInterval, &KEEPALIVE_SECONDS)?;
-    setsockopt(stream, TcpUserTimeout, &UNACKNOWLEDGED_MS_MAX)?;
+    setsockopt(stream, TcpUserTimeout, &TCP_USER_TIMEOUT_MS)?;
     Ok(())
 }
 
@@ -97,16 +97,16 @@ pub(super) fn prepare(stream: &TcpStream) -> io::Result<()> {
 #[error("{what}")]
 pub(crate) struct DialError {
     what: String,
-    pub(crate) reason: Reason,
+    pub(crate) reason: DialFailure,
     /// Whether an immediate retry would fail in the same way.
-    pub(crate) is_lasting: bool,
+    pub(crate) is_permanent: bool,
 }
 
 /// The kind of failure, which determines the next attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum DialFailure {
     /// The host refused the connection: no server is listening.
-    Absent,
+    Refused,
     /// One side rejects the other; this needs an operator to fix.
     Rejected,
     /// A temporary failure.
@@ -114,43 +114,43 @@ pub(crate) enum Reason {
 }
 
 impl DialError {
-    fn of_system(error: &io::Error) -> DialError {
+    fn from_io(error: &io::Error) -> DialError {
         DialError {
             reason: match error.kind() {
                 // A server removes the file of its Unix socket when it stops.
-                ErrorKind::ConnectionRefused | ErrorKind::NotFound => Reason::Absent,
-                _ => Reason::Other,
+                ErrorKind::ConnectionRefused | ErrorKind::NotFound => DialFailure::Refused,
+                _ => DialFailure::Other,
             },
             ..DialError::from(error.to_string())
         }
     }
 
     /// A TLS handshake also fails when the other member stops in the middle of it; that error is transient.
-    fn of_handshake(error: &io::Error) -> DialError {
+    fn from_handshake(error: &io::Error) -> DialError {
         DialError {
-            is_lasting: is_of_tls(error),
-            ..DialError::rejected(certificates::cause(error))
+            is_permanent: is_tls_error(error),
+            ..DialError::rejected(certificates::describe_handshake_error(error))
         }
     }
 
     /// An error because one side rejects the other.
     pub(super) fn rejected(what: String) -> DialError {
         DialError {
-            reason: Reason::Rejected,
-            ..DialError::lasting(what)
+            reason: DialFailure::Rejected,
+            ..DialError::permanent(what)
         }
     }
 
     /// An error that a retry does not fix.
-    pub(super) fn lasting(what: String) -> DialError {
+    pub(super) fn permanent(what: String) -> DialError {
         DialError {
-            is_lasting: true,
+            is_permanent: true,
             ..DialError::from(what)
         }
     }
 }
 
-fn is_of_tls(error: &io::Error) -> bool {
+fn is_tls_error(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|it| it.is::<rustls::Error>())
 }
 
@@ -160,8 +160,8 @@ impl From<hyper::Error> for DialError {
         let mut cause = error.source();
         while let Some(inner) = cause {
             let io = inner.downcast_ref::<io::Error>();
-            if let Some(io) = io.filter(|io| is_of_tls(io)) {
-                return DialError::rejected(certificates::cause(io));
+            if let Some(io) = io.filter(|io| is_tls_error(io)) {
+                return DialError::rejected(certificates::describe_handshake_error(io));
             }
             cause = inner.source();
         }
@@ -173,13 +173,13 @@ impl From<String> for DialError {
     fn from(what: String) -> DialError {
         DialError {
             what,
-            reason: Reason::Other,
-            is_lasting: false,
+            reason: DialFailure::Other,
+            is_permanent: false,
         }
     }
 }
 
-async fn speak<S>(stream: S) -> Result<SendRequest<BoxBody>, String>
+async fn http1_handshake<S>(stream: S) -> Result<SendRequest<BoxBody>, String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -204,19 +204,19 @@ pub(super) fn authority(url: &str) -> &str {
 }
 
 /// The TLS configuration for connections to other members.
-fn dialing_config(tls: Option<&ListenTls>) -> Result<Arc<ClientConfig>, String> {
+fn peer_client_config(tls: Option<&ListenTls>) -> Result<Arc<ClientConfig>, String> {
     let tls = match tls {
-        None => DialTls::default(),
+        None => DiscoveryTls::default(),
         // Self-signed certificates cannot be verified; etcd does not check them, either.
-        Some(ListenTls::SelfSigned(_)) => DialTls {
+        Some(ListenTls::SelfSigned(_)) => DiscoveryTls {
             skip_verify: true,
-            ..DialTls::default()
+            ..DiscoveryTls::default()
         },
         Some(ListenTls::Files(settings)) => {
             let own = (settings.certificate.clone(), settings.key.clone());
-            DialTls {
-                authorities: settings.authorities.clone(),
-                pair: Some(settings.dialing_pair.clone().unwrap_or(own)),
+            DiscoveryTls {
+                ca_file: settings.ca_file.clone(),
+                key_pair: Some(settings.client_key_pair.clone().unwrap_or(own)),
                 skip_verify: false,
             }
         }
@@ -225,32 +225,32 @@ fn dialing_config(tls: Option<&ListenTls>) -> Result<Arc<ClientConfig>, String> 
 }
 
 /// The TLS configuration of a client.
-pub(crate) fn client_config(tls: &DialTls) -> Result<ClientConfig, String> {
+pub(crate) fn client_config(tls: &DiscoveryTls) -> Result<ClientConfig, String> {
     let provider = certificates::provider();
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .dangerous();
     let builder = match tls.skip_verify {
-        true => builder.with_custom_certificate_verifier(Arc::new(AnyCertificate(provider))),
+        true => builder.with_custom_certificate_verifier(Arc::new(NoVerification(provider))),
         false => {
-            let authorities = trusted(tls.authorities.as_deref());
+            let authorities = load_trusted_cas(tls.ca_file.as_deref());
             let authorities = authorities.map_err(|error| error.to_string())?;
-            builder.with_custom_certificate_verifier(Arc::new(Verifier::new(authorities)))
+            builder.with_custom_certificate_verifier(Arc::new(CertVerifier::new(authorities)))
         }
     };
-    let Some((certificate, key)) = &tls.pair else {
+    let Some((certificate, key)) = &tls.key_pair else {
         return Ok(builder.with_no_client_auth());
     };
-    let pair = certificates::pair(certificate, key).map_err(|error| error.to_string())?;
+    let pair = certificates::load_key_pair(certificate, key).map_err(|error| error.to_string())?;
     Ok(builder.with_client_cert_resolver(pair))
 }
 
 /// Accepts every certificate. As anyone can create one, verifying that the server has its key would prove nothing.
 #[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
+struct NoVerification(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

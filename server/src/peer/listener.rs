@@ -12,40 +12,44 @@ use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
-use member::Receiving;
+use member::IncomingSnapshot;
 use state_machine::version_numbers;
 use storage::wal;
 
-use super::streams::{self, Kind};
-use super::transport::{Shared, Transport};
+use super::streams::{self, StreamKind};
+use super::transport::{Transport, TransportState};
 use super::{
     BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO, SERVER_FROM,
-    SERVER_VERSION, Settings, whole,
+    SERVER_VERSION, TransportSettings, full_body,
 };
 use crate::clock;
 use crate::config::ETCD_VERSION;
-use crate::http::{HalfClose, Listening, RequestBody, accept_all, redirect};
-use crate::logging::size_text;
+use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, redirect};
+use crate::logging::format_size;
 
 /// Maximum size of a posted message; other members may accept larger requests than this one.
 const POST_BYTES_MAX: usize = 512 << 20;
 /// Maximum size of the message that precedes a snapshot's database; etcd's value.
 const SNAPSHOT_MESSAGE_BYTES_MAX: u64 = 64 << 20;
 /// Approximate size of a write while receiving a database.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Timeout for receiving a posted message.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Idle timeout while receiving a snapshot.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of requests other than raft messages.
-const QUESTION_BYTES_MAX: usize = 64 << 10;
+const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Minimum version of other members.
 const VERSION_MIN: (u64, u64) = (3, 0);
 
 /// Serves the other members until `shutdown` completes.
-pub async fn serve(listening: Listening, transport: Transport, shutdown: impl Future<Output = ()>) {
+pub async fn serve(
+    listener_config: ListenerConfig,
+    transport: Transport,
+    shutdown: impl Future<Output = ()>,
+) {
     let shared = transport.shared.clone();
-    let slots = listening.slots.clone();
+    let slots = listener_config.slots.clone();
     let handle = move |request: Request<RequestBody>| {
         let is_stream = request.uri().path().starts_with("/raft/stream/");
         if request.method() == Method::GET && !is_stream {
@@ -53,7 +57,7 @@ pub async fn serve(listening: Listening, transport: Transport, shutdown: impl Fu
         }
         // A follower that runs etcd keeps up to 1,024 idle connections for lease calls. They must not lock out raft.
         let must_close = request.uri().path().starts_with("/leases") && slots.are_scarce();
-        answer(shared.clone(), transport.clone(), request).map(move |mut response| {
+        route(shared.clone(), transport.clone(), request).map(move |mut response| {
             if must_close {
                 response
                     .headers_mut()
@@ -62,16 +66,16 @@ pub async fn serve(listening: Listening, transport: Transport, shutdown: impl Fu
             response
         })
     };
-    accept_all(listening, shutdown, handle, None).await;
+    accept_all(listener_config, shutdown, handle, None).await;
 }
 
-async fn answer(
-    shared: Arc<Shared>,
+async fn route(
+    shared: Arc<TransportState>,
     transport: Transport,
     request: Request<RequestBody>,
 ) -> Response<BoxBody> {
     if let Some(redirect) = redirect(request.uri()) {
-        return redirect.map(whole);
+        return redirect.map(full_body);
     }
     let path = request.uri().path();
     let is_raft = ["/raft", "/raft/"].contains(&path)
@@ -80,23 +84,23 @@ async fn answer(
     let (allowed, is_get) = match path {
         _ if path.starts_with("/raft/stream/") => ("GET", true),
         _ if is_raft => ("POST", false),
-        "/raft/probing" => return probing(),
-        _ => return pages(&shared, request).await,
+        "/raft/probing" => return handle_probe(),
+        _ => return handle_non_raft(&shared, request).await,
     };
     if (request.method() == Method::GET) != is_get || !is_get && request.method() != Method::POST {
-        let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+        let mut response = error_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
         let allowed = HeaderValue::from_static(allowed);
-        refused.headers_mut().insert(ALLOW, allowed);
-        return refused;
+        response.headers_mut().insert(ALLOW, allowed);
+        return response;
     }
-    let mut response = match check(&shared, request.headers()) {
-        Err(why) => text(StatusCode::PRECONDITION_FAILED, why),
-        Ok(()) if is_get => stream(&shared, &transport, &request),
+    let mut response = match check_compatibility(&shared, request.headers()) {
+        Err(why) => error_response(StatusCode::PRECONDITION_FAILED, why),
+        Ok(()) if is_get => handle_stream(&shared, &transport, &request),
         Ok(()) => {
-            remember(&transport, request.headers());
+            register_remote(&transport, request.headers());
             match path {
-                "/raft/snapshot" => snapshot(&shared, request).await,
-                _ => message(&shared, request).await,
+                "/raft/snapshot" => handle_snapshot(&shared, request).await,
+                _ => handle_message(&shared, request).await,
             }
         }
     };
@@ -109,18 +113,21 @@ async fn answer(
     response
 }
 
-async fn pages(shared: &Shared, request: Request<RequestBody>) -> Response<BoxBody> {
+async fn handle_non_raft(
+    shared: &TransportState,
+    request: Request<RequestBody>,
+) -> Response<BoxBody> {
     let (head, body) = request.into_parts();
-    let Ok(body) = Limited::new(body, QUESTION_BYTES_MAX).collect().await else {
-        return text(StatusCode::PAYLOAD_TOO_LARGE, "request body too large");
+    let Ok(body) = Limited::new(body, REQUEST_BYTES_MAX).collect().await else {
+        return error_response(StatusCode::PAYLOAD_TOO_LARGE, "request body too large");
     };
     let request = Request::from_parts(head, body.to_bytes());
-    shared.handler.answer(request).await.map(whole)
+    shared.handler.handle_request(request).await.map(full_body)
 }
 
-fn probing() -> Response<BoxBody> {
+fn handle_probe() -> Response<BoxBody> {
     let now = crate::clock::rfc3339();
-    let mut response = Response::new(whole(format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n")));
+    let mut response = Response::new(full_body(format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n")));
     // etcd sends this content type, too, although the body is JSON.
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, plain);
@@ -128,27 +135,28 @@ fn probing() -> Response<BoxBody> {
 }
 
 /// Checks that the sender is in this cluster and has a compatible version.
-fn check(shared: &Shared, headers: &HeaderMap) -> Result<(), &'static str> {
-    let version = |name: &str| version_numbers(value(headers, name).unwrap_or("2.0.0"));
+fn check_compatibility(shared: &TransportState, headers: &HeaderMap) -> Result<(), &'static str> {
+    let version = |name: &str| version_numbers(header_value(headers, name).unwrap_or("2.0.0"));
     let (theirs, needed) = (version(SERVER_VERSION), version(MIN_CLUSTER_VERSION));
     if theirs < Some(VERSION_MIN) || needed > version_numbers(ETCD_VERSION) {
         return Err("incompatible version");
     }
     let cluster = format!("{:x}", shared.settings.cluster);
-    match value(headers, CLUSTER_ID) == Some(&cluster) {
+    match header_value(headers, CLUSTER_ID) == Some(&cluster) {
         true => Ok(()),
         false => Err("cluster ID mismatch"),
     }
 }
 
-fn value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+fn header_value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
 /// Records the URLs announced by a sender that is not a known member: responses to it need them.
-fn remember(transport: &Transport, headers: &HeaderMap) {
-    let from = value(headers, SERVER_FROM).and_then(|from| u64::from_str_radix(from, 16).ok());
-    let urls = value(headers, PEER_URLS).unwrap_or_default();
+fn register_remote(transport: &Transport, headers: &HeaderMap) {
+    let from =
+        header_value(headers, SERVER_FROM).and_then(|from| u64::from_str_radix(from, 16).ok());
+    let urls = header_value(headers, PEER_URLS).unwrap_or_default();
     if let Some(from) = from
         && !urls.is_empty()
         && !transport.shared.handler.is_removed(NodeId(from))
@@ -158,39 +166,42 @@ fn remember(transport: &Transport, headers: &HeaderMap) {
     }
 }
 
-fn stream(
-    shared: &Arc<Shared>,
+fn handle_stream(
+    shared: &Arc<TransportState>,
     transport: &Transport,
     request: &Request<RequestBody>,
 ) -> Response<BoxBody> {
     let path = request.uri().path();
-    let known = [Kind::Appends, Kind::Messages];
+    let known = [StreamKind::Appends, StreamKind::Messages];
     let Some((kind, from)) = known
         .into_iter()
         .find_map(|kind| Some((kind, path.strip_prefix(kind.path())?)))
     else {
-        return text(StatusCode::NOT_FOUND, "invalid path");
+        return error_response(StatusCode::NOT_FOUND, "invalid path");
     };
     let Ok(from) = u64::from_str_radix(from, 16) else {
-        return text(StatusCode::NOT_FOUND, "invalid from");
+        return error_response(StatusCode::NOT_FOUND, "invalid from");
     };
     let from = NodeId(from);
     if shared.handler.is_removed(from) {
-        return text(StatusCode::GONE, "removed member");
+        return error_response(StatusCode::GONE, "removed member");
     }
     let Some(peer) = shared.find(from).filter(|peer| !peer.is_remote()) else {
-        remember(transport, request.headers());
-        return text(StatusCode::NOT_FOUND, "error sender not found");
+        register_remote(transport, request.headers());
+        return error_response(StatusCode::NOT_FOUND, "error sender not found");
     };
     let own = shared.settings.id.to_string();
-    if value(request.headers(), RAFT_TO) != Some(&own) {
-        return text(StatusCode::PRECONDITION_FAILED, "to field mismatch");
+    if header_value(request.headers(), RAFT_TO) != Some(&own) {
+        return error_response(StatusCode::PRECONDITION_FAILED, "to field mismatch");
     }
     Response::new(streams::write(shared.clone(), &peer, kind))
 }
 
-async fn message(shared: &Shared, request: Request<RequestBody>) -> Response<BoxBody> {
-    let bad = |what| text(StatusCode::BAD_REQUEST, what);
+async fn handle_message(
+    shared: &TransportState,
+    request: Request<RequestBody>,
+) -> Response<BoxBody> {
+    let bad = |what| error_response(StatusCode::BAD_REQUEST, what);
     if request.body().size_hint().lower() > POST_BYTES_MAX as u64 {
         return bad("error reading raft message");
     }
@@ -204,45 +215,52 @@ async fn message(shared: &Shared, request: Request<RequestBody>) -> Response<Box
         return bad("error unmarshalling raft message");
     };
     if let Some(peer) = shared.find(envelope.from()) {
-        shared.settings.metrics.peers.received(peer.id, length);
+        shared
+            .settings
+            .metrics
+            .peers
+            .record_received(peer.id, length);
     }
     if envelope.kind() == EnvelopeKind::Snapshot {
         // A snapshot must not be applied without its database.
         return bad("wrong raft message type");
     }
-    match is_welcome(shared, &envelope) {
+    match is_acceptable(shared, &envelope) {
         true => {
             shared.handler.step(vec![envelope]);
             no_content()
         }
-        false => text(
+        false => error_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             "error processing raft message",
         ),
     }
 }
 
-fn is_welcome(shared: &Shared, envelope: &Envelope) -> bool {
+fn is_acceptable(shared: &TransportState, envelope: &Envelope) -> bool {
     envelope.to() == shared.settings.id && !shared.handler.is_removed(envelope.from())
 }
 
 /// Receives the leader's database, stores and syncs it next to the member's own, and only then processes the message.
-async fn snapshot(shared: &Shared, request: Request<RequestBody>) -> Response<BoxBody> {
+async fn handle_snapshot(
+    shared: &TransportState,
+    request: Request<RequestBody>,
+) -> Response<BoxBody> {
     let mut body = request.into_body();
-    let (envelope, rest) = match read_head(&mut body).await {
+    let (envelope, rest) = match read_snapshot_message(&mut body).await {
         Ok(read) => read,
         Err(why) => {
             let what = format!("failed to decode raft message ({why})");
-            return text(StatusCode::BAD_REQUEST, &what);
+            return error_response(StatusCode::BAD_REQUEST, &what);
         }
     };
     let (EnvelopeKind::Snapshot, Some(index)) = (envelope.kind(), envelope.snapshot_index()) else {
-        return text(StatusCode::BAD_REQUEST, "wrong raft message type");
+        return error_response(StatusCode::BAD_REQUEST, "wrong raft message type");
     };
     let from = envelope.from();
-    if !is_welcome(shared, &envelope) {
+    if !is_acceptable(shared, &envelope) {
         let what = "failed to process raft message (it is not for this member)";
-        return text(StatusCode::INTERNAL_SERVER_ERROR, what);
+        return error_response(StatusCode::INTERNAL_SERVER_ERROR, what);
     }
     tracing::info!(
         "remote-snapshot-sender-id" = %from,
@@ -251,13 +269,13 @@ async fn snapshot(shared: &Shared, request: Request<RequestBody>) -> Response<Bo
     );
     let started = clock::monotonic();
     let settings = &shared.settings;
-    let inflight = settings.metrics.peers.snapshot_receive_begins(from);
-    let stored = store(settings, wal::Index(index.0), rest, body).await;
+    let inflight = settings.metrics.peers.start_snapshot_receive(from);
+    let stored = store_database(settings, wal::Index(index.0), rest, body).await;
     let took = clock::monotonic() - started;
     drop(inflight);
     if let Some(peer) = shared.find(from) {
         let metrics = &settings.metrics.peers;
-        metrics.snapshot_received(peer.id, stored.is_ok(), took);
+        metrics.record_snapshot_received(peer.id, stored.is_ok(), took);
     }
     match stored {
         Ok(size) => {
@@ -267,7 +285,7 @@ async fn snapshot(shared: &Shared, request: Request<RequestBody>) -> Response<Bo
                 "remote-snapshot-sender-id" = %from,
                 "incoming-snapshot-index" = index.0,
                 "incoming-snapshot-size-bytes" = size,
-                "incoming-snapshot-size" = size_text(size),
+                "incoming-snapshot-size" = format_size(size),
                 "download-took" = ?took,
                 "received and saved database snapshot"
             );
@@ -282,13 +300,13 @@ async fn snapshot(shared: &Shared, request: Request<RequestBody>) -> Response<Bo
                 "failed to save incoming database snapshot"
             );
             let what = format!("failed to save KV snapshot ({why})");
-            text(StatusCode::INTERNAL_SERVER_ERROR, &what)
+            error_response(StatusCode::INTERNAL_SERVER_ERROR, &what)
         }
     }
 }
 
 /// Reads the message that precedes a database; also returns the bytes of the database received with it.
-async fn read_head(body: &mut RequestBody) -> Result<(Envelope, BytesMut), String> {
+async fn read_snapshot_message(body: &mut RequestBody) -> Result<(Envelope, BytesMut), String> {
     let mut received = BytesMut::new();
     loop {
         if received.len() >= size_of::<u64>() {
@@ -306,7 +324,7 @@ async fn read_head(body: &mut RequestBody) -> Result<(Envelope, BytesMut), Strin
                 return Ok((envelope, received));
             }
         }
-        let next = tokio::time::timeout(SILENCE_MAX, body.frame()).await;
+        let next = tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await;
         match next.map_err(|_| "timed out while receiving".to_owned())? {
             None => return Err("EOF".to_owned()),
             Some(Err(error)) => return Err(error.to_string()),
@@ -316,28 +334,28 @@ async fn read_head(body: &mut RequestBody) -> Result<(Envelope, BytesMut), Strin
 }
 
 /// Stores a database durably. Returns its size.
-async fn store(
-    settings: &Settings,
+async fn store_database(
+    settings: &TransportSettings,
     index: wal::Index,
     first: BytesMut,
     mut body: RequestBody,
 ) -> Result<u64, BoxError> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let (disk, folder) = (settings.disk.clone(), settings.snapshot_folder.clone());
-    let mut receiving = blocking(move || Receiving::begin(disk, &folder, number)).await?;
-    let mut piece = first;
+    let (disk, dir) = (settings.disk.clone(), settings.snapshot_dir.clone());
+    let mut receiving = blocking(move || IncomingSnapshot::create(disk, &dir, number)).await?;
+    let mut chunk = first;
     loop {
-        let frame = match tokio::time::timeout(SILENCE_MAX, body.frame()).await? {
+        let frame = match tokio::time::timeout(IDLE_TIMEOUT, body.frame()).await? {
             None => break,
             Some(frame) => frame?,
         };
-        piece.extend_from_slice(&frame.into_data().unwrap_or_default());
-        if piece.len() >= PIECE_BYTES {
-            receiving = write(receiving, piece.split().freeze()).await?;
+        chunk.extend_from_slice(&frame.into_data().unwrap_or_default());
+        if chunk.len() >= CHUNK_BYTES {
+            receiving = write_chunk(receiving, chunk.split().freeze()).await?;
         }
     }
-    receiving = write(receiving, piece.freeze()).await?;
+    receiving = write_chunk(receiving, chunk.freeze()).await?;
     let metrics = settings.metrics.clone();
     blocking(move || {
         let started = clock::monotonic();
@@ -350,9 +368,12 @@ async fn store(
     .await
 }
 
-async fn write(mut receiving: Receiving, piece: Bytes) -> Result<Receiving, BoxError> {
+async fn write_chunk(
+    mut receiving: IncomingSnapshot,
+    chunk: Bytes,
+) -> Result<IncomingSnapshot, BoxError> {
     blocking(move || {
-        receiving.write(&piece)?;
+        receiving.write(&chunk)?;
         Ok(receiving)
     })
     .await
@@ -360,20 +381,20 @@ async fn write(mut receiving: Receiving, piece: Bytes) -> Result<Receiving, BoxE
 
 /// Runs disk I/O on a blocking thread, so that it delays no connection.
 async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, storage::Fault> + Send + 'static,
+    work: impl FnOnce() -> Result<T, storage::StorageError> + Send + 'static,
 ) -> Result<T, BoxError> {
     Ok(tokio::task::spawn_blocking(work).await??)
 }
 
 fn no_content() -> Response<BoxBody> {
-    let mut response = Response::new(whole(Bytes::new()));
+    let mut response = Response::new(full_body(Bytes::new()));
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }
 
 /// An error in the format of Go's HTTP server.
-fn text(status: StatusCode, what: &str) -> Response<BoxBody> {
-    let mut response = Response::new(whole(format!("{what}\n")));
+fn error_response(status: StatusCode, what: &str) -> Response<BoxBody> {
+    let mut response = Response::new(full_body(format!("{what}\n")));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");

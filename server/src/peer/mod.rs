@@ -36,7 +36,7 @@ use http::{Request, Response};
 use storage::disk::Disk;
 
 pub use self::transport::Transport;
-pub use client::{PeerClient, Question};
+pub use client::{PeerClient, PeerRequest};
 pub(crate) use connect::client_config;
 pub use listener::serve;
 
@@ -45,7 +45,7 @@ use crate::metrics::Metrics;
 
 /// Settings of the transport.
 #[derive(Clone)]
-pub struct Settings {
+pub struct TransportSettings {
     /// The id of this member.
     pub id: NodeId,
     /// The id of its cluster.
@@ -59,9 +59,9 @@ pub struct Settings {
     /// Local address for connections; `None` is any.
     pub local_address: Option<IpAddr>,
     /// How long sending a snapshot may make no progress.
-    pub snapshot_patience: Duration,
+    pub snapshot_timeout: Duration,
     /// The directory for received databases.
-    pub snapshot_folder: PathBuf,
+    pub snapshot_dir: PathBuf,
     /// The disk of that directory.
     pub disk: Arc<dyn Disk>,
     /// The metrics to update.
@@ -69,21 +69,21 @@ pub struct Settings {
 }
 
 /// Handles messages and requests of other members.
-pub trait Handler: Send + Sync + 'static {
+pub trait TransportHandler: Send + Sync + 'static {
     /// Handles messages that were received together. Must not block; it may drop messages when its queue is full.
     fn step(&self, envelopes: Vec<Envelope>);
     /// Reports that a message to the member `id` was lost.
-    fn unreachable(&self, id: NodeId);
+    fn report_unreachable(&self, id: NodeId);
     /// Reports that the host of the member `id` refuses connections.
-    fn gone(&self, id: NodeId);
+    fn report_down(&self, id: NodeId);
     /// Reports whether the member `id` received a snapshot.
-    fn snapshot_sent(&self, id: NodeId, success: bool);
+    fn report_snapshot(&self, id: NodeId, success: bool);
     /// Reports that, according to a peer, this member was removed from the cluster.
-    fn removed(&self);
+    fn report_removed(&self);
     /// Whether the member `id` was removed.
     fn is_removed(&self, id: NodeId) -> bool;
     /// Handles requests other than raft messages, such as queries for members and versions.
-    fn answer(&self, request: Request<Bytes>) -> BoxFuture<'_, Response<Bytes>>;
+    fn handle_request(&self, request: Request<Bytes>) -> BoxFuture<'_, Response<Bytes>>;
 }
 
 /// A boxed future.
@@ -104,7 +104,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// A boxed request or response body.
 type BoxBody = http_body_util::combinators::UnsyncBoxBody<Bytes, BoxError>;
 
-fn whole(bytes: impl Into<Bytes>) -> BoxBody {
+fn full_body(bytes: impl Into<Bytes>) -> BoxBody {
     use http_body_util::BodyExt;
     let body = http_body_util::Full::new(bytes.into());
     body.map_err(|never| match never {}).boxed_unsync()

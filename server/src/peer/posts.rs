@@ -5,23 +5,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::{Bytes, BytesMut};
-use consensus::{Envelope, NodeId, write_sized};
+use consensus::{Envelope, NodeId, write_length_prefixed};
 use futures_util::stream;
 use http::header::{CONTENT_TYPE, HOST};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Frame;
 use hyper::client::conn::http1::SendRequest;
-use storage::{Committed, Copy};
+use storage::{BackupReader, Committed};
 use tokio::sync::{Mutex, mpsc, watch};
 
-use super::connect::{DialError, Reason, authority};
-use super::streams::{headers, pause_after, told};
-use super::transport::{Peer, Shared};
-use super::{BoxBody, BoxError, whole};
+use super::connect::{DialError, DialFailure, authority};
+use super::streams::{describe_error, next_backoff, with_raft_headers};
+use super::transport::{Peer, TransportState};
+use super::{BoxBody, BoxError, full_body};
 use crate::clock;
-use crate::logging::size_text;
-use crate::metrics::InFlight;
+use crate::logging::format_size;
+use crate::metrics::InFlightGuard;
 
 /// Timeout for a POST request; etcd's value for connections.
 const POST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,27 +30,27 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// Clock differences above this are logged; etcd's value.
 const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(1);
 /// Minimum interval between such log lines; etcd's value.
-const TELL_INTERVAL: Duration = Duration::from_secs(30);
+const CLOCK_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum size of the response to a probe, which is a line of JSON.
 const PROBE_BYTES_MAX: usize = 4 << 10;
 /// Maximum number of snapshots sent concurrently; etcd's value.
 pub(super) const SNAPSHOTS_MAX: usize = 16;
 /// A snapshot is sent in chunks of this size, and only a few are buffered.
-const PIECE_BYTES: usize = 1 << 20;
-const PIECES_WAITING_MAX: usize = 4;
+const CHUNK_BYTES: usize = 1 << 20;
+const BUFFERED_CHUNKS_MAX: usize = 4;
 /// Rate limit for a snapshot in bytes per second, to spare disk and network.
-const SNAPSHOT_PACE: u64 = 256 << 20;
+const SNAPSHOT_BYTES_PER_SECOND: u64 = 256 << 20;
 
 /// Posts messages one at a time.
-pub(super) async fn post(
-    shared: Arc<Shared>,
+pub(super) async fn run_pipeline(
+    shared: Arc<TransportState>,
     peer: Arc<Peer>,
-    waiting: Arc<Mutex<mpsc::Receiver<Envelope>>>,
+    queue: Arc<Mutex<mpsc::Receiver<Envelope>>>,
 ) {
     let mut connection = None;
-    let mut pause = pause_after(None, Duration::ZERO);
+    let mut pause = next_backoff(None, Duration::ZERO);
     loop {
-        let envelope = waiting.lock().await.recv().await;
+        let envelope = queue.lock().await.recv().await;
         let Some(envelope) = envelope else {
             return;
         };
@@ -65,19 +65,19 @@ pub(super) async fn post(
             let why = error.to_string();
             connection = None;
             tracing::debug!(peer = %peer.id, url, why, "cannot post a message");
-            shared.settings.metrics.peers.lost(peer.id);
-            peer.failed_at(&url);
-            shared.handler.unreachable(peer.id);
+            shared.settings.metrics.peers.record_send_failure(peer.id);
+            peer.mark_url_failed(&url);
+            shared.handler.report_unreachable(peer.id);
         }
-        pause = pause_after(reason, pause);
-        if reason == Some(Reason::Rejected) {
+        pause = next_backoff(reason, pause);
+        if reason == Some(DialFailure::Rejected) {
             tokio::time::sleep(pause).await;
         }
     }
 }
 
 async fn post_one(
-    shared: &Shared,
+    shared: &TransportState,
     connection: &mut Option<SendRequest<BoxBody>>,
     url: &str,
     envelope: &Envelope,
@@ -91,10 +91,10 @@ async fn post_one(
         .settings
         .metrics
         .peers
-        .sent(envelope.to(), body.len());
-    let request = headers(shared, Request::post("/raft"), url)
+        .record_sent(envelope.to(), body.len());
+    let request = with_raft_headers(shared, Request::post("/raft"), url)
         .header(CONTENT_TYPE, "application/protobuf")
-        .body(whole(body))
+        .body(full_body(body))
         .map_err(|error| error.to_string())?;
     let response = open.send_request(request).await?;
     match response.status() {
@@ -103,47 +103,47 @@ async fn post_one(
             Ok(())
         }
         status => {
-            note_removal(shared, status);
-            Err(told(status, response).await.into())
+            check_removed(shared, status);
+            Err(describe_error(status, response).await.into())
         }
     }
 }
 
 /// In etcd's protocol, 403 means that the sender was removed from the cluster.
-fn note_removal(shared: &Shared, status: StatusCode) {
+fn check_removed(shared: &TransportState, status: StatusCode) {
     if status == StatusCode::FORBIDDEN {
-        shared.handler.removed();
+        shared.handler.report_removed();
     }
 }
 
 /// Sends a snapshot and reports the result.
 pub(super) async fn send_snapshot(
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     peer: Arc<Peer>,
     envelope: Envelope,
     database: Committed,
 ) {
     let index = envelope.snapshot_index().map_or(0, |index| index.0);
     let size = database.size();
-    let told = size_text(size);
+    let human_size = format_size(size);
     tracing::info!(
         "snapshot-index" = index,
         "remote-peer-id" = %peer.id,
         bytes = size,
-        size = told,
+        size = human_size,
         "sending database snapshot"
     );
-    let mut sending = Sending::begin(&shared, peer.id);
+    let mut transfer = SnapshotTransfer::start(&shared, peer.id);
     let url = peer.url().unwrap_or_default();
     let sent = post_snapshot(&shared, &url, &envelope, database).await;
-    sending.success = sent.is_ok();
-    let took = clock::monotonic() - sending.started;
+    transfer.success = sent.is_ok();
+    let took = clock::monotonic() - transfer.started;
     match &sent {
         Ok(()) => tracing::info!(
             "snapshot-index" = index,
             "remote-peer-id" = %peer.id,
             bytes = size,
-            size = told,
+            size = human_size,
             ?took,
             "sent database snapshot"
         ),
@@ -152,80 +152,80 @@ pub(super) async fn send_snapshot(
                 "snapshot-index" = index,
                 "remote-peer-id" = %peer.id,
                 bytes = size,
-                size = told,
+                size = human_size,
                 url,
                 error = why,
                 "failed to send database snapshot"
             );
-            peer.failed_at(&url);
-            shared.handler.unreachable(peer.id);
+            peer.mark_url_failed(&url);
+            shared.handler.report_unreachable(peer.id);
         }
     }
 }
 
 /// A snapshot that is being sent. Reports the result on drop, even if the member is removed: otherwise the leader would
 /// wait forever.
-struct Sending<'s> {
-    shared: &'s Shared,
+struct SnapshotTransfer<'s> {
+    shared: &'s TransportState,
     to: NodeId,
     /// Dropped before the result is reported, so that the metrics are up to date by then.
-    inflight: Option<InFlight>,
+    inflight: Option<InFlightGuard>,
     started: Instant,
     success: bool,
 }
 
-impl Sending<'_> {
-    fn begin(shared: &Shared, to: NodeId) -> Sending<'_> {
-        Sending {
+impl SnapshotTransfer<'_> {
+    fn start(shared: &TransportState, to: NodeId) -> SnapshotTransfer<'_> {
+        SnapshotTransfer {
             shared,
             to,
-            inflight: Some(shared.settings.metrics.peers.snapshot_send_begins(to)),
+            inflight: Some(shared.settings.metrics.peers.start_snapshot_send(to)),
             started: clock::monotonic(),
             success: false,
         }
     }
 }
 
-impl Drop for Sending<'_> {
+impl Drop for SnapshotTransfer<'_> {
     fn drop(&mut self) {
         let took = clock::monotonic() - self.started;
         let metrics = &self.shared.settings.metrics.peers;
-        metrics.snapshot_sent(self.to, self.success, took);
+        metrics.record_snapshot_sent(self.to, self.success, took);
         drop(self.inflight.take());
-        self.shared.handler.snapshot_sent(self.to, self.success);
+        self.shared.handler.report_snapshot(self.to, self.success);
     }
 }
 
 async fn post_snapshot(
-    shared: &Shared,
+    shared: &TransportState,
     url: &str,
     envelope: &Envelope,
     database: Committed,
 ) -> Result<(), String> {
-    let Ok(_turn) = shared.snapshots().try_acquire_owned() else {
+    let Ok(_permit) = shared.snapshots().try_acquire_owned() else {
         return Err("too many snapshots are being sent".to_owned());
     };
     let connected = shared.dialer.connect(url).await;
     let mut connection = connected.map_err(|error| error.to_string())?;
     let mut head = BytesMut::new();
-    write_sized(envelope, &mut head);
-    let (pieces, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-    let read = tokio::task::spawn_blocking(move || read_pieces(&database, head.freeze(), &pieces));
+    write_length_prefixed(envelope, &mut head);
+    let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
+    let read = tokio::task::spawn_blocking(move || read_chunks(&database, head.freeze(), &chunks));
     let (progress, mut progressed) = watch::channel(());
     let body = stream::unfold((receiver, progress), |(mut receiver, progress)| async {
         progress.send_replace(());
-        let piece: Result<Bytes, BoxError> = receiver.recv().await?;
-        Some((piece.map(Frame::data), (receiver, progress)))
+        let chunk: Result<Bytes, BoxError> = receiver.recv().await?;
+        Some((chunk.map(Frame::data), (receiver, progress)))
     });
-    let request = headers(shared, Request::post("/raft/snapshot"), url)
+    let request = with_raft_headers(shared, Request::post("/raft/snapshot"), url)
         .header(CONTENT_TYPE, "application/octet-stream")
         .body(StreamBody::new(body).boxed_unsync())
         .map_err(|error| error.to_string())?;
-    let patience = shared.settings.snapshot_patience;
+    let timeout = shared.settings.snapshot_timeout;
     let response = tokio::select! {
         response = connection.send_request(request) => response,
-        () = standstill(&mut progressed, patience) => {
-            return Err(format!("no progress within {patience:?}"));
+        () = wait_for_stall(&mut progressed, timeout) => {
+            return Err(format!("no progress within {timeout:?}"));
         }
     };
     drop(read);
@@ -233,77 +233,78 @@ async fn post_snapshot(
     match response.status() {
         StatusCode::NO_CONTENT => Ok(()),
         status => {
-            note_removal(shared, status);
-            Err(told(status, response).await)
+            check_removed(shared, status);
+            Err(describe_error(status, response).await)
         }
     }
 }
 
 /// Returns when there was no progress for `timeout`.
-async fn standstill(progressed: &mut watch::Receiver<()>, patience: Duration) {
+async fn wait_for_stall(progressed: &mut watch::Receiver<()>, timeout: Duration) {
     loop {
-        match tokio::time::timeout(patience, progressed.changed()).await {
+        match tokio::time::timeout(timeout, progressed.changed()).await {
             Ok(Ok(())) => {}
             // Everything was sent; only the response is missing.
-            Ok(Err(_)) => return tokio::time::sleep(patience).await,
+            Ok(Err(_)) => return tokio::time::sleep(timeout).await,
             Err(_) => return,
         }
     }
 }
 
 /// Reads the database in chunks with a rate limit that spares the disk, until the end or until the receiver is closed.
-fn read_pieces(database: &Committed, head: Bytes, pieces: &mpsc::Sender<Result<Bytes, BoxError>>) {
-    if pieces.blocking_send(Ok(head)).is_err() {
+fn read_chunks(database: &Committed, head: Bytes, chunks: &mpsc::Sender<Result<Bytes, BoxError>>) {
+    if chunks.blocking_send(Ok(head)).is_err() {
         return;
     }
-    let mut copy = match Copy::of(database) {
+    let mut copy = match BackupReader::new(database) {
         Ok(copy) => copy,
-        Err(fault) => return drop(pieces.blocking_send(Err(fault.into()))),
+        Err(error) => return drop(chunks.blocking_send(Err(error.into()))),
     };
     let started = clock::monotonic();
     let mut sent = 0;
     loop {
-        let piece = match copy.read(PIECE_BYTES) {
-            Ok(piece) if piece.is_empty() => return,
+        let chunk = match copy.read(CHUNK_BYTES) {
+            Ok(chunk) if chunk.is_empty() => return,
             // Copy the bytes, so that the pages are read from disk here and not in the task that writes the stream.
-            Ok(piece) => Bytes::copy_from_slice(&piece),
-            Err(fault) => return drop(pieces.blocking_send(Err(fault.into()))),
+            Ok(chunk) => Bytes::copy_from_slice(&chunk),
+            Err(error) => return drop(chunks.blocking_send(Err(error.into()))),
         };
-        sent += piece.len() as u64;
-        if pieces.blocking_send(Ok(piece)).is_err() {
+        sent += chunk.len() as u64;
+        if chunks.blocking_send(Ok(chunk)).is_err() {
             return;
         }
-        let due = started + Duration::from_micros(sent * 1_000_000 / SNAPSHOT_PACE);
+        let due = started + Duration::from_micros(sent * 1_000_000 / SNAPSHOT_BYTES_PER_SECOND);
         std::thread::sleep(due.saturating_duration_since(clock::monotonic()));
     }
 }
 
 /// Probes a member periodically to measure the round-trip time and the clock difference.
-pub(super) async fn probe(shared: Arc<Shared>, peer: Arc<Peer>) {
-    let mut told: Option<Instant> = None;
+pub(super) async fn probe(shared: Arc<TransportState>, peer: Arc<Peer>) {
+    let mut last_warning: Option<Instant> = None;
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
         let Some(url) = peer.url() else {
             continue;
         };
-        let asked = tokio::time::timeout(POST_TIMEOUT, probe_one(&shared, &url)).await;
-        let Ok(Some(probed)) = asked else {
+        let result = tokio::time::timeout(POST_TIMEOUT, probe_one(&shared, &url)).await;
+        let Ok(Some(probe_result)) = result else {
             shared.set_clock_offset(&peer, 0);
             continue;
         };
         // The error of the measurement grows with the round-trip time.
-        if probed.round_trip < CLOCK_DIFFERENCE_MAX {
-            shared.set_clock_offset(&peer, probed.clock_offset());
+        if probe_result.round_trip < CLOCK_DIFFERENCE_MAX {
+            shared.set_clock_offset(&peer, probe_result.clock_offset());
         }
         let metrics = &shared.settings.metrics.peers;
-        metrics.round_trip(peer.id, probed.round_trip);
-        let is_told = told.is_some_and(|told| clock::monotonic() - told < TELL_INTERVAL);
-        if probed.clock_difference > CLOCK_DIFFERENCE_MAX && !is_told {
-            told = Some(clock::monotonic());
+        metrics.record_round_trip(peer.id, probe_result.round_trip);
+        let has_warned =
+            last_warning.is_some_and(|at| clock::monotonic() - at < CLOCK_WARNING_INTERVAL);
+        if probe_result.clock_difference > CLOCK_DIFFERENCE_MAX && !has_warned {
+            last_warning = Some(clock::monotonic());
             tracing::warn!(
                 peer = %peer.id,
-                difference = ?probed.clock_difference,
-                round_trip = ?probed.round_trip,
+                difference = ?probe_result.clock_difference,
+                round_trip = ?probe_result.round_trip,
                 "the clock of a peer differs from this member's; synchronize both, for example \
                  with NTP"
             );
@@ -312,7 +313,7 @@ pub(super) async fn probe(shared: Arc<Shared>, peer: Arc<Peer>) {
 }
 
 /// The result of a probe.
-pub(super) struct Probed {
+pub(super) struct ProbeResult {
     pub(super) round_trip: Duration,
     /// The difference between its clock and this member's.
     pub(super) clock_difference: Duration,
@@ -320,7 +321,7 @@ pub(super) struct Probed {
     is_ahead: bool,
 }
 
-impl Probed {
+impl ProbeResult {
     /// Milliseconds by which its clock is ahead.
     fn clock_offset(&self) -> i64 {
         let offset = i64::try_from(self.clock_difference.as_millis()).unwrap_or(i64::MAX);
@@ -328,11 +329,11 @@ impl Probed {
     }
 }
 
-pub(super) async fn probe_one(shared: &Shared, url: &str) -> Option<Probed> {
+pub(super) async fn probe_one(shared: &TransportState, url: &str) -> Option<ProbeResult> {
     let mut connection = shared.dialer.connect(url).await.ok()?;
     let request = Request::get("/raft/probing")
         .header(HOST, authority(url))
-        .body(whole(Bytes::new()));
+        .body(full_body(Bytes::new()));
     let (started, wall) = (clock::monotonic(), clock::wall());
     let response = connection.send_request(request.ok()?).await.ok()?;
     let round_trip = clock::monotonic() - started;
@@ -340,25 +341,25 @@ pub(super) async fn probe_one(shared: &Shared, url: &str) -> Option<Probed> {
         return None;
     }
     let body = Limited::new(response.into_body(), PROBE_BYTES_MAX);
-    let answered = time_told(&body.collect().await.ok()?.to_bytes())?;
+    let peer_time = parse_probe_time(&body.collect().await.ok()?.to_bytes())?;
     // Assume that both directions take the same time.
-    Some(Probed {
+    Some(ProbeResult {
         round_trip,
-        clock_difference: difference(wall + round_trip / 2, answered),
-        is_ahead: answered > wall + round_trip / 2,
+        clock_difference: difference(wall + round_trip / 2, peer_time),
+        is_ahead: peer_time > wall + round_trip / 2,
     })
 }
 
 /// The time in the response to a probe.
-fn time_told(answer: &[u8]) -> Option<SystemTime> {
+fn parse_probe_time(response: &[u8]) -> Option<SystemTime> {
     #[derive(serde::Deserialize)]
-    struct Answer {
+    struct ProbeResponse {
         #[serde(rename = "Now")]
         now: String,
     }
-    let answer: Answer = serde_json::from_slice(answer).ok()?;
+    let response: ProbeResponse = serde_json::from_slice(response).ok()?;
     let format = &time::format_description::well_known::Rfc3339;
-    let now = time::OffsetDateTime::parse(&answer.now, format).ok()?;
+    let now = time::OffsetDateTime::parse(&response.now, format).ok()?;
     Some(now.into())
 }
 

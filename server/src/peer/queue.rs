@@ -13,36 +13,36 @@ use tokio::sync::{Semaphore, mpsc};
 pub(super) struct Sender<M> {
     batches: mpsc::UnboundedSender<Vec<M>>,
     /// Has a permit for each message that still fits.
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 /// The receiving half.
 pub(super) struct Receiver<M> {
     batches: mpsc::UnboundedReceiver<Vec<M>>,
-    begun: vec::IntoIter<M>,
-    room: Arc<Semaphore>,
+    current_batch: vec::IntoIter<M>,
+    capacity: Arc<Semaphore>,
 }
 
 /// Creates a queue that holds at most `length_max` messages.
 pub(super) fn queue<M>(length_max: usize) -> (Sender<M>, Receiver<M>) {
-    let room = Arc::new(Semaphore::new(length_max));
+    let capacity = Arc::new(Semaphore::new(length_max));
     let (batches, receiver) = mpsc::unbounded_channel();
     let receiver = Receiver {
         batches: receiver,
-        begun: vec::IntoIter::default(),
-        room: room.clone(),
+        current_batch: vec::IntoIter::default(),
+        capacity: capacity.clone(),
     };
-    (Sender { batches, room }, receiver)
+    (Sender { batches, capacity }, receiver)
 }
 
 impl<M> Sender<M> {
     /// Enqueues as many messages as fit. Returns the number dropped.
     pub(super) fn send(&self, mut messages: Vec<M>) -> usize {
         let offered = messages.len();
-        let taken = self.room.forget_permits(offered);
-        messages.truncate(taken);
-        match taken > 0 && self.batches.send(messages).is_ok() {
-            true => offered - taken,
+        let accepted = self.capacity.forget_permits(offered);
+        messages.truncate(accepted);
+        match accepted > 0 && self.batches.send(messages).is_ok() {
+            true => offered - accepted,
             false => offered,
         }
     }
@@ -56,19 +56,19 @@ impl<M> Sender<M> {
 impl<M> Receiver<M> {
     /// Waits for the next message; `None` when the senders are gone. Cancel safe.
     pub(super) async fn recv(&mut self) -> Option<M> {
-        if self.begun.len() == 0 {
-            self.begun = self.batches.recv().await?.into_iter();
+        if self.current_batch.len() == 0 {
+            self.current_batch = self.batches.recv().await?.into_iter();
         }
         self.try_recv()
     }
 
     /// The next message, if there is one.
     pub(super) fn try_recv(&mut self) -> Option<M> {
-        if self.begun.len() == 0 {
-            self.begun = self.batches.try_recv().ok()?.into_iter();
+        if self.current_batch.len() == 0 {
+            self.current_batch = self.batches.try_recv().ok()?.into_iter();
         }
-        self.room.add_permits(1);
-        self.begun.next()
+        self.capacity.add_permits(1);
+        self.current_batch.next()
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_limit_counts_messages_whatever_their_batches_are() {
+    async fn limit_counts_messages_not_batches() {
         let (sender, mut receiver) = queue(3);
         assert_eq!(sender.send(vec![]), 0);
         assert_eq!(receiver.try_recv(), None);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_receiver_all_are_lost() {
+    fn send_without_receiver_drops_all_messages() {
         let (sender, _) = queue(3);
         assert!(sender.is_closed());
         assert_eq!(sender.send(vec![1, 2]), 2);

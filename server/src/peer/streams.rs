@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use consensus::{
-    AppendReader, AppendWriter, Envelope, EnvelopeKind, Frame, MalformedMessage, read_sized,
-    write_sized, write_sized_heartbeat,
+    AppendReader, AppendWriter, Envelope, EnvelopeKind, Frame, MalformedMessage,
+    read_length_prefixed, write_length_prefixed, write_length_prefixed_heartbeat,
 };
 use futures_util::stream;
 use http::header::HOST;
@@ -17,56 +17,56 @@ use hyper::client::conn::http1::SendRequest;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::connect::{DialError, Reason, authority};
+use super::connect::{DialError, DialFailure, authority};
 use super::queue::{Receiver, Sender, queue};
-use super::transport::{Peer, Shared};
+use super::transport::{Peer, TransportState};
 use super::{
     BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO,
-    SERVER_FROM, SERVER_VERSION, whole,
+    SERVER_FROM, SERVER_VERSION, full_body,
 };
 use crate::config::ETCD_VERSION;
 
 /// Maximum number of messages queued for a stream; etcd's value.
-const WAITING_MAX: usize = 4096;
+const QUEUE_LEN_MAX: usize = 4096;
 /// Maximum bytes of messages written in one batch.
-const TOGETHER_BYTES_MAX: usize = 1 << 20;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Heartbeat interval of an idle stream; etcd's value.
-const SIGN_OF_LIFE: Duration = Duration::from_millis(1667);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1667);
 /// Read timeout of a stream; etcd's value.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between connection attempts; etcd's value.
-const REDIAL: Duration = Duration::from_millis(100);
+const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum backoff if one side rejects the other. Each attempt costs both sides a handshake (ten per second kept a
 /// tenth of a core busy), and only an operator can fix the cause.
 const REDIAL_REJECTED_MAX: Duration = Duration::from_secs(5);
 
 /// The kind of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum StreamKind {
     /// The leader's entries.
     Appends,
     /// Everything else.
     Messages,
 }
 
-impl Kind {
+impl StreamKind {
     /// The prefix of its path.
     pub(super) fn path(self) -> &'static str {
         match self {
-            Kind::Appends => "/raft/stream/msgapp/",
-            Kind::Messages => "/raft/stream/message/",
+            StreamKind::Appends => "/raft/stream/msgapp/",
+            StreamKind::Messages => "/raft/stream/message/",
         }
     }
 }
 
 /// The queue of a stream that another member opened, if there is one.
 #[derive(Default)]
-pub(super) struct Outlet {
+pub(super) struct OutboundStream {
     queue: Mutex<Option<Sender<Envelope>>>,
     opened: Notify,
 }
 
-impl Outlet {
+impl OutboundStream {
     /// The sender of the open stream, if there is one.
     pub(super) fn sender(&self) -> Option<Sender<Envelope>> {
         self.queue().clone().filter(|sender| !sender.is_closed())
@@ -74,7 +74,7 @@ impl Outlet {
 
     /// Replaces the previous stream with a new one.
     pub(super) fn attach(&self) -> Receiver<Envelope> {
-        let (sender, receiver) = queue(WAITING_MAX);
+        let (sender, receiver) = queue(QUEUE_LEN_MAX);
         *self.queue() = Some(sender);
         self.opened.notify_one();
         receiver
@@ -82,7 +82,7 @@ impl Outlet {
 
     /// Waits until the next dial attempt is due, or until the peer opens its stream, which shows that it is reachable.
     /// A member that waited for the peer to start thus counts it as connected before the peer reports readiness.
-    pub(super) async fn pause(&self, until: Instant) {
+    pub(super) async fn wait_for_redial(&self, until: Instant) {
         tokio::select! {
             () = tokio::time::sleep_until(until) => {}
             () = self.opened.notified() => {}
@@ -100,9 +100,9 @@ impl Outlet {
 }
 
 /// The body of a stream that `peer` opened. It ends when the stream is replaced or fails.
-pub(super) fn write(shared: Arc<Shared>, peer: &Arc<Peer>, kind: Kind) -> BoxBody {
-    let messages = peer.outlet(kind).attach();
-    let writer = Writer {
+pub(super) fn write(shared: Arc<TransportState>, peer: &Arc<Peer>, kind: StreamKind) -> BoxBody {
+    let messages = peer.outbound(kind).attach();
+    let writer = StreamWriter {
         kind,
         appends: AppendWriter::default(),
         messages,
@@ -112,41 +112,41 @@ pub(super) fn write(shared: Arc<Shared>, peer: &Arc<Peer>, kind: Kind) -> BoxBod
         let shared = shared.clone();
         async move {
             let bytes = writer.next().await?;
-            shared.settings.metrics.peers.sent(id, bytes.len());
+            shared.settings.metrics.peers.record_sent(id, bytes.len());
             Some((Ok::<_, BoxError>(hyper::body::Frame::data(bytes)), writer))
         }
     });
     StreamBody::new(frames).boxed_unsync()
 }
 
-struct Writer {
-    kind: Kind,
+struct StreamWriter {
+    kind: StreamKind,
     appends: AppendWriter,
     messages: Receiver<Envelope>,
 }
 
-impl Writer {
+impl StreamWriter {
     /// The queued messages, or a heartbeat if the stream is idle; `None` at the end.
     async fn next(&mut self) -> Option<Bytes> {
         let mut out = BytesMut::new();
-        match tokio::time::timeout(SIGN_OF_LIFE, self.messages.recv()).await {
+        match tokio::time::timeout(HEARTBEAT_INTERVAL, self.messages.recv()).await {
             Ok(None) => return None,
             Ok(first) => {
                 let mut next = first;
                 while let Some(envelope) = next {
                     match self.kind {
-                        Kind::Appends => self.appends.write(&envelope, &mut out),
-                        Kind::Messages => write_sized(&envelope, &mut out),
+                        StreamKind::Appends => self.appends.write(&envelope, &mut out),
+                        StreamKind::Messages => write_length_prefixed(&envelope, &mut out),
                     }
-                    next = match out.len() < TOGETHER_BYTES_MAX {
+                    next = match out.len() < BATCH_BYTES_MAX {
                         true => self.messages.try_recv(),
                         false => None,
                     };
                 }
             }
             Err(_) => match self.kind {
-                Kind::Appends => AppendWriter::write_heartbeat(&mut out),
-                Kind::Messages => write_sized_heartbeat(&mut out),
+                StreamKind::Appends => AppendWriter::write_heartbeat(&mut out),
+                StreamKind::Messages => write_length_prefixed_heartbeat(&mut out),
             },
         }
         Some(out.freeze())
@@ -154,86 +154,86 @@ impl Writer {
 }
 
 /// Opens a stream and handles its messages; reconnects when it ends.
-pub(super) async fn read(shared: Arc<Shared>, peer: Arc<Peer>, kind: Kind) {
-    let mut told = String::new();
-    let mut pause = REDIAL;
+pub(super) async fn read(shared: Arc<TransportState>, peer: Arc<Peer>, kind: StreamKind) {
+    let mut last_warning = String::new();
+    let mut pause = REDIAL_INTERVAL;
     loop {
-        let begun = Instant::now();
+        let started = Instant::now();
         let Some(url) = peer.url() else {
-            tokio::time::sleep(REDIAL).await;
+            tokio::time::sleep(REDIAL_INTERVAL).await;
             continue;
         };
         let dialed = match shared.dialer.connect(&url).await {
             Ok(connection) => dial(&shared, &peer, kind, &url, connection).await,
             Err(error) => Err(error),
         };
-        let has_run = dialed.is_ok();
+        let was_connected = dialed.is_ok();
         let reason = dialed.as_ref().err().map(|error| error.reason);
-        if reason == Some(Reason::Absent) && kind == Kind::Messages {
-            shared.handler.gone(peer.id);
+        if reason == Some(DialFailure::Refused) && kind == StreamKind::Messages {
+            shared.handler.report_down(peer.id);
         }
-        pause = pause_after(reason, pause);
+        pause = next_backoff(reason, pause);
         let ended = match dialed {
-            Ok(body) => take_in(&shared, &peer, kind, body).await,
+            Ok(body) => receive_messages(&shared, &peer, kind, body).await,
             Err(error) => error.to_string(),
         };
-        if kind == Kind::Messages {
+        if kind == StreamKind::Messages {
             shared.set_active(&peer, false, &ended);
         }
         tracing::debug!(peer = %peer.id, ?kind, url, why = ended, "a stream ended");
-        if !has_run {
-            if kind == Kind::Messages && told != ended {
+        if !was_connected {
+            if kind == StreamKind::Messages && last_warning != ended {
                 tracing::warn!(peer = %peer.id, url, why = ended, "cannot reach a peer");
-                told = ended;
+                last_warning = ended;
             }
-            peer.failed_at(&url);
+            peer.mark_url_failed(&url);
         }
         // After a long-lived stream, reconnect immediately to detect whether the member is down.
-        peer.outlet(kind).pause(begun + pause).await;
+        peer.outbound(kind).wait_for_redial(started + pause).await;
     }
 }
 
 /// The backoff before the next attempt. `reason` is why the last one failed, `last` the previous backoff.
-pub(super) fn pause_after(reason: Option<Reason>, last: Duration) -> Duration {
+pub(super) fn next_backoff(reason: Option<DialFailure>, last: Duration) -> Duration {
     match reason {
-        Some(Reason::Rejected) => (last * 2).min(REDIAL_REJECTED_MAX),
-        _ => REDIAL,
+        Some(DialFailure::Rejected) => (last * 2).min(REDIAL_REJECTED_MAX),
+        _ => REDIAL_INTERVAL,
     }
 }
 
 async fn dial(
-    shared: &Shared,
+    shared: &TransportState,
     peer: &Peer,
-    kind: Kind,
+    kind: StreamKind,
     url: &str,
     mut connection: SendRequest<BoxBody>,
 ) -> Result<Incoming, DialError> {
     let settings = &shared.settings;
     let path = format!("{}{}", kind.path(), settings.id);
-    let request = headers(shared, Request::get(path), url)
+    let request = with_raft_headers(shared, Request::get(path), url)
         .header(RAFT_TO, peer.id.to_string())
-        .body(whole(Bytes::new()))
+        .body(full_body(Bytes::new()))
         .map_err(|error| error.to_string())?;
-    let answered = tokio::time::timeout(SILENCE_MAX, connection.send_request(request)).await;
-    let response = answered.map_err(|_| "no answer".to_owned())??;
+    let result = tokio::time::timeout(READ_TIMEOUT, connection.send_request(request)).await;
+    let response = result.map_err(|_| "no answer".to_owned())??;
     match response.status() {
         StatusCode::OK => Ok(response.into_body()),
         StatusCode::GONE => {
-            shared.handler.removed();
+            shared.handler.report_removed();
             Err("the peer reports that this member was removed"
                 .to_owned()
                 .into())
         }
         // The peer is in another cluster or has an incompatible version.
         status @ StatusCode::PRECONDITION_FAILED => {
-            Err(DialError::rejected(told(status, response).await))
+            Err(DialError::rejected(describe_error(status, response).await))
         }
-        status => Err(told(status, response).await.into()),
+        status => Err(describe_error(status, response).await.into()),
     }
 }
 
 /// Describes an error response by its status and text.
-pub(super) async fn told(status: StatusCode, response: Response<Incoming>) -> String {
+pub(super) async fn describe_error(status: StatusCode, response: Response<Incoming>) -> String {
     const TEXT_BYTES_MAX: usize = 1024;
     let body = http_body_util::Limited::new(response.into_body(), TEXT_BYTES_MAX);
     let text = match body.collect().await {
@@ -244,8 +244,8 @@ pub(super) async fn told(status: StatusCode, response: Response<Incoming>) -> St
 }
 
 /// Adds the headers that identify the sender of a raft request.
-pub(super) fn headers(
-    shared: &Shared,
+pub(super) fn with_raft_headers(
+    shared: &TransportState,
     request: http::request::Builder,
     url: &str,
 ) -> http::request::Builder {
@@ -260,26 +260,35 @@ pub(super) fn headers(
 }
 
 /// Handles all messages of a stream; returns why it ended.
-async fn take_in(shared: &Shared, peer: &Peer, kind: Kind, mut body: Incoming) -> String {
-    if kind == Kind::Messages {
+async fn receive_messages(
+    shared: &TransportState,
+    peer: &Peer,
+    kind: StreamKind,
+    mut body: Incoming,
+) -> String {
+    if kind == StreamKind::Messages {
         shared.set_active(peer, true, "");
     }
     let mut appends = AppendReader::new(peer.id, shared.settings.id);
     let mut received = BytesMut::new();
     loop {
-        let bytes = match tokio::time::timeout(SILENCE_MAX, body.frame()).await {
+        let bytes = match tokio::time::timeout(READ_TIMEOUT, body.frame()).await {
             Err(_) => return "the read timed out".to_owned(),
             Ok(None) => return "the peer closed the stream".to_owned(),
             Ok(Some(Err(error))) => return error.to_string(),
             Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
         };
-        shared.settings.metrics.peers.received(peer.id, bytes.len());
+        shared
+            .settings
+            .metrics
+            .peers
+            .record_received(peer.id, bytes.len());
         received.extend_from_slice(&bytes);
         let mut envelopes = Vec::new();
-        let nonsense = loop {
+        let invalid = loop {
             let read: Result<_, MalformedMessage> = match kind {
-                Kind::Appends => appends.read(&mut received),
-                Kind::Messages => read_sized(&mut received),
+                StreamKind::Appends => appends.read(&mut received),
+                StreamKind::Messages => read_length_prefixed(&mut received),
             };
             match read {
                 Ok(None) => break None,
@@ -295,14 +304,14 @@ async fn take_in(shared: &Shared, peer: &Peer, kind: Kind, mut body: Incoming) -
             }
         };
         shared.handler.step(envelopes);
-        if let Some(why) = nonsense {
-            return makes_no_sense(shared, peer, why);
+        if let Some(why) = invalid {
+            return report_malformed(shared, peer, why);
         }
     }
 }
 
-fn makes_no_sense(shared: &Shared, peer: &Peer, why: String) -> String {
-    shared.settings.metrics.peers.malformed(peer.id);
+fn report_malformed(shared: &TransportState, peer: &Peer, why: String) -> String {
+    shared.settings.metrics.peers.record_malformed(peer.id);
     tracing::warn!(peer = %peer.id, why, "received an invalid message on a stream; reconnecting");
     why
 }

@@ -11,30 +11,30 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
-use super::clock_correction::corrected;
+use super::clock_correction::next_correction;
 use super::connect::Dialer;
 use super::posts::{self, SNAPSHOTS_MAX};
-use super::streams::{self, Kind, Outlet};
-use super::{Handler, Settings};
+use super::streams::{self, OutboundStream, StreamKind};
+use super::{TransportHandler, TransportSettings};
 use crate::clock;
-use crate::logging::list;
+use crate::logging::json_list;
 
 /// Maximum number of messages queued for POST requests; etcd's value.
-const POSTS_WAITING_MAX: usize = 64;
+const PIPELINE_QUEUE_MAX: usize = 64;
 /// Maximum number of remotes (members that are not in the log yet); more than a cluster has.
 const REMOTES_MAX: usize = 64;
 /// Concurrent POST requests to one member; etcd's value.
-const POSTS_AT_ONCE: usize = 4;
+const PIPELINE_CONNECTIONS: usize = 4;
 
 /// Sends messages to the other members.
 #[derive(Clone)]
 pub struct Transport {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<TransportState>,
 }
 
-pub(super) struct Shared {
-    pub(super) settings: Settings,
-    pub(super) handler: Arc<dyn Handler>,
+pub(super) struct TransportState {
+    pub(super) settings: TransportSettings,
+    pub(super) handler: Arc<dyn TransportHandler>,
     pub(super) dialer: Dialer,
     runtime: Handle,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
@@ -46,11 +46,11 @@ pub(super) struct Shared {
 /// Another member.
 pub(super) struct Peer {
     pub(super) id: NodeId,
-    urls: Mutex<Urls>,
+    urls: Mutex<UrlPicker>,
     /// The stream for entries that it opened.
-    pub(super) appends: Outlet,
+    pub(super) appends: OutboundStream,
     /// The stream for all other messages that it opened.
-    pub(super) messages: Outlet,
+    pub(super) messages: OutboundStream,
     posts: mpsc::Sender<Envelope>,
     /// Since when its messages have been arriving.
     active_since: Mutex<Option<Instant>>,
@@ -62,17 +62,21 @@ pub(super) struct Peer {
     clock_offset: AtomicI64,
 }
 
-struct Urls {
+struct UrlPicker {
     all: Vec<String>,
     picked: usize,
 }
 
 impl Transport {
     /// Starts without other members; its tasks run on `runtime`.
-    pub fn start(settings: Settings, handler: Arc<dyn Handler>, runtime: Handle) -> Transport {
+    pub fn start(
+        settings: TransportSettings,
+        handler: Arc<dyn TransportHandler>,
+        runtime: Handle,
+    ) -> Transport {
         let dialer = Dialer::new(settings.tls.clone(), settings.dial_timeout);
-        let dialer = dialer.from(settings.local_address);
-        let shared = Arc::new(Shared {
+        let dialer = dialer.with_local_address(settings.local_address);
+        let shared = Arc::new(TransportState {
             settings,
             handler,
             dialer,
@@ -89,14 +93,16 @@ impl Transport {
     /// last one is sent, as it includes the earlier ones. Never blocks: if a queue is full, the message is dropped and
     /// reported.
     pub fn send(&self, mut envelopes: Vec<Envelope>) {
-        let is_answer = |envelope: &Envelope| envelope.kind() == EnvelopeKind::AppendResponse;
+        let is_append_response =
+            |envelope: &Envelope| envelope.kind() == EnvelopeKind::AppendResponse;
         let mut lost = Vec::new();
         let peers = self.shared.peers();
         // Messages that remain after the loop are addressed to removed members.
         for peer in peers.values() {
             let mut own: Vec<_> = envelopes.extract_if(.., |it| it.to() == peer.id).collect();
-            if let Some(last) = own.iter().rposition(is_answer) {
-                own.extract_if(..last, |it| is_answer(it)).for_each(drop);
+            if let Some(last) = own.iter().rposition(is_append_response) {
+                own.extract_if(..last, |it| is_append_response(it))
+                    .for_each(drop);
             }
             if !own.is_empty() {
                 lost.extend(std::iter::repeat_n(peer.id, peer.send(own)));
@@ -105,8 +111,8 @@ impl Transport {
         // Release the lock: the handler may query the members.
         drop(peers);
         for id in lost {
-            self.shared.settings.metrics.peers.lost(id);
-            self.shared.handler.unreachable(id);
+            self.shared.settings.metrics.peers.record_send_failure(id);
+            self.shared.handler.report_unreachable(id);
         }
     }
 
@@ -116,7 +122,7 @@ impl Transport {
             return;
         };
         let shared = self.shared.clone();
-        peer.run(
+        peer.spawn(
             &self.shared,
             posts::send_snapshot(shared, peer.clone(), envelope, database),
         );
@@ -128,29 +134,29 @@ impl Transport {
         if peers.get(&id).is_some_and(|peer| !peer.is_remote) {
             return;
         }
-        let peer = self.shared.peer(id, peer_urls, false);
-        peer.run(
+        let peer = self.shared.new_peer(id, peer_urls, false);
+        peer.spawn(
             &self.shared,
-            streams::read(self.shared.clone(), peer.clone(), Kind::Appends),
+            streams::read(self.shared.clone(), peer.clone(), StreamKind::Appends),
         );
-        peer.run(
+        peer.spawn(
             &self.shared,
-            streams::read(self.shared.clone(), peer.clone(), Kind::Messages),
+            streams::read(self.shared.clone(), peer.clone(), StreamKind::Messages),
         );
-        peer.run(
+        peer.spawn(
             &self.shared,
             posts::probe(self.shared.clone(), peer.clone()),
         );
         let remote = peers.insert(id, peer);
         drop(peers);
         if let Some(remote) = remote {
-            remote.end();
+            remote.stop();
         }
         self.shared.set_known(id, true);
         tracing::info!(
             "local-member-id" = %self.shared.settings.id,
             "remote-peer-id" = %id,
-            "remote-peer-urls" = list(peer_urls).as_bytes(),
+            "remote-peer-urls" = json_list(peer_urls).as_bytes(),
             "added remote peer"
         );
     }
@@ -162,20 +168,20 @@ impl Transport {
         if id == self.shared.settings.id || peers.contains_key(&id) || remotes >= REMOTES_MAX {
             return;
         }
-        peers.insert(id, self.shared.peer(id, peer_urls, true));
+        peers.insert(id, self.shared.new_peer(id, peer_urls, true));
     }
 
     /// Changes the URLs of a member.
     pub fn update_peer(&self, id: NodeId, peer_urls: &[String]) {
         if let Some(peer) = self.shared.peers().get(&id) {
-            *peer.urls() = Urls {
+            *peer.urls() = UrlPicker {
                 all: peer_urls.to_vec(),
                 picked: 0,
             };
             tracing::info!(
                 "local-member-id" = %self.shared.settings.id,
                 "updated-remote-peer-id" = %id,
-                "updated-remote-peer-urls" = list(peer_urls).as_bytes(),
+                "updated-remote-peer-urls" = json_list(peer_urls).as_bytes(),
                 "updated remote peer"
             );
         }
@@ -185,7 +191,7 @@ impl Transport {
     pub fn remove_peer(&self, id: NodeId) {
         let removed = self.shared.peers().remove(&id);
         if let Some(peer) = removed {
-            peer.end();
+            peer.stop();
             self.shared.set_known(id, false);
             self.shared.update_clock_correction();
             tracing::info!(
@@ -221,12 +227,12 @@ impl Transport {
     pub fn stop(&self) {
         let peers = std::mem::take(&mut *self.shared.peers());
         for peer in peers.into_values() {
-            peer.end();
+            peer.stop();
         }
     }
 }
 
-impl Shared {
+impl TransportState {
     /// Permits to send snapshots.
     pub(super) fn snapshots(&self) -> Arc<Semaphore> {
         self.snapshots.clone()
@@ -243,7 +249,7 @@ impl Shared {
         let members = peers.values().filter(|peer| !peer.is_remote);
         let offsets = members.map(|peer| peer.clock_offset.load(Ordering::Relaxed));
         let before = self.clock_correction.load(Ordering::Relaxed);
-        let correction = corrected(before, offsets.collect());
+        let correction = next_correction(before, offsets.collect());
         self.clock_correction.store(correction, Ordering::Relaxed);
     }
 
@@ -252,27 +258,32 @@ impl Shared {
         self.peers().get(&id).cloned()
     }
 
-    fn peer(self: &Arc<Shared>, id: NodeId, urls: &[String], is_remote: bool) -> Arc<Peer> {
-        let (posts, waiting) = mpsc::channel(POSTS_WAITING_MAX);
+    fn new_peer(
+        self: &Arc<TransportState>,
+        id: NodeId,
+        urls: &[String],
+        is_remote: bool,
+    ) -> Arc<Peer> {
+        let (posts, queue) = mpsc::channel(PIPELINE_QUEUE_MAX);
         let peer = Arc::new(Peer {
             id,
-            urls: Mutex::new(Urls {
+            urls: Mutex::new(UrlPicker {
                 all: urls.to_vec(),
                 picked: 0,
             }),
-            appends: Outlet::default(),
-            messages: Outlet::default(),
+            appends: OutboundStream::default(),
+            messages: OutboundStream::default(),
             posts,
             active_since: Mutex::new(None),
             tasks: Mutex::new(Some(Vec::new())),
             is_remote,
             clock_offset: AtomicI64::new(0),
         });
-        let waiting = Arc::new(tokio::sync::Mutex::new(waiting));
-        for _ in 0..POSTS_AT_ONCE {
-            peer.run(
+        let queue = Arc::new(tokio::sync::Mutex::new(queue));
+        for _ in 0..PIPELINE_CONNECTIONS {
+            peer.spawn(
                 self,
-                posts::post(self.clone(), peer.clone(), waiting.clone()),
+                posts::run_pipeline(self.clone(), peer.clone(), queue.clone()),
             );
         }
         peer
@@ -331,10 +342,10 @@ impl Peer {
     }
 
     /// Its stream of this kind.
-    pub(super) fn outlet(&self, kind: Kind) -> &Outlet {
+    pub(super) fn outbound(&self, kind: StreamKind) -> &OutboundStream {
         match kind {
-            Kind::Appends => &self.appends,
-            Kind::Messages => &self.messages,
+            StreamKind::Appends => &self.appends,
+            StreamKind::Messages => &self.messages,
         }
     }
 
@@ -350,7 +361,7 @@ impl Peer {
     }
 
     /// Switches to the next URL after `url` failed.
-    pub(super) fn failed_at(&self, url: &str) {
+    pub(super) fn mark_url_failed(&self, url: &str) {
         let mut urls = self.urls();
         if urls
             .all
@@ -362,7 +373,7 @@ impl Peer {
     }
 
     /// Runs a task until it completes or the peer is removed.
-    fn run(&self, shared: &Shared, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, shared: &TransportState, task: impl Future<Output = ()> + Send + 'static) {
         let mut tasks = self.tasks();
         if let Some(tasks) = &mut *tasks {
             tasks.retain(|task| !task.is_finished());
@@ -370,7 +381,7 @@ impl Peer {
         }
     }
 
-    fn end(&self) {
+    fn stop(&self) {
         self.appends.close();
         self.messages.close();
         let tasks = self.tasks().take();
@@ -383,7 +394,7 @@ impl Peer {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn urls(&self) -> MutexGuard<'_, Urls> {
+    fn urls(&self) -> MutexGuard<'_, UrlPicker> {
         self.urls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

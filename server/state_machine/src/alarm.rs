@@ -8,7 +8,7 @@ use proto::etcdserverpb as wire;
 use storage::{Batch, Committed};
 
 use crate::members::MemberId;
-use crate::{Fault, schema};
+use crate::{StateMachineError, schema};
 
 /// The type of an alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,7 +72,7 @@ pub struct Alarms {
 }
 
 impl Alarms {
-    pub(crate) fn load(committed: &Committed) -> Result<Alarms, Fault> {
+    pub(crate) fn load(committed: &Committed) -> Result<Alarms, StateMachineError> {
         let mut alarms = Alarms::default();
         let Some(bucket) = committed.bucket(schema::ALARM)? else {
             return Ok(alarms);
@@ -80,7 +80,7 @@ impl Alarms {
         for pair in bucket.range(&[])? {
             let key = pair?.0;
             let message = wire::AlarmMember::decode(key.clone())
-                .map_err(|error| Fault::record(schema::ALARM, &key, &error))?;
+                .map_err(|error| StateMachineError::invalid_record(schema::ALARM, &key, &error))?;
             if let Some(kind) = AlarmKind::from_wire(message.alarm) {
                 alarms.active.insert(Alarm {
                     member: MemberId(message.member_id),

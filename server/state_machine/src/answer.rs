@@ -1,20 +1,20 @@
 //! Results of committed requests.
 
-use mvcc::{KeyValue, RangeAnswer, Revision};
+use mvcc::{KeyValue, RangeResult, Revision};
 
 use crate::alarm::Alarm;
 
 /// The result of a committed request, for the caller that waits for it.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum CommandResult {
     /// Success without a result.
     Done,
     /// The result of a put.
-    Put(PutAnswer),
+    Put(PutResult),
     /// The result of a deletion.
-    DeleteRange(DeleteRangeAnswer),
+    DeleteRange(DeleteRangeResult),
     /// The result of a transaction.
-    Txn(TxnAnswer),
+    Txn(TxnResult),
     /// The time to live of a granted lease, in seconds.
     LeaseGranted(i64),
     /// A user was authenticated.
@@ -28,14 +28,14 @@ pub enum Answer {
 
 /// The result of a put.
 #[derive(Debug, Clone, PartialEq)]
-pub struct PutAnswer {
+pub struct PutResult {
     /// The previous pair, if requested and present.
     pub previous: Option<KeyValue>,
 }
 
 /// The result of a deletion.
 #[derive(Debug, Clone, PartialEq)]
-pub struct DeleteRangeAnswer {
+pub struct DeleteRangeResult {
     /// Number of deleted keys.
     pub deleted: u64,
     /// The deleted pairs, sorted by key, if requested.
@@ -44,11 +44,11 @@ pub struct DeleteRangeAnswer {
 
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
-pub struct TxnAnswer {
+pub struct TxnResult {
     /// Whether its compares succeeded.
     pub succeeded: bool,
     /// One result for each executed operation, in order.
-    pub operations: Vec<OperationAnswer>,
+    pub operations: Vec<OperationResult>,
 }
 
 /// Pairs that the ranges of a transaction may return before further ones are skipped. Every member holds them in memory
@@ -56,15 +56,15 @@ pub struct TxnAnswer {
 /// of times. Reads have no effect, so skipping them keeps the members equal.
 pub const TXN_PAIRS_MAX: usize = 2_000_000;
 
-impl TxnAnswer {
+impl TxnResult {
     /// The number of pairs in the result; `None` if it is incomplete.
     pub fn pairs(&self) -> Option<usize> {
         let pairs = self.operations.iter().map(|operation| match operation {
-            OperationAnswer::Range(range) => Some(range.pairs.len()),
-            OperationAnswer::SkippedRange => None,
-            OperationAnswer::Put(put, _) => Some(usize::from(put.previous.is_some())),
-            OperationAnswer::DeleteRange(delete, _) => Some(delete.previous.len()),
-            OperationAnswer::Txn(txn) => txn.pairs(),
+            OperationResult::Range(range) => Some(range.pairs.len()),
+            OperationResult::SkippedRange => None,
+            OperationResult::Put(put, _) => Some(usize::from(put.previous.is_some())),
+            OperationResult::DeleteRange(delete, _) => Some(delete.previous.len()),
+            OperationResult::Txn(txn) => txn.pairs(),
         });
         pairs.sum()
     }
@@ -72,15 +72,15 @@ impl TxnAnswer {
 
 /// The result of an operation in a transaction.
 #[derive(Debug, Clone, PartialEq)]
-pub enum OperationAnswer {
+pub enum OperationResult {
     /// The result of a read. Its revision belongs in the response header.
-    Range(RangeAnswer),
+    Range(RangeResult),
     /// A read that was not executed, because those before it had returned [`TXN_PAIRS_MAX`] pairs.
     SkippedRange,
     /// The result of a put, and the revision that it created.
-    Put(PutAnswer, Revision),
+    Put(PutResult, Revision),
     /// The result of a deletion, and the store's revision after it.
-    DeleteRange(DeleteRangeAnswer, Revision),
+    DeleteRange(DeleteRangeResult, Revision),
     /// The result of a nested transaction.
-    Txn(TxnAnswer),
+    Txn(TxnResult),
 }

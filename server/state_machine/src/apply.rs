@@ -3,25 +3,25 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{Changed, KeyRange, LeaseId, Revision, Store, View};
+use mvcc::{KeyRange, LeaseId, Revision, RevisionEvents, Store, View};
 use serde::{Deserialize, Serialize};
 use storage::{Batch, Committed};
 
 use crate::alarm::{AlarmKind, Alarms};
-use crate::answer::Answer;
+use crate::answer::CommandResult;
 use crate::auth::{Auth, AuthChange};
 use crate::command::{
     AlarmRequest, AuthRequest, Command, Identity, Operation, Request, RequestId, Txn,
 };
-use crate::error::{ApplyError, Fault, Refusal};
-use crate::kv::Writer;
+use crate::error::{ApplyError, RequestError, StateMachineError};
+use crate::kv::KvWriter;
 use crate::lease::{LeaseChange, Leases};
-use crate::members::{LogBeginning, LoggedEntry, MemberChange, MemberId, Members, go_json};
+use crate::members::{LogStart, LoggedEntry, MemberChange, MemberId, Members, go_json};
 use crate::{kv, schema, txn};
 
 /// The position of an entry in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Position {
+pub struct LogPosition {
     /// The index of the entry.
     pub index: u64,
     /// The term of the entry.
@@ -30,7 +30,7 @@ pub struct Position {
 
 /// The record of the raft configuration, with etcd's field names.
 #[derive(Serialize)]
-struct Configuration<'a> {
+struct ConfStateRecord<'a> {
     voters: &'a [MemberId],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     learners: &'a [MemberId],
@@ -48,7 +48,7 @@ pub struct Downgrade {
 }
 
 impl Downgrade {
-    fn load(committed: &Committed) -> Result<Downgrade, Fault> {
+    fn load(committed: &Committed) -> Result<Downgrade, StateMachineError> {
         let record = match committed.bucket(schema::CLUSTER)? {
             Some(bucket) => bucket.get(schema::DOWNGRADE)?,
             None => None,
@@ -56,14 +56,15 @@ impl Downgrade {
         let Some(record) = record else {
             return Ok(Downgrade::default());
         };
-        serde_json::from_slice(&record)
-            .map_err(|error| Fault::record(schema::CLUSTER, schema::DOWNGRADE, &error))
+        serde_json::from_slice(&record).map_err(|error| {
+            StateMachineError::invalid_record(schema::CLUSTER, schema::DOWNGRADE, &error)
+        })
     }
 }
 
 /// Settings that must be equal on all members of a cluster, as in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Settings {
+pub struct StateMachineSettings {
     /// Minimum time to live of a lease, in seconds.
     pub lease_ttl_min: i64,
     /// Whether lease checkpoints are persisted even if the cluster version is below 3.6.
@@ -86,7 +87,7 @@ pub enum AppliedOperation {
 }
 
 impl AppliedOperation {
-    fn of(request: &Request) -> Option<AppliedOperation> {
+    fn from_request(request: &Request) -> Option<AppliedOperation> {
         match request {
             Request::Put(_) => Some(AppliedOperation::Put),
             Request::DeleteRange(_) => Some(AppliedOperation::DeleteRange),
@@ -99,20 +100,20 @@ impl AppliedOperation {
 
 /// The result of applying an entry.
 #[derive(Debug)]
-pub struct Applied {
+pub struct AppliedEntry {
     /// The request whose caller may be waiting.
     pub id: RequestId,
     /// The operation, if its duration is measured.
     pub operation: Option<AppliedOperation>,
     /// The result for the caller.
-    pub result: Result<Answer, Refusal>,
+    pub result: Result<CommandResult, RequestError>,
     /// The store's revision afterwards.
     pub revision: Revision,
 }
 
 /// Consecutive revisions that one user made, while authentication was on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Authored {
+pub struct AuthoredRevisions {
     /// The first of them.
     pub first: Revision,
     /// The last of them.
@@ -126,12 +127,12 @@ pub struct Authored {
 /// Changes are kept in memory until [`StateMachine::take_batch`] returns them for a storage commit, together with the
 /// index of the last applied entry. After a crash, lost changes are replayed from the log.
 pub struct StateMachine {
-    settings: Settings,
+    settings: StateMachineSettings,
     store: Store,
     /// Changes of keys since the last [`StateMachine::take_changes`].
-    changes: Vec<Changed>,
+    changes: Vec<RevisionEvents>,
     /// The users who made them, since the last [`StateMachine::take_authors`].
-    authors: Vec<Authored>,
+    authors: Vec<AuthoredRevisions>,
     auth: Arc<Auth>,
     /// Changes of tokens since the last [`StateMachine::take_auth_changes`].
     auth_changes: Vec<AuthChange>,
@@ -142,18 +143,21 @@ pub struct StateMachine {
     alarms: Arc<Alarms>,
     downgrade: Arc<Downgrade>,
     /// Whether an etcd v2 request was applied since the last [`StateMachine::take_v2_request_flag`].
-    old_requests: bool,
-    applied: Position,
+    has_v2_requests: bool,
+    applied: LogPosition,
     /// The last entry whose membership changes are applied. It is behind `applied` only after
     /// [`StateMachine::start_at`].
     members_applied: u64,
     /// The applied position in the last batch.
-    saved: Position,
+    saved: LogPosition,
 }
 
 impl StateMachine {
     /// Loads a committed state. Missing buckets of [`schema::ALL_BUCKETS`] are created with the first batch.
-    pub fn open(committed: Committed, settings: Settings) -> Result<StateMachine, Fault> {
+    pub fn open(
+        committed: Committed,
+        settings: StateMachineSettings,
+    ) -> Result<StateMachine, StateMachineError> {
         let applied = read_position(&committed)?;
         let mut members = Members::load(&committed)?;
         members.set_learners_max(settings.learners_max);
@@ -164,11 +168,15 @@ impl StateMachine {
         let mut leases = Leases::load(&committed, settings.lease_ttl_min)?;
         let mut missing = Vec::new();
         for name in schema::ALL_BUCKETS {
-            if committed.bucket(name).map_err(Fault::from)?.is_none() {
+            if committed
+                .bucket(name)
+                .map_err(StateMachineError::from)?
+                .is_none()
+            {
                 missing.push(name);
             }
         }
-        let opened = Store::open(committed).map_err(Fault::from)?;
+        let opened = Store::open(committed).map_err(StateMachineError::from)?;
         for (key, lease) in opened.attached {
             leases.attach(&key, Some(lease));
         }
@@ -188,7 +196,7 @@ impl StateMachine {
             members,
             alarms,
             downgrade,
-            old_requests: false,
+            has_v2_requests: false,
             applied,
             members_applied: applied.index,
             saved: applied,
@@ -199,15 +207,15 @@ impl StateMachine {
     /// does. The members in the database may be wrong: etcd 3.4 writes them before the position that they belong to,
     /// most 3.5 releases never update existing ones, and a restored database may have those of the old cluster. Returns
     /// whether the list has changed.
-    pub fn recount_members<'e>(
+    pub fn rebuild_members<'e>(
         &mut self,
-        beginning: &LogBeginning<'_>,
+        log_start: &LogStart<'_>,
         entries: impl IntoIterator<Item = LoggedEntry<'e>>,
     ) -> bool {
-        let members = self.members.recounted(beginning, entries);
+        let members = self.members.rebuilt(log_start, entries);
         let differs = members != *self.members;
         if differs {
-            members.store_over(&self.members, self.store.batch_mut());
+            members.write_diff(&self.members, self.store.batch_mut());
             self.members = Arc::new(members);
         }
         differs
@@ -217,9 +225,9 @@ impl StateMachine {
     ///
     /// # Errors
     /// If the state contains later entries.
-    pub fn set_applied(&mut self, position: Position) -> Result<(), Fault> {
+    pub fn set_applied(&mut self, position: LogPosition) -> Result<(), StateMachineError> {
         if self.applied.index > position.index {
-            return Err(Fault::Ahead {
+            return Err(StateMachineError::AheadOfSnapshot {
                 applied: self.applied.index,
                 index: position.index,
             });
@@ -233,7 +241,7 @@ impl StateMachine {
     /// The database may hold later entries: an etcd leader that has just restarted sends its database with the position
     /// up to which it has replayed its log. Those entries are skipped when they arrive, except for their membership
     /// changes.
-    pub fn begin_at(&mut self, mark: Position) {
+    pub fn start_at(&mut self, mark: LogPosition) {
         if self.applied.index <= mark.index {
             self.applied = mark;
         }
@@ -246,7 +254,7 @@ impl StateMachine {
     }
 
     /// The position of the last applied entry.
-    pub fn applied(&self) -> Position {
+    pub fn applied(&self) -> LogPosition {
         self.applied
     }
 
@@ -276,8 +284,8 @@ impl StateMachine {
     }
 
     /// Whether an etcd v2 request was applied since the last call.
-    pub fn take_old_requests(&mut self) -> bool {
-        std::mem::take(&mut self.old_requests)
+    pub fn take_v2_request_flag(&mut self) -> bool {
+        std::mem::take(&mut self.has_v2_requests)
     }
 
     /// All leases.
@@ -286,12 +294,12 @@ impl StateMachine {
     }
 
     /// Changes of keys since the last call, by ascending revision.
-    pub fn take_changes(&mut self) -> Vec<Changed> {
+    pub fn take_changes(&mut self) -> Vec<RevisionEvents> {
         std::mem::take(&mut self.changes)
     }
 
     /// The users who changed keys since the last call, by ascending revision. Lease revocations have no author.
-    pub fn take_authors(&mut self) -> Vec<Authored> {
+    pub fn take_authors(&mut self) -> Vec<AuthoredRevisions> {
         std::mem::take(&mut self.authors)
     }
 
@@ -312,32 +320,36 @@ impl StateMachine {
 
     /// Applies the data of the normal entry at `position`. Entries must come in order. Returns `None` for an entry that
     /// was already applied.
-    pub fn apply(&mut self, position: Position, data: &Bytes) -> Result<Option<Applied>, Fault> {
+    pub fn apply(
+        &mut self,
+        position: LogPosition,
+        data: &Bytes,
+    ) -> Result<Option<AppliedEntry>, StateMachineError> {
         if position.index <= self.applied.index {
             if position.index > self.members_applied {
                 self.members_applied = position.index;
-                self.take_attributes(data);
+                self.replay_member_attributes(data);
             }
             return Ok(None);
         }
-        let command = Command::decode(data).map_err(|source| Fault::Entry {
+        let command = Command::decode(data).map_err(|source| StateMachineError::Entry {
             index: position.index,
             source,
         })?;
         self.applied = position;
         self.members_applied = position.index;
-        self.old_requests |= command.is_of_old_api;
-        let operation = AppliedOperation::of(&command.request);
+        self.has_v2_requests |= command.is_v2_request;
+        let operation = AppliedOperation::from_request(&command.request);
         let before = self.store.revision();
-        let result = match self.carry_out(command.request, command.identity.as_ref()) {
-            Ok(answer) => Ok(answer),
-            Err(ApplyError::Refused(refusal)) => Err(refusal),
-            Err(ApplyError::Fault(fault)) => return Err(fault),
+        let result = match self.execute(command.request, command.identity.as_ref()) {
+            Ok(result) => Ok(result),
+            Err(ApplyError::Rejected(refusal)) => Err(refusal),
+            Err(ApplyError::Fatal(fault)) => return Err(fault),
         };
         if let Some(identity) = command.identity {
-            self.note_author(before, identity.user);
+            self.record_author(before, identity.user);
         }
-        Ok(Some(Applied {
+        Ok(Some(AppliedEntry {
             id: command.id,
             operation,
             result,
@@ -346,7 +358,7 @@ impl StateMachine {
     }
 
     /// Attributes the revisions after `before` to this user.
-    fn note_author(&mut self, before: Revision, user: String) {
+    fn record_author(&mut self, before: Revision, user: String) {
         let last = self.store.revision();
         if last == before {
             return;
@@ -355,7 +367,7 @@ impl StateMachine {
             Some(authored) if authored.last == before && authored.user == user => {
                 authored.last = last;
             }
-            _ => self.authors.push(Authored {
+            _ => self.authors.push(AuthoredRevisions {
                 first: before.next(),
                 last,
                 user,
@@ -367,9 +379,9 @@ impl StateMachine {
     /// cancel the change in consensus.
     pub fn apply_member_change(
         &mut self,
-        position: Position,
+        position: LogPosition,
         change: MemberChange,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         if position.index <= self.members_applied {
             return Ok(());
         }
@@ -383,7 +395,7 @@ impl StateMachine {
     }
 
     /// Applies only the member attributes of an entry that the database already contains.
-    fn take_attributes(&mut self, data: &Bytes) {
+    fn replay_member_attributes(&mut self, data: &Bytes) {
         if let Ok(command) = Command::decode(data)
             && let Request::SetMemberAttributes {
                 id,
@@ -401,7 +413,7 @@ impl StateMachine {
         let key = Bytes::from_static(schema::CONF_STATE);
         self.store
             .batch_mut()
-            .put(schema::META, key, configuration(voters, learners));
+            .put(schema::META, key, encode_conf_state(voters, learners));
     }
 
     /// Whether [`StateMachine::take_batch`] would return any changes.
@@ -429,27 +441,33 @@ impl StateMachine {
         self.store.take_batch()
     }
 
-    fn carry_out(
+    fn execute(
         &mut self,
         request: Request,
         identity: Option<&Identity>,
-    ) -> Result<Answer, ApplyError> {
+    ) -> Result<CommandResult, ApplyError> {
         self.check_alarms(&request)?;
         self.check_permission(&request, identity)?;
         match request {
-            Request::Nothing => Ok(Answer::Done),
-            Request::Put(put) => self.change(|writer| kv::put(writer, &put).map(Answer::Put)),
-            Request::DeleteRange(delete) => {
-                self.change(|writer| kv::delete_range(writer, &delete).map(Answer::DeleteRange))
+            Request::Noop => Ok(CommandResult::Done),
+            Request::Put(put) => {
+                self.write_txn(|writer| kv::put(writer, &put).map(CommandResult::Put))
             }
-            Request::Txn(txn) => self.change(|writer| txn::apply(writer, &txn).map(Answer::Txn)),
+            Request::DeleteRange(delete) => self.write_txn(|writer| {
+                kv::delete_range(writer, &delete).map(CommandResult::DeleteRange)
+            }),
+            Request::Txn(txn) => {
+                self.write_txn(|writer| txn::apply(writer, &txn).map(CommandResult::Txn))
+            }
             // In etcd, the compacted revision of a store without compactions is -1.
-            Request::Compact(revision) if revision < Revision(0) => Err(Refusal::Compacted.into()),
+            Request::Compact(revision) if revision < Revision(0) => {
+                Err(RequestError::Compacted.into())
+            }
             Request::Compact(revision) => {
                 self.store
                     .schedule_compaction(revision)
-                    .map_err(Refusal::from)?;
-                Ok(Answer::Done)
+                    .map_err(RequestError::from)?;
+                Ok(CommandResult::Done)
             }
             Request::Alarm(alarm) => Ok(self.alarm(alarm)),
             Request::LeaseGrant { id, ttl } => {
@@ -457,33 +475,33 @@ impl StateMachine {
                 let batch = self.store.batch_mut();
                 let ttl = self.leases.grant(id, ttl, ttl_min, batch)?;
                 self.lease_changes.push(LeaseChange::Granted { id, ttl });
-                Ok(Answer::LeaseGranted(ttl))
+                Ok(CommandResult::LeaseGranted(ttl))
             }
             // Handled separately because it is the most frequent auth request, and does not require a copy of the users
             // and roles.
             Request::Auth(AuthRequest::Authenticate { name, token }) => {
                 // etcd 3.5 and later name a token after the entry before its login, and accept no other number.
                 let index = self.applied.index - 1;
-                let change = self.auth.let_in(name, token, index)?;
+                let change = self.auth.authenticate(name, token, index)?;
                 self.auth_changes.push(change);
-                Ok(Answer::Authenticated { index })
+                Ok(CommandResult::Authenticated { index })
             }
             Request::Auth(request) => {
                 let index = self.applied.index;
                 let auth = Arc::make_mut(&mut self.auth);
                 let changes = &mut self.auth_changes;
                 auth.apply(request, index, self.store.batch_mut(), changes)?;
-                Ok(Answer::Done)
+                Ok(CommandResult::Done)
             }
             Request::LeaseRevoke(id) => self.revoke(id),
             Request::LeaseCheckpoint(leases) => {
                 self.checkpoint(&leases);
-                Ok(Answer::Done)
+                Ok(CommandResult::Done)
             }
             Request::SetClusterVersion(version) => {
                 let batch = self.store.batch_mut();
                 Arc::make_mut(&mut self.members).set_version(version, &self.downgrade, batch);
-                Ok(Answer::Done)
+                Ok(CommandResult::Done)
             }
             Request::SetMemberAttributes {
                 id,
@@ -492,7 +510,7 @@ impl StateMachine {
             } => {
                 let batch = self.store.batch_mut();
                 Arc::make_mut(&mut self.members).set_attributes(id, name, client_urls, batch);
-                Ok(Answer::Done)
+                Ok(CommandResult::Done)
             }
             Request::SetDowngrade { enabled, version } => {
                 let downgrade = Downgrade {
@@ -504,43 +522,43 @@ impl StateMachine {
                     .batch_mut()
                     .put(schema::CLUSTER, key, go_json(&downgrade).into());
                 self.downgrade = Arc::new(downgrade);
-                Ok(Answer::Done)
+                Ok(CommandResult::Done)
             }
         }
     }
 
     /// Runs a write transaction. `body` must check everything before it changes anything.
-    fn change(
+    fn write_txn(
         &mut self,
-        act: impl FnOnce(&mut Writer<'_>) -> Result<Answer, ApplyError>,
-    ) -> Result<Answer, ApplyError> {
-        let mut writer = Writer {
-            change: self.store.change(),
+        body: impl FnOnce(&mut KvWriter<'_>) -> Result<CommandResult, ApplyError>,
+    ) -> Result<CommandResult, ApplyError> {
+        let mut writer = KvWriter {
+            change: self.store.write_txn(),
             leases: &mut self.leases,
         };
-        let answer = act(&mut writer)?;
+        let result = body(&mut writer)?;
         self.changes.extend(writer.change.finish());
-        Ok(answer)
+        Ok(result)
     }
 
     /// Deletes the keys of a lease in one revision, then the lease.
-    fn revoke(&mut self, id: LeaseId) -> Result<Answer, ApplyError> {
-        let lease = self.leases.get(id).ok_or(Refusal::LeaseNotFound)?;
+    fn revoke(&mut self, id: LeaseId) -> Result<CommandResult, ApplyError> {
+        let lease = self.leases.get(id).ok_or(RequestError::LeaseNotFound)?;
         let keys: Vec<Bytes> = lease.keys().cloned().collect();
-        self.change(|writer| {
+        self.write_txn(|writer| {
             for key in keys {
                 writer.delete(&KeyRange::Single(key));
             }
-            Ok(Answer::Done)
+            Ok(CommandResult::Done)
         })?;
         self.leases.remove(id, self.store.batch_mut());
         self.lease_changes.push(LeaseChange::Revoked(id));
-        Ok(Answer::Done)
+        Ok(CommandResult::Done)
     }
 
     fn checkpoint(&mut self, leases: &[(LeaseId, i64)]) {
         let durably =
-            self.settings.persist_lease_checkpoints || self.members.is_version_since(3, 6);
+            self.settings.persist_lease_checkpoints || self.members.is_version_at_least(3, 6);
         for &(id, remaining) in leases {
             let batch = durably.then(|| self.store.batch_mut());
             self.leases.checkpoint(id, remaining, batch);
@@ -555,12 +573,12 @@ impl StateMachine {
         &self,
         request: &Request,
         identity: Option<&Identity>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let (auth, leases) = (&self.auth, &self.leases);
         match request {
             Request::Put(put) => auth.check_put(identity, leases, put),
             Request::DeleteRange(delete) => {
-                auth.check_delete(identity, &delete.keys, delete.previous)
+                auth.check_delete(identity, &delete.keys, delete.prev_kv)
             }
             Request::Txn(txn) => auth.check_txn(identity, leases, txn),
             Request::LeaseRevoke(id) => auth.check_lease(identity, leases, *id),
@@ -570,17 +588,17 @@ impl StateMachine {
         }
     }
 
-    fn check_alarms(&self, request: &Request) -> Result<(), Refusal> {
+    fn check_alarms(&self, request: &Request) -> Result<(), RequestError> {
         let changes_keys = matches!(
             request,
             Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_)
         );
-        let else_stopped = matches!(
+        let is_compaction_or_lease = matches!(
             request,
             Request::Compact(_) | Request::LeaseGrant { .. } | Request::LeaseRevoke(_)
         );
-        if (changes_keys || else_stopped) && self.alarms.any(AlarmKind::Corrupt) {
-            return Err(Refusal::Corrupt);
+        if (changes_keys || is_compaction_or_lease) && self.alarms.any(AlarmKind::Corrupt) {
+            return Err(RequestError::Corrupt);
         }
         let grows = match request {
             Request::Put(_) | Request::LeaseGrant { .. } => true,
@@ -588,18 +606,19 @@ impl StateMachine {
             _ => false,
         };
         if grows && self.alarms.any(AlarmKind::NoSpace) {
-            return Err(Refusal::NoSpace);
+            return Err(RequestError::NoSpace);
         }
         Ok(())
     }
 
-    fn alarm(&mut self, request: AlarmRequest) -> Answer {
+    fn alarm(&mut self, request: AlarmRequest) -> CommandResult {
         let batch = self.store.batch_mut();
-        Answer::Alarms(match request {
-            AlarmRequest::Nothing => Vec::new(),
+        CommandResult::Alarms(match request {
+            AlarmRequest::Noop => Vec::new(),
             AlarmRequest::List(kind) => {
-                let wanted = |alarm: &crate::Alarm| kind.is_none_or(|kind| alarm.kind == kind);
-                self.alarms.iter().filter(wanted).collect()
+                let is_requested =
+                    |alarm: &crate::Alarm| kind.is_none_or(|kind| alarm.kind == kind);
+                self.alarms.iter().filter(is_requested).collect()
             }
             AlarmRequest::Activate(alarm) => {
                 Arc::make_mut(&mut self.alarms).activate(alarm, batch);
@@ -627,8 +646,8 @@ pub(crate) fn has_put(txn: &Txn) -> bool {
 }
 
 /// Encodes the record of the raft configuration.
-pub(crate) fn configuration(voters: &[MemberId], learners: &[MemberId]) -> Bytes {
-    let configuration = Configuration {
+pub(crate) fn encode_conf_state(voters: &[MemberId], learners: &[MemberId]) -> Bytes {
+    let configuration = ConfStateRecord {
         voters,
         learners,
         auto_leave: false,
@@ -637,16 +656,17 @@ pub(crate) fn configuration(voters: &[MemberId], learners: &[MemberId]) -> Bytes
 }
 
 /// The applied position stored in a committed state.
-pub fn read_position(committed: &Committed) -> Result<Position, Fault> {
+pub fn read_position(committed: &Committed) -> Result<LogPosition, StateMachineError> {
     let Some(meta) = committed.bucket(schema::META)? else {
-        return Ok(Position::default());
+        return Ok(LogPosition::default());
     };
     let number = |key: &[u8]| match meta.get(key)? {
         None => Ok(0),
-        Some(value) => schema::decode_u64(&value)
-            .ok_or_else(|| Fault::record(schema::META, key, &"not a number of eight bytes")),
+        Some(value) => schema::decode_u64(&value).ok_or_else(|| {
+            StateMachineError::invalid_record(schema::META, key, &"not a number of eight bytes")
+        }),
     };
-    Ok(Position {
+    Ok(LogPosition {
         index: number(schema::CONSISTENT_INDEX)?,
         term: number(schema::TERM)?,
     })

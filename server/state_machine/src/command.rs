@@ -8,7 +8,9 @@ use std::num::NonZeroUsize;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use mvcc::{Content, Filters, KeyRange, LeaseId, Order, RangeQuery, Revision, SortBy};
+use mvcc::{
+    KeyRange, LeaseId, RangeContent, RangeOrder, RangeQuery, Revision, RevisionFilters, SortBy,
+};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use proto::authpb;
@@ -34,10 +36,10 @@ pub struct Identity {
 
 impl Identity {
     /// The identity in this header, if it has one.
-    pub(crate) fn of(header: wire::RequestHeader) -> Option<Identity> {
+    pub(crate) fn from_header(header: wire::RequestHeader) -> Option<Identity> {
         // A certificate without a common name results in a user without a name, who has no permissions.
-        let has_one = !header.username.is_empty() || header.auth_revision > 0;
-        has_one.then_some(Identity {
+        let has_identity = !header.username.is_empty() || header.auth_revision > 0;
+        has_identity.then_some(Identity {
             user: header.username,
             auth_revision: header.auth_revision,
         })
@@ -52,7 +54,7 @@ pub struct Command {
     /// The authenticated user, if any.
     pub identity: Option<Identity>,
     /// Whether it is encoded as an etcd v2 request.
-    pub is_of_old_api: bool,
+    pub is_v2_request: bool,
     /// The request.
     pub request: Request,
 }
@@ -61,7 +63,7 @@ pub struct Command {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Request {
     /// No operation: a new leader's first entry, or a logged read, whose result only the proposing member needs.
-    Nothing,
+    Noop,
     /// Puts a key.
     Put(Put),
     /// Deletes keys.
@@ -115,7 +117,7 @@ pub struct Put {
     /// The lease to attach the key to.
     pub lease: PutLease,
     /// Whether to return the previous pair.
-    pub previous: bool,
+    pub prev_kv: bool,
 }
 
 /// The lease that a key is attached to after a put.
@@ -135,7 +137,7 @@ pub struct DeleteRange {
     /// The keys to delete.
     pub keys: KeyRange,
     /// Whether to return the previous pairs.
-    pub previous: bool,
+    pub prev_kv: bool,
 }
 
 /// A transaction: evaluates compares, then executes one of two lists of operations.
@@ -178,14 +180,14 @@ pub struct Compare {
     /// Which keys.
     pub keys: KeyRange,
     /// The comparison operator.
-    pub relation: Relation,
+    pub operator: CompareOperator,
     /// The field and the value to compare it with.
-    pub operand: Operand,
+    pub operand: CompareOperand,
 }
 
 /// A comparison operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Relation {
+pub enum CompareOperator {
     /// The field equals the operand.
     Equal,
     /// The field is greater than the operand.
@@ -200,7 +202,7 @@ pub enum Relation {
 
 /// The field to compare, and the value to compare it with.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Operand {
+pub enum CompareOperand {
     /// Number of changes since creation; 0 for a missing key.
     Version(i64),
     /// Revision of the creation; 0 for a missing key.
@@ -357,7 +359,7 @@ pub enum AlarmRequest {
     /// Clears an alarm.
     Deactivate(Alarm),
     /// No operation: an alarm without a kind, or an unknown action.
-    Nothing,
+    Noop,
 }
 
 /// Why an entry of the log cannot be applied.
@@ -376,33 +378,33 @@ pub enum CommandError {
 impl Command {
     /// Decodes the data of a normal entry.
     pub fn decode(data: &Bytes) -> Result<Command, CommandError> {
-        match usual::command(data) {
+        match usual::try_decode(data) {
             Some(command) => Ok(command),
-            None => Command::decode_any(data),
+            None => Command::decode_general(data),
         }
     }
 
     /// Decodes an entry of any form.
-    pub(crate) fn decode_any(data: &Bytes) -> Result<Command, CommandError> {
+    pub(crate) fn decode_general(data: &Bytes) -> Result<Command, CommandError> {
         if data.is_empty() {
             return Ok(Command {
                 id: RequestId(0),
                 identity: None,
-                is_of_old_api: false,
-                request: Request::Nothing,
+                is_v2_request: false,
+                request: Request::Noop,
             });
         }
         let malformed = |error: prost::DecodeError| CommandError::Malformed(error.to_string());
-        if Command::is_of_old_api(data) {
+        if Command::is_v2_request(data) {
             let request = wire::Request::decode(data.clone()).map_err(malformed)?;
             return Ok(Command {
                 id: RequestId(request.id.unwrap_or_default()),
                 identity: None,
-                is_of_old_api: true,
+                is_v2_request: true,
                 request: request_from_v2(&request)?,
             });
         }
-        let (txn, others) = nested::split(data)?;
+        let (txn, others) = nested::split_txn(data)?;
         let message: wire::InternalRaftRequest =
             foreign_text::decode(".etcdserverpb.InternalRaftRequest", &others)?;
         let header_id = message.header.as_ref().map_or(0, |header| header.id);
@@ -413,10 +415,10 @@ impl Command {
         });
         Ok(Command {
             id,
-            identity: message.header.clone().and_then(Identity::of),
-            is_of_old_api: false,
+            identity: message.header.clone().and_then(Identity::from_header),
+            is_v2_request: false,
             request: match txn {
-                Some(txn) => Request::Txn(nested::txn(&txn, 0)?),
+                Some(txn) => Request::Txn(nested::decode_txn(&txn, 0)?),
                 None => request_from(message)?,
             },
         })
@@ -425,9 +427,9 @@ impl Command {
     /// Whether the data of a normal entry is an etcd v2 request. Releases up to 3.5 use these to publish member
     /// attributes and the cluster version. A v2 request has its method in field 2, where newer requests have a message
     /// that is never used.
-    pub fn is_of_old_api(data: &Bytes) -> bool {
+    pub fn is_v2_request(data: &Bytes) -> bool {
         const METHODS: [&str; 5] = ["PUT", "QGET", "SYNC", "POST", "DELETE"];
-        if !has_field(data, 2) {
+        if !may_have_field(data, 2) {
             return false;
         }
         let request = wire::Request::decode(data.clone());
@@ -437,13 +439,13 @@ impl Command {
 }
 
 /// Whether a message has this field, or is malformed before the field is reached.
-fn has_field(mut message: &[u8], wanted: u32) -> bool {
+fn may_have_field(mut message: &[u8], field_number: u32) -> bool {
     while !message.is_empty() {
         let Ok((field, kind)) = decode_key(&mut message) else {
             return true;
         };
         let skipped = skip_field(kind, field, &mut message, DecodeContext::default());
-        if field == wanted || skipped.is_err() {
+        if field == field_number || skipped.is_err() {
             return true;
         }
     }
@@ -453,7 +455,7 @@ fn has_field(mut message: &[u8], wanted: u32) -> bool {
 fn request_from_v2(request: &wire::Request) -> Result<Request, CommandError> {
     // etcd 3.4 logs a QGET for every health check, and SYNC to expire v2 keys.
     if let Some("QGET" | "SYNC") = request.method.as_deref() {
-        return Ok(Request::Nothing);
+        return Ok(Request::Noop);
     }
     let path = request.path.as_deref().unwrap_or_default();
     let value = request.val.as_deref().unwrap_or_default();
@@ -532,7 +534,7 @@ fn request_from(message: wire::InternalRaftRequest) -> Result<Request, CommandEr
             version: downgrade.ver,
         });
     }
-    let questions = [
+    let is_read = [
         message.range.is_some(),
         message.auth_status.is_some(),
         message.auth_user_get.is_some(),
@@ -541,8 +543,8 @@ fn request_from(message: wire::InternalRaftRequest) -> Result<Request, CommandEr
         message.auth_role_list.is_some(),
         message.downgrade_version_test.is_some(),
     ];
-    if questions.contains(&true) {
-        return Ok(Request::Nothing);
+    if is_read.contains(&true) {
+        return Ok(Request::Noop);
     }
     match auth_request_from(message) {
         Some(request) => Ok(Request::Auth(request)),
@@ -569,7 +571,7 @@ fn auth_request_from(message: wire::InternalRaftRequest) -> Option<AuthRequest> 
         let no_password = add.options.is_some_and(|options| options.no_password);
         let hash = match no_password {
             true => NewPassword::Hash(Bytes::new()),
-            false => new_password(&add.hashed_password, add.password),
+            false => decode_password(&add.hashed_password, add.password),
         };
         return Some(AuthRequest::UserAdd {
             name: add.name,
@@ -583,7 +585,7 @@ fn auth_request_from(message: wire::InternalRaftRequest) -> Option<AuthRequest> 
     if let Some(change) = message.auth_user_change_password {
         return Some(AuthRequest::UserChangePassword {
             name: change.name,
-            hash: new_password(&change.hashed_password, change.password),
+            hash: decode_password(&change.hashed_password, change.password),
         });
     }
     if let Some(grant) = message.auth_user_grant_role {
@@ -621,7 +623,7 @@ fn auth_request_from(message: wire::InternalRaftRequest) -> Option<AuthRequest> 
 }
 
 /// Decodes a password. A hash is encoded in base64, but the member that received the request may not have checked it.
-fn new_password(hashed: &str, plain: String) -> NewPassword {
+fn decode_password(hashed: &str, plain: String) -> NewPassword {
     if hashed.is_empty() && !plain.is_empty() {
         return NewPassword::Plain(plain);
     }
@@ -629,7 +631,7 @@ fn new_password(hashed: &str, plain: String) -> NewPassword {
     let hashed = hashed.replace(['\r', '\n'], "");
     match STANDARD.decode(hashed) {
         Ok(hash) => NewPassword::Hash(hash.into()),
-        Err(_) => NewPassword::Unreadable,
+        Err(_) => NewPassword::InvalidBase64,
     }
 }
 
@@ -658,7 +660,7 @@ impl From<wire::PutRequest> for Put {
             key: put.key,
             value,
             lease,
-            previous: put.prev_kv,
+            prev_kv: put.prev_kv,
         }
     }
 }
@@ -667,7 +669,7 @@ impl From<wire::DeleteRangeRequest> for DeleteRange {
     fn from(delete: wire::DeleteRangeRequest) -> DeleteRange {
         DeleteRange {
             keys: key_range(delete.key, delete.range_end),
-            previous: delete.prev_kv,
+            prev_kv: delete.prev_kv,
         }
     }
 }
@@ -676,9 +678,9 @@ impl From<wire::DeleteRangeRequest> for DeleteRange {
 pub fn range_query(range: wire::RangeRequest) -> RangeQuery {
     let bound = |revision: i64| (revision != 0).then_some(Revision(revision));
     let content = match (range.count_only, range.keys_only) {
-        (true, _) => Content::CountOnly,
-        (false, true) => Content::KeysOnly,
-        (false, false) => Content::Pairs,
+        (true, _) => RangeContent::CountOnly,
+        (false, true) => RangeContent::KeysOnly,
+        (false, false) => RangeContent::Pairs,
     };
     RangeQuery {
         keys: key_range(range.key, range.range_end),
@@ -687,7 +689,7 @@ pub fn range_query(range: wire::RangeRequest) -> RangeQuery {
             .ok()
             .and_then(NonZeroUsize::new),
         content,
-        filters: Filters {
+        filters: RevisionFilters {
             mod_revision_min: bound(range.min_mod_revision),
             mod_revision_max: bound(range.max_mod_revision),
             create_revision_min: bound(range.min_create_revision),
@@ -701,9 +703,9 @@ pub fn range_query(range: wire::RangeRequest) -> RangeQuery {
             _ => SortBy::Key,
         },
         order: match range.sort_order {
-            1 => Order::Ascending,
-            2 => Order::Descending,
-            _ => Order::Unspecified,
+            1 => RangeOrder::Ascending,
+            2 => RangeOrder::Descending,
+            _ => RangeOrder::Unspecified,
         },
     }
 }
@@ -714,7 +716,7 @@ impl TryFrom<wire::TxnRequest> for Txn {
     fn try_from(txn: wire::TxnRequest) -> Result<Txn, CommandError> {
         let operations = |list: Vec<wire::RequestOp>| {
             list.into_iter()
-                .map(operation)
+                .map(decode_operation)
                 .collect::<Result<Vec<_>, _>>()
         };
         Ok(Txn {
@@ -725,7 +727,7 @@ impl TryFrom<wire::TxnRequest> for Txn {
     }
 }
 
-pub(crate) fn operation(operation: wire::RequestOp) -> Result<Operation, CommandError> {
+pub(crate) fn decode_operation(operation: wire::RequestOp) -> Result<Operation, CommandError> {
     use wire::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange, RequestTxn};
     match operation.request {
         Some(RequestRange(range)) => {
@@ -747,46 +749,46 @@ pub(crate) fn operation(operation: wire::RequestOp) -> Result<Operation, Command
 impl From<wire::Compare> for Compare {
     fn from(compare: wire::Compare) -> Compare {
         use wire::compare::TargetUnion;
-        let number = |wanted: fn(&TargetUnion) -> Option<i64>| {
+        let number = |extract: fn(&TargetUnion) -> Option<i64>| {
             compare
                 .target_union
                 .as_ref()
-                .and_then(wanted)
+                .and_then(extract)
                 .unwrap_or_default()
         };
         let operand = match compare.target {
-            0 => Operand::Version(number(|operand| match operand {
+            0 => CompareOperand::Version(number(|operand| match operand {
                 TargetUnion::Version(version) => Some(*version),
                 _ => None,
             })),
-            1 => Operand::CreateRevision(number(|operand| match operand {
+            1 => CompareOperand::CreateRevision(number(|operand| match operand {
                 TargetUnion::CreateRevision(revision) => Some(*revision),
                 _ => None,
             })),
-            2 => Operand::ModRevision(number(|operand| match operand {
+            2 => CompareOperand::ModRevision(number(|operand| match operand {
                 TargetUnion::ModRevision(revision) => Some(*revision),
                 _ => None,
             })),
-            3 => Operand::Value(match &compare.target_union {
+            3 => CompareOperand::Value(match &compare.target_union {
                 Some(TargetUnion::Value(value)) => value.clone(),
                 _ => Bytes::new(),
             }),
-            4 => Operand::Lease(number(|operand| match operand {
+            4 => CompareOperand::Lease(number(|operand| match operand {
                 TargetUnion::Lease(lease) => Some(*lease),
                 _ => None,
             })),
-            _ => Operand::Unknown,
+            _ => CompareOperand::Unknown,
         };
-        let relation = match compare.result {
-            0 => Relation::Equal,
-            1 => Relation::Greater,
-            2 => Relation::Less,
-            3 => Relation::NotEqual,
-            _ => Relation::Any,
+        let operator = match compare.result {
+            0 => CompareOperator::Equal,
+            1 => CompareOperator::Greater,
+            2 => CompareOperator::Less,
+            3 => CompareOperator::NotEqual,
+            _ => CompareOperator::Any,
         };
         Compare {
             keys: key_range(compare.key, compare.range_end),
-            relation,
+            operator,
             operand,
         }
     }
@@ -804,14 +806,14 @@ impl From<wire::AlarmRequest> for AlarmRequest {
             (0, _) if kind.is_some() => AlarmRequest::List(kind),
             (1, Some(alarm)) => AlarmRequest::Activate(alarm),
             (2, Some(alarm)) => AlarmRequest::Deactivate(alarm),
-            _ => AlarmRequest::Nothing,
+            _ => AlarmRequest::Noop,
         }
     }
 }
 
 /// Decodes a configuration change of the log. `kind` is etcd's number: 0 for add or promote, 1 for remove, 2 for
 /// update, 3 for add a learner.
-pub fn member_change(
+pub fn decode_member_change(
     kind: i32,
     node_id: u64,
     context: &[u8],

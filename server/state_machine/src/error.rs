@@ -2,7 +2,7 @@
 
 /// A request that cannot be fulfilled. Every member rejects it in the same way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum RequestError {
     /// The revision is older than the last compaction.
     #[error("required revision has been compacted")]
     Compacted,
@@ -98,27 +98,27 @@ pub enum Refusal {
     PeerUrlExists,
 }
 
-impl From<mvcc::Refusal> for Refusal {
-    fn from(refusal: mvcc::Refusal) -> Refusal {
-        match refusal {
-            mvcc::Refusal::Compacted { .. } => Refusal::Compacted,
-            mvcc::Refusal::FutureRevision { .. } => Refusal::FutureRevision,
+impl From<mvcc::RevisionError> for RequestError {
+    fn from(request_error: mvcc::RevisionError) -> RequestError {
+        match request_error {
+            mvcc::RevisionError::Compacted { .. } => RequestError::Compacted,
+            mvcc::RevisionError::FutureRevision { .. } => RequestError::FutureRevision,
         }
     }
 }
 
 /// A fatal error: the member must stop.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub enum StateMachineError {
     /// The key space cannot be read.
     #[error(transparent)]
-    Mvcc(#[from] mvcc::Fault),
+    Mvcc(#[from] mvcc::MvccError),
     /// The database file cannot be read.
     #[error(transparent)]
-    Storage(#[from] storage::Fault),
+    Storage(#[from] storage::StorageError),
     /// A record of the database is invalid.
     #[error("bucket {bucket}, key {key}: {what}; restore this member from a backup or replace it")]
-    Record {
+    InvalidRecord {
         /// The bucket.
         bucket: String,
         /// The record's key, in printable form.
@@ -139,7 +139,7 @@ pub enum Fault {
         "the database of a snapshot at entry {index} contains entries up to {applied}; \
          replace this member, or the leader if it sends such snapshots to other members too"
     )]
-    Ahead {
+    AheadOfSnapshot {
         /// Index of the last entry in the database.
         applied: u64,
         /// Index of the snapshot.
@@ -147,9 +147,13 @@ pub enum Fault {
     },
 }
 
-impl Fault {
-    pub(crate) fn record(bucket: &str, key: &[u8], what: &dyn std::fmt::Display) -> Fault {
-        Fault::Record {
+impl StateMachineError {
+    pub(crate) fn invalid_record(
+        bucket: &str,
+        key: &[u8],
+        what: &dyn std::fmt::Display,
+    ) -> StateMachineError {
+        StateMachineError::InvalidRecord {
             bucket: bucket.to_owned(),
             key: key.escape_ascii().to_string(),
             what: what.to_string(),
@@ -162,23 +166,23 @@ impl Fault {
 pub enum ApplyError {
     /// The request was rejected.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] RequestError),
     /// The member must stop.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    Fatal(#[from] StateMachineError),
 }
 
 impl From<mvcc::ReadError> for ApplyError {
     fn from(error: mvcc::ReadError) -> ApplyError {
         match error {
-            mvcc::ReadError::Refused(refusal) => ApplyError::Refused(refusal.into()),
-            mvcc::ReadError::Fault(fault) => ApplyError::Fault(fault.into()),
+            mvcc::ReadError::Rejected(request_error) => ApplyError::Rejected(request_error.into()),
+            mvcc::ReadError::Fatal(error) => ApplyError::Fatal(error.into()),
         }
     }
 }
 
-impl From<mvcc::Fault> for ApplyError {
-    fn from(fault: mvcc::Fault) -> ApplyError {
-        ApplyError::Fault(fault.into())
+impl From<mvcc::MvccError> for ApplyError {
+    fn from(error: mvcc::MvccError) -> ApplyError {
+        ApplyError::Fatal(error.into())
     }
 }

@@ -18,25 +18,25 @@ pub(crate) const FIXED_32: u8 = 5;
 const VARINT_BYTES_MAX: usize = 10;
 
 /// A field of an encoded message.
-pub(crate) struct Field {
+pub(crate) struct ProtoField {
     pub(crate) number: u64,
     pub(crate) wire_type: u8,
     /// The payload of a length-delimited field.
     pub(crate) value: Range<usize>,
     /// The field with its key and length.
-    pub(crate) whole: Range<usize>,
+    pub(crate) span: Range<usize>,
 }
 
-impl Field {
+impl ProtoField {
     /// The field that begins at `at`, which is advanced past it; `None` at the end of the message.
-    pub(crate) fn next(data: &[u8], at: &mut usize) -> Result<Option<Field>, CommandError> {
+    pub(crate) fn next(data: &[u8], at: &mut usize) -> Result<Option<ProtoField>, CommandError> {
         if *at == data.len() {
             return Ok(None);
         }
-        let field = Field::read(data, *at).ok_or_else(|| {
+        let field = ProtoField::read(data, *at).ok_or_else(|| {
             CommandError::Malformed(format!("the field at byte {at} is truncated or invalid"))
         })?;
-        *at = field.whole.end;
+        *at = field.span.end;
         Ok(Some(field))
     }
 
@@ -44,27 +44,27 @@ impl Field {
         self.wire_type == LENGTH_DELIMITED
     }
 
-    fn read(data: &[u8], start: usize) -> Option<Field> {
-        let mut field = Field::token(data, start)?;
+    fn read(data: &[u8], start: usize) -> Option<ProtoField> {
+        let mut field = ProtoField::read_token(data, start)?;
         let mut open_groups = match field.wire_type {
             START_GROUP => 1_usize,
             END_GROUP => return None,
             _ => 0,
         };
         while open_groups > 0 {
-            let inner = Field::token(data, field.whole.end)?;
+            let inner = ProtoField::read_token(data, field.span.end)?;
             match inner.wire_type {
                 START_GROUP => open_groups += 1,
                 END_GROUP => open_groups -= 1,
                 _ => {}
             }
-            field.whole.end = inner.whole.end;
+            field.span.end = inner.span.end;
         }
         Some(field)
     }
 
     /// One key and its value. The start and the end of a group have no value.
-    fn token(data: &[u8], start: usize) -> Option<Field> {
+    fn read_token(data: &[u8], start: usize) -> Option<ProtoField> {
         let mut at = start;
         let key = varint(data, &mut at)?;
         let wire_type = (key & 7) as u8;
@@ -77,11 +77,11 @@ impl Field {
             _ => return None,
         };
         let end = at.checked_add(length).filter(|end| *end <= data.len())?;
-        Some(Field {
+        Some(ProtoField {
             number: key >> 3,
             wire_type,
             value: at..end,
-            whole: start..end,
+            span: start..end,
         })
     }
 }

@@ -18,21 +18,22 @@ use prost_types::FileDescriptorSet;
 use prost_types::field_descriptor_proto::{Label, Type};
 
 use crate::command::CommandError;
-use crate::field::{FIXED_32, FIXED_64, Field, LENGTH_DELIMITED, VARINT};
+use crate::field::{FIXED_32, FIXED_64, LENGTH_DELIMITED, ProtoField, VARINT};
 
 /// The character for the byte 0; only 0x80 and above occur.
-const FIRST: u32 = 0x10_FF00;
+const ESCAPE_BASE: u32 = 0x10_FF00;
 
 /// The string for the bytes of a name.
 pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     let push_bytes = |text: &mut String, bytes: &[u8]| {
-        let of_byte = |byte: &u8| char::from_u32(FIRST + u32::from(*byte)).expect("a character");
-        text.extend(bytes.iter().map(of_byte));
+        let to_char =
+            |byte: &u8| char::from_u32(ESCAPE_BASE + u32::from(*byte)).expect("a character");
+        text.extend(bytes.iter().map(to_char));
     };
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            match byte_of(character) {
+            match escaped_byte(character) {
                 // A literal character of the reserved range would later be mistaken for an escaped byte.
                 Some(_) => push_bytes(&mut text, character.encode_utf8(&mut [0; 4]).as_bytes()),
                 None => text.push(character),
@@ -45,12 +46,15 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
 
 /// The bytes that [`escape`] made this string from.
 pub(crate) fn unescape(text: &str) -> Cow<'_, [u8]> {
-    if !text.chars().any(|character| byte_of(character).is_some()) {
+    if !text
+        .chars()
+        .any(|character| escaped_byte(character).is_some())
+    {
         return Cow::Borrowed(text.as_bytes());
     }
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
-        match byte_of(character) {
+        match escaped_byte(character) {
             Some(byte) => bytes.push(byte),
             None => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
         }
@@ -60,7 +64,7 @@ pub(crate) fn unescape(text: &str) -> Cow<'_, [u8]> {
 
 /// The name as Go's JSON encoder writes it: a replacement character for each invalid byte.
 pub(crate) fn as_json_text(text: String) -> String {
-    let replaced = |character| match byte_of(character) {
+    let replaced = |character| match escaped_byte(character) {
         Some(_) => char::REPLACEMENT_CHARACTER,
         None => character,
     };
@@ -70,8 +74,8 @@ pub(crate) fn as_json_text(text: String) -> String {
     }
 }
 
-fn byte_of(character: char) -> Option<u8> {
-    let byte = u32::from(character).checked_sub(FIRST)?;
+fn escaped_byte(character: char) -> Option<u8> {
+    let byte = u32::from(character).checked_sub(ESCAPE_BASE)?;
     u8::try_from(byte).ok().filter(|byte| *byte >= 0x80)
 }
 
@@ -87,8 +91,8 @@ pub(crate) fn decode<M: Message + Default>(name: &str, data: &Bytes) -> Result<M
 /// The known fields of the encoded message `name`, with [`escape`] applied to its strings; `None` if it is not such a
 /// message.
 pub(crate) fn escaped_message(name: &str, data: &[u8]) -> Option<Vec<u8>> {
-    let change = |text: &[u8]| escape(text).into_bytes();
-    rewritten(name, data, &change)
+    let transform = |text: &[u8]| escape(text).into_bytes();
+    rewrite_message(name, data, &transform)
 }
 
 /// The encoded message `name` with its text as it was before [`escape`].
@@ -97,15 +101,15 @@ pub(crate) fn unescaped_message(name: &str, data: Vec<u8>) -> Vec<u8> {
     if !data.contains(&0xF4) {
         return data;
     }
-    let change = |text: &[u8]| match std::str::from_utf8(text) {
+    let transform = |text: &[u8]| match std::str::from_utf8(text) {
         Ok(text) => unescape(text).into_owned(),
         Err(_) => text.to_owned(),
     };
-    rewritten(name, &data, &change).unwrap_or(data)
+    rewrite_message(name, &data, &transform).unwrap_or(data)
 }
 
 /// The type of a field's value.
-enum Content {
+enum FieldKind {
     Text,
     /// A message of the type with this name.
     Message(String),
@@ -114,7 +118,7 @@ enum Content {
 
 /// The fields of each message, by number and wire type. To etcd 3.7, a known number with another wire type is an unknown
 /// field.
-type Schema = HashMap<String, HashMap<(u64, u8), Content>>;
+type Schema = HashMap<String, HashMap<(u64, u8), FieldKind>>;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     let files = FileDescriptorSet::decode(proto::DESCRIPTORS).expect("compiled in");
@@ -127,15 +131,18 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
                 let number = u64::try_from(field.number()).expect("positive");
                 if field.label() == Label::Repeated {
                     // Packed numbers.
-                    fields.insert((number, LENGTH_DELIMITED), Content::Other);
+                    fields.insert((number, LENGTH_DELIMITED), FieldKind::Other);
                 }
                 let (wire_type, content) = match field.r#type() {
-                    Type::String => (LENGTH_DELIMITED, Content::Text),
-                    Type::Message => (LENGTH_DELIMITED, Content::Message(field.type_name().into())),
-                    Type::Bytes => (LENGTH_DELIMITED, Content::Other),
-                    Type::Double | Type::Fixed64 | Type::Sfixed64 => (FIXED_64, Content::Other),
-                    Type::Float | Type::Fixed32 | Type::Sfixed32 => (FIXED_32, Content::Other),
-                    _ => (VARINT, Content::Other),
+                    Type::String => (LENGTH_DELIMITED, FieldKind::Text),
+                    Type::Message => (
+                        LENGTH_DELIMITED,
+                        FieldKind::Message(field.type_name().into()),
+                    ),
+                    Type::Bytes => (LENGTH_DELIMITED, FieldKind::Other),
+                    Type::Double | Type::Fixed64 | Type::Sfixed64 => (FIXED_64, FieldKind::Other),
+                    Type::Float | Type::Fixed32 | Type::Sfixed32 => (FIXED_32, FieldKind::Other),
+                    _ => (VARINT, FieldKind::Other),
                 };
                 fields.insert((number, wire_type), content);
             }
@@ -144,19 +151,23 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     schema
 });
 
-fn rewritten(name: &str, data: &[u8], change: &dyn Fn(&[u8]) -> Vec<u8>) -> Option<Vec<u8>> {
+fn rewrite_message(
+    name: &str,
+    data: &[u8],
+    transform: &dyn Fn(&[u8]) -> Vec<u8>,
+) -> Option<Vec<u8>> {
     let fields = SCHEMA.get(name)?;
     let mut message = Vec::with_capacity(data.len());
     let mut at = 0;
-    while let Some(field) = Field::next(data, &mut at).ok()? {
+    while let Some(field) = ProtoField::next(data, &mut at).ok()? {
         let value = match fields.get(&(field.number, field.wire_type)) {
             None => continue,
-            Some(Content::Other) => {
-                message.extend_from_slice(&data[field.whole]);
+            Some(FieldKind::Other) => {
+                message.extend_from_slice(&data[field.span]);
                 continue;
             }
-            Some(Content::Text) => change(&data[field.value]),
-            Some(Content::Message(name)) => rewritten(name, &data[field.value], change)?,
+            Some(FieldKind::Text) => transform(&data[field.value]),
+            Some(FieldKind::Message(name)) => rewrite_message(name, &data[field.value], transform)?,
         };
         encode_varint(field.number << 3 | u64::from(field.wire_type), &mut message);
         encode_varint(value.len() as u64, &mut message);
@@ -175,7 +186,7 @@ mod tests {
     const REQUEST: &str = ".etcdserverpb.InternalRaftRequest";
 
     #[test]
-    fn names_of_other_encodings_are_one_string_each() {
+    fn non_utf8_names_are_escaped_reversibly() {
         assert_eq!(escape(b"caf\xe9"), "caf\u{10FFE9}");
         assert_eq!(*unescape("caf\u{10FFE9}"), *b"caf\xe9");
         assert_eq!(as_json_text(escape(b"caf\xe9")), "caf\u{FFFD}");
@@ -189,13 +200,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_two_names_become_one(bytes: Vec<u8>) {
+        fn escaping_is_injective(bytes: Vec<u8>) {
             let escaped = escape(&bytes);
             prop_assert_eq!(&*unescape(&escaped), &bytes[..]);
         }
 
         #[test]
-        fn messages_come_back_as_they_were(name: String, user: String, id: u64) {
+        fn escaped_messages_round_trip(name: String, user: String, id: u64) {
             let request = InternalRaftRequest {
                 header: Some(RequestHeader { id, username: user, auth_revision: 7 }),
                 auth_role_add: Some(AuthRoleAddRequest { name }),
@@ -208,7 +219,7 @@ mod tests {
         }
 
         #[test]
-        fn other_bytes_are_no_message_or_one_that_can_be_read(bytes: Vec<u8>) {
+        fn escaping_arbitrary_bytes_is_safe(bytes: Vec<u8>) {
             if let Some(escaped) = escaped_message(REQUEST, &bytes) {
                 prop_assert!(unescaped_message(REQUEST, escaped).len() <= bytes.len());
             }

@@ -1,27 +1,27 @@
 //! Puts and deletions.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use mvcc::{Change, KeyRange, LeaseId, Removed};
+use mvcc::{DeletedKey, KeyRange, LeaseId, WriteTxn};
 
-use crate::answer::{DeleteRangeAnswer, PutAnswer};
+use crate::answer::{DeleteRangeResult, PutResult};
 use crate::command::{DeleteRange, Put, PutLease};
-use crate::error::{ApplyError, Refusal};
+use crate::error::{ApplyError, RequestError};
 use crate::lease::Leases;
 
 /// A write transaction that also maintains the attachment of keys to leases.
-pub(crate) struct Writer<'a> {
-    pub(crate) change: Change<'a>,
+pub(crate) struct KvWriter<'a> {
+    pub(crate) change: WriteTxn<'a>,
     pub(crate) leases: &'a mut Leases,
 }
 
-impl Writer<'_> {
+impl KvWriter<'_> {
     fn put(&mut self, key: &Bytes, value: &[u8], lease: Option<LeaseId>) {
         self.change.put(key, value, lease);
         self.leases.attach(key, lease);
     }
 
     /// Deletes the keys of a range. Returns them with the positions of their last values.
-    pub(crate) fn delete(&mut self, keys: &KeyRange) -> Vec<Removed> {
+    pub(crate) fn delete(&mut self, keys: &KeyRange) -> Vec<DeletedKey> {
         let removed = self.change.delete_range(keys);
         for key in &removed {
             self.leases.detach(&key.key);
@@ -31,14 +31,14 @@ impl Writer<'_> {
 }
 
 /// Puts a key. A rejection is returned before anything is changed.
-pub(crate) fn put(writer: &mut Writer<'_>, put: &Put) -> Result<PutAnswer, ApplyError> {
+pub(crate) fn put(writer: &mut KvWriter<'_>, put: &Put) -> Result<PutResult, ApplyError> {
     check_lease(put, |id| writer.leases.get(id).is_some())?;
-    let previous = match put.previous || needs_previous(put) {
+    let previous = match put.prev_kv || needs_previous(put) {
         true => writer.change.get(&put.key)?,
         false => None,
     };
     if needs_previous(put) && previous.is_none() {
-        return Err(Refusal::KeyNotFound.into());
+        return Err(RequestError::KeyNotFound.into());
     }
     let kept = previous.as_ref();
     let value = match &put.value {
@@ -51,32 +51,32 @@ pub(crate) fn put(writer: &mut Writer<'_>, put: &Put) -> Result<PutAnswer, Apply
         PutLease::Lease(id) => Some(id),
     };
     writer.put(&put.key, value, lease);
-    Ok(PutAnswer {
-        previous: previous.filter(|_| put.previous),
+    Ok(PutResult {
+        previous: previous.filter(|_| put.prev_kv),
     })
 }
 
 /// Deletes the keys of a range.
 pub(crate) fn delete_range(
-    writer: &mut Writer<'_>,
+    writer: &mut KvWriter<'_>,
     delete: &DeleteRange,
-) -> Result<DeleteRangeAnswer, ApplyError> {
+) -> Result<DeleteRangeResult, ApplyError> {
     let removed = writer.delete(&delete.keys);
     let deleted = removed.len() as u64;
-    let previous = match delete.previous {
+    let previous = match delete.prev_kv {
         true => removed
             .iter()
             .map(|key| writer.change.pair(key.previous))
             .collect::<Result<_, _>>()?,
         false => Vec::new(),
     };
-    Ok(DeleteRangeAnswer { deleted, previous })
+    Ok(DeleteRangeResult { deleted, previous })
 }
 
 /// Refuses a put with a lease that does not exist.
-pub(crate) fn check_lease(put: &Put, exists: impl Fn(LeaseId) -> bool) -> Result<(), Refusal> {
+pub(crate) fn check_lease(put: &Put, exists: impl Fn(LeaseId) -> bool) -> Result<(), RequestError> {
     match put.lease {
-        PutLease::Lease(id) if !exists(id) => Err(Refusal::LeaseNotFound),
+        PutLease::Lease(id) if !exists(id) => Err(RequestError::LeaseNotFound),
         _ => Ok(()),
     }
 }
@@ -87,7 +87,7 @@ pub(crate) fn needs_previous(put: &Put) -> bool {
 }
 
 /// The part of a range after `key`, which must be in the range.
-pub(crate) fn after(keys: &KeyRange, key: &[u8]) -> KeyRange {
+pub(crate) fn range_after(keys: &KeyRange, key: &[u8]) -> KeyRange {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);

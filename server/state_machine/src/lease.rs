@@ -14,7 +14,7 @@ use proto::leasepb;
 use rpds::{HashTrieMapSync, RedBlackTreeSetSync};
 use storage::{Batch, Committed};
 
-use crate::error::{Fault, Refusal};
+use crate::error::{RequestError, StateMachineError};
 use crate::schema;
 
 /// Maximum time to live, in seconds. This is etcd's limit, about 285 years.
@@ -89,19 +89,21 @@ pub enum LeaseChange {
 pub struct Leases {
     by_id: HashTrieMapSync<LeaseId, Lease>,
     /// The lease of each attached key.
-    holders: HashTrieMapSync<Bytes, LeaseId>,
+    lease_by_key: HashTrieMapSync<Bytes, LeaseId>,
 }
 
 impl Leases {
     /// Loads the records. A time to live below `ttl_min` seconds is raised to it.
-    pub(crate) fn load(committed: &Committed, ttl_min: i64) -> Result<Leases, Fault> {
+    pub(crate) fn load(committed: &Committed, ttl_min: i64) -> Result<Leases, StateMachineError> {
         let mut leases = Leases::default();
         let Some(bucket) = committed.bucket(schema::LEASE)? else {
             return Ok(leases);
         };
         for record in bucket.range(&[])? {
             let (key, value) = record?;
-            let malformed = |what: &dyn std::fmt::Display| Fault::record(schema::LEASE, &key, what);
+            let malformed = |reason: &dyn std::fmt::Display| {
+                StateMachineError::invalid_record(schema::LEASE, &key, reason)
+            };
             let id = schema::decode_u64(&key)
                 .ok_or_else(|| malformed(&"the key is not an ID of eight bytes"))?;
             let record = leasepb::Lease::decode(value).map_err(|error| malformed(&error))?;
@@ -143,15 +145,15 @@ impl Leases {
         ttl: i64,
         ttl_min: i64,
         batch: &mut Batch,
-    ) -> Result<i64, Refusal> {
+    ) -> Result<i64, RequestError> {
         if id.0 == 0 {
-            return Err(Refusal::LeaseNotFound);
+            return Err(RequestError::LeaseNotFound);
         }
         if ttl > LEASE_TTL_MAX {
-            return Err(Refusal::LeaseTtlTooLarge);
+            return Err(RequestError::LeaseTtlTooLarge);
         }
         if self.by_id.contains_key(&id) {
-            return Err(Refusal::LeaseExists);
+            return Err(RequestError::LeaseExists);
         }
         let lease = Lease {
             ttl: ttl.max(ttl_min),
@@ -190,7 +192,7 @@ impl Leases {
 
     /// Attaches a key to an existing lease, or to none. Detaches it from its previous lease.
     pub(crate) fn attach(&mut self, key: &Bytes, lease: Option<LeaseId>) {
-        if lease.is_some() && self.holders.get(key) == lease.as_ref() {
+        if lease.is_some() && self.lease_by_key.get(key) == lease.as_ref() {
             return;
         }
         self.detach(key);
@@ -203,19 +205,19 @@ impl Leases {
             let key = Bytes::copy_from_slice(key);
             lease.key_bytes += key.len();
             lease.keys.insert_mut(key.clone());
-            self.holders.insert_mut(key, id);
+            self.lease_by_key.insert_mut(key, id);
         }
     }
 
     /// Detaches a key from its lease, if it has one.
     pub(crate) fn detach(&mut self, key: &Bytes) {
-        if self.holders.is_empty() {
+        if self.lease_by_key.is_empty() {
             return;
         }
-        let Some(id) = self.holders.get(key).copied() else {
+        let Some(id) = self.lease_by_key.get(key).copied() else {
             return;
         };
-        self.holders.remove_mut(key);
+        self.lease_by_key.remove_mut(key);
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.keys.remove_mut(key);
             lease.key_bytes -= key.len();

@@ -18,7 +18,7 @@ use mvcc::LeaseId;
 use crate::lease::{LeaseChange, Leases};
 
 /// Maximum number of expired leases returned at once. They share a sync of the log.
-const EXPIRED_AT_ONCE_MAX: usize = 128;
+const EXPIRED_BATCH_MAX: usize = 128;
 /// Maximum number of leases that one step of a scan visits; also etcd's limit for the leases in a checkpoint.
 const STEP_LEASES_MAX: usize = 1000;
 /// Time between checkpoints of a lease; etcd's value.
@@ -32,11 +32,11 @@ pub struct LeaseClocks {
     /// How often this member has become the leader.
     epochs: u64,
     /// A tree, because a hash table moves all entries when it grows.
-    leases: BTreeMap<LeaseId, Clock>,
+    leases: BTreeMap<LeaseId, LeaseClock>,
     /// When to check which lease, soonest first: no later than it expires, unless its revocation is to be retried. A
     /// check that comes too early finds the current expiry. Followers keep the set too: a new leader only postpones
     /// expiries, so it is valid from the start.
-    looks: BTreeSet<(Duration, LeaseId)>,
+    checks: BTreeSet<(Duration, LeaseId)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -53,33 +53,38 @@ struct Leadership {
 }
 
 #[derive(Debug)]
-struct Clock {
+struct LeaseClock {
     ttl: i64,
     /// Remaining seconds at the last checkpoint.
     remaining: Option<i64>,
     /// The expiry, and the epoch in which it was set; it means nothing in another.
     expiry: Option<(u64, Duration)>,
     /// Its time in [`LeaseClocks::checks`].
-    look: Duration,
+    check_at: Duration,
 }
 
-impl Clock {
+impl LeaseClock {
     /// The time that a new leader gives the lease.
-    fn left(&self) -> Duration {
+    fn initial_ttl(&self) -> Duration {
         seconds(self.remaining.unwrap_or(self.ttl))
     }
 
     fn expiry(&self, leadership: &Leadership) -> Duration {
         match self.expiry {
             Some((epoch, expiry)) if epoch == leadership.epoch => expiry,
-            _ => leadership.start + self.left(),
+            _ => leadership.start + self.initial_ttl(),
         }
     }
 
-    fn set_look(&mut self, id: LeaseId, look: Duration, looks: &mut BTreeSet<(Duration, LeaseId)>) {
-        looks.remove(&(self.look, id));
-        looks.insert((look, id));
-        self.look = look;
+    fn reschedule_check(
+        &mut self,
+        id: LeaseId,
+        check_at: Duration,
+        checks: &mut BTreeSet<(Duration, LeaseId)>,
+    ) {
+        checks.remove(&(self.check_at, id));
+        checks.insert((check_at, id));
+        self.check_at = check_at;
     }
 }
 
@@ -89,7 +94,7 @@ pub enum LeaseRenewal {
     /// The lease was renewed for this many seconds.
     Renewed(i64),
     /// The leader of this term must first reset the lease's checkpoint through the log.
-    Checkpointed(u64),
+    NeedsCheckpointReset(u64),
     /// The lease has expired and will be revoked soon.
     Expired,
     /// There is no lease with this ID.
@@ -112,24 +117,24 @@ impl LeaseClocks {
     }
 
     /// Applies a change of a lease from the log.
-    pub fn follow(&mut self, change: LeaseChange, now: Duration) {
+    pub fn apply_change(&mut self, change: LeaseChange, now: Duration) {
         match change {
             LeaseChange::Granted { id, ttl } => self.grant(id, ttl, now),
             LeaseChange::Checkpointed { id, remaining } => self.checkpoint(id, remaining, now),
-            LeaseChange::Revoked(id) => self.end(id),
+            LeaseChange::Revoked(id) => self.remove(id),
         }
     }
 
     fn grant(&mut self, id: LeaseId, ttl: i64, now: Duration) {
         let expiry = now + seconds(ttl);
-        let clock = Clock {
+        let clock = LeaseClock {
             ttl,
             remaining: None,
             expiry: self.leadership.map(|leadership| (leadership.epoch, expiry)),
-            look: expiry,
+            check_at: expiry,
         };
         self.leases.insert(id, clock);
-        self.looks.insert((expiry, id));
+        self.checks.insert((expiry, id));
     }
 
     fn checkpoint(&mut self, id: LeaseId, remaining: i64, now: Duration) {
@@ -141,21 +146,21 @@ impl LeaseClocks {
             clock.expiry = Some((leadership.epoch, clock.expiry(leadership)));
         }
         clock.remaining = (remaining > 0).then_some(remaining);
-        let earliest = now + clock.left();
-        if earliest < clock.look {
-            clock.set_look(id, earliest, &mut self.looks);
+        let earliest = now + clock.initial_ttl();
+        if earliest < clock.check_at {
+            clock.reschedule_check(id, earliest, &mut self.checks);
         }
     }
 
-    fn end(&mut self, id: LeaseId) {
+    fn remove(&mut self, id: LeaseId) {
         if let Some(clock) = self.leases.remove(&id) {
-            self.looks.remove(&(clock.look, id));
+            self.checks.remove(&(clock.check_at, id));
         }
     }
 
     /// Starts the clocks when this member becomes the leader in `term`. The time of all leases runs from `start` on,
     /// which must not be in the past.
-    pub fn lead(&mut self, term: u64, start: Duration) {
+    pub fn start_leading(&mut self, term: u64, start: Duration) {
         self.epochs += 1;
         self.leadership = Some(Leadership {
             term,
@@ -172,7 +177,7 @@ impl LeaseClocks {
     }
 
     /// The term in which this member is the leader, if it is.
-    pub fn leads_in(&self) -> Option<u64> {
+    pub fn leader_term(&self) -> Option<u64> {
         self.leadership.map(|leadership| leadership.term)
     }
 
@@ -188,12 +193,12 @@ impl LeaseClocks {
             return LeaseRenewal::Expired;
         }
         if clock.remaining.is_some() {
-            return LeaseRenewal::Checkpointed(leadership.term);
+            return LeaseRenewal::NeedsCheckpointReset(leadership.term);
         }
         let expiry = now + seconds(clock.ttl);
         clock.expiry = Some((leadership.epoch, expiry));
-        if expiry < clock.look {
-            clock.set_look(id, expiry, &mut self.looks);
+        if expiry < clock.check_at {
+            clock.reschedule_check(id, expiry, &mut self.checks);
         }
         LeaseRenewal::Renewed(clock.ttl)
     }
@@ -217,14 +222,18 @@ impl LeaseClocks {
     pub fn expiries(&self, after: Option<LeaseId>) -> Vec<(Option<Duration>, LeaseId)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let step = self.leases.range((from, Bound::Unbounded));
-        let expiry = |clock: &Clock| self.leadership.as_ref().map(|it| clock.expiry(it));
+        let expiry = |clock: &LeaseClock| self.leadership.as_ref().map(|it| clock.expiry(it));
         let step = step.take(STEP_LEASES_MAX);
         step.map(|(id, clock)| (expiry(clock), *id)).collect()
     }
 
     /// Whether [`LeaseClocks::expired`] has leases to check.
     pub fn is_due(&self, now: Duration) -> bool {
-        self.leadership.is_some() && self.looks.first().is_some_and(|(look, _)| *look <= now)
+        self.leadership.is_some()
+            && self
+                .checks
+                .first()
+                .is_some_and(|(check_at, _)| *check_at <= now)
     }
 
     /// The next expired leases, in order of expiry, except those that were returned within the last `retry`. There may
@@ -235,16 +244,16 @@ impl LeaseClocks {
             return expired;
         };
         for _ in 0..STEP_LEASES_MAX {
-            let due = self.looks.first().filter(|(look, _)| *look <= now);
-            let Some(&(look, id)) = due.filter(|_| expired.len() < EXPIRED_AT_ONCE_MAX) else {
+            let due = self.checks.first().filter(|(check_at, _)| *check_at <= now);
+            let Some(&(check_at, id)) = due.filter(|_| expired.len() < EXPIRED_BATCH_MAX) else {
                 break;
             };
             let clock = self.leases.get_mut(&id).expect("each look has a lease");
             let expiry = clock.expiry(leadership);
-            if expiry > look {
-                clock.set_look(id, expiry, &mut self.looks);
+            if expiry > check_at {
+                clock.reschedule_check(id, expiry, &mut self.checks);
             } else {
-                clock.set_look(id, now + retry, &mut self.looks);
+                clock.reschedule_check(id, now + retry, &mut self.checks);
                 expired.push(id);
             }
         }
@@ -279,11 +288,11 @@ fn seconds(ttl: i64) -> Duration {
     Duration::from_secs(u64::try_from(ttl).unwrap_or(0))
 }
 
-fn signed_seconds_until(moment: Duration, now: Duration) -> i64 {
+fn signed_seconds_until(deadline: Duration, now: Duration) -> i64 {
     let whole = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
-    match moment.checked_sub(now) {
+    match deadline.checked_sub(now) {
         Some(left) => whole(left),
-        None => -whole(now - moment),
+        None => -whole(now - deadline),
     }
 }
 
@@ -293,15 +302,15 @@ mod tests {
 
     const RETRY: Duration = Duration::from_secs(7);
     /// How often the leader checks for expired leases.
-    const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+    const CHECK_INTERVAL: Duration = Duration::from_millis(500);
     const START: Duration = Duration::from_secs(1_000_000);
 
-    fn leading(leases: &[(i64, i64)], now: Duration) -> LeaseClocks {
+    fn leader_with(leases: &[(i64, i64)], now: Duration) -> LeaseClocks {
         let mut clocks = LeaseClocks::default();
         for &(id, ttl) in leases {
             clocks.grant(LeaseId(id), ttl, now);
         }
-        clocks.lead(1, now);
+        clocks.start_leading(1, now);
         clocks
     }
 
@@ -311,27 +320,27 @@ mod tests {
 
     /// [LE-4], [E4]
     #[test]
-    fn leases_are_handed_out_in_the_order_in_which_they_ran_out_and_again_after_a_while() {
+    fn expired_leases_are_returned_in_order_and_retried() {
         let now = START;
         let after = |seconds| now + Duration::from_secs(seconds);
-        let mut clocks = leading(&[(1, 30), (2, 10), (3, 20)], now);
+        let mut clocks = leader_with(&[(1, 30), (2, 10), (3, 20)], now);
         assert!(clocks.expired(after(9), RETRY).is_empty());
         assert_eq!(ids(clocks.expired(after(20), RETRY)), [2, 3]);
         assert!(clocks.expired(after(26), RETRY).is_empty());
-        clocks.end(LeaseId(2));
+        clocks.remove(LeaseId(2));
         assert_eq!(ids(clocks.expired(after(40), RETRY)), [3, 1]);
-        clocks.end(LeaseId(1));
-        clocks.end(LeaseId(3));
-        assert!(clocks.leases.is_empty() && clocks.looks.is_empty());
+        clocks.remove(LeaseId(1));
+        clocks.remove(LeaseId(3));
+        assert!(clocks.leases.is_empty() && clocks.checks.is_empty());
     }
 
     /// [LE-4]
     #[test]
-    fn expired_leases_are_found_in_bounded_steps_also_behind_renewed_ones() {
+    fn expiry_scan_passes_renewed_leases_in_bounded_steps() {
         const RENEWED: i64 = 2500;
         let after = |seconds| START + Duration::from_secs(seconds);
         let leases: Vec<(i64, i64)> = (1..=RENEWED + 900).map(|id| (id, 2)).collect();
-        let mut clocks = leading(&leases, START);
+        let mut clocks = leader_with(&leases, START);
         for id in 1..=RENEWED {
             clocks.renew(LeaseId(id), after(1));
         }
@@ -340,23 +349,23 @@ mod tests {
             steps.push(ids(clocks.expired(after(2), RETRY)));
         }
         assert!(steps[0].is_empty() && steps[1].is_empty());
-        assert!(steps.iter().all(|step| step.len() <= EXPIRED_AT_ONCE_MAX));
+        assert!(steps.iter().all(|step| step.len() <= EXPIRED_BATCH_MAX));
         assert_eq!(steps.concat(), Vec::from_iter(RENEWED + 1..=RENEWED + 900));
     }
 
     /// [LE-5]
     #[test]
-    fn a_renewal_gives_the_whole_time_again_but_not_to_what_has_run_out() {
+    fn renewal_resets_ttl_unless_expired() {
         let now = START;
         let after = |seconds| now + Duration::from_secs(seconds);
-        let mut clocks = leading(&[(1, 10)], now);
+        let mut clocks = leader_with(&[(1, 10)], now);
         assert!(matches!(
             clocks.renew(LeaseId(1), after(9)),
             LeaseRenewal::Renewed(10)
         ));
         assert!(clocks.expired(after(18), RETRY).is_empty());
         assert_eq!(clocks.renew(LeaseId(1), after(19)), LeaseRenewal::Expired);
-        clocks.end(LeaseId(1));
+        clocks.remove(LeaseId(1));
         assert!(matches!(
             clocks.renew(LeaseId(1), after(19)),
             LeaseRenewal::Unknown
@@ -365,10 +374,10 @@ mod tests {
 
     /// [LE-11]
     #[test]
-    fn a_new_leader_starts_from_the_last_checkpoint_and_an_old_one_stops() {
+    fn new_leader_resumes_from_last_checkpoint() {
         let now = START;
         let after = |seconds| now + Duration::from_secs(seconds);
-        let mut clocks = leading(&[(1, 100), (2, 100)], now);
+        let mut clocks = leader_with(&[(1, 100), (2, 100)], now);
         clocks.checkpoint(LeaseId(2), 40, now);
         assert_eq!(clocks.time_to_live(LeaseId(2), now), Some((100, 100)));
         clocks.stop_leading();
@@ -377,7 +386,7 @@ mod tests {
             clocks.renew(LeaseId(1), now),
             LeaseRenewal::NotPrimary
         ));
-        clocks.lead(2, after(500));
+        clocks.start_leading(2, after(500));
         assert_eq!(ids(clocks.expired(after(540), RETRY)), [2]);
         assert_eq!(
             ids(clocks.expired(after(600), Duration::from_secs(1000))),
@@ -389,21 +398,21 @@ mod tests {
     #[test]
     fn a_new_leader_ignores_the_expiries_of_its_earlier_leadership() {
         let after = |seconds| START + Duration::from_secs(seconds);
-        let mut clocks = leading(&[(1, 10)], START);
+        let mut clocks = leader_with(&[(1, 10)], START);
         clocks.renew(LeaseId(1), after(1));
         clocks.stop_leading();
-        clocks.lead(3, after(50));
+        clocks.start_leading(3, after(50));
         assert!(clocks.expired(after(59), RETRY).is_empty());
         assert_eq!(ids(clocks.expired(after(60), RETRY)), [1]);
     }
 
     /// [LE-12]
     #[test]
-    fn long_leases_are_checkpointed_once_an_interval_and_a_renewal_takes_it_back_first() {
+    fn long_leases_are_checkpointed_once_per_interval() {
         let now = START;
         let mut leases: Vec<(i64, i64)> = (1..=2500).map(|id| (id, 3600)).collect();
         leases[0].1 = 60;
-        let mut clocks = leading(&leases, now);
+        let mut clocks = leader_with(&leases, now);
         assert_eq!(clocks.checkpoints(now), None);
         let later = now + CHECKPOINT_INTERVAL;
         let steps: Vec<_> = std::iter::from_fn(|| clocks.checkpoints(later)).collect();
@@ -414,7 +423,7 @@ mod tests {
         clocks.checkpoint(LeaseId(2), 3300, later);
         assert!(matches!(
             clocks.renew(LeaseId(2), later),
-            LeaseRenewal::Checkpointed(1)
+            LeaseRenewal::NeedsCheckpointReset(1)
         ));
     }
 
@@ -435,19 +444,19 @@ mod tests {
                 term: 1,
                 checkpoints,
             };
-            cluster.clocks[0].lead(cluster.term, now);
+            cluster.clocks[0].start_leading(cluster.term, now);
             cluster.log(LeaseChange::Granted { id: LEASE, ttl }, now);
             cluster
         }
 
         fn log(&mut self, change: LeaseChange, now: Duration) {
             for clocks in &mut self.clocks {
-                clocks.follow(change, now);
+                clocks.apply_change(change, now);
             }
         }
 
         /// The leader's check, twice a second. Returns whether the lease has expired.
-        fn look(&mut self, now: Duration) -> bool {
+        fn check_expiry(&mut self, now: Duration) -> bool {
             while self.checkpoints
                 && let Some(step) = self.clocks[self.leader].checkpoints(now)
             {
@@ -462,17 +471,22 @@ mod tests {
             self.clocks[self.leader].stop_leading();
             self.leader = (self.leader + 1) % 3;
             self.term += 1;
-            self.clocks[self.leader].lead(self.term, now + ELECTION);
+            self.clocks[self.leader].start_leading(self.term, now + ELECTION);
         }
 
         /// Changes the leader `changes` times, each after `tenure`. Returns how long the lease existed.
-        fn life(&mut self, reign: Duration, changes: u32, start: Duration) -> Duration {
-            let (mut now, mut next, mut left) = (start, start + reign, changes);
-            while !self.look(now) {
-                now += LOOK_INTERVAL;
+        fn run_until_expiry(
+            &mut self,
+            tenure: Duration,
+            changes: u32,
+            start: Duration,
+        ) -> Duration {
+            let (mut now, mut next, mut left) = (start, start + tenure, changes);
+            while !self.check_expiry(now) {
+                now += CHECK_INTERVAL;
                 if left > 0 && now >= next {
                     self.next_leader(now);
-                    (next, left) = (now + reign, left - 1);
+                    (next, left) = (now + tenure, left - 1);
                 }
             }
             assert_eq!(left, 0, "the lease expired before the last change");
@@ -485,36 +499,38 @@ mod tests {
 
     /// [E2] etcd #13508: from the second leader change on, a lease got its full time to live again.
     #[test]
-    fn a_lease_ends_in_time_however_often_the_leader_changes_if_there_are_checkpoints() {
+    fn checkpointed_lease_expires_despite_leader_changes() {
         const CHANGES: u32 = 5;
         let ttl = Duration::from_secs(3600);
         for since_checkpoint in [1, 100, 299] {
             let since_checkpoint = Duration::from_secs(since_checkpoint);
-            let reign = CHECKPOINT_INTERVAL + since_checkpoint;
+            let tenure = CHECKPOINT_INTERVAL + since_checkpoint;
             let start = START;
-            let life = Cluster::with_lease(3600, true, start).life(reign, CHANGES, start);
-            assert!(life >= ttl, "{life:?}");
+            let lifetime =
+                Cluster::with_lease(3600, true, start).run_until_expiry(tenure, CHANGES, start);
+            assert!(lifetime >= ttl, "{lifetime:?}");
             // Checkpoints round seconds up, and the leader checks only at intervals.
-            let rounding = Duration::from_secs(1) + 2 * LOOK_INTERVAL;
-            let late = CHANGES * (since_checkpoint + ELECTION + rounding) + LOOK_INTERVAL;
-            assert!(life <= ttl + late, "{since_checkpoint:?}: {life:?}");
+            let rounding = Duration::from_secs(1) + 2 * CHECK_INTERVAL;
+            let late = CHANGES * (since_checkpoint + ELECTION + rounding) + CHECK_INTERVAL;
+            assert!(lifetime <= ttl + late, "{since_checkpoint:?}: {lifetime:?}");
 
-            let without = Cluster::with_lease(3600, false, start).life(reign, CHANGES, start);
-            assert!(without >= ttl + CHANGES * reign, "{without:?}");
+            let without =
+                Cluster::with_lease(3600, false, start).run_until_expiry(tenure, CHANGES, start);
+            assert!(without >= ttl + CHANGES * tenure, "{without:?}");
         }
     }
 
     /// [E2] A renewal is effective for later leaders, too: they do not use the remaining time from before it.
     #[test]
-    fn a_renewed_lease_has_its_whole_time_with_the_next_leader() {
+    fn renewed_lease_keeps_full_ttl_after_leader_change() {
         let start = START;
         let mut cluster = Cluster::with_lease(3600, true, start);
-        assert!(!cluster.look(start));
+        assert!(!cluster.check_expiry(start));
         let now = start + 2 * CHECKPOINT_INTERVAL;
-        assert!(!cluster.look(now));
+        assert!(!cluster.check_expiry(now));
         cluster.next_leader(now);
         let renewal = cluster.clocks[cluster.leader].renew(LEASE, now);
-        assert!(matches!(renewal, LeaseRenewal::Checkpointed(2)));
+        assert!(matches!(renewal, LeaseRenewal::NeedsCheckpointReset(2)));
         let remaining = 0;
         cluster.log(
             LeaseChange::Checkpointed {
@@ -527,14 +543,14 @@ mod tests {
         assert!(matches!(renewal, LeaseRenewal::Renewed(3600)));
         cluster.next_leader(now);
         let end = now + ELECTION + Duration::from_secs(3600);
-        assert!(!cluster.look(end - LOOK_INTERVAL));
-        assert!(cluster.look(end));
+        assert!(!cluster.check_expiry(end - CHECK_INTERVAL));
+        assert!(cluster.check_expiry(end));
     }
 
     /// [E3] In any order and with repetitions: a lease can be renewed only if it was granted, not revoked, and has not
     /// expired.
     #[test]
-    fn grants_renewals_and_revocations_may_come_in_every_order() {
+    fn any_grant_renew_revoke_order_matches_model() {
         #[derive(Clone, Copy, Debug)]
         enum Step {
             Grant,
@@ -547,8 +563,8 @@ mod tests {
         let start = START;
         for number in 0..STEPS.len().pow(LENGTH) {
             let order =
-                (0..LENGTH).map(|place| STEPS[number / STEPS.len().pow(place) % STEPS.len()]);
-            let mut clocks = leading(&[], start);
+                (0..LENGTH).map(|digit| STEPS[number / STEPS.len().pow(digit) % STEPS.len()]);
+            let mut clocks = leader_with(&[], start);
             let mut now = start;
             // The expiry time, while the lease exists.
             let mut lives_until = None;
@@ -557,11 +573,11 @@ mod tests {
                     // The state machine refuses this while the lease exists.
                     Step::Grant if lives_until.is_some() => {}
                     Step::Grant => {
-                        clocks.follow(LeaseChange::Granted { id: LEASE, ttl: 10 }, now);
+                        clocks.apply_change(LeaseChange::Granted { id: LEASE, ttl: 10 }, now);
                         lives_until = Some(now + Duration::from_secs(10));
                     }
                     Step::Revoke if lives_until.take().is_some() => {
-                        clocks.follow(LeaseChange::Revoked(LEASE), now);
+                        clocks.apply_change(LeaseChange::Revoked(LEASE), now);
                     }
                     Step::Revoke => {}
                     Step::Wait => now += Duration::from_secs(6),
@@ -582,7 +598,7 @@ mod tests {
 
     /// [LE-6]
     #[test]
-    fn seconds_left_are_cut_toward_zero() {
+    fn remaining_seconds_truncate_toward_zero() {
         let now = START;
         let half = Duration::from_millis(1500);
         assert_eq!(signed_seconds_until(now + half, now), 1);

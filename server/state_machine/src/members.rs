@@ -9,7 +9,7 @@ use serde_json::json;
 use storage::{Batch, Committed};
 
 use crate::schema;
-use crate::{Command, Downgrade, Fault, Refusal, Request};
+use crate::{Command, Downgrade, Request, RequestError, StateMachineError};
 
 /// ID of a member, which never changes. Displayed in lower-case hexadecimal without leading zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ pub enum MemberChange {
 
 /// The membership at the beginning of the raft log.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct LogBeginning<'b> {
+pub struct LogStart<'b> {
     /// The voters.
     pub voters: &'b [MemberId],
     /// The learners.
@@ -125,7 +125,7 @@ impl Members {
     }
 
     /// A membership with these members and no removed ones.
-    pub(crate) fn of(members: impl IntoIterator<Item = Member>) -> Members {
+    pub(crate) fn from_members(members: impl IntoIterator<Item = Member>) -> Members {
         let members = members.into_iter();
         Members {
             members: members.map(|member| (member.id, member)).collect(),
@@ -134,17 +134,22 @@ impl Members {
     }
 
     /// Loads the membership from a committed state.
-    pub(crate) fn load(committed: &Committed) -> Result<Members, Fault> {
+    pub(crate) fn load(committed: &Committed) -> Result<Members, StateMachineError> {
         let mut loaded = Members::default();
         if let Some(bucket) = committed.bucket(schema::MEMBERS)? {
             for pair in bucket.range(&[])? {
                 let (key, value) = pair?;
                 let id = parse_id(schema::MEMBERS, &key)?;
-                let member: Member = serde_json::from_slice(&value)
-                    .map_err(|error| Fault::record(schema::MEMBERS, &key, &error))?;
+                let member: Member = serde_json::from_slice(&value).map_err(|error| {
+                    StateMachineError::invalid_record(schema::MEMBERS, &key, &error)
+                })?;
                 if member.id != id {
-                    let what = format!("its JSON has the ID {}", member.id);
-                    return Err(Fault::record(schema::MEMBERS, &key, &what));
+                    let reason = format!("its JSON has the ID {}", member.id);
+                    return Err(StateMachineError::invalid_record(
+                        schema::MEMBERS,
+                        &key,
+                        &reason,
+                    ));
                 }
                 loaded.members.insert(id, member);
             }
@@ -160,7 +165,9 @@ impl Members {
             let version = |key| match bucket.get(key)? {
                 Some(text) => std::str::from_utf8(&text)
                     .map(|text| Some(text.to_owned()))
-                    .map_err(|error| Fault::record(schema::CLUSTER, key, &error)),
+                    .map_err(|error| {
+                        StateMachineError::invalid_record(schema::CLUSTER, key, &error)
+                    }),
                 None => Ok(None),
             };
             loaded.version = version(schema::CLUSTER_VERSION)?;
@@ -190,32 +197,34 @@ impl Members {
     }
 
     /// Checks `change` against the current members. The result is the same on every member.
-    pub fn check(&self, change: &MemberChange) -> Result<(), Refusal> {
+    pub fn check(&self, change: &MemberChange) -> Result<(), RequestError> {
         let id = match change {
             MemberChange::Add(member) | MemberChange::Update(member) => member.id,
             MemberChange::Promote(id) | MemberChange::Remove(id) => *id,
         };
         if self.is_removed(id) {
-            return Err(Refusal::MemberNotFound);
+            return Err(RequestError::MemberNotFound);
         }
         match (change, self.get(id)) {
-            (MemberChange::Add(_), Some(_)) => Err(Refusal::MemberExists),
+            (MemberChange::Add(_), Some(_)) => Err(RequestError::MemberExists),
             (MemberChange::Add(member), None) => {
                 self.check_urls(member)?;
                 match member.learner
                     && self.iter().filter(|member| member.learner).count() >= self.learners_max()
                 {
-                    true => Err(Refusal::TooManyLearners),
+                    true => Err(RequestError::TooManyLearners),
                     false => Ok(()),
                 }
             }
-            (_, None) => Err(Refusal::MemberNotFound),
+            (_, None) => Err(RequestError::MemberNotFound),
             (MemberChange::Promote(_), Some(member)) if !member.learner => {
-                Err(Refusal::MemberNotLearner)
+                Err(RequestError::MemberNotLearner)
             }
             (MemberChange::Update(member), Some(_)) => self.check_urls(member),
-            (MemberChange::Remove(_), Some(member)) if !member.learner && self.voters() == 1 => {
-                Err(Refusal::LastVoter)
+            (MemberChange::Remove(_), Some(member))
+                if !member.learner && self.voter_count() == 1 =>
+            {
+                Err(RequestError::LastVoter)
             }
             (MemberChange::Promote(_) | MemberChange::Remove(_), Some(_)) => Ok(()),
         }
@@ -223,27 +232,27 @@ impl Members {
 
     /// The members after `entries`, which follow a snapshot. `self` has the members in the database, which may be
     /// newer. They supply the details that the snapshot and the entries lack.
-    pub(crate) fn recounted<'e>(
+    pub(crate) fn rebuilt<'e>(
         &self,
-        beginning: &LogBeginning<'_>,
+        log_start: &LogStart<'_>,
         entries: impl IntoIterator<Item = LoggedEntry<'e>>,
     ) -> Members {
-        let mut members = self.at(beginning);
+        let mut members = self.at_log_start(log_start);
         members.learners_max = LearnersMax(usize::MAX);
         // The caller stores the result.
         let unused = &mut Batch::new();
         for entry in entries {
             match entry {
                 LoggedEntry::MemberChange(change) => {
-                    let knows = |id| self.get(id).is_some() || self.is_removed(id);
-                    let fits = match &change {
+                    let is_known = |id| self.get(id).is_some() || self.is_removed(id);
+                    let is_accepted = match &change {
                         // The learner limit may have been different then. The database shows which learners were added.
                         MemberChange::Add(new) if new.learner && members.has_learner() => {
-                            knows(new.id)
+                            is_known(new.id)
                         }
                         _ => true,
                     };
-                    if fits && members.check(&change).is_ok() {
+                    if is_accepted && members.check(&change).is_ok() {
                         members.apply(change, unused);
                     }
                 }
@@ -269,10 +278,12 @@ impl Members {
     }
 
     /// The members in the raft configuration at the beginning of the log.
-    fn at(&self, beginning: &LogBeginning<'_>) -> Members {
-        let told = Members::from_v2_tree(beginning.tree);
-        let one = |id: &MemberId, learner| {
-            let known = told.as_ref().and_then(|told| told.get(*id));
+    fn at_log_start(&self, log_start: &LogStart<'_>) -> Members {
+        let from_snapshot = Members::from_v2_tree(log_start.tree);
+        let member_entry = |id: &MemberId, learner| {
+            let known = from_snapshot
+                .as_ref()
+                .and_then(|from_snapshot| from_snapshot.get(*id));
             let known = known.or_else(|| self.get(*id)).cloned();
             let member = known.unwrap_or_else(|| Member {
                 id: *id,
@@ -283,11 +294,11 @@ impl Members {
             });
             (*id, Member { learner, ..member })
         };
-        let voters = beginning.voters.iter().map(|id| one(id, false));
-        let learners = beginning.learners.iter().map(|id| one(id, true));
+        let voters = log_start.voters.iter().map(|id| member_entry(id, false));
+        let learners = log_start.learners.iter().map(|id| member_entry(id, true));
         let members: BTreeMap<MemberId, Member> = voters.chain(learners).collect();
-        let mut removed = match told {
-            Some(told) => told.removed,
+        let mut removed = match from_snapshot {
+            Some(from_snapshot) => from_snapshot.removed,
             // No member was removed before the first entry.
             None if members.is_empty() => BTreeSet::new(),
             None => self.removed.clone(),
@@ -303,28 +314,28 @@ impl Members {
     }
 
     /// Replaces the `stored` members in the database with these members.
-    pub(crate) fn store_over(&self, others: &Members, batch: &mut Batch) {
-        for member in self.iter().filter(|it| others.get(it.id) != Some(it)) {
+    pub(crate) fn write_diff(&self, stored: &Members, batch: &mut Batch) {
+        for member in self.iter().filter(|it| stored.get(it.id) != Some(it)) {
             let json = go_json(member);
             batch.put(schema::MEMBERS, member.id.to_string().into(), json.into());
         }
-        for gone in others.iter().filter(|it| self.get(it.id).is_none()) {
-            batch.delete(schema::MEMBERS, gone.id.to_string().into());
+        for stale in stored.iter().filter(|it| self.get(it.id).is_none()) {
+            batch.delete(schema::MEMBERS, stale.id.to_string().into());
         }
-        for id in self.removed.difference(&others.removed) {
+        for id in self.removed.difference(&stored.removed) {
             let mark = Bytes::from("removed");
             batch.put(schema::MEMBERS_REMOVED, id.to_string().into(), mark);
         }
-        for id in others.removed.difference(&self.removed) {
+        for id in stored.removed.difference(&self.removed) {
             batch.delete(schema::MEMBERS_REMOVED, id.to_string().into());
         }
     }
 
-    fn voters(&self) -> usize {
+    fn voter_count(&self) -> usize {
         self.iter().filter(|member| !member.learner).count()
     }
 
-    fn check_urls(&self, new: &Member) -> Result<(), Refusal> {
+    fn check_urls(&self, new: &Member) -> Result<(), RequestError> {
         let taken = self.iter().filter(|other| other.id != new.id).any(|other| {
             other
                 .peer_urls
@@ -332,7 +343,7 @@ impl Members {
                 .any(|url| new.peer_urls.contains(url))
         });
         match taken {
-            true => Err(Refusal::PeerUrlExists),
+            true => Err(RequestError::PeerUrlExists),
             false => Ok(()),
         }
     }
@@ -341,9 +352,11 @@ impl Members {
     pub(crate) fn apply(&mut self, change: MemberChange, batch: &mut Batch) {
         match change {
             MemberChange::Add(member) => self.store(member, batch),
-            MemberChange::Promote(id) => self.revise(id, batch, |member| member.learner = false),
+            MemberChange::Promote(id) => {
+                self.update_member(id, batch, |member| member.learner = false);
+            }
             MemberChange::Update(new) => {
-                self.revise(new.id, batch, |member| member.peer_urls = new.peer_urls);
+                self.update_member(new.id, batch, |member| member.peer_urls = new.peer_urls);
             }
             MemberChange::Remove(id) => {
                 self.members.remove(&id);
@@ -366,7 +379,7 @@ impl Members {
         client_urls: Vec<String>,
         batch: &mut Batch,
     ) {
-        self.revise(id, batch, |member| {
+        self.update_member(id, batch, |member| {
             member.name = name;
             member.client_urls = client_urls;
         });
@@ -384,7 +397,7 @@ impl Members {
     }
 
     /// Whether the cluster version is at least this one.
-    pub(crate) fn is_version_since(&self, major: u64, minor: u64) -> bool {
+    pub(crate) fn is_version_at_least(&self, major: u64, minor: u64) -> bool {
         self.version_numbers() >= Some((major, minor))
     }
 
@@ -409,14 +422,14 @@ impl Members {
         put(schema::SETTLED_VERSION, &settled);
         self.settled_version = Some(settled);
         self.version = Some(version.clone());
-        let level = Bytes::from_static(schema::STORAGE_VERSION);
-        match self.is_version_since(3, 6) {
-            true => batch.put(schema::META, level, version.into()),
-            false => batch.delete(schema::META, level),
+        let storage_version_key = Bytes::from_static(schema::STORAGE_VERSION);
+        match self.is_version_at_least(3, 6) {
+            true => batch.put(schema::META, storage_version_key, version.into()),
+            false => batch.delete(schema::META, storage_version_key),
         }
     }
 
-    fn revise(&mut self, id: MemberId, batch: &mut Batch, revise: impl FnOnce(&mut Member)) {
+    fn update_member(&mut self, id: MemberId, batch: &mut Batch, revise: impl FnOnce(&mut Member)) {
         if let Some(mut member) = self.members.get(&id).cloned() {
             revise(&mut member);
             self.store(member, batch);
@@ -439,7 +452,7 @@ impl Members {
     fn from_v2_tree(tree: &[u8]) -> Option<Members> {
         let tree: serde_json::Value = serde_json::from_slice(tree).ok()?;
         let cluster = &tree["Root"]["Children"]["0"]["Children"];
-        let children = |folder: &str| cluster[folder]["Children"].as_object();
+        let children = |dir: &str| cluster[dir]["Children"].as_object();
         let id = |text: &str| u64::from_str_radix(text, 16).ok().map(MemberId);
         let member = |(text, node): (&String, &serde_json::Value)| {
             let id = id(text)?;
@@ -455,7 +468,7 @@ impl Members {
         let removed = children("removed_members").into_iter().flatten();
         Some(Members {
             removed: removed.filter_map(|(text, _)| id(text)).collect(),
-            ..Members::of(children("members")?.iter().filter_map(member))
+            ..Members::from_members(children("members")?.iter().filter_map(member))
         })
     }
 
@@ -470,21 +483,21 @@ impl Members {
             (id.to_string(), leaf(index, &path, "removed"))
         });
         let mut cluster = vec![
-            ("members".to_owned(), folder(index, "/0/members", members)),
+            ("members".to_owned(), dir(index, "/0/members", members)),
             (
                 "removed_members".to_owned(),
-                folder(index, "/0/removed_members", removed),
+                dir(index, "/0/removed_members", removed),
             ),
         ];
         if let Some(version) = self.version() {
             cluster.push(("version".to_owned(), leaf(index, "/0/version", version)));
         }
         let top = [
-            ("0".to_owned(), folder(index, "/0", cluster)),
+            ("0".to_owned(), dir(index, "/0", cluster)),
             // Keys of v2 clients. There are none.
-            ("1".to_owned(), folder(index, "/1", [])),
+            ("1".to_owned(), dir(index, "/1", [])),
         ];
-        let root = folder(index, "/", top);
+        let root = dir(index, "/", top);
         go_json(&json!({ "Root": root, "CurrentIndex": index, "CurrentVersion": 2 })).into()
     }
 }
@@ -498,11 +511,11 @@ fn member_node(index: u64, member: &Member) -> serde_json::Value {
     let raft = leaf(index, &format!("{path}/raftAttributes"), &go_json(&raft));
     let mut children = vec![("raftAttributes".to_owned(), raft)];
     if !member.name.is_empty() {
-        let own = json!({ "name": member.name, "clientURLs": member.client_urls });
-        let own = leaf(index, &format!("{path}/attributes"), &go_json(&own));
-        children.push(("attributes".to_owned(), own));
+        let attributes = json!({ "name": member.name, "clientURLs": member.client_urls });
+        let attributes = leaf(index, &format!("{path}/attributes"), &go_json(&attributes));
+        children.push(("attributes".to_owned(), attributes));
     }
-    folder(index, &path, children)
+    dir(index, &path, children)
 }
 
 type Children = serde_json::Map<String, serde_json::Value>;
@@ -511,7 +524,7 @@ fn leaf(index: u64, path: &str, value: &str) -> serde_json::Value {
     node(index, path, value, None)
 }
 
-fn folder(
+fn dir(
     index: u64,
     path: &str,
     children: impl IntoIterator<Item = (String, serde_json::Value)>,
@@ -542,12 +555,18 @@ pub fn go_json(value: &impl Serialize) -> String {
         .replace('&', "\\u0026")
 }
 
-fn parse_id(bucket: &str, key: &[u8]) -> Result<MemberId, Fault> {
+fn parse_id(bucket: &str, key: &[u8]) -> Result<MemberId, StateMachineError> {
     std::str::from_utf8(key)
         .ok()
         .and_then(|text| u64::from_str_radix(text, 16).ok())
         .map(MemberId)
-        .ok_or_else(|| Fault::record(bucket, key, &"the key is not a hexadecimal member ID"))
+        .ok_or_else(|| {
+            StateMachineError::invalid_record(
+                bucket,
+                key,
+                &"the key is not a hexadecimal member ID",
+            )
+        })
 }
 
 /// Major and minor number of a version `X.Y` or `X.Y.Z`. A suffix after `-` or `+` is ignored.
@@ -575,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_of_a_member_is_that_of_etcd() {
+    fn member_json_matches_etcd() {
         let text = r#"{"id":15947373293893513531,"peerURLs":["http://127.0.0.1:21882"],"isLearner":true,"name":"g1","clientURLs":["http://127.0.0.1:21881"]}"#;
         let parsed: Member = serde_json::from_str(text).expect("valid");
         assert_eq!(parsed.id, MemberId(15_947_373_293_893_513_531));
@@ -587,26 +606,29 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_checked_against_the_members_as_they_are() {
+    fn changes_are_validated_against_current_members() {
         let mut members = Members::default();
         let mut batch = Batch::new();
         let first = member(1, "a", "http://a:2380");
         assert_eq!(members.check(&MemberChange::Add(first.clone())), Ok(()));
         members.apply(MemberChange::Add(first.clone()), &mut batch);
         let refused = [
-            (MemberChange::Add(first), Refusal::MemberExists),
+            (MemberChange::Add(first), RequestError::MemberExists),
             (
                 MemberChange::Add(member(2, "b", "http://a:2380")),
-                Refusal::PeerUrlExists,
+                RequestError::PeerUrlExists,
             ),
-            (MemberChange::Remove(MemberId(3)), Refusal::MemberNotFound),
+            (
+                MemberChange::Remove(MemberId(3)),
+                RequestError::MemberNotFound,
+            ),
             (
                 MemberChange::Promote(MemberId(1)),
-                Refusal::MemberNotLearner,
+                RequestError::MemberNotLearner,
             ),
         ];
-        for (change, refusal) in refused {
-            assert_eq!(members.check(&change), Err(refusal), "{change:?}");
+        for (change, request_error) in refused {
+            assert_eq!(members.check(&change), Err(request_error), "{change:?}");
         }
         let learner = Member {
             learner: true,
@@ -614,7 +636,7 @@ mod tests {
         };
         members.apply(MemberChange::Add(learner), &mut batch);
         let removal = MemberChange::Remove(MemberId(1));
-        assert_eq!(members.check(&removal), Err(Refusal::LastVoter));
+        assert_eq!(members.check(&removal), Err(RequestError::LastVoter));
         let removal_of_learner = MemberChange::Remove(MemberId(4));
         assert_eq!(members.check(&removal_of_learner), Ok(()));
         members.apply(
@@ -623,12 +645,12 @@ mod tests {
         );
         assert_eq!(members.check(&removal), Ok(()));
         members.apply(removal, &mut batch);
-        let back = MemberChange::Add(member(1, "a", "http://a:2380"));
-        assert_eq!(members.check(&back), Err(Refusal::MemberNotFound));
+        let readded = MemberChange::Add(member(1, "a", "http://a:2380"));
+        assert_eq!(members.check(&readded), Err(RequestError::MemberNotFound));
     }
 
     #[test]
-    fn the_old_tree_names_members_removed_ones_and_version() {
+    fn v2_tree_lists_members_removed_ids_and_version() {
         let mut members = Members::default();
         let mut batch = Batch::new();
         members.apply(
@@ -644,13 +666,13 @@ mod tests {
         let text = members.to_v2_tree(9);
         let tree: serde_json::Value = serde_json::from_slice(&text).expect("valid JSON");
         let cluster = &tree["Root"]["Children"]["0"]["Children"];
-        let own = &cluster["members"]["Children"]["abc"]["Children"];
+        let attributes = &cluster["members"]["Children"]["abc"]["Children"];
         assert_eq!(
-            own["raftAttributes"]["Value"],
+            attributes["raftAttributes"]["Value"],
             r#"{"peerURLs":["http://a:2380"]}"#
         );
         assert!(
-            own["attributes"]["Value"]
+            attributes["attributes"]["Value"]
                 .as_str()
                 .expect("text")
                 .contains(r"n\u003c1\u003e")

@@ -7,15 +7,15 @@ use bytes::{Bytes, BytesMut};
 use proto::etcdserverpb as wire;
 use proto::etcdserverpb::request_op::Request::{RequestDeleteRange, RequestPut, RequestRange};
 
-use crate::command::{CommandError, Operation, Txn, operation};
-use crate::field::Field;
+use crate::command::{CommandError, Operation, Txn, decode_operation};
+use crate::field::ProtoField;
 use crate::foreign_text::decode;
 
 /// Maximum nesting of transactions: etcd 3.7's own limit.
 const DEPTH_MAX: usize = 5_000;
 /// Stack size of a thread that decodes, applies or drops commands: about 5 KiB per nesting level. Untouched stack takes
 /// no memory.
-pub const STACK_BYTES: usize = 64 << 20;
+pub const TXN_STACK_BYTES: usize = 64 << 20;
 
 /// The field of `InternalRaftRequest`.
 const TXN_OF_REQUEST: u64 = 6;
@@ -30,24 +30,24 @@ const DELETE_RANGE: u64 = 3;
 const TXN: u64 = 4;
 
 /// Splits a request of the log into its transaction, if it has one, and all other fields.
-pub(crate) fn split(data: &Bytes) -> Result<(Option<Bytes>, Bytes), CommandError> {
+pub(crate) fn split_txn(data: &Bytes) -> Result<(Option<Bytes>, Bytes), CommandError> {
     let (mut txn, mut others) = (None, BytesMut::new());
     let mut at = 0;
-    while let Some(field) = Field::next(data, &mut at)? {
+    while let Some(field) = ProtoField::next(data, &mut at)? {
         if field.number == TXN_OF_REQUEST && field.is_length_delimited() {
             txn = Some(data.slice(field.value));
         } else {
-            others.extend_from_slice(&data[field.whole]);
+            others.extend_from_slice(&data[field.span]);
         }
     }
     Ok((txn, others.freeze()))
 }
 
 /// Decodes a transaction inside `depth` others.
-pub(crate) fn txn(data: &Bytes, depth: usize) -> Result<Txn, CommandError> {
+pub(crate) fn decode_txn(data: &Bytes, depth: usize) -> Result<Txn, CommandError> {
     if depth > DEPTH_MAX {
-        let what = format!("transactions are nested deeper than {DEPTH_MAX}");
-        return Err(CommandError::Malformed(what));
+        let reason = format!("transactions are nested deeper than {DEPTH_MAX}");
+        return Err(CommandError::Malformed(reason));
     }
     let mut txn = Txn {
         compares: Vec::new(),
@@ -55,7 +55,7 @@ pub(crate) fn txn(data: &Bytes, depth: usize) -> Result<Txn, CommandError> {
         failure: Vec::new(),
     };
     let mut at = 0;
-    while let Some(field) = Field::next(data, &mut at)? {
+    while let Some(field) = ProtoField::next(data, &mut at)? {
         if !field.is_length_delimited() {
             continue;
         }
@@ -63,10 +63,10 @@ pub(crate) fn txn(data: &Bytes, depth: usize) -> Result<Txn, CommandError> {
         match field.number {
             COMPARE => {
                 let compare: wire::Compare = decode(".etcdserverpb.Compare", &value)?;
-                push(&mut txn.compares, compare.into());
+                push_exact(&mut txn.compares, compare.into());
             }
-            SUCCESS => push(&mut txn.success, request_op(&value, depth)?),
-            FAILURE => push(&mut txn.failure, request_op(&value, depth)?),
+            SUCCESS => push_exact(&mut txn.success, request_op(&value, depth)?),
+            FAILURE => push_exact(&mut txn.failure, request_op(&value, depth)?),
             _ => {}
         }
     }
@@ -74,7 +74,7 @@ pub(crate) fn txn(data: &Bytes, depth: usize) -> Result<Txn, CommandError> {
 }
 
 /// Pushes without over-allocating, because most lists have one entry.
-fn push<T>(list: &mut Vec<T>, entry: T) {
+fn push_exact<T>(list: &mut Vec<T>, entry: T) {
     if list.is_empty() {
         list.reserve_exact(1);
     }
@@ -88,7 +88,7 @@ fn request_op(data: &Bytes, depth: usize) -> Result<Operation, CommandError> {
     let (mut kind, mut request) = (0, Bytes::new());
     let mut merged = Vec::new();
     let mut at = 0;
-    while let Some(field) = Field::next(data, &mut at)? {
+    while let Some(field) = ProtoField::next(data, &mut at)? {
         if !field.is_length_delimited() || !(RANGE..=TXN).contains(&field.number) {
             continue;
         }
@@ -104,7 +104,7 @@ fn request_op(data: &Bytes, depth: usize) -> Result<Operation, CommandError> {
         request = merged.into();
     }
     match kind {
-        TXN => txn(&request, depth + 1).map(Operation::Txn),
+        TXN => decode_txn(&request, depth + 1).map(Operation::Txn),
         _ => simple_operation(kind, &request),
     }
 }
@@ -121,5 +121,5 @@ fn simple_operation(kind: u64, data: &Bytes) -> Result<Operation, CommandError> 
         }
         _ => None,
     };
-    operation(wire::RequestOp { request })
+    decode_operation(wire::RequestOp { request })
 }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use storage::{Batch, Committed};
 
-use crate::Fault;
-use crate::apply::{Position, configuration};
+use crate::StateMachineError;
+use crate::apply::{LogPosition, encode_conf_state};
 use crate::members::{Member, Members, go_json};
 use crate::schema;
 
@@ -27,8 +27,8 @@ impl NewCluster {
     }
 
     /// Position of the last initial log entry. There is one entry per member, in term 1.
-    pub fn position(&self) -> Position {
-        Position {
+    pub fn position(&self) -> LogPosition {
+        LogPosition {
             index: self.members.len() as u64,
             term: 1,
         }
@@ -39,7 +39,7 @@ impl NewCluster {
     ///
     /// # Errors
     /// When the backup cannot be read.
-    pub fn changes(&self, committed: &Committed) -> Result<Batch, Fault> {
+    pub fn changes(&self, committed: &Committed) -> Result<Batch, StateMachineError> {
         let mut batch = Batch::new();
         for name in schema::ALL_BUCKETS {
             batch.create_bucket(name);
@@ -55,12 +55,12 @@ impl NewCluster {
             let key = Bytes::from(member.id.to_string());
             batch.put(schema::MEMBERS, key, go_json(member).into());
         }
-        let Position { index, term } = self.position();
+        let LogPosition { index, term } = self.position();
         let voters: Vec<_> = self.members.iter().map(|member| member.id).collect();
         for (key, value) in [
             (schema::CONSISTENT_INDEX, schema::encode_u64(index)),
             (schema::TERM, schema::encode_u64(term)),
-            (schema::CONF_STATE, configuration(&voters, &[])),
+            (schema::CONF_STATE, encode_conf_state(&voters, &[])),
         ] {
             batch.put(schema::META, Bytes::from_static(key), value);
         }
@@ -74,6 +74,6 @@ impl NewCluster {
             name: String::new(),
             ..member.clone()
         });
-        Members::of(unnamed).to_v2_tree(self.position().index)
+        Members::from_members(unnamed).to_v2_tree(self.position().index)
     }
 }

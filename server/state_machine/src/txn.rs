@@ -7,22 +7,22 @@
 use std::cmp::Ordering;
 use std::num::NonZeroUsize;
 
-use mvcc::{KeyRange, KeyValue, LeaseId, RangeAnswer, RangeQuery, ReadError, Revision, View};
+use mvcc::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeResult, ReadError, Revision, View};
 
 use crate::alarm::{AlarmKind, Alarms};
-use crate::answer::{OperationAnswer, TXN_PAIRS_MAX, TxnAnswer};
+use crate::answer::{OperationResult, TXN_PAIRS_MAX, TxnResult};
 use crate::apply::has_put;
-use crate::command::{Compare, Operand, Operation, Put, Relation, Txn, TxnRange};
-use crate::error::{ApplyError, Refusal};
-use crate::kv::{self, Writer};
+use crate::command::{Compare, CompareOperand, CompareOperator, Operation, Put, Txn, TxnRange};
+use crate::error::{ApplyError, RequestError};
+use crate::kv::{self, KvWriter};
 use crate::lease::Leases;
 
 /// Number of pairs that the compare of a range reads at a time. This limits memory for large ranges.
 const COMPARE_PAGE: NonZeroUsize = NonZeroUsize::new(1000).expect("not zero");
 
 /// A readable state of the key space.
-pub(crate) trait Reader {
-    fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, ReadError>;
+pub(crate) trait TxnReader {
+    fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError>;
     /// Whether a key exists.
     fn exists(&self, key: &[u8]) -> Result<bool, ReadError>;
     /// The current revision.
@@ -33,8 +33,8 @@ pub(crate) trait Reader {
     fn has_lease(&self, id: LeaseId) -> bool;
 }
 
-impl Reader for View {
-    fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, ReadError> {
+impl TxnReader for View {
+    fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
         View::range(self, query)
     }
 
@@ -55,8 +55,8 @@ impl Reader for View {
     }
 }
 
-impl Reader for Writer<'_> {
-    fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, ReadError> {
+impl TxnReader for KvWriter<'_> {
+    fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
         self.change.range(query)
     }
 
@@ -78,13 +78,13 @@ impl Reader for Writer<'_> {
 }
 
 /// The current state, used to check a transaction before it is proposed.
-struct Ahead<'a> {
+struct PrecheckState<'a> {
     view: &'a View,
     leases: &'a Leases,
 }
 
-impl Reader for Ahead<'_> {
-    fn range(&self, query: &RangeQuery) -> Result<RangeAnswer, ReadError> {
+impl TxnReader for PrecheckState<'_> {
+    fn range(&self, query: &RangeQuery) -> Result<RangeResult, ReadError> {
         self.view.range(query)
     }
 
@@ -109,48 +109,53 @@ impl Reader for Ahead<'_> {
 /// current state shows. They check reads of old revisions only on the member that received the request: that member
 /// rejects the transaction, and all others write. Older patch releases also allow nested puts while the quota is
 /// exceeded.
-pub fn foresee(view: &View, leases: &Leases, alarms: &Alarms, txn: &Txn) -> Result<(), ApplyError> {
+pub fn precheck(
+    view: &View,
+    leases: &Leases,
+    alarms: &Alarms,
+    txn: &Txn,
+) -> Result<(), ApplyError> {
     if alarms.any(AlarmKind::NoSpace) && has_put(txn) {
-        return Err(Refusal::NoSpace.into());
+        return Err(RequestError::NoSpace.into());
     }
-    let ahead = Ahead { view, leases };
-    let path = choose(&ahead, txn)?;
-    match check(&ahead, &path, &mut Vec::new()) {
-        Err(ApplyError::Refused(refusal @ (Refusal::Compacted | Refusal::FutureRevision))) => {
-            Err(refusal.into())
-        }
-        Err(fault @ ApplyError::Fault(_)) => Err(fault),
+    let state = PrecheckState { view, leases };
+    let path = choose_path(&state, txn)?;
+    match check(&state, &path, &mut Vec::new()) {
+        Err(ApplyError::Rejected(
+            request_error @ (RequestError::Compacted | RequestError::FutureRevision),
+        )) => Err(request_error.into()),
+        Err(error @ ApplyError::Fatal(_)) => Err(error),
         // The state may have changed by the time the transaction is applied.
         _ => Ok(()),
     }
 }
 
 /// The operations that a transaction will execute.
-struct Path<'t> {
+struct TxnPath<'t> {
     succeeded: bool,
-    steps: Vec<Step<'t>>,
+    steps: Vec<TxnStep<'t>>,
 }
 
-enum Step<'t> {
+enum TxnStep<'t> {
     Plain(&'t Operation),
-    Txn(Path<'t>),
+    Txn(TxnPath<'t>),
 }
 
 /// Executes a read-only transaction on a view.
-pub fn read(view: &View, txn: &Txn) -> Result<TxnAnswer, ApplyError> {
-    let path = choose(view, txn)?;
+pub fn read(view: &View, txn: &Txn) -> Result<TxnResult, ApplyError> {
+    let path = choose_path(view, txn)?;
     check(view, &path, &mut Vec::new())?;
     let mut operations = Vec::with_capacity(path.steps.len());
     let mut pairs = 0;
     for step in &path.steps {
         match step {
-            Step::Plain(Operation::Range(range)) => {
+            TxnStep::Plain(Operation::Range(range)) => {
                 operations.push(read_range(view, range, &mut pairs)?);
             }
             _ => unreachable!("a read-only transaction has only reads"),
         }
     }
-    Ok(TxnAnswer {
+    Ok(TxnResult {
         succeeded: path.succeeded,
         operations,
     })
@@ -158,29 +163,29 @@ pub fn read(view: &View, txn: &Txn) -> Result<TxnAnswer, ApplyError> {
 
 /// Executes a range. `pairs` counts the pairs that earlier ranges have returned.
 fn read_range(
-    state: &impl Reader,
+    state: &impl TxnReader,
     range: &TxnRange,
     pairs: &mut usize,
-) -> Result<OperationAnswer, ApplyError> {
+) -> Result<OperationResult, ApplyError> {
     if *pairs >= TXN_PAIRS_MAX {
-        return Ok(OperationAnswer::SkippedRange);
+        return Ok(OperationResult::SkippedRange);
     }
-    let answer = state.range(&range.query)?;
-    *pairs += answer.pairs.len();
-    Ok(OperationAnswer::Range(answer))
+    let result = state.range(&range.query)?;
+    *pairs += result.pairs.len();
+    Ok(OperationResult::Range(result))
 }
 
 /// Executes a transaction as part of `writer`.
-pub(crate) fn apply(writer: &mut Writer<'_>, txn: &Txn) -> Result<TxnAnswer, ApplyError> {
-    let path = choose(writer, txn)?;
+pub(crate) fn apply(writer: &mut KvWriter<'_>, txn: &Txn) -> Result<TxnResult, ApplyError> {
+    let path = choose_path(writer, txn)?;
     check(writer, &path, &mut Vec::new())?;
     execute(writer, path, &mut 0)
 }
 
-fn choose<'t>(state: &impl Reader, txn: &'t Txn) -> Result<Path<'t>, ApplyError> {
+fn choose_path<'t>(state: &impl TxnReader, txn: &'t Txn) -> Result<TxnPath<'t>, ApplyError> {
     let mut succeeded = true;
     for compare in &txn.compares {
-        if !holds(state, compare)? {
+        if !evaluate_compare(state, compare)? {
             succeeded = false;
             break;
         }
@@ -193,143 +198,149 @@ fn choose<'t>(state: &impl Reader, txn: &'t Txn) -> Result<Path<'t>, ApplyError>
     let steps = operations
         .iter()
         .map(|operation| match operation {
-            Operation::Txn(txn) => choose(state, txn).map(Step::Txn),
-            plain => Ok(Step::Plain(plain)),
+            Operation::Txn(txn) => choose_path(state, txn).map(TxnStep::Txn),
+            plain => Ok(TxnStep::Plain(plain)),
         })
         .collect::<Result<_, _>>()?;
-    Ok(Path { succeeded, steps })
+    Ok(TxnPath { succeeded, steps })
 }
 
 /// The effect of an earlier operation on keys, needed to check later ones.
-enum Effect<'t> {
+enum KeyEffect<'t> {
     Put(&'t [u8]),
     Delete(&'t KeyRange),
 }
 
 fn check<'t>(
-    state: &impl Reader,
-    path: &Path<'t>,
-    before: &mut Vec<Effect<'t>>,
+    state: &impl TxnReader,
+    path: &TxnPath<'t>,
+    before: &mut Vec<KeyEffect<'t>>,
 ) -> Result<(), ApplyError> {
     for step in &path.steps {
         match step {
-            Step::Txn(path) => check(state, path, before)?,
-            Step::Plain(Operation::Range(range)) => check_range(state, range)?,
-            Step::Plain(Operation::Put(put)) => {
+            TxnStep::Txn(path) => check(state, path, before)?,
+            TxnStep::Plain(Operation::Range(range)) => check_range(state, range)?,
+            TxnStep::Plain(Operation::Put(put)) => {
                 check_put(state, put, before)?;
-                before.push(Effect::Put(&put.key));
+                before.push(KeyEffect::Put(&put.key));
             }
-            Step::Plain(Operation::DeleteRange(delete)) => {
-                before.push(Effect::Delete(&delete.keys));
+            TxnStep::Plain(Operation::DeleteRange(delete)) => {
+                before.push(KeyEffect::Delete(&delete.keys));
             }
-            Step::Plain(Operation::Txn(_)) => unreachable!("a nested transaction is a path"),
+            TxnStep::Plain(Operation::Txn(_)) => unreachable!("a nested transaction is a path"),
         }
     }
     Ok(())
 }
 
-fn check_range(state: &impl Reader, range: &TxnRange) -> Result<(), ApplyError> {
+fn check_range(state: &impl TxnReader, range: &TxnRange) -> Result<(), ApplyError> {
     let revision = Revision(range.revision);
     if revision > state.revision() {
-        return Err(Refusal::FutureRevision.into());
+        return Err(RequestError::FutureRevision.into());
     }
     // The compacted revision of a store without compactions is -1.
     if range.revision != 0 && revision < state.compact_revision().unwrap_or(Revision(-1)) {
-        return Err(Refusal::Compacted.into());
+        return Err(RequestError::Compacted.into());
     }
     Ok(())
 }
 
 /// Checks a put. If it keeps the value or lease, its key must exist before the transaction and must not be deleted by
 /// an earlier operation. etcd checks only the former, and panics in the latter case.
-fn check_put(state: &impl Reader, put: &Put, before: &[Effect<'_>]) -> Result<(), ApplyError> {
+fn check_put(
+    state: &impl TxnReader,
+    put: &Put,
+    before: &[KeyEffect<'_>],
+) -> Result<(), ApplyError> {
     kv::check_lease(put, |id| state.has_lease(id))?;
     if !kv::needs_previous(put) {
         return Ok(());
     }
     let last = before.iter().rev().find(|effect| match effect {
-        Effect::Put(key) => *key == put.key,
-        Effect::Delete(keys) => keys.contains(&put.key),
+        KeyEffect::Put(key) => *key == put.key,
+        KeyEffect::Delete(keys) => keys.contains(&put.key),
     });
-    let removed = matches!(last, Some(Effect::Delete(_)));
+    let removed = matches!(last, Some(KeyEffect::Delete(_)));
     match removed || !state.exists(&put.key)? {
-        true => Err(Refusal::KeyNotFound.into()),
+        true => Err(RequestError::KeyNotFound.into()),
         false => Ok(()),
     }
 }
 
 fn execute(
-    writer: &mut Writer<'_>,
-    path: Path<'_>,
+    writer: &mut KvWriter<'_>,
+    path: TxnPath<'_>,
     pairs: &mut usize,
-) -> Result<TxnAnswer, ApplyError> {
+) -> Result<TxnResult, ApplyError> {
     let succeeded = path.succeeded;
     let mut operations = Vec::with_capacity(path.steps.len());
     for step in path.steps {
         operations.push(match step {
-            Step::Txn(path) => OperationAnswer::Txn(execute(writer, path, pairs)?),
-            Step::Plain(Operation::Range(range)) => read_range(writer, range, pairs)?,
-            Step::Plain(Operation::Put(put)) => {
-                let answer = kv::put(writer, put)?;
-                OperationAnswer::Put(answer, writer.change.revision())
+            TxnStep::Txn(path) => OperationResult::Txn(execute(writer, path, pairs)?),
+            TxnStep::Plain(Operation::Range(range)) => read_range(writer, range, pairs)?,
+            TxnStep::Plain(Operation::Put(put)) => {
+                let result = kv::put(writer, put)?;
+                OperationResult::Put(result, writer.change.revision())
             }
-            Step::Plain(Operation::DeleteRange(delete)) => {
-                let answer = kv::delete_range(writer, delete)?;
-                OperationAnswer::DeleteRange(answer, writer.change.revision())
+            TxnStep::Plain(Operation::DeleteRange(delete)) => {
+                let result = kv::delete_range(writer, delete)?;
+                OperationResult::DeleteRange(result, writer.change.revision())
             }
-            Step::Plain(Operation::Txn(_)) => unreachable!("a nested transaction is a path"),
+            TxnStep::Plain(Operation::Txn(_)) => unreachable!("a nested transaction is a path"),
         });
     }
-    Ok(TxnAnswer {
+    Ok(TxnResult {
         succeeded,
         operations,
     })
 }
 
 /// Whether all keys of a range meet a condition. Reads one page of keys at a time.
-fn holds(state: &impl Reader, compare: &Compare) -> Result<bool, ApplyError> {
+fn evaluate_compare(state: &impl TxnReader, compare: &Compare) -> Result<bool, ApplyError> {
     let mut query = RangeQuery::new(compare.keys.clone());
     query.limit = Some(COMPARE_PAGE);
     let mut first = true;
     loop {
-        let answer = state.range(&query)?;
-        if first && answer.pairs.is_empty() {
+        let result = state.range(&query)?;
+        if first && result.pairs.is_empty() {
             // The value of a missing key is neither equal nor unequal to anything.
-            return Ok(!matches!(compare.operand, Operand::Value(_))
-                && related(compare.relation, ordering(None, &compare.operand)));
+            return Ok(!matches!(compare.operand, CompareOperand::Value(_))
+                && satisfies(compare.operator, ordering(None, &compare.operand)));
         }
-        let all = answer
+        let all = result
             .pairs
             .iter()
-            .all(|pair| related(compare.relation, ordering(Some(pair), &compare.operand)));
-        if !all || !answer.more {
+            .all(|pair| satisfies(compare.operator, ordering(Some(pair), &compare.operand)));
+        if !all || !result.more {
             return Ok(all);
         }
         first = false;
-        let last = answer.pairs.last().expect("a truncated page is not empty");
-        query.keys = kv::after(&query.keys, last.key());
+        let last = result.pairs.last().expect("a truncated page is not empty");
+        query.keys = kv::range_after(&query.keys, last.key());
     }
 }
 
 /// Compares a field of a pair with an operand. The numbers of a missing pair are 0.
-fn ordering(pair: Option<&KeyValue>, operand: &Operand) -> Ordering {
-    let number = |field: fn(&KeyValue) -> i64, wanted: &i64| pair.map_or(0, field).cmp(wanted);
+fn ordering(pair: Option<&KeyValue>, operand: &CompareOperand) -> Ordering {
+    let number = |field: fn(&KeyValue) -> i64, expected: &i64| pair.map_or(0, field).cmp(expected);
     match operand {
-        Operand::Version(wanted) => number(|pair| pair.version, wanted),
-        Operand::CreateRevision(wanted) => number(|pair| pair.create_revision.0, wanted),
-        Operand::ModRevision(wanted) => number(|pair| pair.mod_revision.0, wanted),
-        Operand::Lease(wanted) => number(|pair| pair.lease.map_or(0, |lease| lease.0), wanted),
-        Operand::Value(wanted) => pair.map_or(&[][..], KeyValue::value).cmp(wanted),
-        Operand::Unknown => Ordering::Equal,
+        CompareOperand::Version(expected) => number(|pair| pair.version, expected),
+        CompareOperand::CreateRevision(expected) => number(|pair| pair.create_revision.0, expected),
+        CompareOperand::ModRevision(expected) => number(|pair| pair.mod_revision.0, expected),
+        CompareOperand::Lease(expected) => {
+            number(|pair| pair.lease.map_or(0, |lease| lease.0), expected)
+        }
+        CompareOperand::Value(expected) => pair.map_or(&[][..], KeyValue::value).cmp(expected),
+        CompareOperand::Unknown => Ordering::Equal,
     }
 }
 
-fn related(relation: Relation, ordering: Ordering) -> bool {
-    match relation {
-        Relation::Equal => ordering.is_eq(),
-        Relation::NotEqual => ordering.is_ne(),
-        Relation::Greater => ordering.is_gt(),
-        Relation::Less => ordering.is_lt(),
-        Relation::Any => true,
+fn satisfies(operator: CompareOperator, ordering: Ordering) -> bool {
+    match operator {
+        CompareOperator::Equal => ordering.is_eq(),
+        CompareOperator::NotEqual => ordering.is_ne(),
+        CompareOperator::Greater => ordering.is_gt(),
+        CompareOperator::Less => ordering.is_lt(),
+        CompareOperator::Any => true,
     }
 }

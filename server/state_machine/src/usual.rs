@@ -9,7 +9,7 @@ use prost::Message;
 use proto::etcdserverpb as wire;
 
 use crate::command::{Command, Identity, Request, RequestId};
-use crate::field::Field;
+use crate::field::ProtoField;
 use crate::nested;
 
 /// Fields of `InternalRaftRequest`.
@@ -24,18 +24,18 @@ pub const STAMP_FIELD: u32 = 18_000;
 #[must_use]
 pub fn stamp_of(data: &[u8]) -> Option<&[u8]> {
     let (mut at, mut last) = (0, None);
-    while let Some(field) = Field::next(data, &mut at).ok()? {
+    while let Some(field) = ProtoField::next(data, &mut at).ok()? {
         last = Some(field);
     }
     let is_stamp =
-        |field: &Field| field.number == u64::from(STAMP_FIELD) && field.is_length_delimited();
+        |field: &ProtoField| field.number == u64::from(STAMP_FIELD) && field.is_length_delimited();
     last.filter(is_stamp).map(|field| &data[field.value])
 }
 
 /// The command in an entry with the common layout; `None` for any other.
-pub(crate) fn command(data: &Bytes) -> Option<Command> {
+pub(crate) fn try_decode(data: &Bytes) -> Option<Command> {
     let mut at = 0;
-    let (field, place) = next_message(data, &mut at)?;
+    let (field, value_range) = next_message(data, &mut at)?;
     let (HEADER, header) = next_message(data, &mut at)? else {
         return None;
     };
@@ -45,27 +45,27 @@ pub(crate) fn command(data: &Bytes) -> Option<Command> {
     if at != data.len() {
         return None;
     }
-    let message = data.slice(place);
+    let message = data.slice(value_range);
     let request = match field {
         PUT => Request::Put(wire::PutRequest::decode(message).ok()?.into()),
         DELETE_RANGE => {
             Request::DeleteRange(wire::DeleteRangeRequest::decode(message).ok()?.into())
         }
-        TXN => Request::Txn(nested::txn(&message, 0).ok()?),
+        TXN => Request::Txn(nested::decode_txn(&message, 0).ok()?),
         _ => return None,
     };
     let header = wire::RequestHeader::decode(&data[header]).ok()?;
     Some(Command {
         id: RequestId(header.id),
-        identity: Identity::of(header),
-        is_of_old_api: false,
+        identity: Identity::from_header(header),
+        is_v2_request: false,
         request,
     })
 }
 
 /// The field that begins at `at`, if it is a message: its number and the byte range of its value.
 fn next_message(data: &[u8], at: &mut usize) -> Option<(u64, Range<usize>)> {
-    let field = Field::next(data, at).ok()??;
+    let field = ProtoField::next(data, at).ok()??;
     field
         .is_length_delimited()
         .then_some((field.number, field.value))
@@ -98,7 +98,7 @@ mod tests {
 
     /// Both decoders agree on every truncation and every single-byte corruption of an entry.
     #[test]
-    fn entries_mean_the_same_to_both_decoders() {
+    fn fast_and_general_decoders_agree() {
         let delete = wire::DeleteRangeRequest {
             key: "a".into(),
             range_end: "b".into(),
@@ -128,10 +128,10 @@ mod tests {
         ];
         for entry in entries {
             let data = Bytes::from(entry.encode_to_vec());
-            assert!(command(&data).is_some());
+            assert!(try_decode(&data).is_some());
             let compare = |data: Bytes| {
-                if let Some(usual) = command(&data) {
-                    assert_eq!(Command::decode_any(&data), Ok(usual), "{data:?}");
+                if let Some(fast) = try_decode(&data) {
+                    assert_eq!(Command::decode_general(&data), Ok(fast), "{data:?}");
                 }
             };
             for at in 1..data.len() {
@@ -169,8 +169,8 @@ mod tests {
             },
         ];
         for other in others {
-            assert_eq!(command(&other.encode_to_vec().into()), None, "{other:?}");
+            assert_eq!(try_decode(&other.encode_to_vec().into()), None, "{other:?}");
         }
-        assert_eq!(command(&Bytes::new()), None);
+        assert_eq!(try_decode(&Bytes::new()), None);
     }
 }

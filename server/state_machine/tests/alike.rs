@@ -21,14 +21,15 @@ use proto::etcdserverpb::{
 };
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, DowngradeInfoSetRequest};
 use state_machine::{
-    Answer, Member, MemberChange, MemberId, Position, Refusal, Settings, StateMachine,
+    CommandResult, LogPosition, Member, MemberChange, MemberId, RequestError, StateMachine,
+    StateMachineSettings,
 };
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 use storage::{Committed, Store, check};
 
 const DB: &str = "/db";
 const TERM: u64 = 2;
-const SETTINGS: Settings = Settings {
+const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
     persist_lease_checkpoints: true,
     learners_max: 1,
@@ -37,9 +38,9 @@ const SETTINGS: Settings = Settings {
 const COMPACTION_STEP: usize = 3;
 
 /// Random numbers from a seed (splitmix64).
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let word = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -63,13 +64,13 @@ enum Entry {
 }
 
 impl Entry {
-    fn of(request: &InternalRaftRequest) -> Entry {
+    fn command(request: &InternalRaftRequest) -> Entry {
         Entry::Command(request.encode_to_vec().into())
     }
 }
 
 /// The result of an entry.
-type Outcome = (Result<Answer, Refusal>, Revision);
+type Outcome = (Result<CommandResult, RequestError>, Revision);
 /// The content of all buckets.
 type Content = BTreeMap<Bytes, Vec<(Bytes, Bytes)>>;
 
@@ -89,22 +90,22 @@ fn content(committed: &Committed) -> Content {
 }
 
 /// The state of a member.
-struct Host {
+struct Replica {
     disk: SimulatedDisk,
     store: Store,
     machine: StateMachine,
 }
 
-impl Host {
-    fn new() -> Host {
+impl Replica {
+    fn new() -> Replica {
         let disk = SimulatedDisk::new();
         let store = Store::create(Arc::new(disk.clone()), Path::new(DB)).expect("created");
-        Host::with(disk, store)
+        Replica::with(disk, store)
     }
 
-    fn with(disk: SimulatedDisk, store: Store) -> Host {
+    fn with(disk: SimulatedDisk, store: Store) -> Replica {
         let machine = StateMachine::open(store.committed().clone(), SETTINGS).expect("valid");
-        Host {
+        Replica {
             disk,
             store,
             machine,
@@ -112,12 +113,12 @@ impl Host {
     }
 
     /// Replaces the state with that on another member's disk, like a member that receives a leader's snapshot.
-    fn take_state_of(&mut self, other: &mut Host) {
+    fn install_snapshot_from(&mut self, other: &mut Replica) {
         other.commit();
         let disk = other.disk.crash(PowerLoss::AllKept);
         let store = Store::open(Arc::new(disk.clone()), Path::new(DB)).expect("opened");
         let position = other.machine.applied();
-        *self = Host::with(disk, store);
+        *self = Replica::with(disk, store);
         self.machine
             .set_applied(position)
             .expect("the state is not ahead of the snapshot");
@@ -127,25 +128,25 @@ impl Host {
     fn restart(&mut self) {
         let disk = self.disk.crash(PowerLoss::AllKept);
         let store = Store::open(Arc::new(disk.clone()), Path::new(DB)).expect("opened");
-        *self = Host::with(disk, store);
+        *self = Replica::with(disk, store);
     }
 
     fn commit(&mut self) {
         let batch = self.machine.take_batch();
         let committed = self.store.commit(batch).expect("the disk works");
-        let told = self.machine.store().batch_committed(committed);
-        told.expect("readable");
+        let result = self.machine.store().batch_committed(committed);
+        result.expect("readable");
     }
 
     fn compact(&mut self) {
-        if self.machine.store().compaction_state() == CompactionState::Runs {
+        if self.machine.store().compaction_state() == CompactionState::Runnable {
             let stepped = self.machine.store().compact_step(COMPACTION_STEP);
             stepped.expect("readable");
         }
     }
 
     fn apply(&mut self, index: u64, entry: &Entry) -> Outcome {
-        let position = Position { index, term: TERM };
+        let position = LogPosition { index, term: TERM };
         match entry {
             Entry::Command(data) => {
                 let applied = self.machine.apply(position, data).expect("no fault");
@@ -155,16 +156,16 @@ impl Host {
             Entry::Change(change) => {
                 let result = self.machine.apply_member_change(position, change.clone());
                 let revision = self.machine.store().revision();
-                (result.map(|()| Answer::Done), revision)
+                (result.map(|()| CommandResult::Done), revision)
             }
         }
     }
 
     /// Finishes all compactions and commits everything.
-    fn settle(&mut self) -> Content {
+    fn finish(&mut self) -> Content {
         loop {
             self.commit();
-            while self.machine.store().compaction_state() == CompactionState::Runs {
+            while self.machine.store().compaction_state() == CompactionState::Runnable {
                 self.compact();
             }
             if !self.machine.has_batch() {
@@ -175,30 +176,30 @@ impl Host {
 }
 
 /// A log, the results of its entries, and members that behave differently.
-struct Fleet {
+struct ReplicaSet {
     log: Vec<Entry>,
     outcomes: Vec<Outcome>,
     /// Commits only at the end.
-    lazy: Host,
+    lazy: Replica,
     /// Commits after each entry.
-    eager: Host,
+    eager: Replica,
     /// Restarts repeatedly and loses uncommitted changes.
-    restarted: Host,
+    restarted: Replica,
     /// Is offline for a long time, and then receives the state of another member.
-    away: Host,
-    dice: Dice,
+    offline: Replica,
+    rng: Rng,
 }
 
-impl Fleet {
-    fn new(seed: u64) -> Fleet {
-        Fleet {
+impl ReplicaSet {
+    fn new(seed: u64) -> ReplicaSet {
+        ReplicaSet {
             log: Vec::new(),
             outcomes: Vec::new(),
-            lazy: Host::new(),
-            eager: Host::new(),
-            restarted: Host::new(),
-            away: Host::new(),
-            dice: Dice(seed),
+            lazy: Replica::new(),
+            eager: Replica::new(),
+            restarted: Replica::new(),
+            offline: Replica::new(),
+            rng: Rng(seed),
         }
     }
 
@@ -209,64 +210,64 @@ impl Fleet {
         let outcome = self.lazy.apply(index, &self.log[self.log.len() - 1]);
         self.outcomes.push(outcome);
 
-        self.catch_up(|fleet| &mut fleet.eager);
+        self.catch_up(|replicas| &mut replicas.eager);
         self.eager.commit();
         self.eager.compact();
 
-        if self.dice.one_in(7) {
+        if self.rng.one_in(7) {
             self.restarted.restart();
         }
-        self.catch_up(|fleet| &mut fleet.restarted);
+        self.catch_up(|replicas| &mut replicas.restarted);
         self.restarted.compact();
-        if self.dice.one_in(5) {
+        if self.rng.one_in(5) {
             self.restarted.commit();
         }
 
-        if self.dice.one_in(40) {
-            self.away.take_state_of(&mut self.eager);
-        } else if self.dice.one_in(30) {
-            self.catch_up(|fleet| &mut fleet.away);
+        if self.rng.one_in(40) {
+            self.offline.install_snapshot_from(&mut self.eager);
+        } else if self.rng.one_in(30) {
+            self.catch_up(|replicas| &mut replicas.offline);
         }
         self.compare_hashes();
         &self.outcomes[self.outcomes.len() - 1]
     }
 
     /// Applies the missing entries on a member and checks that the results are the same as on the first one.
-    fn catch_up(&mut self, of: impl Fn(&mut Fleet) -> &mut Host) {
-        let first = of(self).machine.applied().index;
+    fn catch_up(&mut self, select: impl Fn(&mut ReplicaSet) -> &mut Replica) {
+        let first = select(self).machine.applied().index;
         for index in first + 1..=self.log.len() as u64 {
             let entry = std::mem::replace(
                 &mut self.log[index as usize - 1],
                 Entry::Command(Bytes::new()),
             );
-            let outcome = of(self).apply(index, &entry);
+            let outcome = select(self).apply(index, &entry);
             let expected = &self.outcomes[index as usize - 1];
-            assert_eq!(&outcome, expected, "entry {index}: {}", told(&entry));
+            assert_eq!(&outcome, expected, "entry {index}: {}", describe(&entry));
             self.log[index as usize - 1] = entry;
         }
     }
 
     fn compare_hashes(&mut self) {
-        let hash = |host: &Host| host.machine.view().hash(None).expect("readable");
+        let hash = |replica: &Replica| replica.machine.view().hash(None).expect("readable");
         let expected = hash(&self.lazy);
-        for host in [&self.eager, &self.restarted] {
+        for replica in [&self.eager, &self.restarted] {
             let entry = &self.log[self.log.len() - 1];
-            assert_eq!(hash(host), expected, "after {}", told(entry));
+            assert_eq!(hash(replica), expected, "after {}", describe(entry));
         }
     }
 
     /// Compares the complete databases of all members.
     fn compare_all(&mut self) {
-        self.catch_up(|fleet| &mut fleet.away);
+        self.catch_up(|replicas| &mut replicas.offline);
         self.compare_hashes();
-        let expected = self.lazy.settle();
-        for host in [&mut self.eager, &mut self.restarted, &mut self.away] {
-            assert_eq!(host.settle(), expected);
+        let expected = self.lazy.finish();
+        for replica in [&mut self.eager, &mut self.restarted, &mut self.offline] {
+            assert_eq!(replica.finish(), expected);
         }
     }
 }
 
-fn told(entry: &Entry) -> String {
+fn describe(entry: &Entry) -> String {
     match entry {
         Entry::Command(data) => match InternalRaftRequest::decode(data.clone()) {
             Ok(request) => format!("{request:?}"),
@@ -310,23 +311,23 @@ macro_rules! entry {
 }
 
 /// Unusual numbers.
-const ODD: [i64; 5] = [0, 1, -1, i64::MIN, i64::MAX];
+const EDGE_NUMBERS: [i64; 5] = [0, 1, -1, i64::MIN, i64::MAX];
 
 /// Entries that each have the unusual number in one field.
-fn odd_entries(number: i64) -> Vec<InternalRaftRequest> {
+fn edge_case_entries(number: i64) -> Vec<InternalRaftRequest> {
     let unsigned = number.cast_unsigned();
     let small = match number {
         i64::MIN => i32::MIN,
         i64::MAX => i32::MAX,
         other => other as i32,
     };
-    let mut entries = odd_leases(number);
-    for range in odd_ranges(number, small) {
+    let mut entries = edge_case_leases(number);
+    for range in edge_case_ranges(number, small) {
         // A read in a transaction that also writes, so that a refusal makes a difference.
         let success = vec![op(Op::RequestPut(put("t", 0))), op(Op::RequestRange(range))];
         entries.push(entry!(txn: TxnRequest { success, ..Default::default() }));
     }
-    for compare in odd_compares(number, small) {
+    for compare in edge_case_compares(number, small) {
         entries.push(entry!(txn: TxnRequest {
             compare: vec![compare],
             success: vec![op(Op::RequestPut(put("yes", 0)))],
@@ -379,7 +380,7 @@ fn odd_entries(number: i64) -> Vec<InternalRaftRequest> {
     entries
 }
 
-fn odd_leases(number: i64) -> Vec<InternalRaftRequest> {
+fn edge_case_leases(number: i64) -> Vec<InternalRaftRequest> {
     let grant = |id, ttl| entry!(lease_grant: LeaseGrantRequest { id, ttl });
     let checkpoint = |id, remaining_ttl| {
         let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl }];
@@ -408,7 +409,7 @@ fn odd_leases(number: i64) -> Vec<InternalRaftRequest> {
     ]
 }
 
-fn odd_ranges(number: i64, small: i32) -> Vec<RangeRequest> {
+fn edge_case_ranges(number: i64, small: i32) -> Vec<RangeRequest> {
     let range = every_key;
     vec![
         RangeRequest {
@@ -448,7 +449,7 @@ fn odd_ranges(number: i64, small: i32) -> Vec<RangeRequest> {
     ]
 }
 
-fn odd_compares(number: i64, small: i32) -> Vec<Compare> {
+fn edge_case_compares(number: i64, small: i32) -> Vec<Compare> {
     let compare = |target, result, union| Compare {
         key: "a".into(),
         range_end: "\0".into(),
@@ -469,22 +470,22 @@ fn odd_compares(number: i64, small: i32) -> Vec<Compare> {
 
 /// [D9] etcd #14239: on restarted members, a lease with a negative ID had a different ID.
 #[test]
-fn odd_numbers_in_entries_leave_all_members_alike() {
+fn edge_case_numbers_apply_identically_on_all_members() {
     for seed in 0..10 {
-        let mut fleet = Fleet::new(seed);
+        let mut replicas = ReplicaSet::new(seed);
         let role = AuthRoleAddRequest {
             name: "r".to_owned(),
         };
-        fleet.commit(Entry::of(&entry!(auth_role_add: role)));
+        replicas.commit(Entry::command(&entry!(auth_role_add: role)));
         for key in ["a", "b", "c", "d"] {
-            fleet.commit(Entry::of(&entry!(put: put(key, 0))));
+            replicas.commit(Entry::command(&entry!(put: put(key, 0))));
         }
         let mut done = 0;
-        for turn in 0..ODD.len() {
+        for turn in 0..EDGE_NUMBERS.len() {
             // Use a different order each time, because earlier entries matter.
-            let number = ODD[(turn + seed as usize) % ODD.len()];
-            for request in odd_entries(number) {
-                done += usize::from(fleet.commit(Entry::of(&request)).0.is_ok());
+            let number = EDGE_NUMBERS[(turn + seed as usize) % EDGE_NUMBERS.len()];
+            for request in edge_case_entries(number) {
+                done += usize::from(replicas.commit(Entry::command(&request)).0.is_ok());
             }
             for id in [number.cast_unsigned(), 77] {
                 let member = Member {
@@ -494,45 +495,49 @@ fn odd_numbers_in_entries_leave_all_members_alike() {
                     name: String::new(),
                     client_urls: Vec::new(),
                 };
-                fleet.commit(Entry::Change(MemberChange::Add(member)));
-                fleet.commit(Entry::Change(MemberChange::Promote(MemberId(id))));
+                replicas.commit(Entry::Change(MemberChange::Add(member)));
+                replicas.commit(Entry::Change(MemberChange::Promote(MemberId(id))));
                 if number == -1 {
-                    fleet.commit(Entry::Change(MemberChange::Remove(MemberId(id))));
+                    replicas.commit(Entry::Change(MemberChange::Remove(MemberId(id))));
                 }
             }
-            let revision = fleet.lazy.machine.store().revision().0 - 5;
+            let revision = replicas.lazy.machine.store().revision().0 - 5;
             let compaction = CompactionRequest {
                 revision,
                 physical: false,
             };
-            fleet.commit(Entry::of(&entry!(compaction: compaction)));
+            replicas.commit(Entry::command(&entry!(compaction: compaction)));
         }
         // Most entries are accepted in spite of their unusual numbers.
-        assert!(done > fleet.log.len() / 2, "{done} of {}", fleet.log.len());
-        fleet.compare_all();
+        assert!(
+            done > replicas.log.len() / 2,
+            "{done} of {}",
+            replicas.log.len()
+        );
+        replicas.compare_all();
     }
 }
 
 /// [D6] etcd #18667: whether a transaction was executed before one of its reads was refused depended on the member's
 /// progress in a compaction.
 #[test]
-fn transactions_that_read_old_revisions_have_one_outcome_on_members_that_compact() {
+fn txn_outcome_is_independent_of_compaction_progress() {
     for seed in 0..10 {
-        let mut fleet = Fleet::new(seed);
+        let mut replicas = ReplicaSet::new(seed);
         let (mut done, mut refused) = (0, 0);
         for _ in 0..60 {
             for key in ["a", "b", "a", "c"] {
-                fleet.commit(Entry::of(&entry!(put: put(key, 0))));
+                replicas.commit(Entry::command(&entry!(put: put(key, 0))));
             }
-            let compacted = fleet.lazy.machine.store().revision().0 - 6;
+            let compacted = replicas.lazy.machine.store().revision().0 - 6;
             let compaction = CompactionRequest {
                 revision: compacted,
                 physical: false,
             };
-            fleet.commit(Entry::of(&entry!(compaction: compaction)));
+            replicas.commit(Entry::command(&entry!(compaction: compaction)));
             // The last refused and the first accepted revision, at both ends of the readable range.
             for (is_old, distance) in [(true, -1), (true, 0), (false, 0), (false, 1)] {
-                let newest = fleet.lazy.machine.store().revision().0;
+                let newest = replicas.lazy.machine.store().revision().0;
                 let read = RangeRequest {
                     revision: distance + if is_old { compacted } else { newest },
                     ..every_key()
@@ -541,14 +546,14 @@ fn transactions_that_read_old_revisions_have_one_outcome_on_members_that_compact
                     success: vec![op(Op::RequestPut(put("d", 0))), op(Op::RequestRange(read))],
                     ..TxnRequest::default()
                 };
-                match fleet.commit(Entry::of(&entry!(txn: txn))).0 {
+                match replicas.commit(Entry::command(&entry!(txn: txn))).0 {
                     Ok(_) => done += 1,
                     Err(_) => refused += 1,
                 }
             }
         }
         assert_eq!((done, refused), (120, 120));
-        fleet.compare_all();
+        replicas.compare_all();
     }
 }
 
@@ -557,11 +562,11 @@ const ROLES: [&str; 4] = ["root", "r", "s", "t"];
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// A change of users and roles.
-fn any_auth_change(dice: &mut Dice) -> InternalRaftRequest {
-    let (name, role) = (dice.pick(&USERS).to_owned(), dice.pick(&ROLES).to_owned());
-    let key: Bytes = dice.pick(&KEYS).into();
-    let range_end: Bytes = dice.pick(&["", "c", "e", "\0"]).into();
-    match dice.below(20) {
+fn any_auth_change(rng: &mut Rng) -> InternalRaftRequest {
+    let (name, role) = (rng.pick(&USERS).to_owned(), rng.pick(&ROLES).to_owned());
+    let key: Bytes = rng.pick(&KEYS).into();
+    let range_end: Bytes = rng.pick(&["", "c", "e", "\0"]).into();
+    match rng.below(20) {
         0..2 => entry!(auth_user_add: AuthUserAddRequest {
             name,
             options: Some(UserAddOptions { no_password: true }),
@@ -574,38 +579,38 @@ fn any_auth_change(dice: &mut Dice) -> InternalRaftRequest {
         9 => entry!(auth_role_delete: AuthRoleDeleteRequest { role }),
         10..16 => entry!(auth_role_grant_permission: AuthRoleGrantPermissionRequest {
             name: role,
-            perm: Some(Permission { perm_type: dice.pick(&[0, 1, 2]), key, range_end }),
+            perm: Some(Permission { perm_type: rng.pick(&[0, 1, 2]), key, range_end }),
         }),
         16..18 => entry!(auth_role_revoke_permission: AuthRoleRevokePermissionRequest {
             role,
             key,
             range_end,
         }),
-        18 if dice.one_in(10) => entry!(auth_disable: AuthDisableRequest {}),
+        18 if rng.one_in(10) => entry!(auth_disable: AuthDisableRequest {}),
         _ => entry!(auth_enable: AuthEnableRequest {}),
     }
 }
 
 /// A request that requires a permission.
-fn any_use(dice: &mut Dice) -> InternalRaftRequest {
-    let key = dice.pick(&KEYS);
-    let lease = dice.pick(&[0, 0, 1, 2]);
+fn any_guarded_request(rng: &mut Rng) -> InternalRaftRequest {
+    let key = rng.pick(&KEYS);
+    let lease = rng.pick(&[0, 0, 1, 2]);
     let put = PutRequest {
-        prev_kv: dice.one_in(3),
+        prev_kv: rng.one_in(3),
         ..put(key, lease)
     };
-    let range_end: Bytes = dice.pick(&["", "c", "\0"]).into();
+    let range_end: Bytes = rng.pick(&["", "c", "\0"]).into();
     let delete = DeleteRangeRequest {
         key: key.into(),
         range_end: range_end.clone(),
-        prev_kv: dice.one_in(2),
+        prev_kv: rng.one_in(2),
     };
-    match dice.below(12) {
+    match rng.below(12) {
         0..5 => entry!(put: put),
         5 => entry!(delete_range: delete),
         6..9 => {
             let range = RangeRequest {
-                key: dice.pick(&KEYS).into(),
+                key: rng.pick(&KEYS).into(),
                 range_end,
                 ..Default::default()
             };
@@ -614,7 +619,7 @@ fn any_use(dice: &mut Dice) -> InternalRaftRequest {
                 ..Default::default()
             };
             entry!(txn: TxnRequest {
-                compare: vec![Compare { key: dice.pick(&KEYS).into(), ..Default::default() }],
+                compare: vec![Compare { key: rng.pick(&KEYS).into(), ..Default::default() }],
                 success: vec![op(Op::RequestRange(range)), op(Op::RequestTxn(inner))],
                 failure: vec![op(Op::RequestDeleteRange(delete))],
             })
@@ -627,11 +632,11 @@ fn any_use(dice: &mut Dice) -> InternalRaftRequest {
 /// [D8] etcd #11651, #14571: a member that received a snapshot had not computed the users' permissions, or had the
 /// wrong auth revision, and decided differently than the others.
 #[test]
-fn members_that_lagged_decide_alike_who_may_do_what() {
+fn lagging_members_make_same_permission_decisions() {
     let (mut allowed, mut denied) = (0, 0);
     for seed in 0..15 {
-        let mut fleet = Fleet::new(seed);
-        let mut dice = Dice(!seed);
+        let mut replicas = ReplicaSet::new(seed);
+        let mut rng = Rng(!seed);
         let grant = AuthUserGrantRoleRequest {
             user: "root".to_owned(),
             role: "root".to_owned(),
@@ -641,34 +646,34 @@ fn members_that_lagged_decide_alike_who_may_do_what() {
             options: Some(UserAddOptions { no_password: true }),
             ..Default::default()
         };
-        fleet.commit(Entry::of(&entry!(auth_user_add: root)));
-        fleet.commit(Entry::of(&entry!(auth_user_grant_role: grant)));
-        fleet.commit(Entry::of(&entry!(auth_enable: AuthEnableRequest {})));
+        replicas.commit(Entry::command(&entry!(auth_user_add: root)));
+        replicas.commit(Entry::command(&entry!(auth_user_grant_role: grant)));
+        replicas.commit(Entry::command(&entry!(auth_enable: AuthEnableRequest {})));
         for _ in 0..600 {
-            let changes_auth = dice.one_in(3);
+            let changes_auth = rng.one_in(3);
             let (request, user) = match changes_auth {
                 true => (
-                    any_auth_change(&mut dice),
-                    dice.pick(&["root", "root", "root", "u"]),
+                    any_auth_change(&mut rng),
+                    rng.pick(&["root", "root", "root", "u"]),
                 ),
-                false => (any_use(&mut dice), dice.pick(&USERS)),
+                false => (any_guarded_request(&mut rng), rng.pick(&USERS)),
             };
             // The identity is from now, or from before the last change.
-            let auth = fleet.lazy.machine.auth();
-            let is_late = u64::from(dice.one_in(8));
+            let auth = replicas.lazy.machine.auth();
+            let is_late = u64::from(rng.one_in(8));
             let header = auth.is_enabled().then(|| RequestHeader {
                 id: 1,
                 username: user.to_owned(),
                 auth_revision: auth.revision() - is_late,
             });
-            let entry = Entry::of(&InternalRaftRequest { header, ..request });
-            match &fleet.commit(entry).0 {
+            let entry = Entry::command(&InternalRaftRequest { header, ..request });
+            match &replicas.commit(entry).0 {
                 Ok(_) if !changes_auth => allowed += 1,
-                Err(Refusal::PermissionDenied | Refusal::AuthOldRevision) => denied += 1,
+                Err(RequestError::PermissionDenied | RequestError::AuthOldRevision) => denied += 1,
                 _ => {}
             }
         }
-        fleet.compare_all();
+        replicas.compare_all();
     }
     assert!(allowed > 500 && denied > 500, "{allowed}, {denied}");
 }

@@ -18,35 +18,35 @@ use proto::membershippb::{
     Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
 };
 use state_machine::{
-    Answer, Applied, Command, CommandError, LEASE_TTL_MAX, LeaseChange, LogBeginning, LoggedEntry,
-    Member, MemberChange, MemberId, PasswordCheck, Position, Refusal, Request, RequestId, Settings,
-    StateMachine, TxnAnswer, read_position, schema,
+    AppliedEntry, Command, CommandError, CommandResult, LEASE_TTL_MAX, LeaseChange, LogPosition,
+    LogStart, LoggedEntry, Member, MemberChange, MemberId, PasswordCheck, Request, RequestError,
+    RequestId, StateMachine, StateMachineSettings, TxnResult, read_position, schema,
 };
 use storage::disk::Disk;
 use storage::disk::simulated::SimulatedDisk;
 use storage::{Store, check};
 
-const SETTINGS: Settings = Settings {
+const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
     persist_lease_checkpoints: false,
     learners_max: 1,
 };
 
 /// A state machine with a database on a simulated disk.
-struct Home {
+struct Fixture {
     disk: SimulatedDisk,
     store: Option<Store>,
     machine: StateMachine,
     next: u64,
 }
 
-impl Home {
-    fn new() -> Home {
+impl Fixture {
+    fn new() -> Fixture {
         let disk = SimulatedDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let store = Store::create(shared, Path::new("/db")).expect("created");
         let machine = StateMachine::open(store.committed().clone(), SETTINGS).expect("empty");
-        Home {
+        Fixture {
             disk,
             store: Some(store),
             machine,
@@ -54,7 +54,7 @@ impl Home {
         }
     }
 
-    fn apply(&mut self, request: InternalRaftRequest) -> Applied {
+    fn apply(&mut self, request: InternalRaftRequest) -> AppliedEntry {
         self.apply_as("", 0, request)
     }
 
@@ -64,14 +64,14 @@ impl Home {
         user: &str,
         auth_revision: u64,
         request: InternalRaftRequest,
-    ) -> Applied {
+    ) -> AppliedEntry {
         let header = Some(RequestHeader {
             id: 900 + self.next,
             username: user.to_owned(),
             auth_revision,
         });
         let data = InternalRaftRequest { header, ..request }.encode_to_vec();
-        let position = Position {
+        let position = LogPosition {
             index: self.next,
             term: 2,
         };
@@ -85,14 +85,14 @@ impl Home {
         applied
     }
 
-    fn put(&mut self, key: &str, value: &str) -> Applied {
+    fn put(&mut self, key: &str, value: &str) -> AppliedEntry {
         self.apply(InternalRaftRequest {
             put: Some(put(key, value)),
             ..Default::default()
         })
     }
 
-    fn txn(&mut self, txn: TxnRequest) -> Result<TxnAnswer, Refusal> {
+    fn txn(&mut self, txn: TxnRequest) -> Result<TxnResult, RequestError> {
         match self
             .apply(InternalRaftRequest {
                 txn: Some(txn),
@@ -100,9 +100,9 @@ impl Home {
             })
             .result
         {
-            Ok(Answer::Txn(answer)) => Ok(answer),
+            Ok(CommandResult::Txn(result)) => Ok(result),
             Ok(other) => panic!("{other:?}"),
-            Err(refusal) => Err(refusal),
+            Err(request_error) => Err(request_error),
         }
     }
 
@@ -131,13 +131,13 @@ impl Home {
     }
 
     fn keys(&mut self) -> Vec<(String, String)> {
-        let answer = self
+        let result = self
             .machine
             .view()
             .range(&RangeQuery::new(KeyRange::All))
             .expect("readable");
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
-        answer
+        result
             .pairs
             .iter()
             .map(|pair| (text(pair.key()), text(pair.value())))
@@ -182,7 +182,7 @@ fn compare(key: &str, end: &str, target: i32, result: i32, union: Option<TargetU
 }
 
 #[test]
-fn entries_of_etcd_3_5_and_3_6_are_read_alike() {
+fn etcd_3_5_and_3_6_entries_decode_identically() {
     // etcd 3.5 logs v2 requests to publish member attributes and the cluster version.
     let attributes = proto::etcdserverpb::Request {
         id: Some(7),
@@ -192,11 +192,11 @@ fn entries_of_etcd_3_5_and_3_6_are_read_alike() {
         dir: Some(false),
         ..Default::default()
     };
-    let of_today = |old: Command| {
-        assert!(old.is_of_old_api);
+    let as_v3 = |old: Command| {
+        assert!(old.is_v2_request);
         let is_of_old_api = false;
         Ok(Command {
-            is_of_old_api,
+            is_v2_request: is_of_old_api,
             ..old
         })
     };
@@ -215,7 +215,7 @@ fn entries_of_etcd_3_5_and_3_6_are_read_alike() {
         }),
         ..Default::default()
     };
-    assert_eq!(Command::decode(&new.encode_to_vec().into()), of_today(old));
+    assert_eq!(Command::decode(&new.encode_to_vec().into()), as_v3(old));
     let version = proto::etcdserverpb::Request {
         id: Some(8),
         method: Some("PUT".to_owned()),
@@ -235,25 +235,25 @@ fn entries_of_etcd_3_5_and_3_6_are_read_alike() {
         }),
         ..Default::default()
     };
-    assert_eq!(Command::decode(&new.encode_to_vec().into()), of_today(old));
+    assert_eq!(Command::decode(&new.encode_to_vec().into()), as_v3(old));
 }
 
 #[test]
-fn a_question_for_the_health_of_etcd_3_4_is_passed_over_in_its_log() {
+fn etcd_3_4_qget_and_sync_entries_are_noops() {
     for method in ["QGET", "SYNC"] {
-        let asked = proto::etcdserverpb::Request {
+        let request = proto::etcdserverpb::Request {
             id: Some(7),
             method: Some(method.to_owned()),
             path: Some(String::new()),
             ..Default::default()
         };
-        let read = Command::decode(&asked.encode_to_vec().into()).expect(method);
-        assert_eq!(read.request, Request::Nothing);
+        let read = Command::decode(&request.encode_to_vec().into()).expect(method);
+        assert_eq!(read.request, Request::Noop);
     }
 }
 
 #[test]
-fn what_is_not_carried_out_is_named_and_not_passed_over() {
+fn unsupported_and_malformed_entries_are_errors() {
     for method in ["PUT", "POST", "DELETE"] {
         let old = proto::etcdserverpb::Request {
             method: Some(method.to_owned()),
@@ -273,68 +273,69 @@ fn what_is_not_carried_out_is_named_and_not_passed_over() {
 }
 
 #[test]
-fn an_entry_is_applied_once_however_often_it_is_delivered() {
-    let mut home = Home::new();
-    home.put("a", "1");
-    home.put("a", "2");
-    home.commit();
-    home.put("a", "3");
-    home.reopen();
-    assert_eq!(home.machine.applied(), Position { index: 2, term: 2 });
-    assert_eq!(home.keys(), [("a".to_owned(), "2".to_owned())]);
+fn redelivered_entry_is_applied_once() {
+    let mut fixture = Fixture::new();
+    fixture.put("a", "1");
+    fixture.put("a", "2");
+    fixture.commit();
+    fixture.put("a", "3");
+    fixture.reopen();
+    assert_eq!(fixture.machine.applied(), LogPosition { index: 2, term: 2 });
+    assert_eq!(fixture.keys(), [("a".to_owned(), "2".to_owned())]);
     let data = InternalRaftRequest {
         put: Some(put("a", "again")),
         ..Default::default()
     };
     let data: Bytes = data.encode_to_vec().into();
     for index in 1..=2 {
-        let applied = home
+        let applied = fixture
             .machine
-            .apply(Position { index, term: 2 }, &data)
+            .apply(LogPosition { index, term: 2 }, &data)
             .expect("no fault");
         assert!(applied.is_none());
     }
-    assert_eq!(home.keys(), [("a".to_owned(), "2".to_owned())]);
+    assert_eq!(fixture.keys(), [("a".to_owned(), "2".to_owned())]);
     assert!(
-        home.machine
-            .apply(Position { index: 3, term: 2 }, &data)
+        fixture
+            .machine
+            .apply(LogPosition { index: 3, term: 2 }, &data)
             .expect("no fault")
             .is_some()
     );
-    assert_eq!(home.machine.store().revision(), Revision(4));
+    assert_eq!(fixture.machine.store().revision(), Revision(4));
 }
 
 /// [D1]
 #[test]
-fn the_applied_index_is_committed_with_what_it_stands_for() {
-    let mut home = Home::new();
+fn applied_index_commits_atomically_with_data() {
+    let mut fixture = Fixture::new();
     for number in 0..20 {
-        home.put("key", &number.to_string());
-        home.commit();
-        let committed = home.store.as_ref().unwrap().committed().clone();
+        fixture.put("key", &number.to_string());
+        fixture.commit();
+        let committed = fixture.store.as_ref().unwrap().committed().clone();
         assert_eq!(
             read_position(&committed).expect("readable").index,
             number + 1
         );
         let reopened = StateMachine::open(committed, SETTINGS).expect("valid");
-        let answer = reopened
+        let result = reopened
             .view()
             .range(&RangeQuery::new(KeyRange::All))
             .expect("readable");
-        assert_eq!(answer.pairs[0].value(), number.to_string().as_bytes());
+        assert_eq!(result.pairs[0].value(), number.to_string().as_bytes());
     }
 }
 
 /// A request to put a key with a lease.
-fn put_on(key: &str, lease: i64) -> PutRequest {
+fn put_with_lease(key: &str, lease: i64) -> PutRequest {
     PutRequest {
         lease,
         ..put(key, "v")
     }
 }
 
-impl Home {
-    fn grant(&mut self, id: i64, ttl: i64) -> Result<Answer, Refusal> {
+impl Fixture {
+    fn grant(&mut self, id: i64, ttl: i64) -> Result<CommandResult, RequestError> {
         self.apply(InternalRaftRequest {
             lease_grant: Some(LeaseGrantRequest { id, ttl }),
             ..Default::default()
@@ -342,7 +343,7 @@ impl Home {
         .result
     }
 
-    fn revoke(&mut self, id: i64) -> Result<Answer, Refusal> {
+    fn revoke(&mut self, id: i64) -> Result<CommandResult, RequestError> {
         self.apply(InternalRaftRequest {
             lease_revoke: Some(LeaseRevokeRequest { id }),
             ..Default::default()
@@ -350,9 +351,9 @@ impl Home {
         .result
     }
 
-    fn put_on(&mut self, key: &str, lease: i64) -> Result<Answer, Refusal> {
+    fn put_with_lease(&mut self, key: &str, lease: i64) -> Result<CommandResult, RequestError> {
         self.apply(InternalRaftRequest {
-            put: Some(put_on(key, lease)),
+            put: Some(put_with_lease(key, lease)),
             ..Default::default()
         })
         .result
@@ -366,58 +367,61 @@ impl Home {
 
 /// [LE-2], [LE-3], [KV-23]
 #[test]
-fn a_lease_ends_with_its_keys_in_one_revision() {
-    let mut home = Home::new();
-    assert_eq!(home.grant(7, 60), Ok(Answer::LeaseGranted(60)));
-    assert_eq!(home.grant(7, 60), Err(Refusal::LeaseExists));
-    assert_eq!(home.grant(-8, 0), Ok(Answer::LeaseGranted(2)));
+fn lease_revoke_deletes_keys_in_one_revision() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.grant(7, 60), Ok(CommandResult::LeaseGranted(60)));
+    assert_eq!(fixture.grant(7, 60), Err(RequestError::LeaseExists));
+    assert_eq!(fixture.grant(-8, 0), Ok(CommandResult::LeaseGranted(2)));
     assert_eq!(
-        home.grant(9, LEASE_TTL_MAX + 1),
-        Err(Refusal::LeaseTtlTooLarge)
+        fixture.grant(9, LEASE_TTL_MAX + 1),
+        Err(RequestError::LeaseTtlTooLarge)
     );
-    assert_eq!(home.put_on("x", 9), Err(Refusal::LeaseNotFound));
+    assert_eq!(
+        fixture.put_with_lease("x", 9),
+        Err(RequestError::LeaseNotFound)
+    );
     for key in ["b", "a", "c", "d"] {
-        home.put_on(key, 7).expect("the lease exists");
+        fixture.put_with_lease(key, 7).expect("the lease exists");
     }
     // A put without a lease detaches the key, a put with another lease moves it, and a deletion detaches it.
-    home.put("a", "free");
-    home.put_on("d", -8).expect("the lease exists");
-    home.apply(InternalRaftRequest {
+    fixture.put("a", "free");
+    fixture.put_with_lease("d", -8).expect("the lease exists");
+    fixture.apply(InternalRaftRequest {
         delete_range: Some(DeleteRangeRequest {
             key: "c".into(),
             ..Default::default()
         }),
         ..Default::default()
     });
-    assert_eq!(home.keys_of(7), ["b"]);
-    home.put_on("bb", 7).expect("the lease exists");
-    let before = home.machine.store().revision();
-    assert_eq!(home.revoke(7), Ok(Answer::Done));
-    assert_eq!(home.machine.store().revision(), before.next());
-    assert_eq!(home.revoke(7), Err(Refusal::LeaseNotFound));
-    let names: Vec<String> = home.keys().into_iter().map(|(key, _)| key).collect();
+    assert_eq!(fixture.keys_of(7), ["b"]);
+    fixture.put_with_lease("bb", 7).expect("the lease exists");
+    let before = fixture.machine.store().revision();
+    assert_eq!(fixture.revoke(7), Ok(CommandResult::Done));
+    assert_eq!(fixture.machine.store().revision(), before.next());
+    assert_eq!(fixture.revoke(7), Err(RequestError::LeaseNotFound));
+    let names: Vec<String> = fixture.keys().into_iter().map(|(key, _)| key).collect();
     assert_eq!(names, ["a", "d"]);
-    assert_eq!(home.grant(10, 60), Ok(Answer::LeaseGranted(60)));
-    assert_eq!(home.revoke(10), Ok(Answer::Done));
-    assert_eq!(home.machine.store().revision(), before.next());
+    assert_eq!(fixture.grant(10, 60), Ok(CommandResult::LeaseGranted(60)));
+    assert_eq!(fixture.revoke(10), Ok(CommandResult::Done));
+    assert_eq!(fixture.machine.store().revision(), before.next());
     assert_eq!(
-        home.machine.take_lease_changes().last(),
+        fixture.machine.take_lease_changes().last(),
         Some(&LeaseChange::Revoked(LeaseId(10)))
     );
 }
 
 /// [LE-12], [LE-13]
 #[test]
-fn leases_and_what_hangs_on_them_outlive_a_restart() {
-    let mut home = Home::new();
-    home.grant(7, 60).expect("granted");
-    home.grant(8, 60).expect("granted");
-    home.put_on("a", 7).expect("the lease exists");
-    home.put_on("b", 7).expect("the lease exists");
-    home.put("b", "free");
-    home.revoke(8).expect("revoked");
-    let checkpoint = |home: &mut Home| {
-        home.apply(InternalRaftRequest {
+fn leases_and_attached_keys_survive_restart() {
+    let mut fixture = Fixture::new();
+    fixture.grant(7, 60).expect("granted");
+    fixture.grant(8, 60).expect("granted");
+    fixture.put_with_lease("a", 7).expect("the lease exists");
+    fixture.put_with_lease("b", 7).expect("the lease exists");
+    fixture.put("b", "free");
+    fixture.revoke(8).expect("revoked");
+    let checkpoint = |fixture: &mut Fixture| {
+        fixture.apply(InternalRaftRequest {
             lease_checkpoint: Some(LeaseCheckpointRequest {
                 checkpoints: vec![LeaseCheckpoint {
                     id: 7,
@@ -427,30 +431,30 @@ fn leases_and_what_hangs_on_them_outlive_a_restart() {
             ..Default::default()
         })
     };
-    checkpoint(&mut home).result.expect("noted");
-    let lease = home.machine.leases().get(LeaseId(7)).expect("exists");
+    checkpoint(&mut fixture).result.expect("noted");
+    let lease = fixture.machine.leases().get(LeaseId(7)).expect("exists");
     assert_eq!(lease.remaining, Some(30));
-    home.commit();
-    home.reopen();
-    assert_eq!(home.machine.leases().len(), 1);
-    assert_eq!(home.keys_of(7), ["a"]);
-    let lease = home.machine.leases().get(LeaseId(7)).expect("exists");
+    fixture.commit();
+    fixture.reopen();
+    assert_eq!(fixture.machine.leases().len(), 1);
+    assert_eq!(fixture.keys_of(7), ["a"]);
+    let lease = fixture.machine.leases().get(LeaseId(7)).expect("exists");
     // Clusters before 3.6 do not persist checkpoints.
     assert_eq!((lease.ttl, lease.remaining), (60, None));
 
-    home.apply(InternalRaftRequest {
+    fixture.apply(InternalRaftRequest {
         cluster_version_set: Some(ClusterVersionSetRequest {
             ver: "3.6.0".to_owned(),
         }),
         ..Default::default()
     });
-    checkpoint(&mut home).result.expect("noted");
-    home.commit();
-    home.reopen();
-    let lease = home.machine.leases().get(LeaseId(7)).expect("exists");
+    checkpoint(&mut fixture).result.expect("noted");
+    fixture.commit();
+    fixture.reopen();
+    let lease = fixture.machine.leases().get(LeaseId(7)).expect("exists");
     assert_eq!(lease.remaining, Some(30));
-    let committed = home.store.as_ref().unwrap().committed().clone();
-    let longer = Settings {
+    let committed = fixture.store.as_ref().unwrap().committed().clone();
+    let longer = StateMachineSettings {
         lease_ttl_min: 90,
         ..SETTINGS
     };
@@ -461,7 +465,7 @@ fn leases_and_what_hangs_on_them_outlive_a_restart() {
 /// The members in an etcd database do not always match its applied position. They may include later entries (3.4), have
 /// their original attributes (most 3.5 releases), or be those of the cluster that a backup is from.
 #[test]
-fn members_are_recounted_by_the_snapshot_and_the_log() {
+fn members_are_rebuilt_from_snapshot_and_log() {
     let member = |id, learner| Member {
         id: MemberId(id),
         peer_urls: vec![format!("http://{id}:2380")],
@@ -475,17 +479,17 @@ fn members_are_recounted_by_the_snapshot_and_the_log() {
         MemberChange::Add(member(9, false)),
         MemberChange::Remove(MemberId(9)),
     ];
-    let mut home = Home::new();
+    let mut fixture = Fixture::new();
     let mut index = 0;
-    let mut change = |home: &mut Home, change| {
+    let mut change = |fixture: &mut Fixture, change| {
         index += 1;
-        let position = Position { index, term: 2 };
-        home.machine.apply_member_change(position, change)
+        let position = LogPosition { index, term: 2 };
+        fixture.machine.apply_member_change(position, change)
     };
     for it in first.clone() {
-        change(&mut home, it).expect("it fits");
+        change(&mut fixture, it).expect("it fits");
     }
-    let at_snapshot = home.machine.members();
+    let at_snapshot = fixture.machine.members();
     let tree = at_snapshot.to_v2_tree(4);
 
     // After the snapshot: 2 is promoted and publishes its name, 4 has the URL of 3 and is refused, 3 is removed, 5 is
@@ -494,7 +498,7 @@ fn members_are_recounted_by_the_snapshot_and_the_log() {
         peer_urls: member(3, false).peer_urls,
         ..member(4, false)
     };
-    let behind = [
+    let after_snapshot = [
         MemberChange::Promote(MemberId(2)),
         MemberChange::Add(member(3, false)),
         MemberChange::Add(taken),
@@ -502,7 +506,9 @@ fn members_are_recounted_by_the_snapshot_and_the_log() {
         MemberChange::Add(member(5, true)),
         MemberChange::Add(member(6, true)),
     ];
-    let fits = behind.clone().map(|it| change(&mut home, it).is_ok());
+    let fits = after_snapshot
+        .clone()
+        .map(|it| change(&mut fixture, it).is_ok());
     assert_eq!(fits, [true, true, false, true, true, false]);
     let attributes = InternalRaftRequest {
         cluster_member_attr_set: Some(ClusterMemberAttrSetRequest {
@@ -515,60 +521,62 @@ fn members_are_recounted_by_the_snapshot_and_the_log() {
         ..Default::default()
     };
     let named: Bytes = attributes.encode_to_vec().into();
-    let position = Position { index: 11, term: 2 };
-    home.machine.apply(position, &named).expect("no fault");
-    let expected = home.machine.members();
+    let position = LogPosition { index: 11, term: 2 };
+    fixture.machine.apply(position, &named).expect("no fault");
+    let expected = fixture.machine.members();
 
-    let beginning = LogBeginning {
+    let log_start = LogStart {
         voters: &[MemberId(1)],
         learners: &[MemberId(2)],
         tree: &tree,
     };
-    let changes = || behind.clone().map(LoggedEntry::MemberChange);
+    let changes = || after_snapshot.clone().map(LoggedEntry::MemberChange);
     let log = || changes().into_iter().chain([LoggedEntry::Command(&named)]);
-    assert!(!home.machine.recount_members(&beginning, log()));
+    assert!(!fixture.machine.rebuild_members(&log_start, log()));
     // The same from the first entry on. Members that were removed later still cause refusals of others.
     let all = first
         .map(LoggedEntry::MemberChange)
         .into_iter()
         .chain(log());
-    assert!(!home.machine.recount_members(&LogBeginning::default(), all));
+    assert!(!fixture.machine.rebuild_members(&LogStart::default(), all));
     // Only the promotion has been applied so far.
     assert!(
-        home.machine
-            .recount_members(&beginning, changes().into_iter().take(1))
+        fixture
+            .machine
+            .rebuild_members(&log_start, changes().into_iter().take(1))
     );
-    home.commit();
-    home.reopen();
-    let ids = |home: &Home| {
-        home.machine
+    fixture.commit();
+    fixture.reopen();
+    let ids = |fixture: &Fixture| {
+        fixture
+            .machine
             .members()
             .iter()
             .map(|it| it.id.0)
             .collect::<Vec<_>>()
     };
-    assert_eq!(ids(&home), [1, 2]);
+    assert_eq!(ids(&fixture), [1, 2]);
     assert!(
-        !home
+        !fixture
             .machine
             .members()
             .get(MemberId(2))
             .expect("exists")
             .learner
     );
-    assert!(!home.machine.members().is_removed(MemberId(3)));
+    assert!(!fixture.machine.members().is_removed(MemberId(3)));
     // The members of another cluster are replaced.
-    assert!(home.machine.recount_members(&beginning, log()));
-    home.commit();
-    home.reopen();
-    assert_eq!(home.machine.members(), expected);
+    assert!(fixture.machine.rebuild_members(&log_start, log()));
+    fixture.commit();
+    fixture.reopen();
+    assert_eq!(fixture.machine.members(), expected);
     // Without etcd's v2 store the names come from the database.
-    let bare = LogBeginning {
+    let bare = LogStart {
         tree: b"",
-        ..beginning
+        ..log_start
     };
-    home.machine.recount_members(&bare, []);
-    let second = home
+    fixture.machine.rebuild_members(&bare, []);
+    let second = fixture
         .machine
         .members()
         .get(MemberId(2))
@@ -578,11 +586,11 @@ fn members_are_recounted_by_the_snapshot_and_the_log() {
 }
 
 #[test]
-fn compares_see_the_state_before_and_hold_for_every_key_of_a_range() {
-    let mut home = Home::new();
-    home.put("a", "1");
-    home.put("b", "2");
-    home.put("b", "2");
+fn compares_use_prior_state_and_check_every_key() {
+    let mut fixture = Fixture::new();
+    fixture.put("a", "1");
+    fixture.put("b", "2");
+    fixture.put("b", "2");
     const EQUAL: i32 = 0;
     const GREATER: i32 = 1;
     const NOT_EQUAL: i32 = 3;
@@ -629,25 +637,25 @@ fn compares_see_the_state_before_and_hold_for_every_key_of_a_range() {
             success: vec![put_op("t", "yes")],
             failure: vec![put_op("t", "no")],
         };
-        let answer = home.txn(txn).expect("not refused");
-        assert_eq!(answer.succeeded, expected, "case {number}: {condition:?}");
+        let result = fixture.txn(txn).expect("not refused");
+        assert_eq!(result.succeeded, expected, "case {number}: {condition:?}");
     }
 }
 
 /// [D6]
 #[test]
 fn a_refused_transaction_changes_nothing() {
-    let mut home = Home::new();
-    home.put("a", "1");
-    home.put("a", "2");
-    home.apply(InternalRaftRequest {
+    let mut fixture = Fixture::new();
+    fixture.put("a", "1");
+    fixture.put("a", "2");
+    fixture.apply(InternalRaftRequest {
         compaction: Some(CompactionRequest {
             revision: 3,
             physical: false,
         }),
         ..Default::default()
     });
-    let revision = home.machine.store().revision();
+    let revision = fixture.machine.store().revision();
     let missing = PutRequest {
         key: "none".into(),
         ignore_value: true,
@@ -658,23 +666,23 @@ fn a_refused_transaction_changes_nothing() {
         ..put("b", "")
     };
     let cases = [
-        (range_op("a", 99), Refusal::FutureRevision),
-        (range_op("a", 2), Refusal::Compacted),
-        (range_op("a", -1), Refusal::Compacted),
+        (range_op("a", 99), RequestError::FutureRevision),
+        (range_op("a", 2), RequestError::Compacted),
+        (range_op("a", -1), RequestError::Compacted),
         (
             RequestOp {
                 request: Some(Op::RequestPut(missing)),
             },
-            Refusal::KeyNotFound,
+            RequestError::KeyNotFound,
         ),
         (
             RequestOp {
                 request: Some(Op::RequestPut(leased)),
             },
-            Refusal::LeaseNotFound,
+            RequestError::LeaseNotFound,
         ),
     ];
-    for (operation, refusal) in cases {
+    for (operation, request_error) in cases {
         let nested = TxnRequest {
             success: vec![operation.clone()],
             ..Default::default()
@@ -687,17 +695,17 @@ fn a_refused_transaction_changes_nothing() {
                 success: vec![put_op("b", "x"), last],
                 ..Default::default()
             };
-            assert_eq!(home.txn(txn), Err(refusal));
+            assert_eq!(fixture.txn(txn), Err(request_error));
         }
     }
-    assert_eq!(home.machine.store().revision(), revision);
-    assert_eq!(home.keys(), [("a".to_owned(), "2".to_owned())]);
+    assert_eq!(fixture.machine.store().revision(), revision);
+    assert_eq!(fixture.keys(), [("a".to_owned(), "2".to_owned())]);
 }
 
 #[test]
-fn a_put_that_keeps_the_value_of_a_key_removed_before_it_is_refused() {
-    let mut home = Home::new();
-    home.put("a", "1");
+fn ignore_value_put_after_delete_is_rejected() {
+    let mut fixture = Fixture::new();
+    fixture.put("a", "1");
     let everything = DeleteRangeRequest {
         key: "a".into(),
         range_end: "\0".into(),
@@ -718,37 +726,38 @@ fn a_put_that_keeps_the_value_of_a_key_removed_before_it_is_refused() {
         success,
         ..Default::default()
     };
-    let refused = home.txn(txn(vec![delete.clone(), keep.clone()]));
-    assert_eq!(refused, Err(Refusal::KeyNotFound));
-    assert_eq!(home.keys(), [("a".to_owned(), "1".to_owned())]);
-    home.txn(txn(vec![keep, delete]))
+    let refused = fixture.txn(txn(vec![delete.clone(), keep.clone()]));
+    assert_eq!(refused, Err(RequestError::KeyNotFound));
+    assert_eq!(fixture.keys(), [("a".to_owned(), "1".to_owned())]);
+    fixture
+        .txn(txn(vec![keep, delete]))
         .expect("the key exists when the put keeps its value");
-    assert_eq!(home.keys(), []);
+    assert_eq!(fixture.keys(), []);
 }
 
 #[test]
 fn a_compaction_below_zero_is_refused() {
-    let mut home = Home::new();
+    let mut fixture = Fixture::new();
     for revision in [-1, i64::MIN] {
         let compaction = CompactionRequest {
             revision,
             physical: false,
         };
-        let applied = home.apply(InternalRaftRequest {
+        let applied = fixture.apply(InternalRaftRequest {
             compaction: Some(compaction),
             ..Default::default()
         });
-        assert_eq!(applied.result, Err(Refusal::Compacted));
+        assert_eq!(applied.result, Err(RequestError::Compacted));
     }
-    home.commit();
-    home.reopen();
+    fixture.commit();
+    fixture.reopen();
 }
 
 /// [KV-4]
 #[test]
 fn all_changes_of_a_transaction_share_one_revision() {
-    let mut home = Home::new();
-    home.put("old", "1");
+    let mut fixture = Fixture::new();
+    fixture.put("old", "1");
     let delete = DeleteRangeRequest {
         key: "old".into(),
         prev_kv: true,
@@ -770,10 +779,10 @@ fn all_changes_of_a_transaction_share_one_revision() {
         ],
         ..Default::default()
     };
-    let answer = home.txn(txn).expect("not refused");
-    assert_eq!(answer.operations.len(), 3);
-    assert_eq!(home.machine.store().revision(), Revision(3));
-    let pairs = home
+    let result = fixture.txn(txn).expect("not refused");
+    assert_eq!(result.operations.len(), 3);
+    assert_eq!(fixture.machine.store().revision(), Revision(3));
+    let pairs = fixture
         .machine
         .view()
         .range(&RangeQuery::new(KeyRange::All))
@@ -784,9 +793,9 @@ fn all_changes_of_a_transaction_share_one_revision() {
 }
 
 #[test]
-fn a_full_database_takes_no_puts_until_the_alarm_is_cleared() {
-    let mut home = Home::new();
-    home.put("a", "1");
+fn nospace_alarm_rejects_puts_until_cleared() {
+    let mut fixture = Fixture::new();
+    fixture.put("a", "1");
     let alarm = |action| InternalRaftRequest {
         alarm: Some(AlarmRequest {
             action,
@@ -795,32 +804,32 @@ fn a_full_database_takes_no_puts_until_the_alarm_is_cleared() {
         }),
         ..Default::default()
     };
-    home.apply(alarm(1));
-    home.commit();
-    home.reopen();
-    assert_eq!(home.put("b", "2").result, Err(Refusal::NoSpace));
+    fixture.apply(alarm(1));
+    fixture.commit();
+    fixture.reopen();
+    assert_eq!(fixture.put("b", "2").result, Err(RequestError::NoSpace));
     let with_put = TxnRequest {
         failure: vec![put_op("b", "2")],
         ..Default::default()
     };
-    assert_eq!(home.txn(with_put), Err(Refusal::NoSpace));
+    assert_eq!(fixture.txn(with_put), Err(RequestError::NoSpace));
     let delete = DeleteRangeRequest {
         key: "a".into(),
         ..Default::default()
     };
-    let deleted = home.apply(InternalRaftRequest {
+    let deleted = fixture.apply(InternalRaftRequest {
         delete_range: Some(delete),
         ..Default::default()
     });
     assert!(deleted.result.is_ok());
-    home.apply(alarm(2));
-    assert!(home.put("b", "2").result.is_ok());
+    fixture.apply(alarm(2));
+    assert!(fixture.put("b", "2").result.is_ok());
 }
 
 /// [D18]
 #[test]
 fn members_and_configuration_are_committed_together() {
-    let mut home = Home::new();
+    let mut fixture = Fixture::new();
     let member = Member {
         id: MemberId(5),
         peer_urls: vec!["http://a:2380".to_owned()],
@@ -828,16 +837,17 @@ fn members_and_configuration_are_committed_together() {
         name: "n1".to_owned(),
         client_urls: Vec::new(),
     };
-    let position = Position { index: 1, term: 1 };
-    home.machine
+    let position = LogPosition { index: 1, term: 1 };
+    fixture
+        .machine
         .apply_member_change(position, MemberChange::Add(member.clone()))
         .expect("fits");
-    home.machine.set_configuration(&[MemberId(5)], &[]);
-    home.commit();
-    home.reopen();
-    assert_eq!(home.machine.applied(), position);
-    assert_eq!(home.machine.members().get(MemberId(5)), Some(&member));
-    let committed = home.store.as_ref().unwrap().committed();
+    fixture.machine.set_configuration(&[MemberId(5)], &[]);
+    fixture.commit();
+    fixture.reopen();
+    assert_eq!(fixture.machine.applied(), position);
+    assert_eq!(fixture.machine.members().get(MemberId(5)), Some(&member));
+    let committed = fixture.store.as_ref().unwrap().committed();
     let meta = committed.bucket("meta").expect("readable").expect("exists");
     let configuration = meta.get(b"confState").expect("readable").expect("exists");
     assert_eq!(&configuration[..], br#"{"voters":[5],"auto_leave":false}"#);
@@ -855,8 +865,8 @@ fn user_add(name: &str, password: &str) -> InternalRaftRequest {
 }
 
 /// A state machine with authorization on, at auth revision 3.
-fn guarded() -> Home {
-    let mut home = Home::new();
+fn auth_enabled_fixture() -> Fixture {
+    let mut fixture = Fixture::new();
     let grant = AuthUserGrantRoleRequest {
         user: "root".to_owned(),
         role: "root".to_owned(),
@@ -873,17 +883,17 @@ fn guarded() -> Home {
         },
     ];
     for request in requests {
-        assert_eq!(home.apply(request).result, Ok(Answer::Done));
+        assert_eq!(fixture.apply(request).result, Ok(CommandResult::Done));
     }
-    home
+    fixture
 }
 
 /// [AU-6]: an entry of etcd 3.4 contains the plain-text password. Each member computes the same hash from it, also in a
 /// replay.
 #[test]
-fn a_password_that_was_logged_plainly_is_hashed_when_it_is_applied() {
-    let (one, other) = (guarded(), guarded());
-    let hash = |home: &Home| match home.machine.auth().password_check("root") {
+fn plaintext_password_is_hashed_on_apply() {
+    let (one, other) = (auth_enabled_fixture(), auth_enabled_fixture());
+    let hash = |fixture: &Fixture| match fixture.machine.auth().password_check("root") {
         PasswordCheck::Hash(hash) => hash,
         other => panic!("{other:?}"),
     };
@@ -895,51 +905,56 @@ fn a_password_that_was_logged_plainly_is_hashed_when_it_is_applied() {
 /// [AU-15], [AU-16], [AU-17], [A10]: a user who had the permission when the request was received may have lost it by
 /// now.
 #[test]
-fn permission_counts_when_an_entry_is_applied() {
-    let mut home = guarded();
-    assert_eq!(home.machine.auth().revision(), 3);
+fn permissions_are_checked_at_apply_time() {
+    let mut fixture = auth_enabled_fixture();
+    assert_eq!(fixture.machine.auth().revision(), 3);
     let put = || InternalRaftRequest {
         put: Some(put("a", "1")),
         ..Default::default()
     };
-    assert_eq!(home.apply(put()).result, Err(Refusal::UserEmpty));
+    assert_eq!(fixture.apply(put()).result, Err(RequestError::UserEmpty));
     let refused = [
-        ("root", 2, Refusal::AuthOldRevision),
-        ("nobody", 3, Refusal::PermissionDenied),
-        ("", 3, Refusal::PermissionDenied),
-        ("root", 0, Refusal::UserEmpty),
+        ("root", 2, RequestError::AuthOldRevision),
+        ("nobody", 3, RequestError::PermissionDenied),
+        ("", 3, RequestError::PermissionDenied),
+        ("root", 0, RequestError::UserEmpty),
     ];
-    for (user, revision, refusal) in refused {
-        let applied = home.apply_as(user, revision, put());
-        assert_eq!(applied.result, Err(refusal), "{user} at {revision}");
+    for (user, revision, request_error) in refused {
+        let applied = fixture.apply_as(user, revision, put());
+        assert_eq!(applied.result, Err(request_error), "{user} at {revision}");
         assert_eq!(applied.revision, Revision(1));
     }
-    assert!(home.apply_as("root", 3, put()).result.is_ok());
+    assert!(fixture.apply_as("root", 3, put()).result.is_ok());
     let management = [
-        ("", 0, Refusal::UserEmpty),
-        ("nobody", 3, Refusal::UserNotFound),
+        ("", 0, RequestError::UserEmpty),
+        ("nobody", 3, RequestError::UserNotFound),
     ];
-    for (user, revision, refusal) in management {
-        let applied = home.apply_as(user, revision, user_add("x", "y"));
-        assert_eq!(applied.result, Err(refusal), "{user}");
+    for (user, revision, request_error) in management {
+        let applied = fixture.apply_as(user, revision, user_add("x", "y"));
+        assert_eq!(applied.result, Err(request_error), "{user}");
     }
     // As in etcd, root can manage users with any auth revision.
-    assert!(home.apply_as("root", 1, user_add("x", "y")).result.is_ok());
-    assert_eq!(home.machine.auth().revision(), 4);
+    assert!(
+        fixture
+            .apply_as("root", 1, user_add("x", "y"))
+            .result
+            .is_ok()
+    );
+    assert_eq!(fixture.machine.auth().revision(), 4);
 }
 
 #[test]
-fn the_level_of_the_file_follows_the_version_of_the_cluster() {
-    let mut home = Home::new();
+fn storage_version_follows_cluster_version() {
+    let mut fixture = Fixture::new();
     for (version, level) in [("3.5.0", None), ("3.6.0", Some("3.6.0")), ("3.5.0", None)] {
-        home.apply(InternalRaftRequest {
+        fixture.apply(InternalRaftRequest {
             cluster_version_set: Some(ClusterVersionSetRequest {
                 ver: version.to_owned(),
             }),
             ..Default::default()
         });
-        home.commit();
-        let meta = home
+        fixture.commit();
+        let meta = fixture
             .store
             .as_ref()
             .unwrap()
@@ -953,8 +968,8 @@ fn the_level_of_the_file_follows_the_version_of_the_cluster() {
 /// A version lowered by a downgrade is restored when the downgrade is cancelled. A version lowered without a downgrade
 /// stays.
 #[test]
-fn only_a_downgrade_leaves_the_settled_version_as_it_is() {
-    let mut home = Home::new();
+fn only_downgrade_preserves_settled_version() {
+    let mut fixture = Fixture::new();
     let set = |ver: &str| InternalRaftRequest {
         cluster_version_set: Some(ClusterVersionSetRequest {
             ver: ver.to_owned(),
@@ -976,10 +991,10 @@ fn only_a_downgrade_leaves_the_settled_version_as_it_is() {
         (set("3.5.0"), (3, 5), (3, 5)),
     ];
     for (step, version, settled) in steps {
-        home.apply(step);
-        home.commit();
-        home.reopen();
-        let members = home.machine.members();
+        fixture.apply(step);
+        fixture.commit();
+        fixture.reopen();
+        let members = fixture.machine.members();
         assert_eq!(members.version_numbers(), Some(version));
         assert_eq!(members.settled_numbers(), Some(settled));
     }
@@ -988,8 +1003,8 @@ fn only_a_downgrade_leaves_the_settled_version_as_it_is() {
 // ---- Entries of etcd that holdfast would not write
 
 #[test]
-fn names_that_are_not_utf8_are_applied_and_stored_as_they_are() {
-    let mut home = Home::new();
+fn non_utf8_names_are_stored_unchanged() {
+    let mut fixture = Fixture::new();
     // A placeholder of the same length, replaced in the encoded request.
     let odd = |text: &str| text.replace('?', "\u{1f}").into_bytes();
     let mut apply = |request: InternalRaftRequest| {
@@ -999,12 +1014,12 @@ fn names_that_are_not_utf8_are_applied_and_stored_as_they_are() {
                 *byte = 0xe9;
             }
         }
-        let position = Position {
-            index: home.next,
+        let position = LogPosition {
+            index: fixture.next,
             term: 2,
         };
-        home.next += 1;
-        let applied = home.machine.apply(position, &data.into());
+        fixture.next += 1;
+        let applied = fixture.machine.apply(position, &data.into());
         applied.expect("no fault").expect("new").result
     };
     let name = String::from_utf8(odd("caf?")).expect("still text");
@@ -1017,7 +1032,7 @@ fn names_that_are_not_utf8_are_applied_and_stored_as_they_are() {
         auth_role_add: Some(role),
         ..request()
     });
-    assert_eq!(added, Ok(Answer::Done));
+    assert_eq!(added, Ok(CommandResult::Done));
     let user = AuthUserAddRequest {
         name: "u".to_owned(),
         hashed_password: "aGFzaA==".to_owned(),
@@ -1027,7 +1042,7 @@ fn names_that_are_not_utf8_are_applied_and_stored_as_they_are() {
         auth_user_add: Some(user),
         ..request()
     });
-    assert_eq!(added, Ok(Answer::Done));
+    assert_eq!(added, Ok(CommandResult::Done));
     let grant = AuthUserGrantRoleRequest {
         user: "u".to_owned(),
         role: name,
@@ -1036,24 +1051,24 @@ fn names_that_are_not_utf8_are_applied_and_stored_as_they_are() {
         auth_user_grant_role: Some(grant),
         ..request()
     });
-    assert_eq!(granted, Ok(Answer::Done));
-    home.commit();
-    home.reopen();
-    let auth = home.machine.auth();
+    assert_eq!(granted, Ok(CommandResult::Done));
+    fixture.commit();
+    fixture.reopen();
+    let auth = fixture.machine.auth();
     assert_eq!(
         auth.get_user("u").expect("it exists").roles(),
         auth.role_names()
     );
-    let committed = home.store.as_ref().expect("open").committed();
+    let committed = fixture.store.as_ref().expect("open").committed();
     let roles = committed.bucket(schema::AUTH_ROLES).expect("readable");
     let stored = roles.expect("it exists").get(b"caf\xe9").expect("readable");
     assert!(stored.is_some(), "the name is stored as etcd has it");
 }
 
 #[test]
-fn a_hash_in_no_base64_is_refused_as_etcd_refuses_it() {
-    let mut home = Home::new();
-    let added = home.apply(InternalRaftRequest {
+fn invalid_base64_hash_is_rejected_like_etcd() {
+    let mut fixture = Fixture::new();
+    let added = fixture.apply(InternalRaftRequest {
         auth_user_add: Some(AuthUserAddRequest {
             name: "u".to_owned(),
             hashed_password: "no base64!".to_owned(),
@@ -1061,13 +1076,13 @@ fn a_hash_in_no_base64_is_refused_as_etcd_refuses_it() {
         }),
         ..Default::default()
     });
-    assert_eq!(added.result, Err(Refusal::NoPasswordUser));
+    assert_eq!(added.result, Err(RequestError::NoPasswordUser));
 }
 
 #[test]
-fn transactions_are_nested_as_deep_as_etcd_lets_them() {
+fn deeply_nested_transactions_are_applied() {
     let nested = || {
-        let mut home = Home::new();
+        let mut fixture = Fixture::new();
         let mut txn = TxnRequest {
             success: vec![RequestOp {
                 request: Some(Op::RequestPut(put("deep", "down"))),
@@ -1082,11 +1097,14 @@ fn transactions_are_nested_as_deep_as_etcd_lets_them() {
                 ..Default::default()
             };
         }
-        home.txn(txn).expect("applied");
-        let all = home.machine.view().range(&RangeQuery::new(KeyRange::All));
+        fixture.txn(txn).expect("applied");
+        let all = fixture
+            .machine
+            .view()
+            .range(&RangeQuery::new(KeyRange::All));
         assert_eq!(all.expect("readable").pairs.len(), 1);
     };
-    let thread = std::thread::Builder::new().stack_size(state_machine::STACK_BYTES);
+    let thread = std::thread::Builder::new().stack_size(state_machine::TXN_STACK_BYTES);
     thread
         .spawn(nested)
         .expect("a thread")
@@ -1095,15 +1113,15 @@ fn transactions_are_nested_as_deep_as_etcd_lets_them() {
 }
 
 #[test]
-fn a_database_ahead_of_its_snapshot_skips_entries_but_not_members() {
-    let mut home = Home::new();
-    home.put("a", "1");
-    home.put("a", "2");
-    home.put("a", "3");
+fn db_ahead_of_snapshot_replays_only_member_changes() {
+    let mut fixture = Fixture::new();
+    fixture.put("a", "1");
+    fixture.put("a", "2");
+    fixture.put("a", "3");
     // The leader has replayed its log up to the first entry.
-    home.machine.begin_at(Position { index: 1, term: 2 });
-    assert_eq!(home.machine.applied().index, 3);
-    home.next = 2;
+    fixture.machine.start_at(LogPosition { index: 1, term: 2 });
+    assert_eq!(fixture.machine.applied().index, 3);
+    fixture.next = 2;
     let member = Member {
         id: MemberId(5),
         peer_urls: vec!["http://m5:2380".to_owned()],
@@ -1111,15 +1129,15 @@ fn a_database_ahead_of_its_snapshot_skips_entries_but_not_members() {
         name: String::new(),
         client_urls: Vec::new(),
     };
-    let position = Position { index: 2, term: 2 };
-    let changed = home
+    let position = LogPosition { index: 2, term: 2 };
+    let changed = fixture
         .machine
         .apply_member_change(position, MemberChange::Add(member));
     assert_eq!(changed, Ok(()));
-    assert!(home.machine.members().get(MemberId(5)).is_some());
-    assert_eq!(home.machine.applied().index, 3);
-    let skipped = home
+    assert!(fixture.machine.members().get(MemberId(5)).is_some());
+    assert_eq!(fixture.machine.applied().index, 3);
+    let skipped = fixture
         .machine
-        .apply(Position { index: 3, term: 2 }, &Bytes::new());
+        .apply(LogPosition { index: 3, term: 2 }, &Bytes::new());
     assert!(skipped.expect("no fault").is_none());
 }

@@ -15,13 +15,14 @@ use proto::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
 };
 use state_machine::{
-    Member, MemberChange, MemberId, Position, Settings, StateMachine, read_position, schema,
+    LogPosition, Member, MemberChange, MemberId, StateMachine, StateMachineSettings, read_position,
+    schema,
 };
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
-use storage::{Batch, Committed, Fault, SizeSteps, Store, Vacuum, check};
+use storage::{Batch, Committed, SizeSteps, StorageError, Store, Vacuum, check};
 
 const DB: &str = "/db";
-const SETTINGS: Settings = Settings {
+const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 2,
     persist_lease_checkpoints: false,
     learners_max: 1,
@@ -30,7 +31,7 @@ const TERM: u64 = 2;
 /// Small enough that the file grows and is truncated during a run.
 const SIZE_STEPS: SizeSteps = SizeSteps {
     growth: 8 << 10,
-    cut_max: 24 << 10,
+    truncate_max: 24 << 10,
 };
 /// Number of entries per batch, and by how many entries the commit lags.
 const TIMINGS: [(u64, u64); 5] = [(1, 0), (1, 2), (2, 1), (3, 0), (5, 3)];
@@ -61,7 +62,7 @@ fn content(committed: &Committed) -> Content {
 }
 
 /// A state machine whose batches are committed later than they are taken, as on a member.
-struct Home {
+struct Fixture {
     store: Store,
     machine: StateMachine,
     vacuum: Vacuum,
@@ -69,25 +70,25 @@ struct Home {
     size_max: u64,
 }
 
-impl Home {
-    fn create(disk: &SimulatedDisk) -> Result<Home, Fault> {
-        Ok(Home::of(Store::create(
+impl Fixture {
+    fn create(disk: &SimulatedDisk) -> Result<Fixture, StorageError> {
+        Ok(Fixture::from_store(Store::create(
             Arc::new(disk.clone()),
             Path::new(DB),
         )?))
     }
 
-    fn open(disk: &SimulatedDisk) -> Result<Home, Fault> {
-        Ok(Home::of(Store::open(
+    fn open(disk: &SimulatedDisk) -> Result<Fixture, StorageError> {
+        Ok(Fixture::from_store(Store::open(
             Arc::new(disk.clone()),
             Path::new(DB),
         )?))
     }
 
-    fn of(mut store: Store) -> Home {
+    fn from_store(mut store: Store) -> Fixture {
         store.set_size_steps(SIZE_STEPS);
         let machine = StateMachine::open(store.committed().clone(), SETTINGS).expect("valid");
-        Home {
+        Fixture {
             vacuum: Vacuum::new(store.committed(), false),
             size_max: 0,
             store,
@@ -96,7 +97,7 @@ impl Home {
     }
 
     fn apply(&mut self, index: u64, entry: &Entry) {
-        let position = Position { index, term: TERM };
+        let position = LogPosition { index, term: TERM };
         let is_new = index > self.machine.applied().index;
         match entry {
             Entry::Command(data) => {
@@ -118,16 +119,16 @@ impl Home {
         }
     }
 
-    fn commit(&mut self, batch: Batch) -> Result<(), Fault> {
+    fn commit(&mut self, batch: Batch) -> Result<(), StorageError> {
         let committed = self.store.commit(batch)?;
-        let told = self.machine.store().batch_committed(committed);
-        told.expect("readable");
+        let result = self.machine.store().batch_committed(committed);
+        result.expect("readable");
         Ok(())
     }
 
     /// Background work of a member between commits: a compaction step, then a vacuum.
-    fn keep_house(&mut self) -> Result<(), Fault> {
-        if self.machine.store().compaction_state() == CompactionState::Runs {
+    fn run_maintenance(&mut self) -> Result<(), StorageError> {
+        if self.machine.store().compaction_state() == CompactionState::Runnable {
             self.machine.store().compact_step(2).expect("readable");
         }
         if self.vacuum.is_done() {
@@ -135,17 +136,17 @@ impl Home {
         }
         self.size_max = self.size_max.max(self.store.committed().size());
         let committed = self.store.vacuum(&mut self.vacuum, 2)?;
-        let told = self.machine.store().file_rewritten(committed);
-        told.expect("readable");
+        let result = self.machine.store().file_rewritten(committed);
+        result.expect("readable");
         Ok(())
     }
 
     /// Finishes all compactions and commits everything.
-    fn settle(&mut self) -> Content {
+    fn finish(&mut self) -> Content {
         loop {
             let batch = self.machine.take_batch();
             self.commit(batch).expect("the disk works");
-            while self.machine.store().compaction_state() == CompactionState::Runs {
+            while self.machine.store().compaction_state() == CompactionState::Runnable {
                 self.machine.store().compact_step(2).expect("readable");
             }
             if !self.machine.has_batch() {
@@ -159,7 +160,7 @@ impl Home {
 #[derive(Clone, Copy, Debug)]
 struct Timing {
     /// Whether compaction and vacuum run between commits.
-    keeps_house: bool,
+    with_maintenance: bool,
     /// Number of entries per batch.
     entries: u64,
     /// The batch is committed after this many further entries.
@@ -169,74 +170,78 @@ struct Timing {
 /// Applies and commits until the end or a disk error. Returns the index of the last entry that was reported durable,
 /// and whether the run reached the end.
 fn run(disk: &SimulatedDisk, entries: &[Entry], timing: Timing) -> (Option<u64>, bool) {
-    let Ok(mut home) = Home::create(disk) else {
+    let Ok(mut fixture) = Fixture::create(disk) else {
         return (None, false);
     };
-    let (mut durable, mut under_way) = (0, None);
+    let (mut durable, mut in_flight) = (0, None);
     for (index, entry) in (1..).zip(entries) {
-        home.apply(index, entry);
-        if under_way.is_none() && index % timing.entries == 0 {
-            under_way = Some((index, home.machine.take_batch()));
+        fixture.apply(index, entry);
+        if in_flight.is_none() && index % timing.entries == 0 {
+            in_flight = Some((index, fixture.machine.take_batch()));
         }
         let is_due = |(taken, _): &mut (u64, Batch)| index >= *taken + timing.lag;
-        if let Some((taken, batch)) = under_way.take_if(is_due) {
-            if home.commit(batch).is_err() {
+        if let Some((taken, batch)) = in_flight.take_if(is_due) {
+            if fixture.commit(batch).is_err() {
                 return (Some(durable), false);
             }
             durable = taken;
         }
-        if timing.keeps_house && under_way.is_none() && home.keep_house().is_err() {
+        if timing.with_maintenance && in_flight.is_none() && fixture.run_maintenance().is_err() {
             return (Some(durable), false);
         }
     }
-    let is_cut = home.store.committed().size() + 300_000 < home.size_max;
-    assert_eq!(is_cut, timing.keeps_house, "{timing:?}");
+    let is_truncated = fixture.store.committed().size() + 300_000 < fixture.size_max;
+    assert_eq!(is_truncated, timing.with_maintenance, "{timing:?}");
     (Some(durable), true)
 }
 
 /// The expected state after some number of entries.
-struct Made {
-    at_once: Content,
+struct RecoveredContent {
+    on_open: Content,
     /// After a restart, with all compactions finished.
-    settled: Content,
+    after_compaction: Content,
 }
 
-impl Made {
-    fn of(disk: &SimulatedDisk) -> Made {
-        let mut home = Home::open(&disk.crash(PowerLoss::AllKept)).expect("a valid file");
-        Made {
-            at_once: content(home.store.committed()),
-            settled: home.settle(),
+impl RecoveredContent {
+    fn from_disk(disk: &SimulatedDisk) -> RecoveredContent {
+        let mut fixture = Fixture::open(&disk.crash(PowerLoss::AllKept)).expect("a valid file");
+        RecoveredContent {
+            on_open: content(fixture.store.committed()),
+            after_compaction: fixture.finish(),
         }
     }
 }
 
 /// Simulates a power loss at each disk call, with several timings. Calls `check_state` for each state after a crash.
-fn crash_at_every_call(entries: &[Entry], keeps_house: bool, found: impl Fn(&Committed, &str)) {
+fn crash_at_every_call(
+    entries: &[Entry],
+    with_maintenance: bool,
+    check_state: impl Fn(&Committed, &str),
+) {
     // Determine the expected state after each entry, committed one by one, and the final state.
     let disk = SimulatedDisk::new();
-    let mut home = Home::create(&disk).expect("the disk works");
-    let mut states = vec![Made::of(&disk)];
+    let mut fixture = Fixture::create(&disk).expect("the disk works");
+    let mut states = vec![RecoveredContent::from_disk(&disk)];
     for (index, entry) in (1..).zip(entries) {
-        home.apply(index, entry);
-        let batch = home.machine.take_batch();
-        home.commit(batch).expect("the disk works");
-        states.push(Made::of(&disk));
+        fixture.apply(index, entry);
+        let batch = fixture.machine.take_batch();
+        fixture.commit(batch).expect("the disk works");
+        states.push(RecoveredContent::from_disk(&disk));
     }
-    let end = home.settle();
+    let end = fixture.finish();
 
     let mut positions = BTreeSet::new();
     let mut midway = 0;
     for (entries_taken, lag) in TIMINGS {
         let timing = Timing {
-            keeps_house,
+            with_maintenance,
             entries: entries_taken,
             lag,
         };
         for stop in 1.. {
             let disk = SimulatedDisk::new();
             disk.stop_at(stop);
-            let (durable, is_whole) = run(&disk, entries, timing);
+            let (durable, is_complete) = run(&disk, entries, timing);
             for loss in [
                 PowerLoss::NothingKept,
                 PowerLoss::AllKept,
@@ -246,37 +251,48 @@ fn crash_at_every_call(entries: &[Entry], keeps_house: bool, found: impl Fn(&Com
                 let Some(durable) = durable else {
                     continue;
                 };
-                let what = format!("{timing:?}, call {stop}, {loss:?}");
+                let context = format!("{timing:?}, call {stop}, {loss:?}");
                 let disk = disk.crash(loss);
-                let mut home = Home::open(&disk).unwrap_or_else(|fault| panic!("{what}: {fault}"));
-                let committed = home.store.committed().clone();
+                let mut fixture =
+                    Fixture::open(&disk).unwrap_or_else(|error| panic!("{context}: {error}"));
+                let committed = fixture.store.committed().clone();
                 let position = read_position(&committed).expect("readable");
-                assert!(position.index >= durable, "{what}: {position:?}");
+                assert!(position.index >= durable, "{context}: {position:?}");
                 let expected = &states[position.index as usize];
-                let was_found = Made::of(&disk);
-                if !keeps_house {
-                    assert_eq!(was_found.at_once, expected.at_once, "{what}: {position:?}");
+                let recovered = RecoveredContent::from_disk(&disk);
+                if !with_maintenance {
+                    assert_eq!(
+                        recovered.on_open, expected.on_open,
+                        "{context}: {position:?}"
+                    );
                 }
-                assert_eq!(was_found.settled, expected.settled, "{what}: {position:?}");
+                assert_eq!(
+                    recovered.after_compaction, expected.after_compaction,
+                    "{context}: {position:?}"
+                );
                 let is_midway =
-                    ![&expected.at_once, &expected.settled].contains(&&was_found.at_once);
+                    ![&expected.on_open, &expected.after_compaction].contains(&&recovered.on_open);
                 midway += usize::from(is_midway);
-                assert_eq!(home.machine.applied(), position);
-                found(&committed, &what);
+                assert_eq!(fixture.machine.applied(), position);
+                check_state(&committed, &context);
                 positions.insert(position.index);
                 for (index, entry) in (1..).zip(entries) {
-                    home.apply(index, entry);
+                    fixture.apply(index, entry);
                 }
-                assert_eq!(home.settle(), end, "{what}: after the whole log");
+                assert_eq!(fixture.finish(), end, "{context}: after the whole log");
             }
-            if is_whole {
+            if is_complete {
                 break;
             }
         }
     }
     let all = 0..=entries.len() as u64;
     assert!(positions.iter().copied().eq(all), "{positions:?}");
-    assert_eq!(midway > 0, keeps_house, "{midway} compactions in progress");
+    assert_eq!(
+        midway > 0,
+        with_maintenance,
+        "{midway} compactions in progress"
+    );
 }
 
 fn command(request: &InternalRaftRequest) -> Entry {
@@ -309,7 +325,7 @@ fn put_entry(key: &str, lease: i64) -> Entry {
 /// [D1] The applied index is committed together with the changes up to it. So no entry is skipped or applied twice,
 /// regardless of when a batch is committed and where the disk stops.
 #[test]
-fn a_crash_while_entries_are_applied_skips_none_and_repeats_none() {
+fn crash_during_apply_neither_skips_nor_repeats_entries() {
     let grant = LeaseGrantRequest { id: 7, ttl: 60 };
     let txn = TxnRequest {
         success: ["a", "b", "c"]
@@ -362,7 +378,7 @@ fn a_crash_while_entries_are_applied_skips_none_and_repeats_none() {
 /// [D5] The same while a compaction deletes history and a vacuum frees the space. A restart resumes the compaction and
 /// reaches the same final state.
 #[test]
-fn a_crash_while_history_is_deleted_and_space_returned_changes_no_state() {
+fn crash_during_compaction_and_vacuum_preserves_state() {
     let compact = |revision| {
         command(&InternalRaftRequest {
             compaction: Some(CompactionRequest {
@@ -401,7 +417,7 @@ fn a_crash_while_history_is_deleted_and_space_returned_changes_no_state() {
 
 /// [D18] After any crash the members match the raft configuration, and removed members stay removed.
 #[test]
-fn members_and_configuration_are_the_same_after_a_crash_at_any_change() {
+fn members_match_conf_state_after_crash() {
     let member = |id, learner| Member {
         id: MemberId(id),
         peer_urls: vec![format!("http://{id}:2380")],
@@ -428,7 +444,7 @@ fn members_and_configuration_are_the_same_after_a_crash_at_any_change() {
         MemberChange::Remove(MemberId(1)),
     ]
     .map(Entry::Change);
-    crash_at_every_call(&entries, false, |committed, what| {
+    crash_at_every_call(&entries, false, |committed, context| {
         let machine = StateMachine::open(committed.clone(), SETTINGS).expect("valid");
         let members = machine.members();
         let ids = |learner| {
@@ -445,11 +461,11 @@ fn members_and_configuration_are_the_same_after_a_crash_at_any_change() {
             let ids = ids.into_iter().flatten();
             ids.map(|id| id.as_u64().expect("an ID")).collect()
         };
-        assert_eq!(listed("voters"), ids(false), "{what}");
-        assert_eq!(listed("learners"), ids(true), "{what}");
-        for gone in [1, 2].map(MemberId) {
-            let is_both = members.is_removed(gone) && members.get(gone).is_some();
-            assert!(!is_both, "{what}: {gone}");
+        assert_eq!(listed("voters"), ids(false), "{context}");
+        assert_eq!(listed("learners"), ids(true), "{context}");
+        for removed_id in [1, 2].map(MemberId) {
+            let is_both = members.is_removed(removed_id) && members.get(removed_id).is_some();
+            assert!(!is_both, "{context}: {removed_id}");
         }
     });
 }

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_change_of_a_key_counts() {
+    fn last_change_of_a_key_wins() {
         let mut batch = Batch::new();
         for (key, value) in [
             ("b", Some("1")),

@@ -3,17 +3,17 @@
 //! It applies the rules of `bbolt check`: every page is either reachable or free, no page is reachable twice, and keys
 //! ascend within a page and stay within the bounds that the parent page sets.
 
-use crate::Fault;
+use crate::StorageError;
 use crate::page::{
-    BUCKET_FLAG, Content, HEADER_SIZE, META_SIZE, Meta, NOT_PERSISTED, PageHeader, PageKind,
+    BUCKET_FLAG, HEADER_SIZE, META_SIZE, Meta, NOT_PERSISTED, NodeKind, PageHeader, PageKind,
     PageNumber, u64_at,
 };
-use crate::reader::{Committed, DEPTH_MAX, Extent, State};
-use crate::recover::{Reachable, walk};
+use crate::reader::{Committed, DEPTH_MAX, Extent, FileState};
+use crate::recover::{ReachablePages, mark_reachable};
 
 /// The counts from a whole-file check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct CheckSummary {
     /// Pages reachable from the root, plus the two meta pages.
     pub reachable_pages: u64,
     /// Free pages.
@@ -24,33 +24,33 @@ pub struct Summary {
 
 /// Checks all pages of a committed state. Returns the first problem as a [`StorageError`] that names the page and the
 /// element.
-pub fn check(committed: &Committed) -> Result<Summary, Fault> {
+pub fn check(committed: &Committed) -> Result<CheckSummary, StorageError> {
     let state = &committed.state;
-    let mut reachable = Reachable::new(state.meta.high_water);
-    walk(committed, &mut reachable)?;
+    let mut reachable = ReachablePages::new(state.meta.high_water);
+    mark_reachable(committed, &mut reachable)?;
     let free_pages = reachable.gaps().iter().map(|gap| gap.1).sum();
-    let mut summary = Summary {
+    let mut summary = CheckSummary {
         free_pages,
         reachable_pages: state.meta.high_water.0 - free_pages,
         pairs: 0,
     };
     let root = state.page_extent(state.meta.root)?;
-    check_node(state, root, Bounds::default(), 0, &mut summary)?;
+    check_node(state, root, KeyBounds::default(), 0, &mut summary)?;
     Ok(summary)
 }
 
 /// Checks the other meta page and the free list. Opening a file does not read them, and the next two commits overwrite
 /// them.
-pub fn check_unread(committed: &Committed) -> Result<(), Fault> {
+pub fn check_meta_and_free_list(committed: &Committed) -> Result<(), StorageError> {
     check_meta_pages(committed)?;
-    let mut reachable = Reachable::new(committed.state.meta.high_water);
-    walk(committed, &mut reachable)?;
+    let mut reachable = ReachablePages::new(committed.state.meta.high_water);
+    mark_reachable(committed, &mut reachable)?;
     check_free_list(&committed.state, &reachable.gaps())
 }
 
 /// Checks that both meta pages are valid. One valid meta page is enough to open the file, but a crash cannot cause that
 /// state: a meta page fits in one disk sector, so its write is not torn.
-fn check_meta_pages(committed: &Committed) -> Result<(), Fault> {
+fn check_meta_pages(committed: &Committed) -> Result<(), StorageError> {
     let state = &committed.state;
     for number in 0..2 {
         let offset = number * u64::from(state.meta.page_size);
@@ -63,8 +63,8 @@ fn check_meta_pages(committed: &Committed) -> Result<(), Fault> {
         if Meta::decode(bytes).is_none()
             || (header.number, kind) != (PageNumber(number), Some(PageKind::Meta))
         {
-            let what = "the meta page is invalid; the file can be opened with the other one";
-            return Err(state.damaged(format!("page {number}: {what}")));
+            let reason = "the meta page is invalid; the file can be opened with the other one";
+            return Err(state.damaged(format!("page {number}: {reason}")));
         }
     }
     Ok(())
@@ -72,18 +72,18 @@ fn check_meta_pages(committed: &Committed) -> Result<(), Fault> {
 
 /// Checks the free list, if the file has one. It must be sorted, must list no page that is in use, and must, together
 /// with its own pages, cover every page that is not reachable.
-fn check_free_list(state: &State, gaps: &[(PageNumber, u64)]) -> Result<(), Fault> {
+fn check_free_list(state: &FileState, gaps: &[(PageNumber, u64)]) -> Result<(), StorageError> {
     let list = state.meta.free_list;
     if list == NOT_PERSISTED {
         return Ok(());
     }
     let extent = state.page_extent(list)?;
     let bytes = state.slice(extent)?;
-    let damaged = |what: String| state.damaged_at(extent, &what);
+    let damaged = |reason: String| state.damaged_at(extent, &reason);
     let header = PageHeader::decode(bytes).expect("page_extent read it");
     if PageKind::from_flags(header.flags) != Some(PageKind::FreeList) {
-        let what = format!("flags {:#x} do not mark a free list", header.flags);
-        return Err(damaged(what));
+        let reason = format!("flags {:#x} do not mark a free list", header.flags);
+        return Err(damaged(reason));
     }
     // A count that does not fit in the header is stored before the page numbers.
     let (count, start) = match header.count {
@@ -98,13 +98,13 @@ fn check_free_list(state: &State, gaps: &[(PageNumber, u64)]) -> Result<(), Faul
             "{count} free pages do not fit in the free list"
         )));
     }
-    let own = extent.length as u64 / u64::from(state.meta.page_size);
-    let own = list.0..list.0 + own;
+    let list_pages = extent.length as u64 / u64::from(state.meta.page_size);
+    let list_pages = list.0..list.0 + list_pages;
     let mut listed = (0..count as usize).map(|index| u64_at(bytes, start + index * 8));
     let free = gaps
         .iter()
         .flat_map(|(first, count)| first.0..first.0 + count)
-        .filter(|page| !own.contains(page));
+        .filter(|page| !list_pages.contains(page));
     for page in free {
         match listed.next() {
             Some(found) if found == page => {}
@@ -126,23 +126,23 @@ fn check_free_list(state: &State, gaps: &[(PageNumber, u64)]) -> Result<(), Faul
 
 /// The bounds that a parent sets for the keys of a child.
 #[derive(Clone, Copy, Default)]
-struct Bounds<'a> {
+struct KeyBounds<'a> {
     at_least: Option<&'a [u8]>,
     below: Option<&'a [u8]>,
 }
 
 fn check_node(
-    state: &State,
+    state: &FileState,
     extent: Extent,
-    bounds: Bounds<'_>,
+    bounds: KeyBounds<'_>,
     depth: usize,
-    summary: &mut Summary,
-) -> Result<(), Fault> {
+    summary: &mut CheckSummary,
+) -> Result<(), StorageError> {
     if depth > DEPTH_MAX {
-        return Err(state.deeper_than_can_be());
+        return Err(state.too_deep_error());
     }
     let node = state.node(extent)?;
-    let damaged = |what: String| state.damaged_at(extent, &what);
+    let damaged = |reason: String| state.damaged_at(extent, &reason);
     let mut previous: Option<&[u8]> = None;
     for index in 0..node.count() {
         let key = node.key(index).map_err(damaged)?;
@@ -166,14 +166,14 @@ fn check_node(
             )));
         }
         previous = Some(key);
-        if node.content() == Content::Leaf {
+        if node.kind() == NodeKind::Leaf {
             let (flags, _, value) = node.leaf(index).map_err(damaged)?;
             if flags & BUCKET_FLAG == 0 {
                 summary.pairs += 1;
                 continue;
             }
-            let root = state.bucket_root(state.extent_with(value))?;
-            check_node(state, root.extent, Bounds::default(), depth + 1, summary)?;
+            let root = state.bucket_root(state.extent_of(value))?;
+            check_node(state, root.extent, KeyBounds::default(), depth + 1, summary)?;
             continue;
         }
         let next = match index + 1 < node.count() {
@@ -190,7 +190,7 @@ fn check_node(
         check_node(
             state,
             child,
-            Bounds {
+            KeyBounds {
                 at_least,
                 below: next,
             },
@@ -202,13 +202,13 @@ fn check_node(
 }
 
 /// Describes a page as text: its header, then one line per element.
-pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String, Fault> {
+pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String, StorageError> {
     let state = &committed.state;
     if number.0 < 2 {
         return Ok(format!("{number}: meta\nnewest {:?}\n", state.meta));
     }
-    let mut reachable = Reachable::new(state.meta.high_water);
-    walk(committed, &mut reachable)?;
+    let mut reachable = ReachablePages::new(state.meta.high_water);
+    mark_reachable(committed, &mut reachable)?;
     let free = reachable
         .gaps()
         .iter()
@@ -218,8 +218,8 @@ pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String
     }
     let extent = state.page_extent(number)?;
     let node = state.node(extent)?;
-    let damaged = |what: String| state.damaged_at(extent, &what);
-    let kind = if node.content() == Content::Leaf {
+    let damaged = |reason: String| state.damaged_at(extent, &reason);
+    let kind = if node.kind() == NodeKind::Leaf {
         "leaf"
     } else {
         "branch"
@@ -230,8 +230,8 @@ pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String
         extent.length
     );
     for index in 0..node.count() {
-        let line = match node.content() {
-            Content::Branch => {
+        let line = match node.kind() {
+            NodeKind::Branch => {
                 let key = node.key(index).map_err(damaged)?;
                 format!(
                     "{index:>5} {} -> {}\n",
@@ -239,7 +239,7 @@ pub fn describe_page(committed: &Committed, number: PageNumber) -> Result<String
                     node.child(index)
                 )
             }
-            Content::Leaf => {
+            NodeKind::Leaf => {
                 let (flags, key, value) = node.leaf(index).map_err(damaged)?;
                 let bucket = if flags & BUCKET_FLAG != 0 {
                     " bucket"
@@ -265,8 +265,8 @@ mod tests {
 
     use super::*;
     use crate::disk::simulated::SimulatedDisk;
-    use crate::disk::{Disk, File, Open};
-    use crate::{PAGE_SIZE, Store, read_only};
+    use crate::disk::{Disk, File, OpenMode};
+    use crate::{PAGE_SIZE, Store, open_read_only};
 
     const PATH: &str = "/db";
     const PAGE: u64 = PAGE_SIZE as u64;
@@ -306,17 +306,17 @@ mod tests {
     }
 
     fn open(disk: &SimulatedDisk) -> Arc<dyn File> {
-        disk.open(Path::new(PATH), Open::Write).unwrap()
+        disk.open(Path::new(PATH), OpenMode::Write).unwrap()
     }
 
     #[test]
-    fn a_list_of_free_pages_names_just_those_that_are_free() {
+    fn free_list_must_match_unreachable_pages() {
         let check = |list: &[u64], expected: &str| {
             let disk = file_with_list(list);
-            let (committed, _lock) = read_only(&disk, Path::new(PATH)).unwrap();
-            match check_unread(&committed) {
+            let (committed, _lock) = open_read_only(&disk, Path::new(PATH)).unwrap();
+            match check_meta_and_free_list(&committed) {
                 Ok(()) => assert_eq!(expected, "", "{list:?}"),
-                Err(fault) => assert_eq!(fault.to_string(), format!("/db is damaged: {expected}")),
+                Err(error) => assert_eq!(error.to_string(), format!("/db is damaged: {expected}")),
             }
         };
         check(&[4, 5], "");
@@ -339,11 +339,13 @@ mod tests {
     }
 
     #[test]
-    fn both_meta_pages_must_be_whole() {
+    fn both_meta_pages_must_be_valid() {
         let disk = file_with_list(&[4, 5]);
         let check = |expected: Option<&str>| {
-            let (committed, _lock) = read_only(&disk, Path::new(PATH)).unwrap();
-            let found = check_unread(&committed).err().map(|f| f.to_string());
+            let (committed, _lock) = open_read_only(&disk, Path::new(PATH)).unwrap();
+            let found = check_meta_and_free_list(&committed)
+                .err()
+                .map(|f| f.to_string());
             let found = found.as_deref().and_then(|text| text.split(": ").nth(1));
             assert_eq!(found, expected);
         };

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::Fault;
+use crate::StorageError;
 use crate::page::{Meta, PageHeader, PageNumber};
 use crate::reader::{Committed, Extent, Gaps};
-use crate::recover::{Reachable, walk};
+use crate::recover::{ReachablePages, mark_reachable};
 
 /// Streams a copy of one committed state. Both meta pages of the copy point to that state. Pages in use are copied
 /// unchanged to the same offsets. Free pages are copied as zeros, because the writer may reuse them at any time.
-pub struct Copy {
+pub struct BackupReader {
     committed: Committed,
     gaps: Gaps,
     /// Index of the next gap.
@@ -17,22 +17,22 @@ pub struct Copy {
     offset: u64,
 }
 
-impl Copy {
+impl BackupReader {
     /// Starts a copy. This is immediate if [`Store::record_free_pages`](crate::Store::record_free_pages) was called for
     /// this state. Otherwise it walks all trees to find the pages in use.
     ///
     /// # Errors
     /// If a page is damaged.
-    pub fn of(committed: &Committed) -> Result<Copy, Fault> {
+    pub fn new(committed: &Committed) -> Result<BackupReader, StorageError> {
         let gaps = match committed.state.gaps.get() {
             Some(gaps) => gaps.clone(),
             None => {
-                let mut reachable = Reachable::new(committed.meta().high_water);
-                walk(committed, &mut reachable)?;
+                let mut reachable = ReachablePages::new(committed.meta().high_water);
+                mark_reachable(committed, &mut reachable)?;
                 reachable.gaps().into()
             }
         };
-        Ok(Copy {
+        Ok(BackupReader {
             committed: committed.clone(),
             gaps,
             gap: 0,
@@ -46,12 +46,12 @@ impl Copy {
     }
 
     /// The next bytes of the copy, at most `limit`, which must be at least one page. Empty only at the end.
-    pub fn read(&mut self, limit: usize) -> Result<Bytes, Fault> {
+    pub fn read(&mut self, limit: usize) -> Result<Bytes, StorageError> {
         let page_size = u64::from(self.committed.meta().page_size);
         let offset = self.offset;
         let rest = self.size() - offset;
         let limit = usize::try_from(rest).unwrap_or(usize::MAX).min(limit);
-        let piece = if offset < 2 * page_size {
+        let chunk = if offset < 2 * page_size {
             self.meta_pages(offset, limit)
         } else {
             let (gap_start, gap_end) = match self.gaps.get(self.gap) {
@@ -70,13 +70,13 @@ impl Copy {
                 self.committed.state.share(Extent { offset, length })?
             }
         };
-        self.offset += piece.len() as u64;
+        self.offset += chunk.len() as u64;
         while let Some((first, count)) = self.gaps.get(self.gap)
             && (first.0 + count) * page_size <= self.offset
         {
             self.gap += 1;
         }
-        Ok(piece)
+        Ok(chunk)
     }
 
     fn meta_pages(&self, offset: u64, limit: usize) -> Bytes {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// The disk failed or holds invalid bytes. The caller must stop: a failed sync is never retried, and damaged data is
 /// never guessed at.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub enum StorageError {
     /// A system call failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
@@ -33,11 +33,11 @@ pub enum Fault {
     },
 }
 
-impl Fault {
+impl StorageError {
     /// Adds the operation and the file to an operating system error, for `map_err`.
-    pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Fault {
+    pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StorageError {
         let path = path.to_owned();
-        move |source| Fault::Io {
+        move |source| StorageError::Io {
             action,
             path,
             source,
@@ -45,8 +45,8 @@ impl Fault {
     }
 
     /// Damage in the file at `path`.
-    pub fn damaged(path: &Path, what: impl Into<String>) -> Fault {
-        Fault::Damaged {
+    pub fn damaged(path: &Path, what: impl Into<String>) -> StorageError {
+        StorageError::Damaged {
             path: path.to_owned(),
             what: what.into(),
         }

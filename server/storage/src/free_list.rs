@@ -18,11 +18,11 @@ pub(crate) struct FreeList {
     /// The same runs as (length, first page), to find the best fit.
     by_length: BTreeSet<(u64, u64)>,
     /// Released pages that a meta page may still refer to, oldest first.
-    pending: VecDeque<GivenUp>,
+    pending: VecDeque<FreedPages>,
     /// Released pages that readers still see, by the newest state held by a reader that contains them.
-    seen: BTreeMap<u64, Vec<GivenUp>>,
+    held_by_readers: BTreeMap<u64, Vec<FreedPages>>,
     /// The transaction that allocated each node, by first page. Kept only while a reader holds an older state.
-    taken: BTreeMap<u64, u64>,
+    allocations: BTreeMap<u64, u64>,
     oldest_reader: u64,
     free: u64,
     waiting: u64,
@@ -30,12 +30,12 @@ pub(crate) struct FreeList {
 
 /// The pages of a released node.
 #[derive(Debug, Clone, Copy)]
-struct GivenUp {
+struct FreedPages {
     first: u64,
     count: u64,
     /// The first transaction with the node, or 0 if unknown, and the first one without it.
-    taken_by: u64,
-    given_up_by: u64,
+    allocated_by: u64,
+    freed_by: u64,
 }
 
 impl FreeList {
@@ -46,7 +46,10 @@ impl FreeList {
 
     /// The same pages as runs of first page and length, ascending. Runs may be adjacent.
     pub(crate) fn gaps(&self) -> Vec<(PageNumber, u64)> {
-        let waiting = self.pending.iter().chain(self.seen.values().flatten());
+        let waiting = self
+            .pending
+            .iter()
+            .chain(self.held_by_readers.values().flatten());
         let waiting = waiting.map(|pages| (pages.first, pages.count));
         let free = self.runs.iter().map(|(first, count)| (*first, *count));
         let mut gaps: Vec<_> = free.chain(waiting).collect();
@@ -56,43 +59,48 @@ impl FreeList {
     }
 
     /// Records that `transaction` allocated a node that starts at page `first`.
-    pub(crate) fn note_taken(&mut self, transaction: u64, first: PageNumber) {
-        self.taken.insert(first.0, transaction);
+    pub(crate) fn record_allocation(&mut self, transaction: u64, first: PageNumber) {
+        self.allocations.insert(first.0, transaction);
     }
 
     /// Records that `transaction` released a node of `count` pages that starts at `first`.
-    pub(crate) fn give_up(&mut self, transaction: u64, first: PageNumber, count: u64) {
+    pub(crate) fn defer_free(&mut self, transaction: u64, first: PageNumber, count: u64) {
         let last = self.pending.back();
-        debug_assert!(last.is_none_or(|last| last.given_up_by <= transaction));
-        self.pending.push_back(GivenUp {
+        debug_assert!(last.is_none_or(|last| last.freed_by <= transaction));
+        self.pending.push_back(FreedPages {
             first: first.0,
             count,
-            taken_by: self.taken.remove(&first.0).unwrap_or(0),
-            given_up_by: transaction,
+            allocated_by: self.allocations.remove(&first.0).unwrap_or(0),
+            freed_by: transaction,
         });
         self.waiting += count;
     }
 
     /// Frees the pages that `transaction`, about to begin, may reuse. `readers` lists the states held by readers,
     /// ascending.
-    pub(crate) fn release(&mut self, transaction: u64, readers: &[u64]) {
-        let is_gone = |reader: &u64| readers.binary_search(reader).is_err();
-        let gone: Vec<u64> = self.seen.keys().copied().filter(is_gone).collect();
-        let mut unseen: Vec<GivenUp> = Vec::new();
-        for reader in gone {
-            unseen.extend(self.seen.remove(&reader).into_iter().flatten());
+    pub(crate) fn release_pending(&mut self, transaction: u64, readers: &[u64]) {
+        let is_closed = |reader: &u64| readers.binary_search(reader).is_err();
+        let closed_readers: Vec<u64> = self
+            .held_by_readers
+            .keys()
+            .copied()
+            .filter(is_closed)
+            .collect();
+        let mut candidates: Vec<FreedPages> = Vec::new();
+        for reader in closed_readers {
+            candidates.extend(self.held_by_readers.remove(&reader).into_iter().flatten());
         }
         while let Some(pages) = self
             .pending
-            .pop_front_if(|pages| pages.given_up_by + 2 <= transaction)
+            .pop_front_if(|pages| pages.freed_by + 2 <= transaction)
         {
-            unseen.push(pages);
+            candidates.push(pages);
         }
-        for pages in unseen {
-            let before = readers.partition_point(|reader| *reader < pages.given_up_by);
+        for pages in candidates {
+            let before = readers.partition_point(|reader| *reader < pages.freed_by);
             match readers[..before].last() {
-                Some(reader) if *reader >= pages.taken_by => {
-                    self.seen.entry(*reader).or_default().push(pages);
+                Some(reader) if *reader >= pages.allocated_by => {
+                    self.held_by_readers.entry(*reader).or_default().push(pages);
                 }
                 _ => {
                     self.waiting -= pages.count;
@@ -104,13 +112,14 @@ impl FreeList {
         let oldest = readers.first().copied().unwrap_or(u64::MAX);
         if oldest != self.oldest_reader {
             self.oldest_reader = oldest;
-            self.taken.retain(|_, taken_by| *taken_by > oldest);
+            self.allocations
+                .retain(|_, allocated_by| *allocated_by > oldest);
         }
     }
 
     /// Allocates `count` adjacent pages below page `limit`. Takes the shortest run that is long enough, and the lowest
     /// of equal length, so that long runs remain for large nodes. `None` if there is no such run.
-    pub(crate) fn take_below(&mut self, count: u64, limit: u64) -> Option<PageNumber> {
+    pub(crate) fn allocate_below(&mut self, count: u64, limit: u64) -> Option<PageNumber> {
         let mut at_least = count;
         let (length, first) = loop {
             // The lowest run of the next length. There are few different lengths.
@@ -130,7 +139,7 @@ impl FreeList {
 
     /// Drops the free pages at the end of a file of `high_water` pages, down to page `at_least`. Returns the number of
     /// pages left.
-    pub(crate) fn cut(&mut self, high_water: u64, at_least: u64) -> u64 {
+    pub(crate) fn truncate_tail(&mut self, high_water: u64, at_least: u64) -> u64 {
         match self
             .runs
             .last_key_value()
@@ -191,28 +200,28 @@ impl FreeList {
 mod tests {
     use super::*;
 
-    fn take(list: &mut FreeList, count: u64) -> Option<PageNumber> {
-        list.take_below(count, u64::MAX)
+    fn allocate(list: &mut FreeList, count: u64) -> Option<PageNumber> {
+        list.allocate_below(count, u64::MAX)
     }
 
     #[test]
-    fn pages_wait_until_both_metas_and_all_readers_have_moved_on() {
+    fn freed_pages_wait_for_both_metas_and_readers() {
         let mut list = FreeList::default();
-        list.give_up(5, PageNumber(10), 2);
-        list.release(6, &[]);
+        list.defer_free(5, PageNumber(10), 2);
+        list.release_pending(6, &[]);
         assert_eq!(
-            take(&mut list, 1),
+            allocate(&mut list, 1),
             None,
             "the older meta page still refers to them"
         );
-        list.release(7, &[4]);
+        list.release_pending(7, &[4]);
         assert_eq!(
-            take(&mut list, 1),
+            allocate(&mut list, 1),
             None,
             "a reader of state 4 still sees them"
         );
-        list.release(7, &[5]);
-        assert_eq!(take(&mut list, 1), Some(PageNumber(10)));
+        list.release_pending(7, &[5]);
+        assert_eq!(allocate(&mut list, 1), Some(PageNumber(10)));
         assert_eq!(list.pages(), 1);
     }
 
@@ -220,18 +229,18 @@ mod tests {
     fn pages_wait_only_for_readers_that_see_them() {
         let mut list = FreeList::default();
         let check = |list: &mut FreeList, transaction, readers: &[u64], expected: &[u64]| {
-            list.release(transaction, readers);
+            list.release_pending(transaction, readers);
             let found: Vec<u64> = list.runs.keys().copied().collect();
             assert_eq!(found, expected, "{transaction}, {readers:?}");
         };
         check(&mut list, 10, &[4], &[]);
-        list.note_taken(10, PageNumber(100));
-        list.note_taken(10, PageNumber(200));
+        list.record_allocation(10, PageNumber(100));
+        list.record_allocation(10, PageNumber(200));
         check(&mut list, 20, &[4, 15], &[]);
-        list.give_up(20, PageNumber(100), 1);
-        list.give_up(20, PageNumber(300), 1);
+        list.defer_free(20, PageNumber(100), 1);
+        list.defer_free(20, PageNumber(300), 1);
         check(&mut list, 30, &[4, 15], &[]);
-        list.give_up(30, PageNumber(200), 1);
+        list.defer_free(30, PageNumber(200), 1);
         check(&mut list, 32, &[4, 25], &[100]);
         check(&mut list, 33, &[4], &[100, 200]);
         check(&mut list, 34, &[20], &[100, 200, 300]);
@@ -239,34 +248,34 @@ mod tests {
     }
 
     #[test]
-    fn the_end_is_cut_and_low_places_are_found() {
+    fn allocates_below_limit_and_truncates_tail() {
         let mut list = FreeList::default();
         for (first, count) in [(10, 3), (20, 2), (40, 4), (90, 10)] {
-            list.give_up(1, PageNumber(first), count);
+            list.defer_free(1, PageNumber(first), count);
         }
-        list.release(3, &[]);
-        assert_eq!(list.take_below(2, 12), Some(PageNumber(10)));
-        assert_eq!(list.take_below(2, 21), None, "20 and 21 reach page 21");
-        assert_eq!(list.take_below(2, 22), Some(PageNumber(20)));
-        assert_eq!(list.take_below(1, 13), Some(PageNumber(12)));
-        assert_eq!(list.take_below(1, 40), None);
-        assert_eq!(list.take_below(1, 41), Some(PageNumber(40)));
-        assert_eq!(list.cut(101, 4), 101, "page 100 is in use");
-        assert_eq!(list.cut(100, 95), 95);
-        assert_eq!((list.cut(95, 4), list.pages()), (90, 3));
+        list.release_pending(3, &[]);
+        assert_eq!(list.allocate_below(2, 12), Some(PageNumber(10)));
+        assert_eq!(list.allocate_below(2, 21), None, "20 and 21 reach page 21");
+        assert_eq!(list.allocate_below(2, 22), Some(PageNumber(20)));
+        assert_eq!(list.allocate_below(1, 13), Some(PageNumber(12)));
+        assert_eq!(list.allocate_below(1, 40), None);
+        assert_eq!(list.allocate_below(1, 41), Some(PageNumber(40)));
+        assert_eq!(list.truncate_tail(101, 4), 101, "page 100 is in use");
+        assert_eq!(list.truncate_tail(100, 95), 95);
+        assert_eq!((list.truncate_tail(95, 4), list.pages()), (90, 3));
     }
 
     #[test]
-    fn neighbours_join_and_the_closest_fit_is_taken() {
+    fn adjacent_runs_merge_and_best_fit_is_allocated() {
         let mut list = FreeList::default();
         for (first, count) in [(10, 1), (12, 1), (20, 5), (11, 1), (30, 4)] {
-            list.give_up(1, PageNumber(first), count);
+            list.defer_free(1, PageNumber(first), count);
         }
-        list.release(3, &[]);
-        assert_eq!(take(&mut list, 3), Some(PageNumber(10)));
-        assert_eq!(take(&mut list, 4), Some(PageNumber(30)));
-        assert_eq!(take(&mut list, 6), None);
-        assert_eq!(take(&mut list, 1), Some(PageNumber(20)));
+        list.release_pending(3, &[]);
+        assert_eq!(allocate(&mut list, 3), Some(PageNumber(10)));
+        assert_eq!(allocate(&mut list, 4), Some(PageNumber(30)));
+        assert_eq!(allocate(&mut list, 6), None);
+        assert_eq!(allocate(&mut list, 1), Some(PageNumber(20)));
         assert_eq!(list.pages(), 4);
     }
 }

@@ -20,11 +20,11 @@ mod vacuum;
 mod writer;
 
 pub use batch::Batch;
-pub use check::{Summary, check, check_unread, describe_page};
-pub use copy::Copy;
-pub use fault::Fault;
-pub use lookup::Value;
-pub use page::beginning;
-pub use reader::{Bucket, Committed, Range};
+pub use check::{CheckSummary, check, check_meta_and_free_list, describe_page};
+pub use copy::BackupReader;
+pub use fault::StorageError;
+pub use lookup::ValueRef;
+pub use page::key_prefix;
+pub use reader::{Bucket, BucketRange, Committed};
 pub use vacuum::Vacuum;
-pub use writer::{PAGE_SIZE, SizeSteps, Store, read_only};
+pub use writer::{PAGE_SIZE, SizeSteps, Store, open_read_only};

@@ -5,32 +5,32 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::Fault;
+use crate::StorageError;
 use crate::page::{
-    BUCKET_FLAG, Content, Node, PageHeader, PageKind, PageNumber, Wanted, begin_element, beginning,
-    value_at,
+    BUCKET_FLAG, Node, NodeKind, PageHeader, PageKind, PageNumber, SearchKey, key_prefix,
+    prefetch_element, value_at,
 };
-use crate::reader::{Bucket, DEPTH_MAX, Item, State};
+use crate::reader::{Bucket, DEPTH_MAX, FileState, Item};
 
 /// Keys looked up per batch: about as many cache misses as a CPU can have in flight.
-const TOGETHER: usize = 16;
+const LOOKUP_BATCH: usize = 16;
 
 /// A value borrowed from the mapped file.
 #[derive(Clone, Copy)]
-pub struct Value<'b> {
-    state: &'b Arc<State>,
+pub struct ValueRef<'b> {
+    state: &'b Arc<FileState>,
     bytes: &'b [u8],
 }
 
-impl<'b> Value<'b> {
+impl<'b> ValueRef<'b> {
     /// Its bytes.
     pub fn bytes(&self) -> &'b [u8] {
         self.bytes
     }
 
     /// The same bytes as a [`Bytes`] that keeps the state of the file alive.
-    pub fn share(&self) -> Bytes {
-        let extent = self.state.extent_with(self.bytes);
+    pub fn to_shared(&self) -> Bytes {
+        let extent = self.state.extent_of(self.bytes);
         self.state.share(extent).expect("it is in the file")
     }
 }
@@ -39,47 +39,47 @@ impl Bucket {
     /// Calls `on_value` with the value of each key, in order, until it or the file fails.
     ///
     /// Fastest for ascending keys with numeric prefixes: the next key is usually close to the last.
-    pub fn get_each<'b, F: From<Fault>>(
+    pub fn get_each<'b, F: From<StorageError>>(
         &'b self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
-        mut found: impl FnMut(Option<Value<'b>>) -> Result<(), F>,
+        mut on_value: impl FnMut(Option<ValueRef<'b>>) -> Result<(), F>,
     ) -> Result<(), F> {
         let state = &self.committed.state;
         let mut keys = keys.into_iter();
-        let mut way = Way::new(self);
-        let mut together = Vec::with_capacity(TOGETHER);
-        let mut places = Vec::with_capacity(TOGETHER);
+        let mut path = SearchPath::new(self);
+        let mut batch = Vec::with_capacity(LOOKUP_BATCH);
+        let mut candidates = Vec::with_capacity(LOOKUP_BATCH);
         loop {
-            together.extend(keys.by_ref().take(TOGETHER));
-            if together.is_empty() {
+            batch.extend(keys.by_ref().take(LOOKUP_BATCH));
+            if batch.is_empty() {
                 return Ok(());
             }
             // Run each step for the whole batch before the next, so that the cache misses on their pages overlap
             // (prefetching).
-            places.extend(together.iter().map(|key| way.place_of(key.as_ref())));
-            let leaves = places.iter().flatten();
-            let begun = leaves.map(|place: &Place<'_>| place.leaf.bytes[0]);
-            black_box(begun.fold(0, u8::wrapping_add));
-            let begun = places.iter_mut().flatten().map(Place::begin);
-            black_box(begun.fold(0, u8::wrapping_add));
-            for (place, key) in places.drain(..).zip(&together) {
+            candidates.extend(batch.iter().map(|key| path.locate(key.as_ref())));
+            let leaves = candidates.iter().flatten();
+            let touched = leaves.map(|candidate: &LeafCandidate<'_>| candidate.leaf.bytes[0]);
+            black_box(touched.fold(0, u8::wrapping_add));
+            let touched = candidates.iter_mut().flatten().map(LeafCandidate::prefetch);
+            black_box(touched.fold(0, u8::wrapping_add));
+            for (candidate, key) in candidates.drain(..).zip(&batch) {
                 let key = key.as_ref();
-                let quick = place.and_then(|place| place.value_of(state, key));
-                found(match quick {
-                    Some(bytes) => Some(Value { state, bytes }),
+                let fast_result = candidate.and_then(|candidate| candidate.find_value(state, key));
+                on_value(match fast_result {
+                    Some(bytes) => Some(ValueRef { state, bytes }),
                     None => self.value(key)?,
                 })?;
             }
-            together.clear();
+            batch.clear();
         }
     }
 
-    fn value(&self, key: &[u8]) -> Result<Option<Value<'_>>, Fault> {
+    fn value(&self, key: &[u8]) -> Result<Option<ValueRef<'_>>, StorageError> {
         let state = &self.committed.state;
         let found = self.find(key)?.and_then(Item::plain_value);
         let value = found.map(|extent| {
             let bytes = state.slice(extent)?;
-            Ok(Value { state, bytes })
+            Ok(ValueRef { state, bytes })
         });
         value.transpose()
     }
@@ -89,7 +89,7 @@ impl Bucket {
 ///
 /// Requires keys with distinct 8-byte prefixes. For other trees and for damaged pages it finds nothing, and the slow
 /// path, [`Bucket::value`], finds the value or reports the damage.
-struct Way<'b> {
+struct SearchPath<'b> {
     bucket: &'b Bucket,
     /// Number of branch levels above the leaves; 0 if the file is damaged.
     depth: usize,
@@ -98,32 +98,32 @@ struct Way<'b> {
 }
 
 /// A page on the path to a key.
-struct Page<'b> {
+struct PathPage<'b> {
     number: PageNumber,
     /// Without its overflow pages.
     bytes: &'b [u8],
-    range: Numbers,
+    range: PrefixRange,
 }
 
 /// The range of 8-byte key prefixes below a page.
 #[derive(Clone, Copy)]
-struct Numbers {
+struct PrefixRange {
     first: u64,
     /// The exclusive end; `None` for the last page.
     end: Option<u64>,
 }
 
 /// The leaf and element that probably hold a key.
-struct Place<'b> {
-    leaf: Page<'b>,
+struct LeafCandidate<'b> {
+    leaf: PathPage<'b>,
     /// The key's prefix minus the leaf's first prefix.
-    ahead: u64,
+    prefix_offset: u64,
     element: usize,
 }
 
 struct Branch<'b> {
     node: Node<'b>,
-    range: Numbers,
+    range: PrefixRange,
     /// The width of the prefix range that the children cover, for interpolation.
     distance: u64,
     /// The child that was visited last, and its prefix.
@@ -131,31 +131,31 @@ struct Branch<'b> {
     number: u64,
 }
 
-impl Numbers {
-    fn has(&self, number: u64) -> bool {
+impl PrefixRange {
+    fn contains(&self, number: u64) -> bool {
         self.first <= number && self.end.is_none_or(|end| number < end)
     }
 }
 
-impl<'b> Way<'b> {
-    fn new(bucket: &'b Bucket) -> Way<'b> {
-        Way {
+impl<'b> SearchPath<'b> {
+    fn new(bucket: &'b Bucket) -> SearchPath<'b> {
+        SearchPath {
             bucket,
             depth: depth_of(bucket).unwrap_or(0),
             branches: Vec::new(),
         }
     }
 
-    fn place_of(&mut self, key: &[u8]) -> Option<Place<'b>> {
-        let number = beginning(key);
-        while self.branches.len() > 1 && !self.branches.last()?.range.has(number) {
+    fn locate(&mut self, key: &[u8]) -> Option<LeafCandidate<'b>> {
+        let number = key_prefix(key);
+        while self.branches.len() > 1 && !self.branches.last()?.range.contains(number) {
             self.branches.pop();
         }
         if self.branches.is_empty() && self.depth > 0 {
             let node = self.bucket.committed.state.node(self.bucket.root).ok()?;
-            let first = node.number_at(0)?;
+            let first = node.prefix_at(0)?;
             self.branches
-                .push(Branch::new(node, Numbers { first, end: None })?);
+                .push(Branch::new(node, PrefixRange { first, end: None })?);
         }
         loop {
             let is_lowest = self.branches.len() == self.depth;
@@ -164,17 +164,17 @@ impl<'b> Way<'b> {
                 .last_mut()?
                 .page_for(number, &self.bucket.committed.state)?;
             if is_lowest {
-                return Some(Place {
-                    ahead: number - page.range.first,
+                return Some(LeafCandidate {
+                    prefix_offset: number - page.range.first,
                     leaf: page,
                     element: 0,
                 });
             }
             let header = PageHeader::decode(page.bytes)?;
-            let is_whole = header.number == page.number && header.overflow == 0;
+            let is_single_page = header.number == page.number && header.overflow == 0;
             let node = Node::new(page.bytes)
                 .ok()
-                .filter(|node| is_whole && node.content() == Content::Branch)?;
+                .filter(|node| is_single_page && node.kind() == NodeKind::Branch)?;
             self.branches.push(Branch::new(node, page.range)?);
         }
     }
@@ -184,7 +184,7 @@ fn depth_of(bucket: &Bucket) -> Option<usize> {
     let state = &bucket.committed.state;
     let mut node = state.node(bucket.root).ok()?;
     for depth in 0..DEPTH_MAX {
-        if node.content() == Content::Leaf {
+        if node.kind() == NodeKind::Leaf {
             return Some(depth);
         }
         node = state.node(state.page_extent(node.child(0)).ok()?).ok()?;
@@ -193,10 +193,10 @@ fn depth_of(bucket: &Bucket) -> Option<usize> {
 }
 
 impl<'b> Branch<'b> {
-    fn new(node: Node<'b>, range: Numbers) -> Option<Branch<'b>> {
+    fn new(node: Node<'b>, range: PrefixRange) -> Option<Branch<'b>> {
         let end = match range.end {
             Some(end) => end,
-            None => node.number_at(node.count() - 1)?,
+            None => node.prefix_at(node.count() - 1)?,
         };
         Some(Branch {
             node,
@@ -208,20 +208,20 @@ impl<'b> Branch<'b> {
     }
 
     /// The child that holds the keys with the prefix `number`.
-    fn page_for(&mut self, number: u64, state: &'b State) -> Option<Page<'b>> {
+    fn page_for(&mut self, number: u64, state: &'b FileState) -> Option<PathPage<'b>> {
         let count = self.node.count();
         // Interpolation search: the prefixes are usually evenly spaced.
         let steps =
             |distance: u64| (distance.saturating_mul(count as u64) / self.distance) as usize;
         let guess = match number.checked_sub(self.number) {
-            Some(ahead) => self.child.saturating_add(steps(ahead)),
+            Some(prefix_offset) => self.child.saturating_add(steps(prefix_offset)),
             None => self.child.saturating_sub(steps(self.number - number)),
         };
         let mut child = guess.min(count - 1);
         let mut range = self.range_below(child)?;
-        if !range.has(number) {
-            let after = self.node.first_not(child, |at| {
-                let other = self.node.number_at(at);
+        if !range.contains(number) {
+            let after = self.node.partition_point(child, |at| {
+                let other = self.node.prefix_at(at);
                 other.map(|other| other <= number).ok_or(())
             });
             child = after.ok()?.checked_sub(1)?;
@@ -229,42 +229,42 @@ impl<'b> Branch<'b> {
         }
         (self.child, self.number) = (child, range.first);
         let number = self.node.child(child);
-        Some(Page {
+        Some(PathPage {
             number,
             bytes: state.page_at(number)?,
             range,
         })
     }
 
-    fn range_below(&self, child: usize) -> Option<Numbers> {
-        Some(Numbers {
-            first: self.node.number_at(child)?,
+    fn range_below(&self, child: usize) -> Option<PrefixRange> {
+        Some(PrefixRange {
+            first: self.node.prefix_at(child)?,
             end: match child + 1 < self.node.count() {
-                true => Some(self.node.number_at(child + 1)?),
+                true => Some(self.node.prefix_at(child + 1)?),
                 false => self.range.end,
             },
         })
     }
 }
 
-impl<'b> Place<'b> {
+impl<'b> LeafCandidate<'b> {
     /// Guesses the key's element by interpolation, and prefetches it by reading the first byte of its key. Prefixes are
     /// usually evenly spaced or consecutive.
-    fn begin(&mut self) -> u8 {
-        let Numbers { first, end } = self.leaf.range;
+    fn prefetch(&mut self) -> u8 {
+        let PrefixRange { first, end } = self.leaf.range;
         let width = end.map_or(0, |end| end.saturating_sub(first));
         let header = PageHeader::decode(self.leaf.bytes);
         let count = u64::from(header.map_or(0, |header| header.count));
         let element = match width > count {
-            true => self.ahead.saturating_mul(count) / width,
-            false => self.ahead,
+            true => self.prefix_offset.saturating_mul(count) / width,
+            false => self.prefix_offset,
         };
         self.element = element.min(count) as usize;
-        begin_element(self.leaf.bytes, self.element)
+        prefetch_element(self.leaf.bytes, self.element)
     }
 
-    fn value_of(&self, state: &'b State, key: &[u8]) -> Option<&'b [u8]> {
-        let Page { number, bytes, .. } = self.leaf;
+    fn find_value(&self, state: &'b FileState, key: &[u8]) -> Option<&'b [u8]> {
+        let PathPage { number, bytes, .. } = self.leaf;
         let header = PageHeader::decode(bytes)?;
         if header.number != number || header.flags != PageKind::Leaf.flags() {
             return None;
@@ -278,7 +278,7 @@ impl<'b> Place<'b> {
         }
         let found = Node::new(leaf)
             .ok()?
-            .find(&Wanted::new(key), Some(self.element));
+            .find(&SearchKey::new(key), Some(self.element));
         let (flags, _, value) = found.ok()??;
         (flags & BUCKET_FLAG == 0).then_some(value)
     }

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use crate::Fault;
-use crate::disk::{Disk, Open, parent_dir};
+use crate::StorageError;
+use crate::disk::{Disk, OpenMode, parent_dir};
 use crate::wal::{
     ConfState, Fields, Index, Malformed, SnapshotMark, Term, parse_hex, put_bytes, put_number,
 };
@@ -56,7 +56,7 @@ pub struct RaftSnapshotName {
 
 /// The result of [`load_newest`].
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Loaded {
+pub struct LoadedSnapshot {
     /// The newest readable snapshot.
     pub snapshot: Option<RaftSnapshot>,
     /// Newer snapshots that cannot be read, and why. [`mark_broken`] renames one.
@@ -76,7 +76,7 @@ impl RaftSnapshot {
 
     /// Builds a snapshot from the log's newest mark, for directories without snapshot files: etcd writes none from 3.8
     /// on.
-    pub fn of_marks(marks: &[SnapshotMark]) -> Option<RaftSnapshot> {
+    pub fn from_marks(marks: &[SnapshotMark]) -> Option<RaftSnapshot> {
         let newest = marks.iter().rev().find(|mark| mark.index.0 > 0)?;
         Some(RaftSnapshot {
             index: newest.index,
@@ -98,47 +98,50 @@ impl RaftSnapshot {
     ///
     /// # Errors
     /// If the disk fails. The file does not exist then.
-    pub fn save(&self, disk: &dyn Disk, dir: &Path) -> Result<PathBuf, Fault> {
-        self.save_telling(disk, dir, |_| {})
+    pub fn save(&self, disk: &dyn Disk, dir: &Path) -> Result<PathBuf, StorageError> {
+        self.save_with_progress(disk, dir, |_| {})
     }
 
     /// Like [`RaftSnapshot::save`], but calls `on_step` after each step so that the caller can measure it.
     ///
     /// # Errors
     /// See [`RaftSnapshot::save`].
-    pub fn save_telling(
+    pub fn save_with_progress(
         &self,
         disk: &dyn Disk,
         dir: &Path,
-        mut done: impl FnMut(SaveStep),
-    ) -> Result<PathBuf, Fault> {
+        mut on_step: impl FnMut(SaveStep),
+    ) -> Result<PathBuf, StorageError> {
         let encoded = self.encode();
-        done(SaveStep::Encoded);
+        on_step(SaveStep::Encoded);
         let path = dir.join(self.name().file_name());
         // etcd also removes files with this prefix when it starts.
-        let aside = dir.join(format!("tmp-{}", self.name().file_name()));
+        let temp_path = dir.join(format!("tmp-{}", self.name().file_name()));
         if disk
-            .exists(&aside)
-            .map_err(Fault::io("check for", &aside))?
+            .exists(&temp_path)
+            .map_err(StorageError::io("check for", &temp_path))?
         {
-            disk.remove(&aside).map_err(Fault::io("remove", &aside))?;
+            disk.remove(&temp_path)
+                .map_err(StorageError::io("remove", &temp_path))?;
         }
         let file = disk
-            .open(&aside, Open::Create)
-            .map_err(Fault::io("create", &aside))?;
+            .open(&temp_path, OpenMode::Create)
+            .map_err(StorageError::io("create", &temp_path))?;
         let written = file
             .write_at(&encoded, 0)
-            .map_err(Fault::io("write", &aside));
-        done(SaveStep::Written);
-        if let Err(fault) = written.and_then(|()| file.sync().map_err(Fault::io("sync", &aside))) {
+            .map_err(StorageError::io("write", &temp_path));
+        on_step(SaveStep::Written);
+        if let Err(error) =
+            written.and_then(|()| file.sync().map_err(StorageError::io("sync", &temp_path)))
+        {
             // Report the first error. A leftover file is removed at the next start.
-            let _ = disk.remove(&aside);
-            return Err(fault);
+            let _ = disk.remove(&temp_path);
+            return Err(error);
         }
-        done(SaveStep::Synced);
-        disk.rename(&aside, &path)
-            .map_err(Fault::io("rename", &aside))?;
-        disk.sync_dir(dir).map_err(Fault::io("sync", dir))?;
+        on_step(SaveStep::Synced);
+        disk.rename(&temp_path, &path)
+            .map_err(StorageError::io("rename", &temp_path))?;
+        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
         Ok(path)
     }
 
@@ -177,7 +180,7 @@ impl RaftSnapshot {
 
 fn decode_frame(file: &[u8]) -> Result<(u64, &[u8]), Malformed> {
     let (mut crc, mut snapshot) = (0, &[][..]);
-    for field in Fields::of(file) {
+    for field in Fields::new(file) {
         match field? {
             (1, value) => crc = value.number()?,
             (2, value) => snapshot = value.bytes()?,
@@ -189,11 +192,11 @@ fn decode_frame(file: &[u8]) -> Result<(u64, &[u8]), Malformed> {
 
 fn decode_snapshot(message: &[u8]) -> Result<RaftSnapshot, Malformed> {
     let mut snapshot = RaftSnapshot::default();
-    for field in Fields::of(message) {
+    for field in Fields::new(message) {
         match field? {
             (1, value) => snapshot.data = Bytes::copy_from_slice(value.bytes()?),
             (2, value) => {
-                for field in Fields::of(value.bytes()?) {
+                for field in Fields::new(value.bytes()?) {
                     match field? {
                         (1, value) => snapshot.conf_state = ConfState::decode(value.bytes()?)?,
                         (2, value) => snapshot.index = Index(value.number()?),
@@ -224,11 +227,14 @@ impl RaftSnapshotName {
 }
 
 /// The snapshot files in the directory `dir`, oldest first; none if it does not exist.
-pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftSnapshotName>, Fault> {
-    if !disk.exists(dir).map_err(Fault::io("check for", dir))? {
+pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftSnapshotName>, StorageError> {
+    if !disk
+        .exists(dir)
+        .map_err(StorageError::io("check for", dir))?
+    {
         return Ok(Vec::new());
     }
-    let names = disk.list(dir).map_err(Fault::io("list", dir))?;
+    let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
     let mut snapshots: Vec<_> = names
         .iter()
         .filter_map(|name| RaftSnapshotName::parse(name))
@@ -240,26 +246,33 @@ pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<RaftSnapshotName>, Fault>
 /// Reads a snapshot file without changing anything.
 ///
 /// # Errors
-/// [`Fault::Damaged`] if the content is invalid or does not match the name.
-pub fn load(disk: &dyn Disk, dir: &Path, name: RaftSnapshotName) -> Result<RaftSnapshot, Fault> {
+/// [`StorageError::Damaged`] if the content is invalid or does not match the name.
+pub fn load(
+    disk: &dyn Disk,
+    dir: &Path,
+    name: RaftSnapshotName,
+) -> Result<RaftSnapshot, StorageError> {
     let path = dir.join(name.file_name());
     let file = disk
-        .open(&path, Open::Read)
-        .map_err(Fault::io("open", &path))?;
-    let size = file.size().map_err(Fault::io("get the size of", &path))?;
+        .open(&path, OpenMode::Read)
+        .map_err(StorageError::io("open", &path))?;
+    let size = file
+        .size()
+        .map_err(StorageError::io("get the size of", &path))?;
     if size > FILE_BYTES_MAX {
-        return Err(Fault::damaged(
+        return Err(StorageError::damaged(
             &path,
             format!("{size} bytes are too many for a raft snapshot"),
         ));
     }
     let mut bytes = vec![0; size as usize];
     file.read_at(&mut bytes, 0)
-        .map_err(Fault::io("read", &path))?;
-    let snapshot = RaftSnapshot::decode(&bytes).map_err(|what| Fault::damaged(&path, what))?;
+        .map_err(StorageError::io("read", &path))?;
+    let snapshot =
+        RaftSnapshot::decode(&bytes).map_err(|what| StorageError::damaged(&path, what))?;
     if snapshot.name() != name {
         let what = format!("it contains the snapshot {}", snapshot.name().file_name());
-        return Err(Fault::damaged(&path, what));
+        return Err(StorageError::damaged(&path, what));
     }
     Ok(snapshot)
 }
@@ -269,8 +282,12 @@ pub fn load(disk: &dyn Disk, dir: &Path, name: RaftSnapshotName) -> Result<RaftS
 ///
 /// # Errors
 /// If the disk fails. A damaged file is not an error: it is listed, and the next older one is tried.
-pub fn load_newest(disk: &dyn Disk, dir: &Path, marks: &[SnapshotMark]) -> Result<Loaded, Fault> {
-    let mut loaded = Loaded::default();
+pub fn load_newest(
+    disk: &dyn Disk,
+    dir: &Path,
+    marks: &[SnapshotMark],
+) -> Result<LoadedSnapshot, StorageError> {
+    let mut loaded = LoadedSnapshot::default();
     let marked = |name: &RaftSnapshotName| {
         marks
             .iter()
@@ -278,7 +295,7 @@ pub fn load_newest(disk: &dyn Disk, dir: &Path, marks: &[SnapshotMark]) -> Resul
     };
     let names = list(disk, dir)?;
     if names.is_empty() {
-        loaded.snapshot = RaftSnapshot::of_marks(marks);
+        loaded.snapshot = RaftSnapshot::from_marks(marks);
     }
     for name in names.into_iter().rev().filter(marked) {
         match load(disk, dir, name) {
@@ -286,27 +303,27 @@ pub fn load_newest(disk: &dyn Disk, dir: &Path, marks: &[SnapshotMark]) -> Resul
                 loaded.snapshot = Some(snapshot);
                 break;
             }
-            Err(Fault::Damaged { path, what }) => loaded.unreadable.push((path, what)),
-            Err(fault) => return Err(fault),
+            Err(StorageError::Damaged { path, what }) => loaded.unreadable.push((path, what)),
+            Err(error) => return Err(error),
         }
     }
     Ok(loaded)
 }
 
 /// Renames an unreadable file to `<name>.broken`. Only a server that will write to the directory does this.
-pub fn set_aside(disk: &dyn Disk, path: &Path) -> Result<PathBuf, Fault> {
+pub fn mark_broken(disk: &dyn Disk, path: &Path) -> Result<PathBuf, StorageError> {
     let mut broken = path.as_os_str().to_owned();
     broken.push(".broken");
     let broken = PathBuf::from(broken);
     disk.rename(path, &broken)
-        .map_err(Fault::io("rename", path))?;
+        .map_err(StorageError::io("rename", path))?;
     let dir = parent_dir(path);
-    disk.sync_dir(dir).map_err(Fault::io("sync", dir))?;
+    disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
     Ok(broken)
 }
 
 /// Removes the oldest files so that `keep` remain; 0 keeps all.
-pub fn purge(disk: &dyn Disk, dir: &Path, keep: usize) -> Result<Vec<PathBuf>, Fault> {
+pub fn purge(disk: &dyn Disk, dir: &Path, keep: usize) -> Result<Vec<PathBuf>, StorageError> {
     let mut removed = Vec::new();
     let names = if keep == 0 {
         Vec::new()
@@ -316,11 +333,12 @@ pub fn purge(disk: &dyn Disk, dir: &Path, keep: usize) -> Result<Vec<PathBuf>, F
     let too_many = names.len().saturating_sub(keep);
     for name in &names[..too_many] {
         let path = dir.join(name.file_name());
-        disk.remove(&path).map_err(Fault::io("remove", &path))?;
+        disk.remove(&path)
+            .map_err(StorageError::io("remove", &path))?;
         removed.push(path);
     }
     if !removed.is_empty() {
-        disk.sync_dir(dir).map_err(Fault::io("sync", dir))?;
+        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
     }
     Ok(removed)
 }
@@ -359,14 +377,14 @@ mod tests {
     }
 
     fn put_file(disk: &SimulatedDisk, name: &str, bytes: &[u8]) {
-        disk.open(&dir().join(name), Open::Create)
+        disk.open(&dir().join(name), OpenMode::Create)
             .unwrap()
             .write_at(bytes, 0)
             .unwrap();
     }
 
     #[test]
-    fn the_file_has_the_form_that_etcd_writes() {
+    fn snapshot_file_matches_etcd_format() {
         let snapshot = RaftSnapshot {
             index: Index(0x1a),
             term: Term(2),
@@ -390,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_marked_snapshot_that_can_be_read_is_loaded() {
+    fn loads_newest_readable_marked_snapshot() {
         let disk = new_disk();
         let snapshots = [
             snapshot(1, 10),
@@ -410,7 +428,7 @@ mod tests {
         );
 
         let path = dir().join(snapshots[2].name().file_name());
-        disk.open(&path, Open::Write)
+        disk.open(&path, OpenMode::Write)
             .unwrap()
             .write_at(b"x", 100)
             .unwrap();
@@ -419,13 +437,16 @@ mod tests {
         assert_eq!(loaded.snapshot.as_ref(), Some(&snapshots[1]));
         assert_eq!(loaded.unreadable[0].0, path);
         assert_eq!(disk.calls(), calls, "loading changes nothing");
-        set_aside(&disk, &path).unwrap();
+        mark_broken(&disk, &path).unwrap();
         assert_eq!(newest(&disk).unreadable, []);
-        assert_eq!(load_newest(&disk, dir(), &[]).unwrap(), Loaded::default());
+        assert_eq!(
+            load_newest(&disk, dir(), &[]).unwrap(),
+            LoadedSnapshot::default()
+        );
     }
 
     #[test]
-    fn files_that_are_no_snapshots_are_unreadable_or_passed_over() {
+    fn invalid_files_are_reported_or_ignored() {
         let disk = new_disk();
         let name = |index| snapshot(1, index).name().file_name();
         put_file(&disk, &name(1), b"");
@@ -441,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn without_files_the_newest_mark_takes_their_place() {
+    fn falls_back_to_newest_wal_mark_without_files() {
         let disk = new_disk();
         let marks = [SnapshotMark::default(), snapshot(1, 7).mark()];
         let loaded = |marks| load_newest(&disk, dir(), marks).unwrap().snapshot;
@@ -473,7 +494,7 @@ mod tests {
 
     /// [D10]
     #[test]
-    fn a_crash_at_any_call_leaves_the_old_snapshot_and_the_new_one_whole_or_not_at_all() {
+    fn save_is_atomic_under_crashes() {
         let (old, new) = (snapshot(1, 10), snapshot(1, 20));
         let marks = [old.mark(), new.mark()];
         let mut call = 0;
@@ -504,7 +525,7 @@ mod tests {
     /// [D19]: if any write fails because the disk is full, the previous snapshot is loaded, and saving works again once
     /// there is space.
     #[test]
-    fn a_full_disk_at_any_write_leaves_the_old_snapshot_or_the_new_one() {
+    fn save_is_atomic_on_full_disk() {
         let (old, new) = (snapshot(1, 10), snapshot(1, 20));
         let marks = [old.mark(), new.mark()];
         let loaded = |disk: &SimulatedDisk| {
@@ -539,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_save_leaves_nothing_under_the_name() {
+    fn failed_save_leaves_no_file() {
         let disk = new_disk();
         disk.no_space_from(disk.writes() + 1);
         assert!(snapshot(1, 1).save(&disk, dir()).is_err());
@@ -557,7 +578,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read_again(
+        fn snapshot_round_trips(
             index in any::<u64>(),
             term in any::<u64>(),
             voters in prop::collection::vec(any::<u64>().prop_map(NodeId), 0..4),

@@ -5,11 +5,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use crate::Fault;
+use crate::StorageError;
 use crate::disk::map::Map;
 use crate::page::{
-    BUCKET_FLAG, BUCKET_HEADER_SIZE, Content, LeafElement, Meta, Node, PageHeader, PageNumber,
-    Wanted, u64_at,
+    BUCKET_FLAG, BUCKET_HEADER_SIZE, LeafElement, Meta, Node, NodeKind, PageHeader, PageNumber,
+    SearchKey, u64_at,
 };
 
 /// Maximum depth of a tree: a branch has at least two children, and no file system holds 2^48 pages of 4 KiB. A deeper
@@ -21,11 +21,11 @@ pub(crate) const DEPTH_MAX: usize = 48;
 /// The writer does not reuse its pages while a clone, or any bytes read through one, is alive.
 #[derive(Clone)]
 pub struct Committed {
-    pub(crate) state: Arc<State>,
+    pub(crate) state: Arc<FileState>,
 }
 
 /// The state that all clones of a [`Committed`] share.
-pub(crate) struct State {
+pub(crate) struct FileState {
     pub(crate) path: Arc<Path>,
     pub(crate) map: Arc<Map>,
     pub(crate) meta: Meta,
@@ -62,8 +62,8 @@ impl Committed {
     }
 
     /// Removes the file's pages from this process's resident memory. Useful after startup, which reads the whole file.
-    pub fn let_go(&self) {
-        self.state.map.let_go();
+    pub fn release_resident_pages(&self) {
+        self.state.map.release_pages();
     }
 
     /// The meta page of this state.
@@ -72,7 +72,7 @@ impl Committed {
     }
 
     /// The bucket `name`, if it exists.
-    pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, Fault> {
+    pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StorageError> {
         let found = self.root_bucket()?.find_bucket(name.as_bytes())?;
         Ok(found.map(|root| Bucket {
             committed: self.clone(),
@@ -81,7 +81,7 @@ impl Committed {
     }
 
     /// Names of all buckets, in byte order.
-    pub fn bucket_names(&self) -> Result<Vec<Bytes>, Fault> {
+    pub fn bucket_names(&self) -> Result<Vec<Bytes>, StorageError> {
         let root = self.root_bucket()?;
         let mut cursor = Cursor::new(&root.committed.state, root.root, &[])?;
         let mut names = Vec::new();
@@ -93,7 +93,7 @@ impl Committed {
         Ok(names)
     }
 
-    pub(crate) fn root_bucket(&self) -> Result<Bucket, Fault> {
+    pub(crate) fn root_bucket(&self) -> Result<Bucket, StorageError> {
         let root = self.state.page_extent(self.state.meta.root)?;
         Ok(Bucket {
             committed: self.clone(),
@@ -109,16 +109,16 @@ pub(crate) struct Extent {
     pub(crate) length: usize,
 }
 
-impl State {
+impl FileState {
     /// The bytes of an extent.
-    pub(crate) fn slice(&self, extent: Extent) -> Result<&[u8], Fault> {
+    pub(crate) fn slice(&self, extent: Extent) -> Result<&[u8], StorageError> {
         self.map
             .bytes(extent.offset, extent.length)
             .ok_or_else(|| self.damaged(format!("offset {} is beyond its end", extent.offset)))
     }
 
     /// The extent of a slice of the mapped file.
-    pub(crate) fn extent_with(&self, bytes: &[u8]) -> Extent {
+    pub(crate) fn extent_of(&self, bytes: &[u8]) -> Extent {
         Extent {
             offset: self.map.offset_of(bytes),
             length: bytes.len(),
@@ -126,19 +126,19 @@ impl State {
     }
 
     /// The bytes of an extent as a value that keeps this state alive.
-    pub(crate) fn share(self: &Arc<Self>, extent: Extent) -> Result<Bytes, Fault> {
+    pub(crate) fn share(self: &Arc<Self>, extent: Extent) -> Result<Bytes, StorageError> {
         if extent.length == 0 {
             return Ok(Bytes::new());
         }
         self.slice(extent)?;
-        Ok(Bytes::from_owner(Piece {
+        Ok(Bytes::from_owner(SharedExtent {
             state: self.clone(),
             extent,
         }))
     }
 
     /// The page `number`, without its overflow pages and unchecked.
-    pub(crate) fn page(&self, number: PageNumber) -> Result<&[u8], Fault> {
+    pub(crate) fn page(&self, number: PageNumber) -> Result<&[u8], StorageError> {
         self.page_at(number).ok_or_else(|| {
             let high_water = self.meta.high_water.0;
             self.damaged(format!("{number} is referenced but not in 2..{high_water}"))
@@ -149,15 +149,15 @@ impl State {
     #[inline]
     pub(crate) fn page_at(&self, number: PageNumber) -> Option<&[u8]> {
         let page_size = self.meta.page_size;
-        let is_there = (2..self.meta.high_water.0).contains(&number.0);
-        is_there.then(|| {
+        let is_in_range = (2..self.meta.high_water.0).contains(&number.0);
+        is_in_range.then(|| {
             self.map
                 .bytes(number.0 * u64::from(page_size), page_size as usize)
         })?
     }
 
     /// The extent of page `number` with its overflow pages. Checks the page's header.
-    pub(crate) fn page_extent(&self, number: PageNumber) -> Result<Extent, Fault> {
+    pub(crate) fn page_extent(&self, number: PageNumber) -> Result<Extent, StorageError> {
         let header = PageHeader::decode(self.page(number)?).expect("a whole page");
         if header.number != number {
             return Err(self.damaged(format!(
@@ -179,26 +179,26 @@ impl State {
     }
 
     /// The node in an extent.
-    pub(crate) fn node(&self, extent: Extent) -> Result<Node<'_>, Fault> {
-        Node::new(self.slice(extent)?).map_err(|what| self.damaged_at(extent, &what))
+    pub(crate) fn node(&self, extent: Extent) -> Result<Node<'_>, StorageError> {
+        Node::new(self.slice(extent)?).map_err(|reason| self.damaged_at(extent, &reason))
     }
 
-    pub(crate) fn damaged(&self, what: String) -> Fault {
-        Fault::damaged(&self.path, what)
+    pub(crate) fn damaged(&self, reason: String) -> StorageError {
+        StorageError::damaged(&self.path, reason)
     }
 
-    pub(crate) fn deeper_than_can_be(&self) -> Fault {
+    pub(crate) fn too_deep_error(&self) -> StorageError {
         self.damaged("a tree is too deep to be valid".to_owned())
     }
 
     /// Damage in the page at `extent`.
-    pub(crate) fn damaged_at(&self, extent: Extent, what: &str) -> Fault {
+    pub(crate) fn damaged_at(&self, extent: Extent, reason: &str) -> StorageError {
         let number = PageNumber(extent.offset / u64::from(self.meta.page_size));
-        self.damaged(format!("{number}: {what}"))
+        self.damaged(format!("{number}: {reason}"))
     }
 
     /// The position of a bucket's root node, given the extent of the bucket's value in its parent's leaf.
-    pub(crate) fn bucket_root(&self, value: Extent) -> Result<BucketRoot, Fault> {
+    pub(crate) fn bucket_root(&self, value: Extent) -> Result<BucketRoot, StorageError> {
         let bytes = self.slice(value)?;
         if bytes.len() < BUCKET_HEADER_SIZE {
             return Err(self.damaged_at(value, "a bucket is shorter than its header"));
@@ -228,12 +228,12 @@ pub(crate) struct BucketRoot {
 }
 
 /// Keeps a state of the file alive while bytes of it are in use.
-struct Piece {
-    state: Arc<State>,
+struct SharedExtent {
+    state: Arc<FileState>,
     extent: Extent,
 }
 
-impl AsRef<[u8]> for Piece {
+impl AsRef<[u8]> for SharedExtent {
     fn as_ref(&self) -> &[u8] {
         self.state
             .slice(self.extent)
@@ -250,7 +250,7 @@ pub struct Bucket {
 
 impl Bucket {
     /// The value of `key`. The bytes point into the mapped file and are not copied.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         match self.find(key)?.and_then(Item::plain_value) {
             Some(value) => self.committed.state.share(value).map(Some),
             None => Ok(None),
@@ -258,17 +258,17 @@ impl Bucket {
     }
 
     /// The page that contains `key`, or would contain it. For error messages.
-    pub fn page_of(&self, key: &[u8]) -> Result<PageNumber, Fault> {
+    pub fn page_of(&self, key: &[u8]) -> Result<PageNumber, StorageError> {
         let state = &self.committed.state;
         let mut extent = self.root;
         for _ in 0..DEPTH_MAX {
             let node = state.node(extent)?;
-            if node.content() == Content::Leaf {
+            if node.kind() == NodeKind::Leaf {
                 break;
             }
             let child = node
-                .child_for(&Wanted::new(key))
-                .map_err(|what| state.damaged_at(extent, &what))?;
+                .child_for(&SearchKey::new(key))
+                .map_err(|reason| state.damaged_at(extent, &reason))?;
             extent = state.page_extent(node.child(child))?;
         }
         let page_size = u64::from(state.meta.page_size);
@@ -276,9 +276,9 @@ impl Bucket {
     }
 
     /// All pairs with a key `>= from`, ascending. Ends after the first error.
-    pub fn range(&self, from: &[u8]) -> Result<Range, Fault> {
+    pub fn range(&self, from: &[u8]) -> Result<BucketRange, StorageError> {
         let cursor = Cursor::new(&self.committed.state, self.root, from)?;
-        Ok(Range {
+        Ok(BucketRange {
             cursor,
             failed: false,
         })
@@ -286,7 +286,7 @@ impl Bucket {
 
     /// Calls `visit` for each pair, ascending, until `visit` or the file fails. Suited to full scans that keep little:
     /// nothing is copied or shared.
-    pub fn visit<F: From<Fault>>(
+    pub fn visit<F: From<StorageError>>(
         &self,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), F>,
     ) -> Result<(), F> {
@@ -294,12 +294,12 @@ impl Bucket {
     }
 
     /// The pair with the highest key.
-    pub fn last(&self) -> Result<Option<(Bytes, Bytes)>, Fault> {
+    pub fn last(&self) -> Result<Option<(Bytes, Bytes)>, StorageError> {
         let state = &self.committed.state;
         let mut extent = self.root;
         for _ in 0..DEPTH_MAX {
             let node = state.node(extent)?;
-            if node.content() == Content::Leaf {
+            if node.kind() == NodeKind::Leaf {
                 let Some(index) = node.count().checked_sub(1) else {
                     return Ok(None);
                 };
@@ -308,11 +308,11 @@ impl Bucket {
             }
             extent = state.page_extent(node.child(node.count() - 1))?;
         }
-        Err(state.deeper_than_can_be())
+        Err(state.too_deep_error())
     }
 
     /// The position of the nested bucket `name`.
-    pub(crate) fn find_bucket(&self, name: &[u8]) -> Result<Option<BucketRoot>, Fault> {
+    pub(crate) fn find_bucket(&self, name: &[u8]) -> Result<Option<BucketRoot>, StorageError> {
         match self.find(name)? {
             Some(item) if item.flags & BUCKET_FLAG != 0 => {
                 self.committed.state.bucket_root(item.value).map(Some)
@@ -321,46 +321,46 @@ impl Bucket {
         }
     }
 
-    pub(crate) fn find(&self, key: &[u8]) -> Result<Option<Item>, Fault> {
+    pub(crate) fn find(&self, key: &[u8]) -> Result<Option<Item>, StorageError> {
         let state = &self.committed.state;
-        let wanted = Wanted::new(key);
+        let search_key = SearchKey::new(key);
         let (mut extent, mut guess) = (self.root, None);
         for _ in 0..DEPTH_MAX {
-            let damaged = |what: String| state.damaged_at(extent, &what);
+            let damaged = |reason: String| state.damaged_at(extent, &reason);
             let node = state.node(extent)?;
-            if node.content() == Content::Leaf {
-                let found = node.find(&wanted, guess).map_err(damaged)?;
-                return Ok(found.map(|element| Item::of(state, element)));
+            if node.kind() == NodeKind::Leaf {
+                let found = node.find(&search_key, guess).map_err(damaged)?;
+                return Ok(found.map(|element| Item::from_element(state, element)));
             }
-            let child = node.child_for(&wanted).map_err(damaged)?;
+            let child = node.child_for(&search_key).map_err(damaged)?;
             // Key prefixes are usually consecutive, which gives a guess for the element.
-            let first = node.number_at(child);
-            guess = first.map(|first| wanted.number.wrapping_sub(first) as usize);
+            let first = node.prefix_at(child);
+            guess = first.map(|first| search_key.prefix.wrapping_sub(first) as usize);
             extent = state.page_extent(node.child(child))?;
         }
-        Err(state.deeper_than_can_be())
+        Err(state.too_deep_error())
     }
 }
 
-fn visit_node<F: From<Fault>>(
-    state: &State,
+fn visit_node<F: From<StorageError>>(
+    state: &FileState,
     extent: Extent,
     depth: usize,
     visit: &mut impl FnMut(&[u8], &[u8]) -> Result<(), F>,
 ) -> Result<(), F> {
     if depth > DEPTH_MAX {
-        return Err(state.deeper_than_can_be().into());
+        return Err(state.too_deep_error().into());
     }
     let node = state.node(extent)?;
     for index in 0..node.count() {
-        if node.content() == Content::Branch {
+        if node.kind() == NodeKind::Branch {
             let child = state.page_extent(node.child(index))?;
             visit_node(state, child, depth + 1, visit)?;
             continue;
         }
         let (flags, key, value) = node
             .leaf(index)
-            .map_err(|what| state.damaged_at(extent, &what))?;
+            .map_err(|reason| state.damaged_at(extent, &reason))?;
         if flags & BUCKET_FLAG == 0 {
             visit(key, value)?;
         }
@@ -377,17 +377,22 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    fn new(state: &State, at: Extent, node: &Node<'_>, index: usize) -> Result<Item, Fault> {
+    fn new(
+        state: &FileState,
+        at: Extent,
+        node: &Node<'_>,
+        index: usize,
+    ) -> Result<Item, StorageError> {
         let element = node.leaf(index);
-        let element = element.map_err(|what| state.damaged_at(at, &what))?;
-        Ok(Item::of(state, element))
+        let element = element.map_err(|reason| state.damaged_at(at, &reason))?;
+        Ok(Item::from_element(state, element))
     }
 
-    fn of(state: &State, (flags, key, value): LeafElement<'_>) -> Item {
+    fn from_element(state: &FileState, (flags, key, value): LeafElement<'_>) -> Item {
         Item {
             flags,
-            key: state.extent_with(key),
-            value: state.extent_with(value),
+            key: state.extent_of(key),
+            value: state.extent_of(value),
         }
     }
 
@@ -396,7 +401,7 @@ impl Item {
         (self.flags & BUCKET_FLAG == 0).then_some(self.value)
     }
 
-    fn key(&self, state: &State) -> Bytes {
+    fn key(&self, state: &FileState) -> Bytes {
         Bytes::copy_from_slice(
             state
                 .slice(self.key)
@@ -407,14 +412,18 @@ impl Item {
 
 /// Iterates over the elements of a tree in ascending order.
 pub(crate) struct Cursor {
-    state: Arc<State>,
+    state: Arc<FileState>,
     /// From the root down: each node and the index of its next element.
     stack: Vec<(Extent, usize)>,
 }
 
 impl Cursor {
     /// A cursor positioned before the first element whose key is `>= from`.
-    pub(crate) fn new(state: &Arc<State>, root: Extent, from: &[u8]) -> Result<Cursor, Fault> {
+    pub(crate) fn new(
+        state: &Arc<FileState>,
+        root: Extent,
+        from: &[u8],
+    ) -> Result<Cursor, StorageError> {
         let mut cursor = Cursor {
             state: state.clone(),
             stack: Vec::new(),
@@ -423,27 +432,27 @@ impl Cursor {
         loop {
             cursor.check_depth()?;
             let node = state.node(extent)?;
-            let damaged = |what: String| state.damaged_at(extent, &what);
-            if node.content() == Content::Leaf {
+            let damaged = |reason: String| state.damaged_at(extent, &reason);
+            if node.kind() == NodeKind::Leaf {
                 cursor
                     .stack
                     .push((extent, node.lower_bound(from).map_err(damaged)?));
                 return Ok(cursor);
             }
-            let child = node.child_for(&Wanted::new(from)).map_err(damaged)?;
+            let child = node.child_for(&SearchKey::new(from)).map_err(damaged)?;
             cursor.stack.push((extent, child + 1));
             extent = state.page_extent(node.child(child))?;
         }
     }
 
-    pub(crate) fn next_item(&mut self) -> Result<Option<Item>, Fault> {
+    pub(crate) fn next_item(&mut self) -> Result<Option<Item>, StorageError> {
         while let Some((extent, index)) = self.stack.last_mut() {
             let (extent, at) = (*extent, *index);
             *index += 1;
             let node = self.state.node(extent)?;
             if at >= node.count() {
                 self.stack.pop();
-            } else if node.content() == Content::Leaf {
+            } else if node.kind() == NodeKind::Leaf {
                 return Item::new(&self.state, extent, &node, at).map(Some);
             } else {
                 let child = self.state.page_extent(node.child(at))?;
@@ -454,22 +463,22 @@ impl Cursor {
         Ok(None)
     }
 
-    fn check_depth(&self) -> Result<(), Fault> {
+    fn check_depth(&self) -> Result<(), StorageError> {
         match self.stack.len() <= DEPTH_MAX {
             true => Ok(()),
-            false => Err(self.state.deeper_than_can_be()),
+            false => Err(self.state.too_deep_error()),
         }
     }
 }
 
 /// An iterator over the pairs of a bucket; see [`Bucket::range`].
-pub struct Range {
+pub struct BucketRange {
     cursor: Cursor,
     failed: bool,
 }
 
-impl Iterator for Range {
-    type Item = Result<(Bytes, Bytes), Fault>;
+impl Iterator for BucketRange {
+    type Item = Result<(Bytes, Bytes), StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.failed {
@@ -485,9 +494,9 @@ impl Iterator for Range {
                             .map(|value| (key, value)),
                     );
                 }
-                Err(fault) => {
+                Err(error) => {
                     self.failed = true;
-                    return Some(Err(fault));
+                    return Some(Err(error));
                 }
             }
         }

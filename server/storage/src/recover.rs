@@ -1,11 +1,11 @@
 //! Finds the pages that a tree reaches. Opening a file derives the free pages from them.
 
-use crate::Fault;
-use crate::page::{BUCKET_FLAG, Content, PageNumber};
-use crate::reader::{Committed, DEPTH_MAX, Extent, State};
+use crate::StorageError;
+use crate::page::{BUCKET_FLAG, NodeKind, PageNumber};
+use crate::reader::{Committed, DEPTH_MAX, Extent, FileState};
 
 /// A set of pages.
-pub(crate) struct Reachable {
+pub(crate) struct ReachablePages {
     /// One bit for each page.
     words: Vec<u64>,
     high_water: u64,
@@ -13,12 +13,12 @@ pub(crate) struct Reachable {
     pub(crate) slack: u64,
 }
 
-impl Reachable {
+impl ReachablePages {
     /// Only the two meta pages, of a file with `high_water` pages.
-    pub(crate) fn new(high_water: PageNumber) -> Reachable {
+    pub(crate) fn new(high_water: PageNumber) -> ReachablePages {
         let words =
             usize::try_from(high_water.0.div_ceil(64)).expect("a map of the file fits memory");
-        let mut reachable = Reachable {
+        let mut reachable = ReachablePages {
             words: vec![0; words],
             high_water: high_water.0,
             slack: 0,
@@ -60,18 +60,21 @@ impl Reachable {
 }
 
 /// Adds all pages reachable in a committed state. A page that is reachable twice means damage.
-pub(crate) fn walk(committed: &Committed, reachable: &mut Reachable) -> Result<(), Fault> {
+pub(crate) fn mark_reachable(
+    committed: &Committed,
+    reachable: &mut ReachablePages,
+) -> Result<(), StorageError> {
     walk_page(&committed.state, committed.state.meta.root, reachable, 0)
 }
 
 fn walk_page(
-    state: &State,
+    state: &FileState,
     number: PageNumber,
-    reachable: &mut Reachable,
+    reachable: &mut ReachablePages,
     depth: usize,
-) -> Result<(), Fault> {
+) -> Result<(), StorageError> {
     if depth > DEPTH_MAX {
-        return Err(state.deeper_than_can_be());
+        return Err(state.too_deep_error());
     }
     let extent = state.page_extent(number)?;
     for page in 0..extent.length as u64 / u64::from(state.meta.page_size) {
@@ -89,26 +92,26 @@ fn walk_page(
         let node = state.node(extent)?;
         let used = node
             .leaf_end()
-            .map_err(|what| state.damaged_at(extent, &what))?;
+            .map_err(|reason| state.damaged_at(extent, &reason))?;
         reachable.slack += (extent.length - used) as u64;
     }
     walk_node(state, extent, reachable, depth)
 }
 
 fn walk_node(
-    state: &State,
+    state: &FileState,
     extent: Extent,
-    reachable: &mut Reachable,
+    reachable: &mut ReachablePages,
     depth: usize,
-) -> Result<(), Fault> {
+) -> Result<(), StorageError> {
     let node = state.node(extent)?;
     for index in 0..node.count() {
-        match node.content() {
-            Content::Branch => walk_page(state, node.child(index), reachable, depth + 1)?,
-            Content::Leaf if node.flags(index) & BUCKET_FLAG != 0 => {
-                let damaged = |what: String| state.damaged_at(extent, &what);
+        match node.kind() {
+            NodeKind::Branch => walk_page(state, node.child(index), reachable, depth + 1)?,
+            NodeKind::Leaf if node.flags(index) & BUCKET_FLAG != 0 => {
+                let damaged = |reason: String| state.damaged_at(extent, &reason);
                 let (_, _, value) = node.leaf(index).map_err(damaged)?;
-                let value = state.extent_with(value);
+                let value = state.extent_of(value);
                 let root = state.bucket_root(value)?;
                 match root.inline {
                     true => walk_node(state, root.extent, reachable, depth + 1)?,
@@ -118,7 +121,7 @@ fn walk_node(
                     }
                 }
             }
-            Content::Leaf => {}
+            NodeKind::Leaf => {}
         }
     }
     Ok(())

@@ -5,35 +5,35 @@
 //! packed into pages. Trees stay balanced because all leaves have the same depth: levels are added and removed at the
 //! root only.
 
-use crate::Fault;
+use crate::StorageError;
 use crate::page::{
-    BranchItem, Content, ELEMENT_COUNT_MAX, HEADER_SIZE, LeafItem, PageNumber, branch_size,
+    BranchItem, ELEMENT_COUNT_MAX, HEADER_SIZE, LeafItem, NodeKind, PageNumber, branch_size,
     encode_branch, encode_leaf, leaf_size,
 };
-use crate::reader::{DEPTH_MAX, Extent, State};
+use crate::reader::{DEPTH_MAX, Extent, FileState};
 
 /// How full a page is after a split, in percent.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Fill(pub(crate) usize);
+pub(crate) struct FillPercent(pub(crate) usize);
 
 /// For keys that are only appended: leave little room, because nothing is inserted between them.
-pub(crate) const FILL_APPENDED: Fill = Fill(95);
+pub(crate) const FILL_APPENDED: FillPercent = FillPercent(95);
 /// For keys in random order: leave room for insertions.
-pub(crate) const FILL_RANDOM: Fill = Fill(60);
+pub(crate) const FILL_RANDOM: FillPercent = FillPercent(60);
 
 /// A leaf of this many pages is complete even with a single item: a second one would save at most one page in sixteen.
 const LARGE_LEAF_PAGES: usize = 16;
 
 /// The new state of a key in a leaf.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Change<'a> {
+pub(crate) struct LeafChange<'a> {
     pub(crate) key: &'a [u8],
     /// Flags and value; `None` deletes.
     pub(crate) value: Option<(u32, &'a [u8])>,
 }
 
 /// Allocates and receives the pages of changed nodes.
-pub(crate) trait Pages {
+pub(crate) trait PageAllocator {
     /// Allocates `count` adjacent pages.
     fn allocate(&mut self, count: u64) -> PageNumber;
     /// Allocates `count` adjacent pages below page `limit`, if there are any.
@@ -41,88 +41,90 @@ pub(crate) trait Pages {
     /// Whether this transaction allocated the page, so that it holds no committed data.
     fn is_new(&self, page: PageNumber) -> bool;
     /// Releases the pages of a node that is rewritten.
-    fn give_up(&mut self, first: PageNumber, count: u64);
+    fn free_pages(&mut self, first: PageNumber, count: u64);
     /// Adjusts the count of unused bytes in single-page leaves.
-    fn change_slack(&mut self, bytes: i64);
+    fn adjust_slack(&mut self, bytes: i64);
     /// Receives the bytes of a new node that starts at page `first`.
     fn write(&mut self, first: PageNumber, bytes: Vec<u8>);
 }
 
 /// The contents of a node in memory.
 #[derive(Debug)]
-pub(crate) enum Loose<'a> {
+pub(crate) enum DirtyNode<'a> {
     Leaf(Vec<LeafItem<'a>>),
     Branch(Vec<BranchItem<'a>>),
 }
 
-impl Loose<'_> {
+impl DirtyNode<'_> {
     fn size(&self) -> usize {
         match self {
-            Loose::Leaf(items) => leaf_size(items),
-            Loose::Branch(items) => branch_size(items),
+            DirtyNode::Leaf(items) => leaf_size(items),
+            DirtyNode::Branch(items) => branch_size(items),
         }
     }
 
     fn is_empty(&self) -> bool {
         match self {
-            Loose::Leaf(items) => items.is_empty(),
-            Loose::Branch(items) => items.is_empty(),
+            DirtyNode::Leaf(items) => items.is_empty(),
+            DirtyNode::Branch(items) => items.is_empty(),
         }
     }
 }
 
 /// The root of a tree after a merge.
-pub(crate) enum Merged<'a> {
-    Loose(Loose<'a>),
+pub(crate) enum MergedRoot<'a> {
+    Dirty(DirtyNode<'a>),
     /// The root is already in its page.
     Packed(PageNumber),
 }
 
 /// Merges changes into trees of one committed state.
 pub(crate) struct Rewriter<'a, 'p, P> {
-    pub(crate) state: &'a State,
+    pub(crate) state: &'a FileState,
     pub(crate) pages: &'p mut P,
-    pub(crate) fill: Fill,
+    pub(crate) fill: FillPercent,
 }
 
 /// A child of a branch that is being rewritten.
-enum Slot<'a> {
+enum ChildSlot<'a> {
     /// Unchanged and in place.
-    Kept(BranchItem<'a>),
-    Loose(Loose<'a>),
+    Clean(BranchItem<'a>),
+    Dirty(DirtyNode<'a>),
 }
 
-impl<'a, P: Pages> Rewriter<'a, '_, P> {
+impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
     /// Returns the root node of a tree after `changes` (ascending, distinct keys). `own_pages` is false if the root is
     /// stored inline in its parent.
     pub(crate) fn merge(
         &mut self,
         root: Extent,
         own_pages: bool,
-        changes: &[Change<'a>],
-    ) -> Result<Merged<'a>, Fault> {
-        let loose = self.merge_node(root, own_pages, changes, 0)?;
-        Ok(match &loose {
+        changes: &[LeafChange<'a>],
+    ) -> Result<MergedRoot<'a>, StorageError> {
+        let dirty = self.merge_node(root, own_pages, changes, 0)?;
+        Ok(match &dirty {
             // A root with a single child is a superfluous level.
-            Loose::Branch(items) if items.len() == 1 => Merged::Packed(items[0].child),
-            Loose::Branch(items) if items.is_empty() => Merged::Loose(Loose::Leaf(Vec::new())),
-            _ => Merged::Loose(loose),
+            DirtyNode::Branch(items) if items.len() == 1 => MergedRoot::Packed(items[0].child),
+            DirtyNode::Branch(items) if items.is_empty() => {
+                MergedRoot::Dirty(DirtyNode::Leaf(Vec::new()))
+            }
+            _ => MergedRoot::Dirty(dirty),
         })
     }
 
     /// The root node of a new tree that holds only `changes`, not yet packed.
-    pub(crate) fn new_tree(&self, changes: &[Change<'a>]) -> Merged<'a> {
-        Merged::Loose(Loose::Leaf(merge_leaf(&[], changes)))
+    pub(crate) fn new_tree(&self, changes: &[LeafChange<'a>]) -> MergedRoot<'a> {
+        MergedRoot::Dirty(DirtyNode::Leaf(merge_leaf(&[], changes)))
     }
 
     /// Packs a root into pages and adds levels until it fits one node. Returns its page.
-    pub(crate) fn pack_root(&mut self, root: Merged<'a>) -> PageNumber {
+    pub(crate) fn pack_root(&mut self, root: MergedRoot<'a>) -> PageNumber {
         let mut items = match root {
-            Merged::Loose(loose) => self.pack(loose),
-            Merged::Packed(page) => return page,
+            MergedRoot::Dirty(dirty) => self.pack(dirty),
+            MergedRoot::Packed(page) => return page,
         };
         while items.len() > 1 {
-            items = self.pack(Loose::Branch(items));
+            items = self.pack(DirtyNode::Branch(items));
         }
         items[0].child
     }
@@ -131,72 +133,75 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
         &mut self,
         extent: Extent,
         own_pages: bool,
-        changes: &[Change<'a>],
+        changes: &[LeafChange<'a>],
         depth: usize,
-    ) -> Result<Loose<'a>, Fault> {
+    ) -> Result<DirtyNode<'a>, StorageError> {
         if depth > DEPTH_MAX {
-            return Err(self.state.deeper_than_can_be());
+            return Err(self.state.too_deep_error());
         }
-        let loose = match own_pages {
-            true => self.loosen(extent)?,
+        let dirty = match own_pages {
+            true => self.make_dirty(extent)?,
             false => self.read(extent)?,
         };
-        match loose {
-            Loose::Leaf(items) => Ok(Loose::Leaf(merge_leaf(&items, changes))),
-            Loose::Branch(items) => self.merge_branch(&items, changes, depth),
+        match dirty {
+            DirtyNode::Leaf(items) => Ok(DirtyNode::Leaf(merge_leaf(&items, changes))),
+            DirtyNode::Branch(items) => self.merge_branch(&items, changes, depth),
         }
     }
 
     fn merge_branch(
         &mut self,
         items: &[BranchItem<'a>],
-        changes: &[Change<'a>],
+        changes: &[LeafChange<'a>],
         depth: usize,
-    ) -> Result<Loose<'a>, Fault> {
+    ) -> Result<DirtyNode<'a>, StorageError> {
         let mut slots = Vec::with_capacity(items.len());
         let mut rest = changes;
         for (index, item) in items.iter().enumerate() {
-            let here = match items.get(index + 1) {
+            let split_index = match items.get(index + 1) {
                 Some(next) => rest.partition_point(|change| change.key < next.key),
                 None => rest.len(),
             };
-            let (mine, later) = rest.split_at(here);
+            let (child_changes, later) = rest.split_at(split_index);
             rest = later;
-            slots.push(match mine {
-                [] => Slot::Kept(*item),
+            slots.push(match child_changes {
+                [] => ChildSlot::Clean(*item),
                 _ => {
                     let child = self.state.page_extent(item.child)?;
-                    Slot::Loose(self.merge_node(child, true, mine, depth + 1)?)
+                    ChildSlot::Dirty(self.merge_node(child, true, child_changes, depth + 1)?)
                 }
             });
         }
-        let slots = self.join_small(slots)?;
+        let slots = self.merge_small_nodes(slots)?;
         let mut packed = Vec::with_capacity(slots.len());
         for slot in slots {
             match slot {
-                Slot::Kept(item) => packed.push(item),
-                Slot::Loose(loose) if loose.is_empty() => {}
-                Slot::Loose(loose) => packed.extend(self.pack(loose)),
+                ChildSlot::Clean(item) => packed.push(item),
+                ChildSlot::Dirty(dirty) if dirty.is_empty() => {}
+                ChildSlot::Dirty(dirty) => packed.extend(self.pack(dirty)),
             }
         }
-        Ok(Loose::Branch(packed))
+        Ok(DirtyNode::Branch(packed))
     }
 
     /// Merges dirty nodes smaller than a quarter of a page with a neighbour if both fit in one page.
-    fn join_small(&mut self, slots: Vec<Slot<'a>>) -> Result<Vec<Slot<'a>>, Fault> {
+    fn merge_small_nodes(
+        &mut self,
+        slots: Vec<ChildSlot<'a>>,
+    ) -> Result<Vec<ChildSlot<'a>>, StorageError> {
         let page_size = self.state.meta.page_size as usize;
-        let mut joined: Vec<Slot<'a>> = Vec::with_capacity(slots.len());
+        let mut joined: Vec<ChildSlot<'a>> = Vec::with_capacity(slots.len());
         for mut slot in slots {
-            let small = |slot: &Slot<'_>| match slot {
-                Slot::Loose(loose) => loose.size() < page_size / 4,
-                Slot::Kept(_) => false,
+            let small = |slot: &ChildSlot<'_>| match slot {
+                ChildSlot::Dirty(dirty) => dirty.size() < page_size / 4,
+                ChildSlot::Clean(_) => false,
             };
             if let Some(previous) = joined.pop_if(|previous| small(previous) || small(&slot)) {
-                let before = self.slot_loose_or_peek(&previous)?;
-                let after = self.slot_loose_or_peek(&slot)?;
+                let before = self.slot_size(&previous)?;
+                let after = self.slot_size(&slot)?;
                 if before + after - HEADER_SIZE <= page_size {
-                    slot = Slot::Loose(
-                        concat(self.take_loose(previous)?, self.take_loose(slot)?).ok_or_else(
+                    slot = ChildSlot::Dirty(
+                        concat(self.take_dirty(previous)?, self.take_dirty(slot)?).ok_or_else(
                             || {
                                 self.state
                                     .damaged("leaves are at different depths".to_owned())
@@ -213,32 +218,33 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
     }
 
     /// Size in bytes of the node in a slot.
-    fn slot_loose_or_peek(&self, slot: &Slot<'a>) -> Result<usize, Fault> {
+    fn slot_size(&self, slot: &ChildSlot<'a>) -> Result<usize, StorageError> {
         match slot {
-            Slot::Loose(loose) => Ok(loose.size()),
-            Slot::Kept(item) => Ok(self.read(self.state.page_extent(item.child)?)?.size()),
+            ChildSlot::Dirty(dirty) => Ok(dirty.size()),
+            ChildSlot::Clean(item) => Ok(self.read(self.state.page_extent(item.child)?)?.size()),
         }
     }
 
-    fn take_loose(&mut self, slot: Slot<'a>) -> Result<Loose<'a>, Fault> {
+    fn take_dirty(&mut self, slot: ChildSlot<'a>) -> Result<DirtyNode<'a>, StorageError> {
         match slot {
-            Slot::Loose(loose) => Ok(loose),
-            Slot::Kept(item) => self.loosen(self.state.page_extent(item.child)?),
+            ChildSlot::Dirty(dirty) => Ok(dirty),
+            ChildSlot::Clean(item) => self.make_dirty(self.state.page_extent(item.child)?),
         }
     }
 
     /// Reads a node that will be rewritten, and releases its pages.
-    fn loosen(&mut self, extent: Extent) -> Result<Loose<'a>, Fault> {
-        let loose = self.read(extent)?;
+    fn make_dirty(&mut self, extent: Extent) -> Result<DirtyNode<'a>, StorageError> {
+        let dirty = self.read(extent)?;
         let page_size = u64::from(self.state.meta.page_size);
         let number = PageNumber(extent.offset / page_size);
-        self.pages.give_up(number, extent.length as u64 / page_size);
-        if let Loose::Leaf(items) = &loose
+        self.pages
+            .free_pages(number, extent.length as u64 / page_size);
+        if let DirtyNode::Leaf(items) = &dirty
             && extent.length as u64 == page_size
         {
-            self.pages.change_slack(-self.slack(items));
+            self.pages.adjust_slack(-self.slack(items));
         }
-        Ok(loose)
+        Ok(dirty)
     }
 
     /// Unused bytes in a single-page leaf.
@@ -246,18 +252,18 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
         i64::from(self.state.meta.page_size) - leaf_size(items) as i64
     }
 
-    pub(crate) fn read(&self, extent: Extent) -> Result<Loose<'a>, Fault> {
+    pub(crate) fn read(&self, extent: Extent) -> Result<DirtyNode<'a>, StorageError> {
         let state = self.state;
         let node = state.node(extent)?;
-        let damaged = |what: String| state.damaged_at(extent, &what);
-        match node.content() {
-            Content::Leaf => (0..node.count())
+        let damaged = |reason: String| state.damaged_at(extent, &reason);
+        match node.kind() {
+            NodeKind::Leaf => (0..node.count())
                 .map(|index| node.leaf(index))
                 .map(|item| item.map(|(flags, key, value)| LeafItem { flags, key, value }))
                 .collect::<Result<_, _>>()
-                .map(Loose::Leaf)
+                .map(DirtyNode::Leaf)
                 .map_err(damaged),
-            Content::Branch => (0..node.count())
+            NodeKind::Branch => (0..node.count())
                 .map(|index| {
                     Ok(BranchItem {
                         key: node.key(index)?,
@@ -265,39 +271,39 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
                     })
                 })
                 .collect::<Result<_, _>>()
-                .map(Loose::Branch)
+                .map(DirtyNode::Branch)
                 .map_err(damaged),
         }
     }
 
     /// Writes a node's contents to as many nodes as needed, at least one.
-    pub(crate) fn pack(&mut self, loose: Loose<'a>) -> Vec<BranchItem<'a>> {
-        match loose {
-            Loose::Leaf(items) => {
-                let ends = self.cuts(&items, LeafItem::size, 1);
+    pub(crate) fn pack(&mut self, dirty: DirtyNode<'a>) -> Vec<BranchItem<'a>> {
+        match dirty {
+            DirtyNode::Leaf(items) => {
+                let ends = self.split_points(&items, LeafItem::size, 1);
                 let mut start = 0;
                 let pack_one = |end: usize| {
                     let group = &items[start..end];
                     start = end;
                     let key = group.first().map_or(&[][..], |item| item.key);
-                    let (first, overflow, size) = self.place(leaf_size(group));
+                    let (first, overflow, size) = self.allocate_node(leaf_size(group));
                     let mut bytes = Vec::with_capacity(size);
                     encode_leaf(&mut bytes, first, overflow, size, group);
                     if overflow == 0 {
-                        self.pages.change_slack(self.slack(group));
+                        self.pages.adjust_slack(self.slack(group));
                     }
                     self.pages.write(first, bytes);
                     BranchItem { key, child: first }
                 };
                 ends.into_iter().map(pack_one).collect()
             }
-            Loose::Branch(items) => {
-                let ends = self.cuts(&items, BranchItem::size, 2);
+            DirtyNode::Branch(items) => {
+                let ends = self.split_points(&items, BranchItem::size, 2);
                 let mut start = 0;
                 let pack_one = |end: usize| {
                     let group = &items[start..end];
                     start = end;
-                    let (first, overflow, size) = self.place(branch_size(group));
+                    let (first, overflow, size) = self.allocate_node(branch_size(group));
                     let mut bytes = Vec::with_capacity(size);
                     encode_branch(&mut bytes, first, overflow, size, group);
                     self.pages.write(first, bytes);
@@ -313,7 +319,7 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
 
     /// Allocates pages for a node of `size` bytes. Returns the first page, the number of overflow pages, and the total
     /// size in bytes.
-    fn place(&mut self, size: usize) -> (PageNumber, u32, usize) {
+    fn allocate_node(&mut self, size: usize) -> (PageNumber, u32, usize) {
         let page_size = self.state.meta.page_size as usize;
         let count = size.div_ceil(page_size);
         let overflow = u32::try_from(count - 1).expect("a node is smaller than 2^32 pages");
@@ -326,7 +332,7 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
 
     /// Where to split a node: the end of each group of items that shares a page. Each group has `at_least` items if
     /// there are enough; in a leaf that is two, unless a single item is large.
-    pub(crate) fn cuts<T>(
+    pub(crate) fn split_points<T>(
         &self,
         items: &[T],
         size: impl Fn(&T) -> usize,
@@ -360,7 +366,7 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
     }
 }
 
-fn merge_leaf<'a>(items: &[LeafItem<'a>], changes: &[Change<'a>]) -> Vec<LeafItem<'a>> {
+fn merge_leaf<'a>(items: &[LeafItem<'a>], changes: &[LeafChange<'a>]) -> Vec<LeafItem<'a>> {
     let mut merged = Vec::with_capacity(items.len() + changes.len());
     let mut old = items.iter().copied().peekable();
     for change in changes {
@@ -389,15 +395,15 @@ fn is_bucket_change(value: Option<(u32, &[u8])>) -> bool {
     value.is_some_and(|(flags, _)| flags & crate::page::BUCKET_FLAG != 0)
 }
 
-fn concat<'a>(before: Loose<'a>, after: Loose<'a>) -> Option<Loose<'a>> {
+fn concat<'a>(before: DirtyNode<'a>, after: DirtyNode<'a>) -> Option<DirtyNode<'a>> {
     match (before, after) {
-        (Loose::Leaf(mut a), Loose::Leaf(b)) => {
+        (DirtyNode::Leaf(mut a), DirtyNode::Leaf(b)) => {
             a.extend(b);
-            Some(Loose::Leaf(a))
+            Some(DirtyNode::Leaf(a))
         }
-        (Loose::Branch(mut a), Loose::Branch(b)) => {
+        (DirtyNode::Branch(mut a), DirtyNode::Branch(b)) => {
             a.extend(b);
-            Some(Loose::Branch(a))
+            Some(DirtyNode::Branch(a))
         }
         _ => None,
     }

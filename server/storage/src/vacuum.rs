@@ -6,23 +6,23 @@
 //! invisible to readers. The last steps change nothing: after two of them neither meta page refers to the old pages,
 //! and the end of the file is free.
 
-use crate::Fault;
+use crate::StorageError;
 use crate::page::{
-    BUCKET_FLAG, BUCKET_HEADER_SIZE, BranchItem, Content, LeafItem, PageHeader, PageNumber,
+    BUCKET_FLAG, BUCKET_HEADER_SIZE, BranchItem, LeafItem, NodeKind, PageHeader, PageNumber,
     branch_size, encode_branch,
 };
 use crate::reader::{Committed, DEPTH_MAX, Extent};
-use crate::rewrite::{Change, FILL_APPENDED, FILL_RANDOM, Loose, Pages, Rewriter};
+use crate::rewrite::{DirtyNode, FILL_APPENDED, FILL_RANDOM, LeafChange, PageAllocator, Rewriter};
 
 /// Maximum number of branch pages that a step reads, whether it moves anything or not. Each has about 100 leaves.
 const BRANCHES_READ_MAX: u64 = 2_000;
 /// The same for a dense pass, which also reads all leaves.
 const BRANCHES_READ_MAX_DENSE: u64 = 32;
 /// Empty commits at the start of a vacuum pass. They free the pages that the newest commit released.
-const BEGINNING_STEPS: u32 = 1;
+const LEADING_COMMITS: u32 = 1;
 /// Empty commits at the end of a vacuum pass: two until both meta pages refer to the new pages, one to truncate the
 /// file.
-const SETTLING_STEPS: u32 = 3;
+const TRAILING_COMMITS: u32 = 3;
 /// A vacuum pass ends after more than this many steps without progress, which happens when readers hold the released
 /// pages.
 const IDLE_STEPS_MAX: u32 = 8;
@@ -35,23 +35,23 @@ pub struct Vacuum {
     /// Nodes at or above this page are moved below it.
     target: u64,
     dense: bool,
-    position: Position,
+    phase: VacuumPhase,
     idle_steps: u32,
     moved: u64,
     slack_kept: u64,
 }
 
 #[derive(Debug, Clone)]
-enum Position {
+enum VacuumPhase {
     /// Number of empty commits left before the walk starts.
-    Beginning(u32),
+    Starting(u32),
     /// The walk continues at this key of this bucket.
-    At {
+    Walking {
         bucket: Vec<u8>,
         key: Vec<u8>,
     },
     /// All nodes were visited. Number of empty commits left.
-    Settling(u32),
+    Finishing(u32),
     Done,
 }
 
@@ -60,9 +60,9 @@ impl Vacuum {
     /// for which it reads the whole file.
     pub fn new(committed: &Committed, dense: bool) -> Vacuum {
         Vacuum {
-            target: low_end(committed),
+            target: compact_end_page(committed),
             dense,
-            position: Position::Beginning(BEGINNING_STEPS),
+            phase: VacuumPhase::Starting(LEADING_COMMITS),
             idle_steps: 0,
             moved: 0,
             slack_kept: 0,
@@ -71,7 +71,7 @@ impl Vacuum {
 
     /// Whether all nodes were visited and the file was truncated.
     pub fn is_done(&self) -> bool {
-        matches!(self.position, Position::Done)
+        matches!(self.phase, VacuumPhase::Done)
     }
 
     /// Whether the pass merges half-empty leaves.
@@ -86,9 +86,9 @@ impl Vacuum {
     }
 
     /// Adds a step, because the file can be truncated further.
-    pub(crate) fn settle_more(&mut self) {
+    pub(crate) fn add_trailing_commit(&mut self) {
         if self.is_done() {
-            self.position = Position::Settling(1);
+            self.phase = VacuumPhase::Finishing(1);
         }
     }
 
@@ -101,26 +101,26 @@ impl Vacuum {
     pub(crate) fn step(
         &mut self,
         previous: &Committed,
-        pages: &mut impl Pages,
+        pages: &mut impl PageAllocator,
         pages_max: u64,
-    ) -> Result<PageNumber, Fault> {
-        let (bucket, key) = match &self.position {
-            Position::At { bucket, key } => (bucket.clone(), key.clone()),
-            Position::Beginning(rest) if *rest > 0 => {
-                self.position = Position::Beginning(rest - 1);
+    ) -> Result<PageNumber, StorageError> {
+        let (bucket, key) = match &self.phase {
+            VacuumPhase::Walking { bucket, key } => (bucket.clone(), key.clone()),
+            VacuumPhase::Starting(rest) if *rest > 0 => {
+                self.phase = VacuumPhase::Starting(rest - 1);
                 return Ok(previous.meta().root);
             }
-            Position::Beginning(_) => (Vec::new(), Vec::new()),
-            Position::Settling(rest) => {
-                self.position = match rest - 1 {
-                    0 => Position::Done,
-                    rest => Position::Settling(rest),
+            VacuumPhase::Starting(_) => (Vec::new(), Vec::new()),
+            VacuumPhase::Finishing(rest) => {
+                self.phase = match rest - 1 {
+                    0 => VacuumPhase::Done,
+                    rest => VacuumPhase::Finishing(rest),
                 };
                 return Ok(previous.meta().root);
             }
-            Position::Done => return Ok(previous.meta().root),
+            VacuumPhase::Done => return Ok(previous.meta().root),
         };
-        let mut moving = Moving {
+        let mut step_state = VacuumStep {
             target: self.target,
             dense: self.dense,
             from: key,
@@ -136,15 +136,15 @@ impl Vacuum {
             slack_kept: 0,
             stuck: false,
         };
-        let root = self.step_buckets(previous, pages, &bucket, &mut moving)?;
-        self.moved += moving.moved;
-        self.slack_kept += moving.slack_kept;
-        self.idle_steps = match moving.moved {
-            0 if moving.stuck => self.idle_steps + 1,
+        let root = self.step_buckets(previous, pages, &bucket, &mut step_state)?;
+        self.moved += step_state.moved;
+        self.slack_kept += step_state.slack_kept;
+        self.idle_steps = match step_state.moved {
+            0 if step_state.stuck => self.idle_steps + 1,
             _ => 0,
         };
         if self.idle_steps > IDLE_STEPS_MAX {
-            self.position = Position::Settling(SETTLING_STEPS);
+            self.phase = VacuumPhase::Finishing(TRAILING_COMMITS);
         }
         Ok(root)
     }
@@ -152,13 +152,13 @@ impl Vacuum {
     fn step_buckets(
         &mut self,
         previous: &Committed,
-        pages: &mut impl Pages,
+        pages: &mut impl PageAllocator,
         from: &[u8],
-        moving: &mut Moving,
-    ) -> Result<PageNumber, Fault> {
+        step_state: &mut VacuumStep,
+    ) -> Result<PageNumber, StorageError> {
         let root = previous.root_bucket()?;
         let mut headers: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
-        self.position = Position::Settling(SETTLING_STEPS);
+        self.phase = VacuumPhase::Finishing(TRAILING_COMMITS);
         for name in previous.bucket_names()? {
             if name[..] < *from {
                 continue;
@@ -179,7 +179,7 @@ impl Vacuum {
             let mut page = old.extent.offset / page_size;
             if old.inline {
                 page = 0;
-            } else if let Some(moved) = rewriter.relocate(PageNumber(page), moving)? {
+            } else if let Some(moved) = rewriter.relocate(PageNumber(page), step_state)? {
                 page = moved.0;
             }
             if page > 0 {
@@ -188,17 +188,17 @@ impl Vacuum {
                 value[8..16].copy_from_slice(&old.sequence.to_le_bytes());
                 headers.push((name.to_vec(), value));
             }
-            if let Some(key) = moving.next.take() {
+            if let Some(key) = step_state.next.take() {
                 let bucket = name.to_vec();
-                self.position = Position::At { bucket, key };
+                self.phase = VacuumPhase::Walking { bucket, key };
                 break;
             }
-            moving.from.clear();
+            step_state.from.clear();
         }
         // This also rewrites the pages of the root bucket to the lowest free position.
-        let changes: Vec<Change<'_>> = headers
+        let changes: Vec<LeafChange<'_>> = headers
             .iter()
-            .map(|(name, value)| Change {
+            .map(|(name, value)| LeafChange {
                 key: name,
                 value: Some((BUCKET_FLAG, value)),
             })
@@ -215,13 +215,13 @@ impl Vacuum {
 
 /// The page number below which all data would fit without gaps: the number of pages in use, plus a reserve, because
 /// pages that a transaction releases become free only two commits later.
-pub(crate) fn low_end(committed: &Committed) -> u64 {
+pub(crate) fn compact_end_page(committed: &Committed) -> u64 {
     let used = committed.size_in_use() / u64::from(committed.meta().page_size);
     used + used / 128 + 32
 }
 
 /// State of one step.
-struct Moving {
+struct VacuumStep {
     target: u64,
     dense: bool,
     /// The key to start at.
@@ -238,7 +238,7 @@ struct Moving {
     stuck: bool,
 }
 
-impl Moving {
+impl VacuumStep {
     fn is_exhausted(&self) -> bool {
         self.pages_left == 0 || self.branches_left == 0
     }
@@ -248,29 +248,29 @@ impl Moving {
     }
 }
 
-impl<'a, P: Pages> Rewriter<'a, '_, P> {
+impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
     /// Moves the nodes of a tree that are at or above the target. Returns the new root if it changed.
     fn relocate(
         &mut self,
         root: PageNumber,
-        moving: &mut Moving,
-    ) -> Result<Option<PageNumber>, Fault> {
-        moving.leaf_depth = self.leaf_depth(root)?;
-        let from = std::mem::take(&mut moving.from);
-        self.relocate_node(root, &from, 0, moving)
+        step_state: &mut VacuumStep,
+    ) -> Result<Option<PageNumber>, StorageError> {
+        step_state.leaf_depth = self.leaf_depth(root)?;
+        let from = std::mem::take(&mut step_state.from);
+        self.relocate_node(root, &from, 0, step_state)
     }
 
     /// Number of branch levels above the leaves, which are all at the same depth.
-    fn leaf_depth(&self, root: PageNumber) -> Result<usize, Fault> {
+    fn leaf_depth(&self, root: PageNumber) -> Result<usize, StorageError> {
         let mut page = root;
         for depth in 0..=DEPTH_MAX {
             let node = self.state.node(self.state.page_extent(page)?)?;
-            if node.content() == Content::Leaf || node.count() == 0 {
+            if node.kind() == NodeKind::Leaf || node.count() == 0 {
                 return Ok(depth);
             }
             page = node.child(0);
         }
-        Err(self.state.deeper_than_can_be())
+        Err(self.state.too_deep_error())
     }
 
     fn relocate_node(
@@ -278,16 +278,18 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
         page: PageNumber,
         from: &[u8],
         depth: usize,
-        moving: &mut Moving,
-    ) -> Result<Option<PageNumber>, Fault> {
+        step_state: &mut VacuumStep,
+    ) -> Result<Option<PageNumber>, StorageError> {
         // Do not read a leaf that stays in place.
-        if depth >= moving.leaf_depth && page.0 < moving.target {
+        if depth >= step_state.leaf_depth && page.0 < step_state.target {
             return Ok(None);
         }
         let extent = self.state.page_extent(page)?;
         match self.read(extent)? {
-            Loose::Leaf(_) => self.move_leaf(page, extent, moving),
-            Loose::Branch(items) => self.relocate_branch(page, extent, items, from, depth, moving),
+            DirtyNode::Leaf(_) => self.move_leaf(page, extent, step_state),
+            DirtyNode::Branch(items) => {
+                self.relocate_branch(page, extent, items, from, depth, step_state)
+            }
         }
     }
 
@@ -298,24 +300,24 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
         mut items: Vec<BranchItem<'a>>,
         from: &[u8],
         depth: usize,
-        moving: &mut Moving,
-    ) -> Result<Option<PageNumber>, Fault> {
+        step_state: &mut VacuumStep,
+    ) -> Result<Option<PageNumber>, StorageError> {
         if depth > DEPTH_MAX {
-            return Err(self.state.deeper_than_can_be());
+            return Err(self.state.too_deep_error());
         }
-        moving.branches_left = moving.branches_left.saturating_sub(1);
+        step_state.branches_left = step_state.branches_left.saturating_sub(1);
         let mut changed = false;
-        if moving.dense && depth + 1 == moving.leaf_depth {
+        if step_state.dense && depth + 1 == step_state.leaf_depth {
             let before = items.len();
-            items = self.pack_leaves(items, moving)?;
+            items = self.pack_leaves(items, step_state)?;
             changed = items.len() < before;
         }
         let first = items
             .partition_point(|item| item.key <= from)
             .saturating_sub(1);
         for (index, item) in items.iter_mut().enumerate().skip(first) {
-            if moving.is_exhausted() && (index > first || depth + 1 == moving.leaf_depth) {
-                moving.next = Some(item.key.to_vec());
+            if step_state.is_exhausted() && (index > first || depth + 1 == step_state.leaf_depth) {
+                step_state.next = Some(item.key.to_vec());
                 break;
             }
             // A leaf that was just packed is not in a committed page yet.
@@ -323,36 +325,36 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
                 continue;
             }
             let from = if index == first { from } else { &[] };
-            if let Some(moved) = self.relocate_node(item.child, from, depth + 1, moving)? {
+            if let Some(moved) = self.relocate_node(item.child, from, depth + 1, step_state)? {
                 item.child = moved;
                 changed = true;
-            } else if moving.stuck && moving.next.is_none() {
-                moving.next = Some(item.key.to_vec());
+            } else if step_state.stuck && step_state.next.is_none() {
+                step_state.next = Some(item.key.to_vec());
             }
-            if moving.next.is_some() {
+            if step_state.next.is_some() {
                 break;
             }
         }
         let pages = self.page_count(extent);
-        if !changed && page.0 < moving.target {
+        if !changed && page.0 < step_state.target {
             return Ok(None);
         }
         let size = branch_size(&items);
         let count = size.div_ceil(self.state.meta.page_size as usize) as u64;
-        let place = match self.pages.allocate_below(count, moving.target) {
-            Some(place) => place,
+        let destination = match self.pages.allocate_below(count, step_state.target) {
+            Some(destination) => destination,
             None if changed => self.pages.allocate(count),
             None => return Ok(None),
         };
-        self.pages.give_up(page, pages);
+        self.pages.free_pages(page, pages);
         let overflow = u32::try_from(count - 1).expect("a node is smaller than 2^32 pages");
         let size =
             usize::try_from(count).expect("fits memory") * self.state.meta.page_size as usize;
         let mut bytes = Vec::with_capacity(size);
-        encode_branch(&mut bytes, place, overflow, size, &items);
-        self.pages.write(place, bytes);
-        moving.spend(count);
-        Ok(Some(place))
+        encode_branch(&mut bytes, destination, overflow, size, &items);
+        self.pages.write(destination, bytes);
+        step_state.spend(count);
+        Ok(Some(destination))
     }
 
     /// Copies a leaf with its overflow pages to a lower position, if one is free.
@@ -360,57 +362,57 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
         &mut self,
         page: PageNumber,
         extent: Extent,
-        moving: &mut Moving,
-    ) -> Result<Option<PageNumber>, Fault> {
+        step_state: &mut VacuumStep,
+    ) -> Result<Option<PageNumber>, StorageError> {
         let count = self.page_count(extent);
-        if page.0 < moving.target {
+        if page.0 < step_state.target {
             return Ok(None);
         }
-        let mut place = self.pages.allocate_below(count, moving.target);
-        if place.is_none() && count > 1 {
+        let mut destination = self.pages.allocate_below(count, step_state.target);
+        if destination.is_none() && count > 1 {
             // No gap below the target is large enough. Accept a position half-way.
-            let limit = moving.target + (page.0 - moving.target) / 2;
-            place = self.pages.allocate_below(count, limit);
+            let limit = step_state.target + (page.0 - step_state.target) / 2;
+            destination = self.pages.allocate_below(count, limit);
         }
-        let Some(place) = place else {
-            moving.stuck = count == 1;
+        let Some(destination) = destination else {
+            step_state.stuck = count == 1;
             return Ok(None);
         };
         let mut bytes = self.state.slice(extent)?.to_vec();
         let header = PageHeader::decode(&bytes).expect("a whole page");
         PageHeader {
-            number: place,
+            number: destination,
             ..header
         }
         .encode(&mut bytes);
-        self.pages.give_up(page, count);
-        self.pages.write(place, bytes);
-        moving.moved += count;
-        moving.spend(count);
-        Ok(Some(place))
+        self.pages.free_pages(page, count);
+        self.pages.write(destination, bytes);
+        step_state.moved += count;
+        step_state.spend(count);
+        Ok(Some(destination))
     }
 
     /// Packs runs of adjacent single-page leaves into fewer pages where that saves enough.
     fn pack_leaves(
         &mut self,
         items: Vec<BranchItem<'a>>,
-        moving: &mut Moving,
-    ) -> Result<Vec<BranchItem<'a>>, Fault> {
+        step_state: &mut VacuumStep,
+    ) -> Result<Vec<BranchItem<'a>>, StorageError> {
         let mut packed = Vec::with_capacity(items.len());
         let mut run: Vec<(BranchItem<'a>, Vec<LeafItem<'a>>)> = Vec::new();
         for item in items {
             let extent = self.state.page_extent(item.child)?;
             match self.read(extent)? {
-                Loose::Leaf(leaf) if self.page_count(extent) == 1 => {
+                DirtyNode::Leaf(leaf) if self.page_count(extent) == 1 => {
                     run.push((item, leaf));
                 }
                 _ => {
-                    self.pack_run(std::mem::take(&mut run), &mut packed, moving);
+                    self.pack_run(std::mem::take(&mut run), &mut packed, step_state);
                     packed.push(item);
                 }
             }
         }
-        self.pack_run(run, &mut packed, moving);
+        self.pack_run(run, &mut packed, step_state);
         Ok(packed)
     }
 
@@ -418,30 +420,30 @@ impl<'a, P: Pages> Rewriter<'a, '_, P> {
         &mut self,
         run: Vec<(BranchItem<'a>, Vec<LeafItem<'a>>)>,
         packed: &mut Vec<BranchItem<'a>>,
-        moving: &mut Moving,
+        step_state: &mut VacuumStep,
     ) {
         let all: Vec<LeafItem<'a>> = run
             .iter()
             .flat_map(|(_, leaf)| leaf.iter().copied())
             .collect();
-        let needed = self.cuts(&all, LeafItem::size, 1).len();
+        let needed = self.split_points(&all, LeafItem::size, 1).len();
         let slack: i64 = run.iter().map(|(_, leaf)| self.slack(leaf)).sum();
         if run.len() < 2 || needed + run.len().div_ceil(DENSE_GAIN) > run.len() {
             packed.extend(run.into_iter().map(|(item, _)| item));
-            moving.slack_kept += slack.unsigned_abs();
+            step_state.slack_kept += slack.unsigned_abs();
             return;
         }
         for (item, leaf) in &run {
-            self.pages.give_up(item.child, 1);
-            self.pages.change_slack(-self.slack(leaf));
+            self.pages.free_pages(item.child, 1);
+            self.pages.adjust_slack(-self.slack(leaf));
         }
-        let mut new = self.pack(Loose::Leaf(all));
+        let mut new = self.pack(DirtyNode::Leaf(all));
         // The key in the parent may be lower than the first key of the leaf.
         new[0].key = run[0].0.key;
         let saved = (run.len() - new.len()) as u64 * u64::from(self.state.meta.page_size);
-        moving.slack_kept += slack.unsigned_abs().saturating_sub(saved);
-        moving.spend(new.len() as u64);
-        moving.moved += new.len() as u64;
+        step_state.slack_kept += slack.unsigned_abs().saturating_sub(saved);
+        step_state.spend(new.len() as u64);
+        step_state.moved += new.len() as u64;
         packed.extend(new);
     }
 

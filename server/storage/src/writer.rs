@@ -6,18 +6,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
-use crate::Fault;
+use crate::StorageError;
 use crate::batch::Batch;
-use crate::disk::{Disk, File, Lock, Open, parent_dir};
+use crate::disk::{Disk, File, LockKind, OpenMode, parent_dir};
 use crate::free_list::FreeList;
 use crate::page::{
     BUCKET_FLAG, BUCKET_HEADER_SIZE, LeafItem, META_SIZE, Meta, NOT_PERSISTED, PageHeader,
     PageKind, PageNumber, encode_leaf, find_meta, leaf_size,
 };
-use crate::reader::{Bucket, Committed, State};
-use crate::recover::{Reachable, walk};
-use crate::rewrite::{Change, FILL_APPENDED, FILL_RANDOM, Fill, Loose, Merged, Pages, Rewriter};
-use crate::vacuum::{Vacuum, low_end};
+use crate::reader::{Bucket, Committed, FileState};
+use crate::recover::{ReachablePages, mark_reachable};
+use crate::rewrite::{
+    DirtyNode, FILL_APPENDED, FILL_RANDOM, FillPercent, LeafChange, MergedRoot, PageAllocator,
+    Rewriter,
+};
+use crate::vacuum::{Vacuum, compact_end_page};
 
 /// Page size of new files: that of the operating systems we support.
 pub const PAGE_SIZE: u32 = 4096;
@@ -38,7 +41,7 @@ pub struct SizeSteps {
     pub growth: u64,
     /// The most that one commit truncates. Clients wait for the file system meanwhile: 4 ms for 16 MiB in the page
     /// cache.
-    pub cut_max: u64,
+    pub truncate_max: u64,
 }
 
 impl Default for SizeSteps {
@@ -46,7 +49,7 @@ impl Default for SizeSteps {
     fn default() -> SizeSteps {
         SizeSteps {
             growth: 16 << 20,
-            cut_max: 16 << 20,
+            truncate_max: 16 << 20,
         }
     }
 }
@@ -62,7 +65,7 @@ pub struct Store {
     size_steps: SizeSteps,
     committed: Committed,
     /// States that readers may still hold, oldest first.
-    readers: Vec<(u64, Weak<State>)>,
+    readers: Vec<(u64, Weak<FileState>)>,
     free: FreeList,
     failed: bool,
 }
@@ -70,20 +73,25 @@ pub struct Store {
 impl Store {
     /// Whether there is a file at `path` that has been initialised. bbolt creates its file in place, so a power loss
     /// during etcd's first start can leave it empty, or with zeros instead of its first pages.
-    pub fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, Fault> {
-        if !disk.exists(path).map_err(Fault::io("check for", path))? {
+    pub fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
+        if !disk
+            .exists(path)
+            .map_err(StorageError::io("check for", path))?
+        {
             return Ok(false);
         }
         let file = disk
-            .open(path, Open::Read)
-            .map_err(Fault::io("open", path))?;
-        let size = file.size().map_err(Fault::io("get the size of", path))?;
+            .open(path, OpenMode::Read)
+            .map_err(StorageError::io("open", path))?;
+        let size = file
+            .size()
+            .map_err(StorageError::io("get the size of", path))?;
         if size > PAGES_MIN * u64::from(PAGE_SIZE) {
             return Ok(true);
         }
         let mut bytes = vec![0; size as usize];
         file.read_at(&mut bytes, 0)
-            .map_err(Fault::io("read", path))?;
+            .map_err(StorageError::io("read", path))?;
         Ok(bytes.iter().any(|byte| *byte != 0))
     }
 
@@ -92,19 +100,23 @@ impl Store {
     ///
     /// # Errors
     /// If [`Store::exists`], or if the disk fails.
-    pub fn create(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, Fault> {
-        let exists = |path: &Path| disk.exists(path).map_err(Fault::io("check for", path));
+    pub fn create(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, StorageError> {
+        let exists = |path: &Path| {
+            disk.exists(path)
+                .map_err(StorageError::io("check for", path))
+        };
         if Store::exists(&*disk, path)? {
             let error = io::Error::from(io::ErrorKind::AlreadyExists);
-            return Err(Fault::io("create", path)(error));
+            return Err(StorageError::io("create", path)(error));
         }
-        let aside = creation_name(path);
-        if exists(&aside)? {
-            disk.remove(&aside).map_err(Fault::io("remove", &aside))?;
+        let temp_path = temp_path_for(path);
+        if exists(&temp_path)? {
+            disk.remove(&temp_path)
+                .map_err(StorageError::io("remove", &temp_path))?;
         }
         let file = disk
-            .open(&aside, Open::Create)
-            .map_err(Fault::io("create", &aside))?;
+            .open(&temp_path, OpenMode::Create)
+            .map_err(StorageError::io("create", &temp_path))?;
         lock(&*file, path)?;
         let size = 4 * u64::from(PAGE_SIZE);
         let mut pages = Vec::new();
@@ -131,21 +143,23 @@ impl Store {
             }
             .encode(&mut pages[start..]);
         }
-        file.set_size(size).map_err(Fault::io("grow", path))?;
-        file.write_at(&pages, 0).map_err(Fault::io("write", path))?;
-        file.sync().map_err(Fault::io("sync", path))?;
-        disk.rename(&aside, path)
-            .map_err(Fault::io("rename", &aside))?;
-        let folder = parent_dir(path);
-        disk.sync_dir(folder).map_err(Fault::io("sync", folder))?;
+        file.set_size(size)
+            .map_err(StorageError::io("grow", path))?;
+        file.write_at(&pages, 0)
+            .map_err(StorageError::io("write", path))?;
+        file.sync().map_err(StorageError::io("sync", path))?;
+        disk.rename(&temp_path, path)
+            .map_err(StorageError::io("rename", &temp_path))?;
+        let dir = parent_dir(path);
+        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
         Store::from_file(disk, path, file)
     }
 
     /// Opens an existing file without changing its content. Fails if the file is damaged or locked by another process.
-    pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, Fault> {
+    pub fn open(disk: Arc<dyn Disk>, path: &Path) -> Result<Store, StorageError> {
         let file = disk
-            .open(path, Open::Write)
-            .map_err(Fault::io("open", path))?;
+            .open(path, OpenMode::Write)
+            .map_err(StorageError::io("open", path))?;
         lock(&*file, path)?;
         let store = Store::from_file(disk, path, file)?;
         store.sync_recovered()?;
@@ -154,32 +168,41 @@ impl Store {
 
     /// Makes the state found in the file durable before it is used. The previous process may have ended before its
     /// sync, or the sync may have failed: reads then return data from the page cache that never reaches the disk.
-    fn sync_recovered(&self) -> Result<(), Fault> {
+    fn sync_recovered(&self) -> Result<(), StorageError> {
         let meta = self.committed.state.meta;
         match self.write_meta(&meta, META_SIZE) {
             // The data is readable nevertheless. The next commit writes a meta page or fails.
-            Err(Fault::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {}
+            Err(StorageError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
+            }
             written => written?,
         }
-        self.file.sync().map_err(Fault::io("sync", &self.path))?;
-        let folder = parent_dir(&self.path);
+        self.file
+            .sync()
+            .map_err(StorageError::io("sync", &self.path))?;
+        let dir = parent_dir(&self.path);
         self.disk
-            .sync_dir(folder)
-            .map_err(Fault::io("sync", folder))
+            .sync_dir(dir)
+            .map_err(StorageError::io("sync", dir))
     }
 
     /// Writes the first `bytes` of a meta page.
-    fn write_meta(&self, meta: &Meta, bytes: usize) -> Result<(), Fault> {
+    fn write_meta(&self, meta: &Meta, bytes: usize) -> Result<(), StorageError> {
         let slot = (meta.transaction % 2) * u64::from(meta.page_size);
         self.file
             .write_at(&meta.encode()[..bytes], slot)
-            .map_err(Fault::io("write", &self.path))
+            .map_err(StorageError::io("write", &self.path))
     }
 
-    fn from_file(disk: Arc<dyn Disk>, path: &Path, file: Arc<dyn File>) -> Result<Store, Fault> {
+    fn from_file(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        file: Arc<dyn File>,
+    ) -> Result<Store, StorageError> {
         let committed = read_newest(&*file, path)?;
         let (committed, free) = find_free_pages(&committed)?;
-        let file_size = file.size().map_err(Fault::io("get the size of", path))?;
+        let file_size = file
+            .size()
+            .map_err(StorageError::io("get the size of", path))?;
         let readers = vec![reader_entry(&committed)];
         let path = path.to_owned();
         Ok(Store {
@@ -207,7 +230,7 @@ impl Store {
 
     /// Stores the free pages in the newest state, so that a [`BackupReader`](crate::BackupReader) of it can start
     /// without walking all trees.
-    pub fn tell_free_pages(&self) {
+    pub fn record_free_pages(&self) {
         assert!(!self.failed, "a commit failed half-way");
         let gaps = &self.committed.state.gaps;
         gaps.get_or_init(|| self.free.gaps().into());
@@ -219,17 +242,17 @@ impl Store {
     }
 
     /// Makes all changes of `batch` durable, or none, and returns the new state.
-    pub fn commit(&mut self, batch: Batch) -> Result<Committed, Fault> {
-        self.commit_telling(batch, || {})
+    pub fn commit(&mut self, batch: Batch) -> Result<Committed, StorageError> {
+        self.commit_with_progress(batch, || {})
     }
 
     /// Like [`Store::commit`], but calls `prepared` when the changed pages are ready to be written, so that the caller
     /// can measure both phases.
-    pub fn commit_telling(
+    pub fn commit_with_progress(
         &mut self,
         batch: Batch,
         prepared: impl FnOnce(),
-    ) -> Result<Committed, Fault> {
+    ) -> Result<Committed, StorageError> {
         self.transact(|previous, pages| {
             let root = rewrite_buckets(previous, batch, pages);
             prepared();
@@ -238,10 +261,14 @@ impl Store {
     }
 
     /// Runs the next step of a vacuum pass: a commit that writes about `pages_max` pages and changes no content.
-    pub fn vacuum(&mut self, vacuum: &mut Vacuum, pages_max: u64) -> Result<Committed, Fault> {
+    pub fn vacuum(
+        &mut self,
+        vacuum: &mut Vacuum,
+        pages_max: u64,
+    ) -> Result<Committed, StorageError> {
         let committed = self.transact(|previous, pages| vacuum.step(previous, pages, pages_max))?;
-        if self.is_cut_due(committed.state.meta.high_water.0) {
-            vacuum.settle_more();
+        if self.is_truncation_due(committed.state.meta.high_water.0) {
+            vacuum.add_trailing_commit();
         }
         Ok(committed)
     }
@@ -250,8 +277,8 @@ impl Store {
     /// to them; sync. Then truncate the file after the last page that either meta page needs.
     fn transact(
         &mut self,
-        prepare: impl FnOnce(&Committed, &mut NewPages<'_>) -> Result<PageNumber, Fault>,
-    ) -> Result<Committed, Fault> {
+        prepare: impl FnOnce(&Committed, &mut NewPages<'_>) -> Result<PageNumber, StorageError>,
+    ) -> Result<Committed, StorageError> {
         assert!(
             !self.failed,
             "commit after a fault of {}",
@@ -261,14 +288,14 @@ impl Store {
         let transaction = self.committed.transaction() + 1;
         self.readers.retain(|(_, state)| state.strong_count() > 0);
         let readers: Vec<u64> = self.readers.iter().map(|reader| reader.0).collect();
-        self.free.release(transaction, &readers);
+        self.free.release_pending(transaction, &readers);
         let previous = self.committed.clone();
         let old = previous.state.meta;
         let mut pages = NewPages {
             free: &mut self.free,
             transaction,
             high_water: old.high_water.0,
-            low_end: low_end(&previous),
+            compact_end_page: compact_end_page(&previous),
             page_size: u64::from(old.page_size),
             written: BTreeMap::new(),
             slack: 0,
@@ -279,45 +306,49 @@ impl Store {
         let slack = previous.state.slack.saturating_add_signed(pages.slack);
         let meta = Meta {
             root,
-            high_water: PageNumber(self.free.cut(high_water, PAGES_MIN)),
+            high_water: PageNumber(self.free.truncate_tail(high_water, PAGES_MIN)),
             transaction,
             free_list: NOT_PERSISTED,
             ..old
         };
         self.grow(&meta)?;
         self.write_pages(written, u64::from(meta.page_size))?;
-        self.file.sync().map_err(Fault::io("sync", &self.path))?;
+        self.file
+            .sync()
+            .map_err(StorageError::io("sync", &self.path))?;
         self.write_meta(&meta, meta.page_size as usize)?;
-        self.file.sync().map_err(Fault::io("sync", &self.path))?;
-        self.cut(old.high_water.0.max(meta.high_water.0))?;
+        self.file
+            .sync()
+            .map_err(StorageError::io("sync", &self.path))?;
+        self.truncate(old.high_water.0.max(meta.high_water.0))?;
         self.publish(meta, slack)?;
         self.failed = false;
         Ok(self.committed.clone())
     }
 
     /// Copies all data into a new, compact file and replaces the old one with it. States held by readers stay readable.
-    pub fn rewrite(&mut self) -> Result<Committed, Fault> {
-        let folder = parent_dir(&self.path).to_owned();
-        let aside = folder.join(format!("db.tmp.{}", self.committed.transaction()));
+    pub fn rewrite(&mut self) -> Result<Committed, StorageError> {
+        let dir = parent_dir(&self.path).to_owned();
+        let temp_path = dir.join(format!("db.tmp.{}", self.committed.transaction()));
         if self
             .disk
-            .exists(&aside)
-            .map_err(Fault::io("check for", &aside))?
+            .exists(&temp_path)
+            .map_err(StorageError::io("check for", &temp_path))?
         {
             self.disk
-                .remove(&aside)
-                .map_err(Fault::io("remove", &aside))?;
+                .remove(&temp_path)
+                .map_err(StorageError::io("remove", &temp_path))?;
         }
-        let mut copy = Store::create(self.disk.clone(), &aside)?;
+        let mut copy = Store::create(self.disk.clone(), &temp_path)?;
         copy.size_steps = self.size_steps;
         copy.copy_from(&self.committed)?;
         self.disk
-            .rename(&aside, &self.path)
-            .map_err(Fault::io("rename", &aside))?;
+            .rename(&temp_path, &self.path)
+            .map_err(StorageError::io("rename", &temp_path))?;
         self.disk
-            .sync_dir(&folder)
-            .map_err(Fault::io("sync", &folder))?;
-        copy.take_name(&self.path);
+            .sync_dir(&dir)
+            .map_err(StorageError::io("sync", &dir))?;
+        copy.set_path(&self.path);
         *self = copy;
         Ok(self.committed.clone())
     }
@@ -327,25 +358,25 @@ impl Store {
     ///
     /// # Errors
     /// If the other file is damaged, in which case nothing changes, or if the disk fails.
-    pub fn replace(&mut self, other: &Path) -> Result<Committed, Fault> {
+    pub fn replace(&mut self, other: &Path) -> Result<Committed, StorageError> {
         let mut replacement = Store::open(self.disk.clone(), other)?;
         replacement.size_steps = self.size_steps;
         self.disk
             .rename(other, &self.path)
-            .map_err(Fault::io("rename", other))?;
-        let folder = parent_dir(&self.path);
+            .map_err(StorageError::io("rename", other))?;
+        let dir = parent_dir(&self.path);
         self.disk
-            .sync_dir(folder)
-            .map_err(Fault::io("sync", folder))?;
-        replacement.take_name(&self.path);
+            .sync_dir(dir)
+            .map_err(StorageError::io("sync", dir))?;
+        replacement.set_path(&self.path);
         *self = replacement;
         Ok(self.committed.clone())
     }
 
     /// Records the file's new path after a rename.
-    fn take_name(&mut self, path: &Path) {
+    fn set_path(&mut self, path: &Path) {
         path.clone_into(&mut self.path);
-        let state = State {
+        let state = FileState {
             path: path.into(),
             ..self.committed.state.copy()
         };
@@ -356,7 +387,7 @@ impl Store {
     }
 
     /// Copies all buckets of `source` into an empty file, in transactions of bounded size.
-    fn copy_from(&mut self, source: &Committed) -> Result<(), Fault> {
+    fn copy_from(&mut self, source: &Committed) -> Result<(), StorageError> {
         /// Limits of one transaction during the copy, to bound memory.
         const COPY_OPERATIONS: usize = 10_000;
         const COPY_BYTES: usize = 32 << 20;
@@ -377,13 +408,13 @@ impl Store {
         Ok(())
     }
 
-    fn grow(&mut self, meta: &Meta) -> Result<(), Fault> {
+    fn grow(&mut self, meta: &Meta) -> Result<(), StorageError> {
         let needed = (meta.high_water.0 + 1) * u64::from(meta.page_size);
         if needed > self.file_size {
             let size = needed + self.size_steps.growth;
             self.file
                 .set_size(size)
-                .map_err(Fault::io("grow", &self.path))?;
+                .map_err(StorageError::io("grow", &self.path))?;
             self.file_size = size;
         }
         Ok(())
@@ -391,20 +422,23 @@ impl Store {
 
     /// Truncates the file by a bounded amount if enough is free after its first `pages` pages, which a meta page may
     /// still refer to. Readers of older states are not affected: pages they see are not free.
-    fn cut(&mut self, pages: u64) -> Result<(), Fault> {
-        if self.is_cut_due(pages) {
+    fn truncate(&mut self, pages: u64) -> Result<(), StorageError> {
+        if self.is_truncation_due(pages) {
             let needed = (pages + 1) * u64::from(self.committed.state.meta.page_size);
-            let SizeSteps { growth, cut_max } = self.size_steps;
-            let size = (needed + growth).max(self.file_size.saturating_sub(cut_max));
+            let SizeSteps {
+                growth,
+                truncate_max,
+            } = self.size_steps;
+            let size = (needed + growth).max(self.file_size.saturating_sub(truncate_max));
             self.file
                 .set_size(size)
-                .map_err(Fault::io("truncate", &self.path))?;
+                .map_err(StorageError::io("truncate", &self.path))?;
             self.file_size = size;
         }
         Ok(())
     }
 
-    fn is_cut_due(&self, pages: u64) -> bool {
+    fn is_truncation_due(&self, pages: u64) -> bool {
         let needed = (pages + 1) * u64::from(self.committed.state.meta.page_size);
         needed + 2 * self.size_steps.growth < self.file_size
     }
@@ -413,11 +447,11 @@ impl Store {
         &self,
         written: BTreeMap<PageNumber, Vec<u8>>,
         page_size: u64,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), StorageError> {
         let write = |bytes: &[u8], first: u64| {
             self.file
                 .write_at(bytes, first * page_size)
-                .map_err(Fault::io("write", &self.path))
+                .map_err(StorageError::io("write", &self.path))
         };
         let size: usize = written.values().map(Vec::len).sum();
         let mut run = Vec::with_capacity(size.min(WRITE_SIZE_MAX));
@@ -439,14 +473,14 @@ impl Store {
         }
     }
 
-    fn publish(&mut self, meta: Meta, slack: u64) -> Result<(), Fault> {
+    fn publish(&mut self, meta: Meta, slack: u64) -> Result<(), StorageError> {
         let old = &self.committed.state;
         let map = match self.file_size <= old.map.size() {
             true => old.map.clone(),
             false => map(&*self.file, self.file_size, &self.path)?,
         };
         let free_pages = self.free.pages();
-        let state = State {
+        let state = FileState {
             path: old.path.clone(),
             map,
             meta,
@@ -464,45 +498,53 @@ impl Store {
 
 /// Opens a file read-only, for inspection and checks, and returns its newest state. The shared lock keeps writers out
 /// while the file is open.
-pub fn read_only(disk: &dyn Disk, path: &Path) -> Result<(Committed, Arc<dyn File>), Fault> {
+pub fn open_read_only(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<(Committed, Arc<dyn File>), StorageError> {
     let file = disk
-        .open(path, Open::Read)
-        .map_err(Fault::io("open", path))?;
-    match file.lock(Lock::Shared).map_err(Fault::io("lock", path))? {
+        .open(path, OpenMode::Read)
+        .map_err(StorageError::io("open", path))?;
+    match file
+        .lock(LockKind::Shared)
+        .map_err(StorageError::io("lock", path))?
+    {
         true => Ok((read_newest(&*file, path)?, file)),
-        false => Err(Fault::Locked {
+        false => Err(StorageError::Locked {
             path: path.to_owned(),
         }),
     }
 }
 
 /// The temporary name of a new file. etcd also removes files with this prefix when it starts.
-fn creation_name(path: &Path) -> PathBuf {
+fn temp_path_for(path: &Path) -> PathBuf {
     let mut name = OsString::from("tmp-");
     name.push(path.file_name().unwrap_or_default());
     path.with_file_name(name)
 }
 
-fn lock(file: &dyn File, path: &Path) -> Result<(), Fault> {
+fn lock(file: &dyn File, path: &Path) -> Result<(), StorageError> {
     match file
-        .lock(Lock::Exclusive)
-        .map_err(Fault::io("lock", path))?
+        .lock(LockKind::Exclusive)
+        .map_err(StorageError::io("lock", path))?
     {
         true => Ok(()),
-        false => Err(Fault::Locked {
+        false => Err(StorageError::Locked {
             path: path.to_owned(),
         }),
     }
 }
 
-fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, Fault> {
-    let size = file.size().map_err(Fault::io("get the size of", path))?;
+fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, StorageError> {
+    let size = file
+        .size()
+        .map_err(StorageError::io("get the size of", path))?;
     let meta = find_meta(|offset| {
         let mut bytes = vec![0; META_SIZE];
         file.read_at(&mut bytes, offset).ok().map(|()| bytes)
     });
     let meta = meta.ok_or_else(|| {
-        Fault::damaged(
+        StorageError::damaged(
             path,
             "neither of its two meta pages is valid, so it is not a database file; \
              restore the member from a backup or from its peers",
@@ -510,14 +552,14 @@ fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, Fault> {
     })?;
     let pages = meta.high_water.0.checked_mul(u64::from(meta.page_size));
     if pages.is_none_or(|needed| size < needed) || meta.high_water.0 < PAGES_MIN {
-        let what = format!(
+        let reason = format!(
             "its meta page names {} pages, but it has {size} bytes",
             meta.high_water.0
         );
-        return Err(Fault::damaged(path, what));
+        return Err(StorageError::damaged(path, reason));
     }
     let map = map(file, size, path)?;
-    let state = State {
+    let state = FileState {
         path: path.into(),
         map,
         meta,
@@ -530,27 +572,31 @@ fn read_newest(file: &dyn File, path: &Path) -> Result<Committed, Fault> {
     })
 }
 
-fn map(file: &dyn File, size: u64, path: &Path) -> Result<Arc<crate::disk::map::Map>, Fault> {
+fn map(
+    file: &dyn File,
+    size: u64,
+    path: &Path,
+) -> Result<Arc<crate::disk::map::Map>, StorageError> {
     let mut reserved = MAP_SIZE_MIN;
     while reserved < size {
         reserved *= 2;
     }
-    file.map(reserved).map_err(Fault::io("map", path))
+    file.map(reserved).map_err(StorageError::io("map", path))
 }
 
 /// Finds the free pages of a file that was just opened: all pages that the newest tree does not reach.
 ///
 /// The first commit must not write to them, because the other meta page may still refer to them. A free list in the
 /// file is ignored, and its own pages become free like the rest.
-fn find_free_pages(committed: &Committed) -> Result<(Committed, FreeList), Fault> {
+fn find_free_pages(committed: &Committed) -> Result<(Committed, FreeList), StorageError> {
     let state = &committed.state;
-    let mut reachable = Reachable::new(state.meta.high_water);
-    walk(committed, &mut reachable)?;
+    let mut reachable = ReachablePages::new(state.meta.high_water);
+    mark_reachable(committed, &mut reachable)?;
     let mut free = FreeList::default();
     for (first, count) in reachable.gaps() {
-        free.give_up(state.meta.transaction, first, count);
+        free.defer_free(state.meta.transaction, first, count);
     }
-    let state = State {
+    let state = FileState {
         free_pages: free.pages(),
         slack: reachable.slack,
         ..state.copy()
@@ -563,13 +609,13 @@ fn find_free_pages(committed: &Committed) -> Result<(Committed, FreeList), Fault
     ))
 }
 
-fn reader_entry(committed: &Committed) -> (u64, Weak<State>) {
+fn reader_entry(committed: &Committed) -> (u64, Weak<FileState>) {
     (committed.transaction(), Arc::downgrade(&committed.state))
 }
 
-impl State {
-    fn copy(&self) -> State {
-        State {
+impl FileState {
+    fn copy(&self) -> FileState {
+        FileState {
             path: self.path.clone(),
             map: self.map.clone(),
             meta: self.meta,
@@ -581,9 +627,9 @@ impl State {
 }
 
 /// A bucket's name as text. All bucket names of etcd and Holdfast are UTF-8.
-fn bucket_name<'n>(name: &'n [u8], path: &Path) -> Result<&'n str, Fault> {
+fn bucket_name<'n>(name: &'n [u8], path: &Path) -> Result<&'n str, StorageError> {
     std::str::from_utf8(name).map_err(|_| {
-        Fault::damaged(
+        StorageError::damaged(
             path,
             format!("the name of the bucket {name:?} is not valid UTF-8"),
         )
@@ -596,29 +642,29 @@ struct NewPages<'s> {
     transaction: u64,
     high_water: u64,
     /// New pages are allocated below this one if possible, so that the end of the file becomes free.
-    low_end: u64,
+    compact_end_page: u64,
     page_size: u64,
     written: BTreeMap<PageNumber, Vec<u8>>,
     /// Change in the number of unused bytes in leaves.
     slack: i64,
 }
 
-impl Pages for NewPages<'_> {
+impl PageAllocator for NewPages<'_> {
     fn allocate(&mut self, count: u64) -> PageNumber {
-        let low = self.free.take_below(count, self.low_end);
-        let free = low.or_else(|| self.free.take_below(count, u64::MAX));
+        let low = self.free.allocate_below(count, self.compact_end_page);
+        let free = low.or_else(|| self.free.allocate_below(count, u64::MAX));
         let first = free.unwrap_or_else(|| {
             let first = self.high_water;
             self.high_water += count;
             PageNumber(first)
         });
-        self.free.note_taken(self.transaction, first);
+        self.free.record_allocation(self.transaction, first);
         first
     }
 
     fn allocate_below(&mut self, count: u64, limit: u64) -> Option<PageNumber> {
-        let first = self.free.take_below(count, limit)?;
-        self.free.note_taken(self.transaction, first);
+        let first = self.free.allocate_below(count, limit)?;
+        self.free.record_allocation(self.transaction, first);
         Some(first)
     }
 
@@ -626,11 +672,11 @@ impl Pages for NewPages<'_> {
         self.written.contains_key(&page)
     }
 
-    fn give_up(&mut self, first: PageNumber, count: u64) {
-        self.free.give_up(self.transaction, first, count);
+    fn free_pages(&mut self, first: PageNumber, count: u64) {
+        self.free.defer_free(self.transaction, first, count);
     }
 
-    fn change_slack(&mut self, bytes: i64) {
+    fn adjust_slack(&mut self, bytes: i64) {
         self.slack += bytes;
     }
 
@@ -645,14 +691,14 @@ fn rewrite_buckets(
     previous: &Committed,
     batch: Batch,
     pages: &mut NewPages<'_>,
-) -> Result<PageNumber, Fault> {
+) -> Result<PageNumber, StorageError> {
     let root = previous.root_bucket()?;
     let sorted: Vec<_> = batch.into_sorted().collect();
     let mut headers: Vec<(&str, Vec<u8>)> = Vec::with_capacity(sorted.len());
     for (name, changes) in &sorted {
-        let changes: Vec<Change<'_>> = changes
+        let changes: Vec<LeafChange<'_>> = changes
             .iter()
-            .map(|(key, value)| Change {
+            .map(|(key, value)| LeafChange {
                 key,
                 value: value.as_deref().map(|value| (0, value)),
             })
@@ -660,9 +706,9 @@ fn rewrite_buckets(
         let value = rewrite_bucket(previous, &root, name, &changes, pages)?;
         headers.push((name, value));
     }
-    let changes: Vec<Change<'_>> = headers
+    let changes: Vec<LeafChange<'_>> = headers
         .iter()
-        .map(|(name, value)| Change {
+        .map(|(name, value)| LeafChange {
             key: name.as_bytes(),
             value: Some((BUCKET_FLAG, value)),
         })
@@ -681,14 +727,14 @@ fn rewrite_bucket<'a>(
     previous: &'a Committed,
     root: &Bucket,
     name: &str,
-    changes: &[Change<'a>],
+    changes: &[LeafChange<'a>],
     pages: &mut NewPages<'_>,
-) -> Result<Vec<u8>, Fault> {
-    let fill: Fill = match APPENDED_BUCKETS.contains(&name) {
+) -> Result<Vec<u8>, StorageError> {
+    let fill: FillPercent = match APPENDED_BUCKETS.contains(&name) {
         true => FILL_APPENDED,
         false => FILL_RANDOM,
     };
-    let state: &'a State = &previous.state;
+    let state: &'a FileState = &previous.state;
     let old = root.find_bucket(name.as_bytes())?;
     let mut rewriter = Rewriter { state, pages, fill };
     let (merged, sequence) = match old {
@@ -701,7 +747,7 @@ fn rewrite_bucket<'a>(
     let mut value = vec![0; BUCKET_HEADER_SIZE];
     value[8..16].copy_from_slice(&sequence.to_le_bytes());
     match &merged {
-        Merged::Loose(Loose::Leaf(items)) if fits_inline(items, state.meta.page_size) => {
+        MergedRoot::Dirty(DirtyNode::Leaf(items)) if fits_inline(items, state.meta.page_size) => {
             encode_leaf(&mut value, PageNumber(0), 0, leaf_size(items), items);
         }
         _ => {

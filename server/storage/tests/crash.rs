@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use storage::disk::simulated::{FailedSync, PowerLoss, SimulatedDisk};
-use storage::disk::{Disk, Open};
-use storage::{Batch, Committed, Fault, SizeSteps, Store, Vacuum, check};
+use storage::disk::{Disk, OpenMode};
+use storage::{Batch, Committed, SizeSteps, StorageError, Store, Vacuum, check};
 
 const DB: &str = "/db";
 /// Number of commits in a workload.
@@ -17,23 +17,23 @@ const COMMITS: usize = 14;
 /// A key whose deletion frees enough space that the next vacuum pass truncates the file.
 const LARGE: Bytes = Bytes::from_static(b"large");
 const LARGE_BYTES: usize = 250_000;
-const LARGE_COMES: usize = 9;
-const LARGE_GOES: usize = 10;
+const LARGE_PUT_AT: usize = 9;
+const LARGE_DELETE_AT: usize = 10;
 /// Approximate number of crash points, except in a soak test.
 const CRASHES: u32 = 50_000;
 
 /// Small enough that the file grows and is truncated several times in a workload.
 const SIZE_STEPS: SizeSteps = SizeSteps {
     growth: 8 << 10,
-    cut_max: 24 << 10,
+    truncate_max: 24 << 10,
 };
 
 type Model = BTreeMap<Bytes, Bytes>;
 
 /// A deterministic pseudo-random generator.
-struct Walk(u64);
+struct Rng(u64);
 
-impl Walk {
+impl Rng {
     fn next(&mut self, below: u64) -> u64 {
         self.0 = self
             .0
@@ -67,45 +67,45 @@ impl Walk {
 }
 
 /// The result of a run: the state after each commit, and how many were acknowledged.
-struct Run {
+struct RunResult {
     states: Vec<Model>,
     acknowledged: usize,
     /// How often the file grew and shrank, except by a rewrite.
     grown: usize,
-    cut: usize,
+    truncated: usize,
     /// The error that ended the run early.
-    fault: Option<String>,
+    error: Option<String>,
 }
 
 /// Commits until the end or the first error. Rewrites the file half-way and vacuums it now and then.
-fn run(disk: &SimulatedDisk, seed: u64) -> Run {
-    let mut run = Run {
+fn run(disk: &SimulatedDisk, seed: u64) -> RunResult {
+    let mut run = RunResult {
         states: vec![Model::new()],
         acknowledged: 0,
         grown: 0,
-        cut: 0,
-        fault: None,
+        truncated: 0,
+        error: None,
     };
-    let worked = work(disk, seed, &mut run);
-    run.fault = worked.err().map(|fault| fault.to_string());
+    let worked = run_workload(disk, seed, &mut run);
+    run.error = worked.err().map(|error| error.to_string());
     run
 }
 
-fn work(disk: &SimulatedDisk, seed: u64, run: &mut Run) -> Result<(), Fault> {
-    let mut walk = Walk(seed);
+fn run_workload(disk: &SimulatedDisk, seed: u64, run: &mut RunResult) -> Result<(), StorageError> {
+    let mut rng = Rng(seed);
     let mut model = Model::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut store = Store::create(shared, Path::new(DB))?;
     store.set_size_steps(SIZE_STEPS);
     for number in 0..COMMITS {
-        let mut batch = walk.batch(&mut model);
+        let mut batch = rng.batch(&mut model);
         match number {
-            LARGE_COMES => {
+            LARGE_PUT_AT => {
                 let value = Bytes::from(vec![b'l'; LARGE_BYTES]);
                 batch.put("key", LARGE, value.clone());
                 model.insert(LARGE, value);
             }
-            LARGE_GOES => {
+            LARGE_DELETE_AT => {
                 batch.delete("key", LARGE);
                 model.remove(&LARGE);
             }
@@ -123,7 +123,7 @@ fn work(disk: &SimulatedDisk, seed: u64, run: &mut Run) -> Result<(), Fault> {
         if number % 3 == 2 {
             let before = size(disk);
             vacuum(&mut store, number % 2 == 0)?;
-            run.cut += usize::from(size(disk) < before);
+            run.truncated += usize::from(size(disk) < before);
         }
     }
     Ok(())
@@ -131,11 +131,11 @@ fn work(disk: &SimulatedDisk, seed: u64, run: &mut Run) -> Result<(), Fault> {
 
 /// Size of the file; `None` after the simulated power loss.
 fn size(disk: &SimulatedDisk) -> Option<u64> {
-    let file = disk.open(Path::new(DB), Open::Read).ok()?;
+    let file = disk.open(Path::new(DB), OpenMode::Read).ok()?;
     file.size().ok()
 }
 
-fn vacuum(store: &mut Store, dense: bool) -> Result<(), Fault> {
+fn vacuum(store: &mut Store, dense: bool) -> Result<(), StorageError> {
     let mut vacuum = Vacuum::new(store.committed(), dense);
     while !vacuum.is_done() {
         store.vacuum(&mut vacuum, 4)?;
@@ -156,27 +156,27 @@ fn content(committed: &Committed) -> Model {
 }
 
 /// Opens the file after a power loss, compares it with the possible states, and continues writing.
-fn recover(found: &SimulatedDisk, run: &Run, what: &str) {
+fn recover(found: &SimulatedDisk, run: &RunResult, context: &str) {
     if !found.exists(Path::new(DB)).expect("the disk works again") {
-        assert_eq!(run.acknowledged, 0, "{what}: the file is missing");
+        assert_eq!(run.acknowledged, 0, "{context}: the file is missing");
         return;
     }
     let disk: Arc<dyn Disk> = Arc::new(found.clone());
     let mut store = match Store::open(disk, Path::new(DB)) {
         Ok(store) => store,
-        Err(fault @ Fault::Damaged { .. }) => {
+        Err(error @ StorageError::Damaged { .. }) => {
             // The creation of the file was interrupted. The member has no log yet and starts from scratch.
-            assert_eq!(run.acknowledged, 0, "{what}: {fault}");
+            assert_eq!(run.acknowledged, 0, "{context}: {error}");
             return;
         }
-        Err(fault) => panic!("{what}: {fault}"),
+        Err(error) => panic!("{context}: {error}"),
     };
     store.set_size_steps(SIZE_STEPS);
     let state = content(store.committed());
     let possible = &run.states[run.acknowledged..];
     assert!(
         possible.contains(&state),
-        "{what}: neither the last state nor the one being committed"
+        "{context}: neither the last state nor the one being committed"
     );
     let mut batch = Batch::new();
     batch.put("key", "after".into(), "crash".into());
@@ -187,7 +187,7 @@ fn recover(found: &SimulatedDisk, run: &Run, what: &str) {
         assert_eq!(
             content(&committed),
             expected,
-            "{what}: after further commits"
+            "{context}: after further commits"
         );
     }
 }
@@ -223,8 +223,13 @@ fn a_crash_at_any_call_leaves_a_committed_state() {
             return;
         }
         let whole = SimulatedDisk::new();
-        let Run { grown, cut, .. } = run(&whole, seed);
-        assert!(grown > 1 && cut > 0, "seed {seed}: {grown} and {cut}");
+        let RunResult {
+            grown, truncated, ..
+        } = run(&whole, seed);
+        assert!(
+            grown > 1 && truncated > 0,
+            "seed {seed}: {grown} and {truncated}"
+        );
         let calls = whole.calls();
         for stop in 0..=calls {
             let disk = SimulatedDisk::new();
@@ -239,8 +244,8 @@ fn a_crash_at_any_call_leaves_a_committed_state() {
                 PowerLoss::LastWriteTorn(stop),
             ];
             for loss in losses {
-                let what = format!("seed {seed}, stopped at call {stop} of {calls}, {loss:?}");
-                recover(&disk.crash(loss), &left, &what);
+                let context = format!("seed {seed}, stopped at call {stop} of {calls}, {loss:?}");
+                recover(&disk.crash(loss), &left, &context);
                 crashes += 1;
             }
         }
@@ -249,11 +254,11 @@ fn a_crash_at_any_call_leaves_a_committed_state() {
 
 /// [D14]
 #[test]
-fn a_failed_sync_is_told_and_nothing_is_acknowledged_after_it() {
+fn failed_sync_is_reported_and_stops_acknowledgements() {
     let whole = SimulatedDisk::new();
     run(&whole, 7);
     for (number, outcome) in
-        (1..40).flat_map(|n| [(n, FailedSync::DataWait), (n, FailedSync::DataLost)])
+        (1..40).flat_map(|n| [(n, FailedSync::DataPending), (n, FailedSync::DataLost)])
     {
         let disk = SimulatedDisk::new();
         disk.fail_sync(number, outcome);
@@ -263,8 +268,8 @@ fn a_failed_sync_is_told_and_nothing_is_acknowledged_after_it() {
             PowerLoss::AllKept,
             PowerLoss::Random(number),
         ] {
-            let what = format!("sync {number} failed, {outcome:?}, {loss:?}");
-            recover(&disk.crash(loss), &left, &what);
+            let context = format!("sync {number} failed, {outcome:?}, {loss:?}");
+            recover(&disk.crash(loss), &left, &context);
         }
     }
 }
@@ -272,7 +277,7 @@ fn a_failed_sync_is_told_and_nothing_is_acknowledged_after_it() {
 /// [D19] A full disk is reported at any write. All acknowledged commits can still be read, and the store works again
 /// once there is space.
 #[test]
-fn a_full_disk_at_every_write_is_told_and_loses_nothing() {
+fn full_disk_at_any_write_is_reported_without_loss() {
     const SEEDS: [u64; 8] = [1, 2, 3, 4, 5, 6, 7, 8];
     let mut points = 0;
     for seed in SEEDS {
@@ -282,33 +287,39 @@ fn a_full_disk_at_every_write_is_told_and_loses_nothing() {
             let disk = SimulatedDisk::new();
             disk.no_space_from(write);
             let left = run(&disk, seed);
-            let what = format!("seed {seed}, full from write {write} of {}", whole.writes());
-            let fault = left.fault.as_deref().unwrap_or("none");
-            assert!(fault.contains("No space left on device"), "{what}: {fault}");
+            let context = format!("seed {seed}, full from write {write} of {}", whole.writes());
+            let error = left.error.as_deref().unwrap_or("none");
+            assert!(
+                error.contains("No space left on device"),
+                "{context}: {error}"
+            );
             for loss in [
                 PowerLoss::NothingKept,
                 PowerLoss::Random(write),
                 PowerLoss::LastWriteTorn(write),
             ] {
-                recover(&disk.crash(loss), &left, &format!("{what}, {loss:?}"));
+                recover(&disk.crash(loss), &left, &format!("{context}, {loss:?}"));
             }
-            read_while_full(&disk, &left, &what);
+            read_while_full(&disk, &left, &context);
             disk.resume();
-            recover(&disk, &left, &format!("{what}, after a restart"));
+            recover(&disk, &left, &format!("{context}, after a restart"));
             points += 1;
         }
     }
     assert!(points > 500, "{points}");
 }
 
-fn read_while_full(disk: &SimulatedDisk, run: &Run, what: &str) {
+fn read_while_full(disk: &SimulatedDisk, run: &RunResult, context: &str) {
     if run.acknowledged == 0 {
         return;
     }
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let store = Store::open(shared, Path::new(DB));
-    let store = store.unwrap_or_else(|fault| panic!("{what}: {fault}"));
+    let store = store.unwrap_or_else(|error| panic!("{context}: {error}"));
     let possible = &run.states[run.acknowledged..];
     let state = content(store.committed());
-    assert!(possible.contains(&state), "{what}, while the disk is full");
+    assert!(
+        possible.contains(&state),
+        "{context}, while the disk is full"
+    );
 }

@@ -7,34 +7,36 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use storage::disk::real::RealDisk;
-use storage::{Batch, Committed, Copy, Fault, PAGE_SIZE, Store, Vacuum, check, read_only};
+use storage::{
+    BackupReader, Batch, Committed, PAGE_SIZE, StorageError, Store, Vacuum, check, open_read_only,
+};
 
 const BUCKETS: [&str; 3] = ["key", "lease", "meta"];
 
 type Model = BTreeMap<&'static str, BTreeMap<Bytes, Bytes>>;
 
-struct Home {
-    folder: tempfile::TempDir,
+struct Fixture {
+    dir: tempfile::TempDir,
     disk: Arc<RealDisk>,
 }
 
-impl Home {
-    fn new() -> Home {
-        Home {
-            folder: tempfile::tempdir().expect("a folder"),
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture {
+            dir: tempfile::tempdir().expect("a folder"),
             disk: Arc::new(RealDisk),
         }
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.path().join("db")
+        self.dir.path().join("db")
     }
 
     fn create(&self) -> Store {
         Store::create(self.disk.clone(), &self.path()).expect("created")
     }
 
-    fn open(&self) -> Result<Store, Fault> {
+    fn open(&self) -> Result<Store, StorageError> {
         Store::open(self.disk.clone(), &self.path())
     }
 }
@@ -64,20 +66,20 @@ fn compare(committed: &Committed, model: &Model) {
             assert_eq!(bucket.get(key).expect("readable").as_ref(), Some(value));
         }
         let longer = |key: &Bytes| Bytes::from([key, &b"\0"[..]].concat());
-        let asked = expected
+        let lookups = expected
             .iter()
             .flat_map(|(key, value)| [(key.clone(), Some(value)), (longer(key), None)]);
-        for asked in [asked.clone().collect(), asked.rev().collect::<Vec<_>>()] {
-            let mut answers = asked.iter().map(|(_, value)| value.cloned());
-            let keys = asked.iter().map(|(key, _)| key);
+        for lookups in [lookups.clone().collect(), lookups.rev().collect::<Vec<_>>()] {
+            let mut results = lookups.iter().map(|(_, value)| value.cloned());
+            let keys = lookups.iter().map(|(key, _)| key);
             let all = bucket.get_each(keys, |value| {
                 let bytes = value.map(|value| Bytes::copy_from_slice(value.bytes()));
-                assert_eq!(value.map(|value| value.share()), bytes, "bucket {name}");
-                assert_eq!(Some(bytes), answers.next(), "bucket {name}");
-                Ok::<_, Fault>(())
+                assert_eq!(value.map(|value| value.to_shared()), bytes, "bucket {name}");
+                assert_eq!(Some(bytes), results.next(), "bucket {name}");
+                Ok::<_, StorageError>(())
             });
             all.expect("readable");
-            assert_eq!(answers.next(), None);
+            assert_eq!(results.next(), None);
         }
         if let Some((key, _)) = expected.get(expected.len() / 2) {
             let from: Vec<_> = bucket
@@ -146,9 +148,9 @@ proptest! {
     /// [D15], [D16]: with readers of old states and with abandoned batches. The whole file is checked after each
     /// commit.
     #[test]
-    fn the_file_holds_what_was_committed(steps in prop::collection::vec(step(), 1..400)) {
-        let home = Home::new();
-        let mut store = Some(home.create());
+    fn committed_state_matches_the_model(steps in prop::collection::vec(step(), 1..400)) {
+        let fixture = Fixture::new();
+        let mut store = Some(fixture.create());
         let mut batch = Batch::new();
         let mut model = Model::new();
         let mut durable = Model::new();
@@ -190,7 +192,7 @@ proptest! {
                     model.clone_from(&durable);
                     // A reopened store does not know earlier readers.
                     readers.clear();
-                    let reopened = home.open().unwrap();
+                    let reopened = fixture.open().unwrap();
                     compare_open(reopened.committed(), &durable);
                     prop_assert_eq!(slack, Some(reopened.committed().slack()));
                     store = Some(reopened);
@@ -216,9 +218,9 @@ proptest! {
 }
 
 #[test]
-fn space_that_was_given_up_is_used_again() {
-    let home = Home::new();
-    let mut store = home.create();
+fn freed_pages_are_reused() {
+    let fixture = Fixture::new();
+    let mut store = fixture.create();
     let mut sizes = Vec::new();
     for round in 0..50u8 {
         let mut batch = Batch::new();
@@ -239,9 +241,9 @@ fn space_that_was_given_up_is_used_again() {
 }
 
 #[test]
-fn a_rewritten_file_holds_no_free_pages_to_speak_of() {
-    let home = Home::new();
-    let mut store = home.create();
+fn rewrite_drops_free_pages() {
+    let fixture = Fixture::new();
+    let mut store = fixture.create();
     let mut batch = Batch::new();
     for key in 0..20_000u32 {
         batch.put(
@@ -277,22 +279,22 @@ fn a_rewritten_file_holds_no_free_pages_to_speak_of() {
 }
 
 #[test]
-fn a_second_opening_is_refused_while_the_first_lives() {
-    let home = Home::new();
-    let store = home.create();
-    assert!(matches!(home.open(), Err(Fault::Locked { .. })));
+fn second_open_is_refused_while_locked() {
+    let fixture = Fixture::new();
+    let store = fixture.create();
+    assert!(matches!(fixture.open(), Err(StorageError::Locked { .. })));
     assert!(matches!(
-        read_only(&*home.disk, &home.path()),
-        Err(Fault::Locked { .. })
+        open_read_only(&*fixture.disk, &fixture.path()),
+        Err(StorageError::Locked { .. })
     ));
     drop(store);
-    home.open().expect("the lock is released");
+    fixture.open().expect("the lock is released");
 }
 
 #[test]
-fn a_damaged_file_is_refused_and_left_as_it_was() {
-    let home = Home::new();
-    let mut store = home.create();
+fn damaged_file_is_refused_and_not_modified() {
+    let fixture = Fixture::new();
+    let mut store = fixture.create();
     let mut batch = Batch::new();
     for key in 0..2_000u32 {
         batch.put(
@@ -303,39 +305,44 @@ fn a_damaged_file_is_refused_and_left_as_it_was() {
     }
     store.commit(batch).expect("committed");
     drop(store);
-    let sound = std::fs::read(home.path()).expect("read");
-    let pages = sound.len() / 4096;
+    let intact = std::fs::read(fixture.path()).expect("read");
+    let pages = intact.len() / 4096;
     for (what, offset, byte) in [
         ("page number", 5 * 4096, 0xAA_u8),
         ("page flags", 5 * 4096 + 8, 0x77),
         ("page overflow", 5 * 4096 + 14, 0xFF),
     ] {
-        let mut damaged = sound.clone();
+        let mut damaged = intact.clone();
         damaged[offset] ^= byte;
-        std::fs::write(home.path(), &damaged).expect("written");
-        let refused = home
+        std::fs::write(fixture.path(), &damaged).expect("written");
+        let refused = fixture
             .open()
             .err()
             .unwrap_or_else(|| panic!("{what} of {pages} pages"));
         let text = refused.to_string();
         assert!(text.contains("db is damaged: page 5"), "{what}: {text}");
-        assert_eq!(std::fs::read(home.path()).expect("read"), damaged, "{what}");
+        assert_eq!(
+            std::fs::read(fixture.path()).expect("read"),
+            damaged,
+            "{what}"
+        );
     }
-    let mut no_meta = sound.clone();
+    let mut no_meta = intact.clone();
     no_meta[20] ^= 1;
     no_meta[4096 + 20] ^= 1;
-    std::fs::write(home.path(), &no_meta).expect("written");
+    std::fs::write(fixture.path(), &no_meta).expect("written");
     assert!(
-        home.open()
+        fixture
+            .open()
             .err()
             .expect("refused")
             .to_string()
             .contains("meta pages")
     );
-    let mut cut = sound;
+    let mut cut = intact;
     cut.truncate(3 * 4096);
-    std::fs::write(home.path(), &cut).expect("written");
-    assert!(home.open().is_err());
+    std::fs::write(fixture.path(), &cut).expect("written");
+    assert!(fixture.open().is_err());
 }
 
 /// Writes keys and values of many sizes in several rounds and keeps only every `keep`th, as compactions do.
@@ -387,15 +394,15 @@ fn vacuum(store: &mut Store, dense: bool, model: &Model) {
 }
 
 #[test]
-fn a_vacuum_brings_the_file_down_to_what_is_in_use() {
+fn vacuum_shrinks_file_to_size_in_use() {
     for (sizes, keep) in [
         (&[50usize, 300, 700][..], 5),
         (&[500], 2),
         (&[50, 3_000, 20_000], 4),
         (&[10, 100_000], 3),
     ] {
-        let home = Home::new();
-        let mut store = home.create();
+        let fixture = Fixture::new();
+        let mut store = fixture.create();
         let model = file_with_holes(&mut store, sizes, keep);
         let before = store.committed().size();
         let used = store.committed().size_in_use();
@@ -405,42 +412,42 @@ fn a_vacuum_brings_the_file_down_to_what_is_in_use() {
             before > used * 3 / 2,
             "there is no space to free: {before}, {used}"
         );
-        let room = used + used / 20 + (1 << 20);
+        let limit = used + used / 20 + (1 << 20);
         assert!(
-            after <= room,
+            after <= limit,
             "{sizes:?}: {before} became {after}, {used} are in use"
         );
-        let on_disk = std::fs::metadata(home.path()).expect("exists").len();
+        let on_disk = std::fs::metadata(fixture.path()).expect("exists").len();
         assert!(
             on_disk <= after + (33 << 20),
             "{on_disk} bytes of file for {after}"
         );
         drop(store);
-        let reopened = home.open().expect("valid");
+        let reopened = fixture.open().expect("valid");
         compare(reopened.committed(), &model);
     }
 }
 
 #[test]
-fn a_dense_vacuum_leaves_little_that_a_new_file_would_save() {
-    let home = Home::new();
-    let mut store = home.create();
+fn dense_vacuum_is_nearly_as_compact_as_a_rewrite() {
+    let fixture = Fixture::new();
+    let mut store = fixture.create();
     // One key in three stays. The leaves are a third full, and no ordinary commit merges them.
     let model = file_with_holes(&mut store, &[300], 3);
     vacuum(&mut store, true, &model);
     vacuum(&mut store, false, &model);
-    let swept = store.committed().size();
-    let anew = store.rewrite().expect("rewritten").size();
+    let vacuumed = store.committed().size();
+    let rewritten = store.rewrite().expect("rewritten").size();
     assert!(
-        swept <= anew + anew / 8,
-        "{swept} after the vacuum, {anew} after a rewrite"
+        vacuumed <= rewritten + rewritten / 8,
+        "{vacuumed} after the vacuum, {rewritten} after a rewrite"
     );
 }
 
 #[test]
-fn nothing_that_a_reader_sees_is_moved_over_or_cut_off() {
-    let home = Home::new();
-    let mut store = home.create();
+fn vacuum_preserves_pages_visible_to_readers() {
+    let fixture = Fixture::new();
+    let mut store = fixture.create();
     let model = file_with_holes(&mut store, &[300], 5);
     let reader = store.committed().clone();
     vacuum(&mut store, false, &model);
@@ -457,9 +464,9 @@ fn nothing_that_a_reader_sees_is_moved_over_or_cut_off() {
 
 /// For example, a backup that takes hours while the same keys are overwritten repeatedly.
 #[test]
-fn a_reader_keeps_only_pages_that_it_sees() {
-    let home = Home::new();
-    let mut store = home.create();
+fn reader_pins_only_its_own_pages() {
+    let fixture = Fixture::new();
+    let mut store = fixture.create();
     let commit = |store: &mut Store, round: u32| {
         let mut batch = Batch::new();
         for key in 0..50_u8 {
@@ -481,10 +488,10 @@ fn a_reader_keeps_only_pages_that_it_sees() {
 }
 
 #[test]
-fn a_copy_of_a_committed_state_is_a_sound_file() {
-    let home = Home::new();
+fn copy_of_committed_state_is_a_valid_file() {
+    let fixture = Fixture::new();
     // Leave free pages before the copied data.
-    let mut store = home.create();
+    let mut store = fixture.create();
     let mut batch = Batch::new();
     batch.put("gone", "k".into(), vec![7; 1 << 20].into());
     store.commit(batch).expect("committed");
@@ -504,8 +511,8 @@ fn a_copy_of_a_committed_state_is_a_sound_file() {
     store.commit(batch).expect("committed");
     store.commit(Batch::new()).expect("committed");
     let committed = store.committed().clone();
-    store.tell_free_pages();
-    let mut reading = Copy::of(&committed).expect("valid");
+    store.record_free_pages();
+    let mut reading = BackupReader::new(&committed).expect("valid");
     let mut copy = Vec::new();
     let mut vacuum = Vacuum::new(store.committed(), false);
     loop {
@@ -516,22 +523,22 @@ fn a_copy_of_a_committed_state_is_a_sound_file() {
             Bytes::from(vec![9, u8::try_from(copy.len() / 32_768).unwrap()]),
             vec![7; 30_000].into(),
         );
-        let piece = reading.read(32_768).expect("readable");
-        let before = piece.to_vec();
+        let chunk = reading.read(32_768).expect("readable");
+        let before = chunk.to_vec();
         store.commit(batch).expect("committed");
         store.vacuum(&mut vacuum, 8).expect("committed");
-        assert_eq!(before, piece, "a piece changed after it was read");
-        if piece.is_empty() {
+        assert_eq!(before, chunk, "a piece changed after it was read");
+        if chunk.is_empty() {
             break;
         }
-        copy.extend_from_slice(&piece);
+        copy.extend_from_slice(&chunk);
     }
     assert!(vacuum.moved_pages() > 0);
     assert_eq!(copy.len() as u64, committed.size());
     assert_eq!(reading.size(), committed.size());
-    let path = home.folder.path().join("copy");
+    let path = fixture.dir.path().join("copy");
     std::fs::write(&path, &copy).expect("written");
-    let (copied, _lock) = read_only(&*home.disk, &path).expect("valid");
+    let (copied, _lock) = open_read_only(&*fixture.disk, &path).expect("valid");
     let model = Model::from([(
         "key",
         (0..300u16)
@@ -548,21 +555,21 @@ fn a_copy_of_a_committed_state_is_a_sound_file() {
 
 /// Reads a whole copy.
 fn read_copy(committed: &Committed) -> Vec<u8> {
-    let mut reading = Copy::of(committed).expect("the copy starts");
+    let mut reading = BackupReader::new(committed).expect("the copy starts");
     let mut copy = Vec::new();
     loop {
         match reading.read(32_768).expect("readable") {
-            piece if piece.is_empty() => return copy,
-            piece => copy.extend_from_slice(&piece),
+            chunk if chunk.is_empty() => return copy,
+            chunk => copy.extend_from_slice(&chunk),
         }
     }
 }
 
 /// Walking all pages first would delay the first bytes of a large file too long for the client.
 #[test]
-fn a_copy_begins_without_a_look_at_all_pages_and_is_the_same() {
-    let home = Home::new();
-    let mut store = home.create();
+fn copy_starts_without_a_page_walk_and_is_identical() {
+    let fixture = Fixture::new();
+    let mut store = fixture.create();
     let reader = store.committed().clone();
     file_with_holes(&mut store, &[300, 9000], 3);
     drop(reader);
@@ -571,11 +578,11 @@ fn a_copy_begins_without_a_look_at_all_pages_and_is_the_same() {
         batch.put("key", vec![round].into(), vec![round; 5000].into());
         store.commit(batch).expect("committed");
         let (opened, _lock) = {
-            let copy = home.folder.path().join("copy");
-            std::fs::copy(home.path(), &copy).expect("copied");
-            read_only(&*home.disk, &copy).expect("valid")
+            let copy = fixture.dir.path().join("copy");
+            std::fs::copy(fixture.path(), &copy).expect("copied");
+            open_read_only(&*fixture.disk, &copy).expect("valid")
         };
-        store.tell_free_pages();
+        store.record_free_pages();
         assert!(store.committed().size() > store.committed().size_in_use());
         assert!(
             read_copy(store.committed()) == read_copy(&opened),
@@ -584,11 +591,11 @@ fn a_copy_begins_without_a_look_at_all_pages_and_is_the_same() {
     }
     // Damage is found when a page is read, not before.
     let root = store.committed().meta().root.0;
-    let file = std::fs::OpenOptions::new().write(true).open(home.path());
+    let file = std::fs::OpenOptions::new().write(true).open(fixture.path());
     let header = [0xff; 16];
     std::os::unix::fs::FileExt::write_all_at(&file.expect("open"), &header, root * 4096)
         .expect("written");
-    assert!(Copy::of(store.committed()).is_ok());
+    assert!(BackupReader::new(store.committed()).is_ok());
 }
 
 proptest! {
@@ -596,12 +603,12 @@ proptest! {
 
     /// Keys with numeric prefixes, like revision keys: dense or sparse, and some with equal prefixes.
     #[test]
-    fn many_keys_are_found_like_one_after_the_other(
+    fn batch_lookup_matches_single_lookups(
         steps in prop::collection::vec((0..4u32, 0..3u64, 0..900usize), 1..2500),
         last in prop::sample::select(vec![1u64, 1 << 40, u64::MAX - 1]),
     ) {
-        let home = Home::new();
-        let mut store = home.create();
+        let fixture = Fixture::new();
+        let mut store = fixture.create();
         let mut batch = Batch::new();
         let mut keys = Vec::new();
         let (mut number, mut sub) = (7u64, 0u64);
@@ -625,9 +632,9 @@ proptest! {
             keys.reverse();
             let mut one_by_one = keys.iter().map(|key| bucket.get(key).expect("readable"));
             let all = bucket.get_each(&keys, |value| {
-                let value = value.map(|value| value.share());
+                let value = value.map(|value| value.to_shared());
                 assert_eq!(Some(value), one_by_one.next());
-                Ok::<_, Fault>(())
+                Ok::<_, StorageError>(())
             });
             all.expect("readable");
             prop_assert_eq!(one_by_one.next(), None);
@@ -638,11 +645,11 @@ proptest! {
 proptest! {
     /// Damage may go undetected. If the file is still valid, a batch lookup matches single lookups.
     #[test]
-    fn many_keys_are_looked_up_in_a_damaged_file(
+    fn batch_lookup_tolerates_a_damaged_file(
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
     ) {
-        let home = Home::new();
-        let mut store = home.create();
+        let fixture = Fixture::new();
+        let mut store = fixture.create();
         let pairs: Vec<(Bytes, Bytes)> = (0..300u64)
             .map(|number| {
                 let size = if number % 50 == 0 { 9000 } else { 300 };
@@ -655,12 +662,12 @@ proptest! {
             batch.put("key", key.clone(), value.clone());
         }
         let committed = store.commit(batch).expect("committed");
-        let file = std::fs::OpenOptions::new().write(true).open(home.path());
+        let file = std::fs::OpenOptions::new().write(true).open(fixture.path());
         let file = file.expect("open");
         let first = 2 * u64::from(PAGE_SIZE);
         let size = usize::try_from(committed.size() - first).expect("small");
-        for (place, byte) in damage {
-            let at = first + place.index(size) as u64;
+        for (position, byte) in damage {
+            let at = first + position.index(size) as u64;
             std::os::unix::fs::FileExt::write_all_at(&file, &[byte], at).expect("written");
         }
         let Ok(Some(bucket)) = committed.bucket("key") else {
@@ -668,8 +675,8 @@ proptest! {
         };
         let mut found = Vec::new();
         let all = bucket.get_each(pairs.iter().map(|(key, _)| key), |value| {
-            found.push(value.map(|value| value.share()));
-            Ok::<_, Fault>(())
+            found.push(value.map(|value| value.to_shared()));
+            Ok::<_, StorageError>(())
         });
         if check(&committed).is_ok() {
             all.expect("readable");
@@ -682,14 +689,14 @@ proptest! {
 
 #[test]
 fn database_can_have_a_bare_file_name() {
-    let home = Home::new();
+    let fixture = Fixture::new();
     // All other tests use absolute paths.
     let before = std::env::current_dir().expect("a working directory");
-    std::env::set_current_dir(home.folder.path()).expect("a directory");
-    let created = Store::create(home.disk.clone(), "db".as_ref()).map(drop);
-    let opened = Store::open(home.disk.clone(), "db".as_ref()).map(drop);
+    std::env::set_current_dir(fixture.dir.path()).expect("a directory");
+    let created = Store::create(fixture.disk.clone(), "db".as_ref()).map(drop);
+    let opened = Store::open(fixture.disk.clone(), "db".as_ref()).map(drop);
     std::env::set_current_dir(before).expect("a directory");
     created.expect("created");
     opened.expect("opened");
-    assert!(home.path().is_file());
+    assert!(fixture.path().is_file());
 }

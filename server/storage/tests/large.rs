@@ -15,14 +15,14 @@ use storage::{Batch, PAGE_SIZE, Store, Vacuum, check};
 
 const PAGE_BYTES: u64 = PAGE_SIZE as u64;
 /// Number of pages by which all pages are moved up.
-const LIFT: u64 = (50 << 30) / PAGE_BYTES;
+const SHIFT_PAGES: u64 = (50 << 30) / PAGE_BYTES;
 
 #[test]
-fn fifty_gibibytes_are_opened_written_and_given_back() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("db");
+fn sparse_50_gib_file_opens_and_shrinks() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("db");
     let pairs = write_small(&path);
-    lift(&path);
+    shift_pages(&path);
 
     let mut store = Store::open(Arc::new(RealDisk), &path).expect("opened");
     assert!(store.committed().size() > 50 << 30);
@@ -73,9 +73,9 @@ fn compare(store: &Store, pairs: &BTreeMap<Bytes, Bytes>) {
     assert!(found == *pairs, "the pairs differ from those written");
 }
 
-/// Moves every page except the two meta pages up by [`LIFT`] pages and adjusts all references. The space below becomes
+/// Moves every page except the two meta pages up by [`SHIFT_PAGES`] pages and adjusts all references. The space below becomes
 /// a hole.
-fn lift(path: &Path) {
+fn shift_pages(path: &Path) {
     let bytes = std::fs::read(path).expect("read");
     let pages: Vec<&[u8]> = bytes.chunks(PAGE_SIZE as usize).collect();
     let metas = [0, 1].map(|page| Meta::decode(pages[page]).expect("a meta page"));
@@ -84,8 +84,8 @@ fn lift(path: &Path) {
 
     let file = File::create(path).expect("created");
     for mut meta in metas {
-        meta.root.0 += LIFT;
-        meta.high_water.0 += LIFT;
+        meta.root.0 += SHIFT_PAGES;
+        meta.high_water.0 += SHIFT_PAGES;
         let at = meta.transaction % 2 * PAGE_BYTES;
         file.write_all_at(&meta.encode(), at).expect("written");
     }
@@ -99,8 +99,8 @@ fn lift(path: &Path) {
             false => 1,
         };
         let mut page = bytes[start..start + (length * PAGE_BYTES) as usize].to_vec();
-        lift_page(&mut page);
-        file.write_all_at(&page, (number + LIFT) * PAGE_BYTES)
+        shift_page(&mut page);
+        file.write_all_at(&page, (number + SHIFT_PAGES) * PAGE_BYTES)
             .expect("written");
         number += length;
     }
@@ -108,21 +108,21 @@ fn lift(path: &Path) {
     assert!(blocks * 512 < 64 << 20, "the file is sparse");
 }
 
-fn lift_page(page: &mut [u8]) {
+fn shift_page(page: &mut [u8]) {
     let mut header = PageHeader::decode(page).expect("a header");
     let kind = PageKind::from_flags(header.flags);
-    header.number.0 += LIFT;
+    header.number.0 += SHIFT_PAGES;
     header.encode(page);
     for index in 0..usize::from(header.count) {
         let element = HEADER_SIZE + index * ELEMENT_SIZE;
         match kind {
-            Some(PageKind::Branch) => add(page, element + 8),
+            Some(PageKind::Branch) => shift_page_number(page, element + 8),
             Some(PageKind::Leaf) if u32_at(page, element) & BUCKET_FLAG != 0 => {
                 let position = u32_at(page, element + 4) + u32_at(page, element + 8);
                 let root = element + position as usize;
                 // Root 0 marks an inline bucket.
                 if page[root..root + 8] != [0; 8] {
-                    add(page, root);
+                    shift_page_number(page, root);
                 }
             }
             _ => {}
@@ -130,10 +130,10 @@ fn lift_page(page: &mut [u8]) {
     }
 }
 
-/// Adds [`LIFT`] to the page number at `offset`.
-fn add(page: &mut [u8], offset: usize) {
+/// Adds [`SHIFT_PAGES`] to the page number at `offset`.
+fn shift_page_number(page: &mut [u8], offset: usize) {
     let number: &mut [u8; 8] = page[offset..].first_chunk_mut().expect("eight bytes");
-    *number = (u64::from_le_bytes(*number) + LIFT).to_le_bytes();
+    *number = (u64::from_le_bytes(*number) + SHIFT_PAGES).to_le_bytes();
 }
 
 fn u32_at(page: &[u8], offset: usize) -> u32 {

@@ -13,20 +13,20 @@ use storage::disk::real::RealDisk;
 use storage::{Batch, Committed, Store, Vacuum, check};
 
 /// The test of this file that runs under memcheck.
-const WORKLOAD: &str = "what_readers_hold_outlives_each_change_of_the_file";
+const WORKLOAD: &str = "reader_slices_stay_valid_across_file_changes";
 /// Exit code of memcheck when it finds an error. Failed tests have another code.
-const FOUND: i32 = 99;
+const MEMCHECK_ERROR_CODE: i32 = 99;
 
 #[test]
-fn memcheck_finds_nothing_wrong_with_what_readers_hold() {
+fn reader_workload_passes_memcheck() {
     let Some(checked) = under_memcheck(WORKLOAD) else {
         return;
     };
-    let told = String::from_utf8_lossy(&checked.stdout);
-    let found = String::from_utf8_lossy(&checked.stderr);
-    assert_ne!(checked.status.code(), Some(FOUND), "{found}");
-    let passed = checked.status.success() && told.contains("1 passed");
-    assert!(passed, "{}: {told}\n{found}", checked.status);
+    let stdout = String::from_utf8_lossy(&checked.stdout);
+    let stderr = String::from_utf8_lossy(&checked.stderr);
+    assert_ne!(checked.status.code(), Some(MEMCHECK_ERROR_CODE), "{stderr}");
+    let passed = checked.status.success() && stdout.contains("1 passed");
+    assert!(passed, "{}: {stdout}\n{stderr}", checked.status);
 }
 
 /// Runs a test of this file under memcheck. Without valgrind it prints a notice and returns `None`; in CI that is a
@@ -34,7 +34,10 @@ fn memcheck_finds_nothing_wrong_with_what_readers_hold() {
 fn under_memcheck(test: &str) -> Option<Output> {
     let this = env::current_exe().expect("a test is a program");
     let output = Command::new("valgrind")
-        .args(["--quiet", &format!("--error-exitcode={FOUND}")])
+        .args([
+            "--quiet",
+            &format!("--error-exitcode={MEMCHECK_ERROR_CODE}"),
+        ])
         .args(["--leak-check=full", "--show-leak-kinds=definite"])
         .arg("--errors-for-leak-kinds=definite")
         .arg(this)
@@ -42,11 +45,11 @@ fn under_memcheck(test: &str) -> Option<Output> {
         .output();
     match output {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            let said =
+            let message =
                 "SKIPPED memcheck of disk/map.rs: valgrind is missing; `make deps` installs it\n";
-            assert!(env::var_os("CI").is_none(), "{said}");
+            assert!(env::var_os("CI").is_none(), "{message}");
             // Bypass the test harness, which captures the output.
-            let _ = std::io::stderr().write_all(said.as_bytes());
+            let _ = std::io::stderr().write_all(message.as_bytes());
             None
         }
         output => Some(output.expect("valgrind can be run")),
@@ -65,32 +68,33 @@ const REWRITES: u32 = 3;
 const VACUUMS_MAX: u32 = 5;
 
 #[test]
-fn what_readers_hold_outlives_each_change_of_the_file() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("db");
+fn reader_slices_stay_valid_across_file_changes() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let path = dir.path().join("db");
     let size = || fs::metadata(&path).expect("exists").len();
     let mut store = Store::create(Arc::new(RealDisk), &path).expect("made");
     // Unbuffered, because a slow reader would keep the file from shrinking.
     let (states, received) = sync_channel(0);
     let reader = thread::spawn(|| read_all(received));
-    let show = |committed: Committed| states.send(committed).expect("the reader is running");
+    let send_to_reader =
+        |committed: Committed| states.send(committed).expect("the reader is running");
 
     for round in 0..ROUNDS {
-        show(store.commit(filled(round)).expect("committed"));
+        send_to_reader(store.commit(fill_batch(round)).expect("committed"));
     }
     let grown = size();
-    show(store.commit(emptied()).expect("committed"));
+    send_to_reader(store.commit(delete_batch()).expect("committed"));
     for _ in 0..VACUUMS_MAX {
         let mut vacuum = Vacuum::new(store.committed(), false);
         while !vacuum.is_done() {
-            show(store.vacuum(&mut vacuum, 64).expect("committed"));
+            send_to_reader(store.vacuum(&mut vacuum, 64).expect("committed"));
         }
     }
     let shrunk = size();
     assert!(shrunk + (16 << 20) < grown, "{grown} became {shrunk} bytes");
     // A rewrite must free its memory. It once leaked the names of all buckets.
     for _ in 0..REWRITES {
-        show(store.rewrite().expect("rewritten"));
+        send_to_reader(store.rewrite().expect("rewritten"));
     }
     check(store.committed()).expect("valid");
     drop(states);
@@ -125,7 +129,7 @@ fn compare((key, value): &(Bytes, Bytes)) {
     // Check every sector.
     let differs = (0..value.len())
         .step_by(500)
-        .find(|place| value[*place] != expected[*place]);
+        .find(|offset| value[*offset] != expected[*offset]);
     assert_eq!(differs, None, "key {number}");
 }
 
@@ -134,7 +138,7 @@ fn value_of(number: u32) -> Bytes {
     vec![number as u8 | 1; size].into()
 }
 
-fn filled(round: u32) -> Batch {
+fn fill_batch(round: u32) -> Batch {
     let mut batch = Batch::new();
     for number in round * KEYS..(round + 1) * KEYS {
         batch.put("key", key_of(number), value_of(number));
@@ -143,7 +147,7 @@ fn filled(round: u32) -> Batch {
 }
 
 /// Keeps only the newest keys, which are at the end of the file.
-fn emptied() -> Batch {
+fn delete_batch() -> Batch {
     let mut batch = Batch::new();
     for number in 0..(ROUNDS - 1) * KEYS {
         batch.delete("key", key_of(number));

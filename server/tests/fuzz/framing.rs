@@ -38,7 +38,7 @@ fn take<'a>(bytes: &mut &'a [u8], length: usize) -> &'a [u8] {
     taken
 }
 
-fn length(bytes: &[u8]) -> usize {
+fn read_le(bytes: &[u8]) -> usize {
     bytes
         .iter()
         .rev()
@@ -50,7 +50,7 @@ pub(crate) fn unframe_log(mut segment: &[u8]) -> Vec<u8> {
     let mut records = Vec::new();
     loop {
         let head = take(&mut segment, 8);
-        let size = length(&head[..7.min(head.len())]);
+        let size = read_le(&head[..7.min(head.len())]);
         if size == 0 {
             return records;
         }
@@ -68,7 +68,7 @@ pub(crate) fn frame_log(mut records: &[u8], crc: &mut u32) -> Vec<u8> {
     let mut segment = Vec::new();
     while let [kind, ..] = records {
         take(&mut records, 1);
-        let size = length(take(&mut records, 2));
+        let size = read_le(take(&mut records, 2));
         let data = take(&mut records, size);
         *crc = crc32c::crc32c_append(*crc, data);
         let record = LogRecord {
@@ -128,7 +128,7 @@ pub(crate) fn frame_backup(mut database: Vec<u8>) -> Vec<u8> {
 
 /// Packs a folder into one input: for each file `kind u8, length of name u8, length u16, name, content`. A kind of
 /// 128 or more is a folder, which has no content.
-pub(crate) fn pack_folder<'a>(files: impl IntoIterator<Item = (&'a str, Vec<u8>)>) -> Vec<u8> {
+pub(crate) fn pack_dir<'a>(files: impl IntoIterator<Item = (&'a str, Vec<u8>)>) -> Vec<u8> {
     let mut packed = Vec::new();
     for (name, content) in files {
         packed.push(0);
@@ -142,17 +142,17 @@ pub(crate) fn pack_folder<'a>(files: impl IntoIterator<Item = (&'a str, Vec<u8>)
 
 /// Creates the folder from such an input, replacing the existing one. `frame` wraps the content in frames. Returns
 /// whether it contains folders, which may have names of files.
-pub(crate) fn unpack_folder(
-    folder: &Path,
+pub(crate) fn unpack_dir(
+    dir: &Path,
     mut packed: &[u8],
     mut frame: impl FnMut(&[u8]) -> Vec<u8>,
 ) -> bool {
-    let mut has_folders = false;
-    let _ = fs::remove_dir_all(folder);
-    fs::create_dir_all(folder).expect("made");
+    let mut has_dirs = false;
+    let _ = fs::remove_dir_all(dir);
+    fs::create_dir_all(dir).expect("made");
     while let [kind, name_length, ..] = packed {
         take(&mut packed, 2);
-        let size = length(take(&mut packed, 2));
+        let size = read_le(take(&mut packed, 2));
         let name = take(&mut packed, usize::from(*name_length));
         let content = frame(take(&mut packed, size));
         if name.is_empty()
@@ -162,15 +162,15 @@ pub(crate) fn unpack_folder(
         {
             continue;
         }
-        let path = folder.join(OsStr::from_bytes(name));
+        let path = dir.join(OsStr::from_bytes(name));
         // If a name occurs twice, once for a folder, the first one stays.
         let _ = match kind {
             128.. => {
-                has_folders = true;
+                has_dirs = true;
                 fs::create_dir(&path)
             }
             _ => fs::write(&path, content),
         };
     }
-    has_folders
+    has_dirs
 }

@@ -10,28 +10,28 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// An input that takes longer counts as a hang. The slowest known one takes a few milliseconds.
-const HANG: Duration = Duration::from_secs(60);
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 /// An allocation that would exceed the memory in use at the start by this much is refused, which ends the process:
 /// the machine must survive the test.
-const REFUSED_BYTES: usize = 1 << 30;
+const ALLOCATION_BYTES_MAX: usize = 1 << 30;
 
 /// The system allocator, with usage counters.
-pub(crate) struct Counting;
+pub(crate) struct CountingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
-static AT_HAND: Mutex<Option<AtHand>> = Mutex::new(None);
+static CURRENT_INPUT: Mutex<Option<CurrentInput>> = Mutex::new(None);
 
 /// The input that is being read.
 #[derive(Clone, Copy)]
-struct AtHand {
+struct CurrentInput {
     target: &'static str,
     seed: u64,
-    begun: Instant,
+    started: Instant,
 }
 
 /// Decodes one input under monitoring; returns the result of `read` and its peak memory in bytes.
@@ -39,17 +39,24 @@ struct AtHand {
     clippy::disallowed_methods,
     reason = "it only detects hangs; no result depends on the time"
 )]
-pub(crate) fn watched<T>(target: &'static str, seed: u64, read: impl FnOnce() -> T) -> (T, usize) {
+pub(crate) fn monitored<T>(
+    target: &'static str,
+    seed: u64,
+    read: impl FnOnce() -> T,
+) -> (T, usize) {
     let before = LIVE.load(Ordering::Relaxed);
     PEAK.store(before, Ordering::Relaxed);
-    LIMIT.store(before.saturating_add(REFUSED_BYTES), Ordering::Relaxed);
-    *AT_HAND.lock().expect("no panic holds it") = Some(AtHand {
+    LIMIT.store(
+        before.saturating_add(ALLOCATION_BYTES_MAX),
+        Ordering::Relaxed,
+    );
+    *CURRENT_INPUT.lock().expect("no panic holds it") = Some(CurrentInput {
         target,
         seed,
-        begun: Instant::now(),
+        started: Instant::now(),
     });
     let result = read();
-    *AT_HAND.lock().expect("no panic holds it") = None;
+    *CURRENT_INPUT.lock().expect("no panic holds it") = None;
     LIMIT.store(usize::MAX, Ordering::Relaxed);
     let peak = PEAK.load(Ordering::Relaxed);
     (result, peak.saturating_sub(before))
@@ -60,19 +67,21 @@ pub(crate) fn start_watchdog() {
     thread::spawn(|| {
         loop {
             thread::sleep(Duration::from_secs(1));
-            let at_hand = *AT_HAND.lock().expect("no panic holds it");
-            if let Some(at_hand) = at_hand.filter(|at_hand| at_hand.begun.elapsed() > HANG) {
-                at_hand.tell("hangs");
+            let current = *CURRENT_INPUT.lock().expect("no panic holds it");
+            if let Some(current) =
+                current.filter(|current| current.started.elapsed() > HANG_TIMEOUT)
+            {
+                current.report("hangs");
                 std::process::abort();
             }
         }
     });
 }
 
-impl AtHand {
+impl CurrentInput {
     /// Bypasses the capture of the tests' output, and does not allocate.
-    fn tell(self, what: &str) {
-        let AtHand { target, seed, .. } = self;
+    fn report(self, what: &str) {
+        let CurrentInput { target, seed, .. } = self;
         let mut text = [0; 200];
         let mut rest = &mut text[..];
         let _ = writeln!(rest, "{target} {what}; reproduce with FUZZ_INPUT={seed}");
@@ -82,23 +91,25 @@ impl AtHand {
 }
 
 /// Records an allocation; false if it exceeds the limit.
-fn ask(more: usize) -> bool {
-    let live = LIVE.fetch_add(more, Ordering::Relaxed).saturating_add(more);
+fn record_alloc(bytes: usize) -> bool {
+    let live = LIVE
+        .fetch_add(bytes, Ordering::Relaxed)
+        .saturating_add(bytes);
     PEAK.fetch_max(live, Ordering::Relaxed);
     let is_within = live <= LIMIT.load(Ordering::Relaxed);
     if !is_within {
-        LIVE.fetch_sub(more, Ordering::Relaxed);
-        if let Ok(at_hand) = AT_HAND.try_lock()
-            && let Some(at_hand) = *at_hand
+        LIVE.fetch_sub(bytes, Ordering::Relaxed);
+        if let Ok(current) = CURRENT_INPUT.try_lock()
+            && let Some(current) = *current
         {
-            at_hand.tell("allocates more than 1 GiB of memory");
+            current.report("allocates more than 1 GiB of memory");
         }
     }
     is_within
 }
 
-fn give(less: usize) {
-    LIVE.fetch_sub(less, Ordering::Relaxed);
+fn record_free(bytes: usize) {
+    LIVE.fetch_sub(bytes, Ordering::Relaxed);
 }
 
 #[expect(
@@ -107,9 +118,9 @@ fn give(less: usize) {
 )]
 // SAFETY: every call goes to the system's allocator with its own arguments, or returns null, which means that
 // there is no memory. Counting allocates nothing and does not unwind.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match ask(layout.size()) {
+        match record_alloc(layout.size()) {
             // SAFETY: the caller upholds the contract of this very call.
             true => unsafe { System.alloc(layout) },
             false => std::ptr::null_mut(),
@@ -117,7 +128,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        match ask(layout.size()) {
+        match record_alloc(layout.size()) {
             // SAFETY: as above.
             true => unsafe { System.alloc_zeroed(layout) },
             false => std::ptr::null_mut(),
@@ -125,16 +136,16 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        give(layout.size());
+        record_free(layout.size());
         // SAFETY: as above; all memory handed out is the system's.
         unsafe { System.dealloc(memory, layout) }
     }
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if !ask(size.saturating_sub(layout.size())) {
+        if !record_alloc(size.saturating_sub(layout.size())) {
             return std::ptr::null_mut();
         }
-        give(layout.size().saturating_sub(size));
+        record_free(layout.size().saturating_sub(size));
         // SAFETY: as above; all memory handed out is the system's.
         unsafe { System.realloc(memory, layout, size) }
     }

@@ -17,9 +17,9 @@ mod targets;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use dice::{Dice, changed};
-use instruments::{start_watchdog, watched};
-use targets::{Target, targets};
+use dice::{Rng, mutated_input};
+use instruments::{monitored, start_watchdog};
+use targets::{FuzzTarget, targets};
 
 /// Time for all targets in an ordinary test run.
 const SECONDS: u64 = 20;
@@ -39,7 +39,7 @@ const MEMORY_BYTES_BASE: usize = (1 << 20) + (64 << 10);
     clippy::disallowed_methods,
     reason = "the given time decides how much is tested"
 )]
-fn nothing_that_comes_from_outside_brings_a_decoder_down() {
+fn decoders_survive_mutated_input() {
     let number = |name| {
         std::env::var(name).ok().map(|text| {
             let number: Result<u64, _> = text.parse();
@@ -51,61 +51,61 @@ fn nothing_that_comes_from_outside_brings_a_decoder_down() {
         None => (SECONDS, INPUTS_MAX),
     };
     let seed = number("FUZZ_SEED").unwrap_or(20_261_126);
-    check_instruments();
+    check_monitors();
     start_watchdog();
-    let (mut targets, _place) = targets();
+    let (mut targets, _scratch) = targets();
     if let Ok(part) = std::env::var("FUZZ_TARGET") {
         targets.retain(|target| target.name.contains(&part));
     }
     assert!(!targets.is_empty(), "FUZZ_TARGET matches no target");
     let share = Duration::from_millis(seconds * 1000 / targets.len() as u64);
     for target in &targets {
-        for sound in &target.sound {
-            let taken = (target.read)(sound);
-            assert!(taken, "{} rejects a valid input", target.name);
+        for input in &target.corpus {
+            let accepted = (target.read)(input);
+            assert!(accepted, "{} rejects a valid input", target.name);
         }
         if let Some(seed) = number("FUZZ_INPUT") {
-            attempt(target, seed);
+            run_input(target, seed);
             continue;
         }
-        let mut dice = Dice(seed);
-        let begun = Instant::now();
-        let (mut tried, mut taken) = (0, 0);
-        while tried < INPUTS_MIN || tried < inputs_max && begun.elapsed() < share {
-            taken += u64::from(attempt(target, dice.word()));
+        let mut rng = Rng(seed);
+        let started = Instant::now();
+        let (mut tried, mut accepted) = (0, 0);
+        while tried < INPUTS_MIN || tried < inputs_max && started.elapsed() < share {
+            accepted += u64::from(run_input(target, rng.next_u64()));
             tried += 1;
         }
-        println!("{}: {tried} inputs, {taken} of them taken", target.name);
+        println!("{}: {tried} inputs, {accepted} of them taken", target.name);
     }
 }
 
 /// Creates the input of `seed` and reads it; returns whether it was accepted.
-fn attempt(target: &Target, seed: u64) -> bool {
-    let input = changed(&target.sound, &mut Dice(seed));
+fn run_input(target: &FuzzTarget, seed: u64) -> bool {
+    let input = mutated_input(&target.corpus, &mut Rng(seed));
     let read = || catch_unwind(AssertUnwindSafe(|| (target.read)(&input)));
-    let (result, held) = watched(target.name, seed, read);
-    let again = format!("{}; reproduce with FUZZ_INPUT={seed}", target.name);
-    let Ok(taken) = result else {
+    let (result, peak) = monitored(target.name, seed, read);
+    let reproduce = format!("{}; reproduce with FUZZ_INPUT={seed}", target.name);
+    let Ok(accepted) = result else {
         let hexadecimal: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
-        panic!("panics over {hexadecimal}: {again}");
+        panic!("panics over {hexadecimal}: {reproduce}");
     };
     let bound = MEMORY_BYTES_BASE + target.memory_per_byte * input.len();
     assert!(
-        held <= bound,
-        "{} bytes of input took {held} bytes of memory, more than {bound}: {again}",
+        peak <= bound,
+        "{} bytes of input took {peak} bytes of memory, more than {bound}: {reproduce}",
         input.len()
     );
-    taken
+    accepted
 }
 
 /// Checks that the memory monitor counts allocations correctly.
-fn check_instruments() {
-    let (bytes, held) = watched("the test itself", 0, || {
+fn check_monitors() {
+    let (bytes, peak) = monitored("the test itself", 0, || {
         let mut bytes = vec![1u8; 3 << 20];
         bytes.resize(5 << 20, 1);
         drop(vec![1u8; 2 << 20]);
         bytes.len()
     });
     assert_eq!(bytes, 5 << 20);
-    assert!((7 << 20..9 << 20).contains(&held), "counted {held} bytes");
+    assert!((7 << 20..9 << 20).contains(&peak), "counted {peak} bytes");
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use consensus::{
-    AppendWriter, ConfigurationChange, ConfigurationChangeKind, Envelope, NodeId, write_sized,
-    write_sized_heartbeat,
+    AppendWriter, ConfigurationChange, ConfigurationChangeKind, Envelope, NodeId,
+    write_length_prefixed, write_length_prefixed_heartbeat,
 };
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Operation;
@@ -15,7 +15,7 @@ use proto::etcdserverpb::{
     AuthUserAddRequest, Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
     PutRequest, RequestOp, TxnRequest,
 };
-use state_machine::{Settings, StateMachine};
+use state_machine::{StateMachine, StateMachineSettings};
 use storage::Store;
 use storage::disk::real::RealDisk;
 use storage::raft_snapshot::RaftSnapshot;
@@ -25,7 +25,7 @@ use crate::dice::INPUT_BYTES_MAX;
 
 pub(crate) const PAGE_BYTES: usize = 4096;
 
-pub(crate) const SETTINGS: Settings = Settings {
+pub(crate) const SETTINGS: StateMachineSettings = StateMachineSettings {
     lease_ttl_min: 1,
     persist_lease_checkpoints: false,
     learners_max: 1,
@@ -35,7 +35,7 @@ pub(crate) const SETTINGS: Settings = Settings {
 pub(crate) const LOG_OPTIONS: wal::Options = wal::Options {
     segment_size: 1024,
     zeros_ahead: 0,
-    preparation: wal::Preparation::Inline,
+    fill_mode: wal::ZeroFillMode::Inline,
 };
 
 /// Entries of the log.
@@ -85,7 +85,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
 }
 
 /// A membership change.
-pub(crate) fn change() -> ConfigurationChange {
+pub(crate) fn conf_change() -> ConfigurationChange {
     ConfigurationChange {
         id: 7,
         kind: ConfigurationChangeKind::AddLearnerNode,
@@ -99,7 +99,7 @@ pub(crate) fn database(path: &Path) -> Vec<u8> {
     let mut store = Store::create(Arc::new(RealDisk), path).expect("made");
     let mut machine = StateMachine::open(store.committed().clone(), SETTINGS).expect("empty");
     for (index, request) in (1..).zip(requests().into_iter().cycle().take(40)) {
-        let position = state_machine::Position { index, term: 1 };
+        let position = state_machine::LogPosition { index, term: 1 };
         machine.apply(position, &request.into()).expect("sound");
     }
     store.commit(machine.take_batch()).expect("committed");
@@ -115,14 +115,14 @@ pub(crate) fn database(path: &Path) -> Vec<u8> {
     bytes
 }
 
-/// The segments of a log made in `folder`, with their names.
-pub(crate) fn log(folder: &Path) -> Vec<(String, Vec<u8>)> {
+/// The segments of a log made in `dir`, with their names.
+pub(crate) fn log(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let metadata = wal::Metadata {
         node_id: wal::NodeId(1),
         cluster_id: wal::ClusterId(2),
     };
     let disk = Arc::new(RealDisk);
-    let mut log = wal::Log::create(disk, folder, metadata, &[], LOG_OPTIONS).expect("made");
+    let mut log = wal::Log::create(disk, dir, metadata, &[], LOG_OPTIONS).expect("made");
     for (index, data) in (1..80).zip(requests().into_iter().cycle()) {
         let entry = wal::Entry {
             kind: wal::EntryKind::Normal,
@@ -137,22 +137,22 @@ pub(crate) fn log(folder: &Path) -> Vec<(String, Vec<u8>)> {
         };
         log.append(&[entry], Some(&state)).expect("appended");
         if index == 60 {
-            log.save_snapshot(&state_at(9).mark()).expect("marked");
+            log.save_snapshot(&snapshot_at(9).mark()).expect("marked");
         }
     }
     log.sync().expect("synced");
     drop(log);
-    let segments = files(folder, "wal");
+    let segments = files(dir, "wal");
     assert!(segments.len() > 2, "{} segments", segments.len());
     segments
 }
 
 /// The files with this extension, ordered by name.
-fn files(folder: &Path, ending: &str) -> Vec<(String, Vec<u8>)> {
-    let files = fs::read_dir(folder).expect("readable");
+fn files(dir: &Path, extension: &str) -> Vec<(String, Vec<u8>)> {
+    let files = fs::read_dir(dir).expect("readable");
     let mut files: Vec<_> = files
         .map(|file| file.expect("readable").path())
-        .filter(|path| path.extension() == Some(ending.as_ref()))
+        .filter(|path| path.extension() == Some(extension.as_ref()))
         .map(|path| {
             let name = path.file_name().expect("a name").to_str().expect("text");
             (name.to_owned(), fs::read(&path).expect("readable"))
@@ -162,7 +162,7 @@ fn files(folder: &Path, ending: &str) -> Vec<(String, Vec<u8>)> {
     files
 }
 
-fn state_at(index: u64) -> RaftSnapshot {
+fn snapshot_at(index: u64) -> RaftSnapshot {
     RaftSnapshot {
         index: wal::Index(index),
         term: wal::Term(1),
@@ -174,13 +174,13 @@ fn state_at(index: u64) -> RaftSnapshot {
     }
 }
 
-/// Two raft snapshots, made in `folder`, with their names.
-pub(crate) fn snapshots(folder: &Path) -> Vec<(String, Vec<u8>)> {
-    fs::create_dir_all(folder).expect("made");
+/// Two raft snapshots, made in `dir`, with their names.
+pub(crate) fn snapshots(dir: &Path) -> Vec<(String, Vec<u8>)> {
+    fs::create_dir_all(dir).expect("made");
     for index in [9, 12] {
-        state_at(index).save(&RealDisk, folder).expect("saved");
+        snapshot_at(index).save(&RealDisk, dir).expect("saved");
     }
-    files(folder, "snap")
+    files(dir, "snap")
 }
 
 /// `raftpb.Message`, as far as needed here.
@@ -300,8 +300,8 @@ pub(crate) fn message_streams(snapshot: &[u8]) -> Vec<Vec<u8>> {
     let mut stream = BytesMut::new();
     for message in peer_messages(snapshot) {
         let envelope = Envelope::decode(message.into()).expect("sound");
-        write_sized(&envelope, &mut stream);
-        write_sized_heartbeat(&mut stream);
+        write_length_prefixed(&envelope, &mut stream);
+        write_length_prefixed_heartbeat(&mut stream);
     }
     vec![stream.to_vec()]
 }

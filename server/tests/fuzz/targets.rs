@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use consensus::{
     AppendReader, ConfState, ConfigurationChange, Entry, EntryKind, Envelope, Frame, HardState,
-    Index, Initial, MalformedMessage, Node, NodeId, Options, SnapshotMark, Term, read_sized,
+    Index, InitialState, MalformedMessage, Node, NodeId, Options, SnapshotMark, Term,
+    read_length_prefixed,
 };
 use holdfast::commands::{HashCheck, check_backup};
 use holdfast::config::Config;
@@ -17,89 +18,89 @@ use mvcc::KeyValue;
 use state_machine::{Command, StateMachine};
 use storage::disk::real::RealDisk;
 use storage::raft_snapshot::{self, RaftSnapshotName};
-use storage::{Fault, Store, check, wal};
+use storage::{StorageError, Store, check, wal};
 use tempfile::TempDir;
 
 use crate::framing::{
-    frame_backup, frame_database, frame_log, frame_snapshot, pack_folder, unframe_log,
-    unframe_snapshot, unpack_folder,
+    frame_backup, frame_database, frame_log, frame_snapshot, pack_dir, unframe_log,
+    unframe_snapshot, unpack_dir,
 };
 use crate::sound::{self, LOG_OPTIONS, PAGE_BYTES, SETTINGS};
 
 /// Reads an input; false if it is rejected.
-type Read = dyn Fn(&[u8]) -> bool;
+type DecodeFn = dyn Fn(&[u8]) -> bool;
 
 /// A decoder, with valid inputs to start from.
-pub(crate) struct Target {
+pub(crate) struct FuzzTarget {
     pub(crate) name: &'static str,
-    pub(crate) sound: Vec<Vec<u8>>,
+    pub(crate) corpus: Vec<Vec<u8>>,
     /// Bytes of memory for each byte of an input.
     pub(crate) memory_per_byte: usize,
-    pub(crate) read: Box<Read>,
+    pub(crate) read: Box<DecodeFn>,
 }
 
 /// Enough for most decoders.
 const MEMORY_PER_BYTE: usize = 16;
 /// An empty submessage takes two bytes, and as much memory as one with all its fields.
-const MEMORY_PER_BYTE_OF_PARTS: usize = 300;
+const MEMORY_PER_BYTE_NESTED: usize = 300;
 
-impl Target {
+impl FuzzTarget {
     fn new(
         name: &'static str,
-        sound: Vec<Vec<u8>>,
+        corpus: Vec<Vec<u8>>,
         read: impl Fn(&[u8]) -> bool + 'static,
-    ) -> Target {
-        Target {
+    ) -> FuzzTarget {
+        FuzzTarget {
             name,
-            sound,
+            corpus,
             memory_per_byte: MEMORY_PER_BYTE,
             read: Box::new(read),
         }
     }
 
-    fn of_parts(self) -> Target {
-        Target {
-            memory_per_byte: MEMORY_PER_BYTE_OF_PARTS,
+    fn with_nested_messages(self) -> FuzzTarget {
+        FuzzTarget {
+            memory_per_byte: MEMORY_PER_BYTE_NESTED,
             ..self
         }
     }
 }
 
 /// All targets, and the folder that their files are in.
-pub(crate) fn targets() -> (Vec<Target>, Place) {
-    let place = Place::new();
+pub(crate) fn targets() -> (Vec<FuzzTarget>, ScratchDir) {
+    let scratch = ScratchDir::new();
     let mut targets = messages();
     targets.push(http2_frames());
-    targets.extend(peer_messages(&place));
-    targets.extend(texts(&place));
-    targets.extend(raft_snapshots(&place));
-    targets.extend(logs(&place));
-    targets.extend(databases(&place));
-    (targets, place)
+    targets.extend(peer_messages(&scratch));
+    targets.extend(texts(&scratch));
+    targets.extend(raft_snapshots(&scratch));
+    targets.extend(logs(&scratch));
+    targets.extend(databases(&scratch));
+    (targets, scratch)
 }
 
 /// A folder for all files, removed when this is dropped.
-pub(crate) struct Place(TempDir);
+pub(crate) struct ScratchDir(TempDir);
 
-impl Place {
-    fn new() -> Place {
+impl ScratchDir {
+    fn new() -> ScratchDir {
         // In memory if possible: durability is of no use here.
-        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        Place(folder.expect("a temporary folder"))
+        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        ScratchDir(dir.expect("a temporary folder"))
     }
 
-    fn at(&self, name: &str) -> PathBuf {
+    fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 }
 
-fn messages() -> Vec<Target> {
+fn messages() -> Vec<FuzzTarget> {
     vec![
-        Target::new("an entry of the log", sound::requests(), |bytes| {
+        FuzzTarget::new("an entry of the log", sound::requests(), |bytes| {
             Command::decode(&Bytes::copy_from_slice(bytes)).is_ok()
         })
-        .of_parts(),
-        Target::new(
+        .with_nested_messages(),
+        FuzzTarget::new(
             "a record of a key",
             vec![
                 b"\x0a\x03foo\x10\x02\x18\x02\x20\x01\x2a\x03bar\x30\x07".to_vec(),
@@ -107,22 +108,23 @@ fn messages() -> Vec<Target> {
             ],
             |bytes| KeyValue::decode(Bytes::copy_from_slice(bytes)).is_ok(),
         ),
-        Target::new(
+        FuzzTarget::new(
             "a change of the members",
-            vec![sound::change().encode().to_vec()],
+            vec![sound::conf_change().encode().to_vec()],
             |bytes| {
                 let Ok(change) = ConfigurationChange::decode(&Bytes::copy_from_slice(bytes)) else {
                     return false;
                 };
                 let context = change.context.unwrap_or_default();
-                state_machine::member_change(change.kind as i32, change.node_id.0, &context).is_ok()
+                state_machine::decode_member_change(change.kind as i32, change.node_id.0, &context)
+                    .is_ok()
             },
         ),
     ]
 }
 
 /// The HTTP/2 frames of a client, after the connection preface.
-fn http2_frames() -> Target {
+fn http2_frames() -> FuzzTarget {
     let settings = [&[0, 0, 6, 4, 0, 0, 0, 0, 0][..], &[0, 4, 0, 0, 255, 255]].concat();
     // POST, http, a path in a literal field that is added to the table, and the same by its index.
     let path = b"/etcdserverpb.KV/Put";
@@ -145,7 +147,7 @@ fn http2_frames() -> Target {
         connection_window: 1 << 17,
         head_bytes: 1 << 14,
     };
-    Target::new(
+    FuzzTarget::new(
         "a client's HTTP/2 frames",
         vec![calls.concat()],
         move |bytes| {
@@ -154,26 +156,26 @@ fn http2_frames() -> Target {
             let is_good = connection.receive(&mut input, &mut events).is_ok();
             for event in events {
                 if let transport::Event::Request { stream, .. } = event {
-                    connection.head(stream, 200, std::iter::empty(), false);
-                    connection.data(stream, Bytes::from_static(&[7; 100]), true);
+                    connection.send_headers(stream, 200, std::iter::empty(), false);
+                    connection.send_data(stream, Bytes::from_static(&[7; 100]), true);
                 }
             }
             connection.fill(1 << 16);
             is_good
         },
     )
-    .of_parts()
+    .with_nested_messages()
 }
 
-fn peer_messages(place: &Place) -> Vec<Target> {
-    let (_, file) = sound::snapshots(&place.at("s-peer")).swap_remove(0);
+fn peer_messages(scratch: &ScratchDir) -> Vec<FuzzTarget> {
+    let (_, file) = sound::snapshots(&scratch.path("s-peer")).swap_remove(0);
     let snapshot = unframe_snapshot(&file);
     let append_reader = || {
         let mut reader = AppendReader::new(NodeId(2), NodeId(1));
         move |received: &mut BytesMut| reader.read(received)
     };
     vec![
-        Target::new(
+        FuzzTarget::new(
             "a message of a member",
             sound::peer_messages(&snapshot),
             |bytes| {
@@ -186,19 +188,19 @@ fn peer_messages(place: &Place) -> Vec<Target> {
                 step(envelope)
             },
         )
-        .of_parts(),
-        Target::new(
+        .with_nested_messages(),
+        FuzzTarget::new(
             "the stream for entries",
             sound::append_streams(),
             move |bytes| read_stream(bytes, append_reader),
         )
-        .of_parts(),
-        Target::new(
+        .with_nested_messages(),
+        FuzzTarget::new(
             "the stream of messages",
             sound::message_streams(&snapshot),
-            |bytes| read_stream(bytes, || read_sized),
+            |bytes| read_stream(bytes, || read_length_prefixed),
         )
-        .of_parts(),
+        .with_nested_messages(),
     ]
 }
 
@@ -211,7 +213,7 @@ fn step(envelope: Envelope) -> bool {
         index: Index(index),
         data: Bytes::from_static(b"x"),
     };
-    let initial = Initial {
+    let initial = InitialState {
         hard_state: HardState {
             term: Term(2),
             vote: 0,
@@ -236,8 +238,8 @@ fn step(envelope: Envelope) -> bool {
         applied: Index(4),
     };
     let mut node = Node::new(&options, initial).expect("sound");
-    let is_taken = node.step(envelope).is_ok();
-    while let Some(work) = node.work() {
+    let is_accepted = node.step(envelope).is_ok();
+    while let Some(work) = node.next_work() {
         node.persisted(work.number);
         if let Some(snapshot) = work.snapshot {
             node.applied(snapshot.mark.index);
@@ -246,7 +248,7 @@ fn step(envelope: Envelope) -> bool {
             node.applied(last.index);
         }
     }
-    is_taken
+    is_accepted
 }
 
 /// Reads a stream that arrives in one piece, and in two: the frames must be the same.
@@ -255,11 +257,11 @@ where
     R: FnMut(&mut BytesMut) -> Result<Option<Frame>, MalformedMessage>,
 {
     // Only their number and a checksum, so that the test itself uses little memory.
-    let read = |pieces: [&[u8]; 2]| {
+    let read = |chunks: [&[u8]; 2]| {
         let (mut reader, mut received) = (new_reader(), BytesMut::new());
         let (mut count, mut sum) = (0, 0);
-        for piece in pieces {
-            received.extend_from_slice(piece);
+        for chunk in chunks {
+            received.extend_from_slice(chunk);
             loop {
                 match reader(&mut received) {
                     Ok(Some(Frame::Heartbeat)) => sum = crc32c::crc32c_append(sum, b"lives"),
@@ -280,10 +282,10 @@ where
     whole.2
 }
 
-fn texts(place: &Place) -> Vec<Target> {
-    let file = place.at("config.yml");
+fn texts(scratch: &ScratchDir) -> Vec<FuzzTarget> {
+    let file = scratch.path("config.yml");
     vec![
-        Target::new(
+        FuzzTarget::new(
             "a request of the JSON gateway",
             vec![
                 br#"{"compare":[{"key":"YQ==","target":"VERSION","version":"3"}],"success":[{"request_put":{"key":"YQ==","value":"Yg==","lease":"7"}}]}"#.to_vec(),
@@ -295,8 +297,8 @@ fn texts(place: &Place) -> Vec<Target> {
                 gateway_frame("etcdserverpb.KV", "Txn", bytes, true).is_ok()
             },
         )
-        .of_parts(),
-        Target::new(
+        .with_nested_messages(),
+        FuzzTarget::new(
             "a configuration file",
             vec![
                 b"name: m\nlisten-client-urls: http://127.0.0.1:1\nadvertise-client-urls: http://127.0.0.1:1\nquota-backend-bytes: 5\n".to_vec(),
@@ -308,17 +310,17 @@ fn texts(place: &Place) -> Vec<Target> {
                 Config::from_process(&[argument], &[]).is_ok()
             },
         )
-        .of_parts(),
+        .with_nested_messages(),
     ]
 }
 
-fn raft_snapshots(place: &Place) -> Vec<Target> {
-    let sound = sound::snapshots(&place.at("s-snap"));
-    let in_folder = |frame: fn(&[u8]) -> Vec<u8>| {
-        let folder = place.at("f-snap");
+fn raft_snapshots(scratch: &ScratchDir) -> Vec<FuzzTarget> {
+    let corpus = sound::snapshots(&scratch.path("s-snap"));
+    let in_dir = |frame: fn(&[u8]) -> Vec<u8>| {
+        let dir = scratch.path("f-snap");
         move |packed: &[u8]| {
-            let has_folders = unpack_folder(&folder, packed, frame);
-            read_snapshots(&folder, has_folders)
+            let has_dirs = unpack_dir(&dir, packed, frame);
+            read_snapshots(&dir, has_dirs)
         }
     };
     let pack = |content: fn(&[u8]) -> Vec<u8>| {
@@ -328,27 +330,27 @@ fn raft_snapshots(place: &Place) -> Vec<Target> {
             "tmp-0000000000000001-0000000000000009.snap",
         ];
         let odd = odd.map(|name| (name, b"database".to_vec()));
-        let files = sound
+        let files = corpus
             .iter()
             .map(|(name, file)| (name.as_str(), content(file)));
-        vec![pack_folder(files.chain(odd))]
+        vec![pack_dir(files.chain(odd))]
     };
     vec![
-        Target::new(
+        FuzzTarget::new(
             "a folder of raft snapshots",
             pack(<[u8]>::to_vec),
-            in_folder(<[u8]>::to_vec),
+            in_dir(<[u8]>::to_vec),
         ),
-        Target::new(
+        FuzzTarget::new(
             "a folder of raft snapshots with right checksums",
             pack(unframe_snapshot),
-            in_folder(frame_snapshot),
+            in_dir(frame_snapshot),
         ),
     ]
 }
 
 /// Loads snapshots as startup does, quarantines unreadable files, and loads again.
-fn read_snapshots(folder: &Path, has_folders: bool) -> bool {
+fn read_snapshots(dir: &Path, has_dirs: bool) -> bool {
     let marks: Vec<_> = (0..3)
         .flat_map(|term| (0..20).map(move |index| (term, index)))
         .map(|(term, index)| wal::SnapshotMark {
@@ -357,42 +359,42 @@ fn read_snapshots(folder: &Path, has_folders: bool) -> bool {
             conf_state: None,
         })
         .collect();
-    let loaded = raft_snapshot::load_newest(&RealDisk, folder, &marks);
-    let Some(loaded) = unless_folder(loaded, has_folders) else {
+    let loaded = raft_snapshot::load_newest(&RealDisk, dir, &marks);
+    let Some(loaded) = ignore_dir_error(loaded, has_dirs) else {
         return false;
     };
     for (path, _) in &loaded.unreadable {
-        if unless_folder(raft_snapshot::set_aside(&RealDisk, path), has_folders).is_none() {
+        if ignore_dir_error(raft_snapshot::mark_broken(&RealDisk, path), has_dirs).is_none() {
             return false;
         }
     }
-    let again = raft_snapshot::load_newest(&RealDisk, folder, &marks).expect("as before");
+    let again = raft_snapshot::load_newest(&RealDisk, dir, &marks).expect("as before");
     assert_eq!(again.unreadable, []);
     assert_eq!(again.snapshot, loaded.snapshot);
     let Some(snapshot) = loaded.snapshot else {
         return false;
     };
-    if unless_folder(snapshot.save(&RealDisk, folder), has_folders).is_none() {
+    if ignore_dir_error(snapshot.save(&RealDisk, dir), has_dirs).is_none() {
         return false;
     }
     let name: RaftSnapshotName = snapshot.name();
-    let saved = raft_snapshot::load(&RealDisk, folder, name).expect("our own form");
+    let saved = raft_snapshot::load(&RealDisk, dir, name).expect("our own form");
     assert_eq!(saved, snapshot);
     true
 }
 
 /// Unwraps the result. A directory with the name of an expected file causes an I/O error, which gives `None`; no other
 /// error is allowed.
-fn unless_folder<T>(result: Result<T, Fault>, has_folders: bool) -> Option<T> {
+fn ignore_dir_error<T>(result: Result<T, StorageError>, has_dirs: bool) -> Option<T> {
     match result {
-        Err(Fault::Io { .. }) if has_folders => None,
+        Err(StorageError::Io { .. }) if has_dirs => None,
         result => Some(result.expect("the disk works")),
     }
 }
 
-fn logs(place: &Place) -> Vec<Target> {
-    let sound = sound::log(&place.at("s-wal"));
-    let segment = sound[0].1.clone();
+fn logs(scratch: &ScratchDir) -> Vec<FuzzTarget> {
+    let corpus = sound::log(&scratch.path("s-wal"));
+    let segment = corpus[0].1.clone();
     let pack = |content: fn(&[u8]) -> Vec<u8>| {
         let odd = [
             "0.tmp",
@@ -400,34 +402,33 @@ fn logs(place: &Place) -> Vec<Target> {
             "0000000000000000-0000000000000000.wal.broken",
         ];
         let odd = odd.map(|name| (name, b"odd".to_vec()));
-        let files = sound
+        let files = corpus
             .iter()
             .map(|(name, file)| (name.as_str(), content(file)));
-        vec![pack_folder(files.chain(odd))]
+        vec![pack_dir(files.chain(odd))]
     };
-    let raw = place.at("f-wal");
+    let raw = scratch.path("f-wal");
     let framed = raw.clone();
     let alone = raw.clone();
     vec![
-        Target::new("a segment of the log", vec![segment], move |bytes| {
+        FuzzTarget::new("a segment of the log", vec![segment], move |bytes| {
             let _ = fs::remove_dir_all(&alone);
             fs::create_dir_all(&alone).expect("made");
             let file = alone.join("0000000000000000-0000000000000000.wal");
             fs::write(file, bytes).expect("written");
             read_log(&alone, false)
         }),
-        Target::new("a folder of the log", pack(<[u8]>::to_vec), move |packed| {
-            let has_folders = unpack_folder(&raw, packed, <[u8]>::to_vec);
-            read_log(&raw, has_folders)
+        FuzzTarget::new("a folder of the log", pack(<[u8]>::to_vec), move |packed| {
+            let has_dirs = unpack_dir(&raw, packed, <[u8]>::to_vec);
+            read_log(&raw, has_dirs)
         }),
-        Target::new(
+        FuzzTarget::new(
             "a folder of the log with right checksums",
             pack(unframe_log),
             move |packed| {
                 let mut crc = 0;
-                let has_folders =
-                    unpack_folder(&framed, packed, |records| frame_log(records, &mut crc));
-                read_log(&framed, has_folders)
+                let has_dirs = unpack_dir(&framed, packed, |records| frame_log(records, &mut crc));
+                read_log(&framed, has_dirs)
             },
         ),
     ]
@@ -438,26 +439,26 @@ const LAST_INDEX: wal::Index = wal::Index(u64::MAX >> 1);
 
 /// Reads a log as the tools and startup do, from its beginning and from its newest snapshot marker. A log that can be
 /// opened must accept further entries, and return them when it is opened again.
-fn read_log(folder: &Path, has_folders: bool) -> bool {
-    if let Ok(records) = wal::Records::open(&RealDisk, folder) {
+fn read_log(dir: &Path, has_dirs: bool) -> bool {
+    if let Ok(records) = wal::Records::open(&RealDisk, dir) {
         records.for_each(drop);
     }
-    let marks = wal::valid_snapshots(&RealDisk, folder).unwrap_or_default();
+    let marks = wal::valid_snapshots(&RealDisk, dir).unwrap_or_default();
     let newest = marks.last().map(|mark| wal::SnapshotPoint {
         index: mark.index,
         term: mark.term,
     });
-    let mut is_taken = false;
+    let mut is_accepted = false;
     for start in newest.into_iter().chain([wal::SnapshotPoint::default()]) {
-        let seen = wal::read(&RealDisk, folder, start);
-        let opened = wal::Log::open(Arc::new(RealDisk), folder, start, LOG_OPTIONS);
+        let seen = wal::read(&RealDisk, dir, start);
+        let opened = wal::Log::open(Arc::new(RealDisk), dir, start, LOG_OPTIONS);
         let (seen, (mut log, found)) = match (seen, opened) {
             (Ok(seen), Ok(opened)) => (seen, opened),
             (Err(_), Err(_)) => continue,
-            (Ok(_), Err(Fault::Io { .. })) if has_folders => continue,
+            (Ok(_), Err(StorageError::Io { .. })) if has_dirs => continue,
             (seen, opened) => panic!("read {:?}, open {:?}", seen.err(), opened.err()),
         };
-        is_taken = true;
+        is_accepted = true;
         assert_eq!(found.entries, seen.entries);
         assert_eq!(found.hard_state, seen.hard_state);
         drop(seen);
@@ -475,12 +476,12 @@ fn read_log(folder: &Path, has_folders: bool) -> bool {
             data: Bytes::from_static(b"further"),
         };
         let appended = log.append(std::slice::from_ref(&entry), None);
-        if unless_folder(appended, has_folders).is_none() {
+        if ignore_dir_error(appended, has_dirs).is_none() {
             continue;
         }
         log.sync().expect("synced");
         drop(log);
-        let again = wal::Log::open(Arc::new(RealDisk), folder, start, LOG_OPTIONS);
+        let again = wal::Log::open(Arc::new(RealDisk), dir, start, LOG_OPTIONS);
         let (_, again) = again.expect("what was just written");
         assert_eq!(
             again.entries.split_last(),
@@ -490,37 +491,41 @@ fn read_log(folder: &Path, has_folders: bool) -> bool {
         assert_eq!(again.metadata, found.metadata);
         assert_eq!(again.repaired, None);
     }
-    is_taken
+    is_accepted
 }
 
-fn databases(place: &Place) -> Vec<Target> {
-    let sound = sound::database(&place.at("s-db"));
-    let path = place.at("f-db");
+fn databases(scratch: &ScratchDir) -> Vec<FuzzTarget> {
+    let corpus = sound::database(&scratch.path("s-db"));
+    let path = scratch.path("f-db");
     let (raw, framed) = (path.clone(), path.clone());
     let (backup, framed_backup) = (path.clone(), path);
     vec![
-        Target::new("a database", vec![sound.clone()], move |bytes| {
+        FuzzTarget::new("a database", vec![corpus.clone()], move |bytes| {
             open_database(&raw, bytes)
         }),
-        Target::new(
+        FuzzTarget::new(
             "a database with right checksums",
-            vec![sound.clone()],
+            vec![corpus.clone()],
             move |bytes| open_database(&framed, &frame_database(bytes.to_vec(), PAGE_BYTES)),
         ),
-        Target::new(
+        FuzzTarget::new(
             "a backup",
-            vec![frame_backup(sound.clone())],
+            vec![frame_backup(corpus.clone())],
             move |bytes| {
                 fs::write(&backup, bytes).expect("written");
                 let _ = check_backup(&RealDisk, &backup, HashCheck::Skipped);
                 check_backup(&RealDisk, &backup, HashCheck::Required).is_ok()
             },
         ),
-        Target::new("a backup with right checksums", vec![sound], move |bytes| {
-            let bytes = frame_backup(frame_database(bytes.to_vec(), PAGE_BYTES));
-            fs::write(&framed_backup, bytes).expect("written");
-            check_backup(&RealDisk, &framed_backup, HashCheck::Required).is_ok()
-        }),
+        FuzzTarget::new(
+            "a backup with right checksums",
+            vec![corpus],
+            move |bytes| {
+                let bytes = frame_backup(frame_database(bytes.to_vec(), PAGE_BYTES));
+                fs::write(&framed_backup, bytes).expect("written");
+                check_backup(&RealDisk, &framed_backup, HashCheck::Required).is_ok()
+            },
+        ),
     ]
 }
 
@@ -530,6 +535,6 @@ fn open_database(path: &Path, bytes: &[u8]) -> bool {
         return false;
     };
     let committed = store.committed().clone();
-    let is_sound = check(&committed).is_ok();
-    StateMachine::open(committed, SETTINGS).is_ok() && is_sound
+    let is_valid = check(&committed).is_ok();
+    StateMachine::open(committed, SETTINGS).is_ok() && is_valid
 }

@@ -7,18 +7,18 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use foldhash::fast::RandomState;
 
 use crate::frame::{
-    ACK, CONTINUATION, Code, DATA, END_HEADERS, END_STREAM, FrameHead, GOAWAY, HAS_PRIORITY,
-    HEAD_BYTES, HEADERS, MAX_31_BITS, PADDED, PAYLOAD_BYTES_MAX, PING, PRIORITY, PUSH_PROMISE,
-    RST_STREAM, SETTINGS, StreamId, WINDOW_UPDATE, put_head, put_number,
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ErrorCode, FRAME_HEADER_BYTES, FrameHeader,
+    GOAWAY, HAS_PRIORITY, HEADERS, MAX_31_BITS, PADDED, PAYLOAD_BYTES_MAX, PING, PRIORITY,
+    PUSH_PROMISE, RST_STREAM, SETTINGS, StreamId, WINDOW_UPDATE, put_frame_header, put_u32_frame,
 };
-use crate::head::{Building, Head, NoHead};
-use crate::hpack::{Decoder, Encoder, Field};
-use crate::output::{Output, SHARED_FROM_BYTES};
-use crate::ring::{Ended, Ring};
-use crate::stream::{Piece, Stream};
+use crate::head::{HeadBuilder, HeadError, RequestHead};
+use crate::hpack::{Decoder, Encoder, HeaderField};
+use crate::output::{OutputBuffer, ZERO_COPY_BYTES_MIN};
+use crate::ring::{CloseReason, ClosedStreams};
+use crate::stream::{QueuedItem, Stream};
 
 /// The initial flow control window of a connection or stream.
-const WINDOW_BYTES: u32 = 65_535;
+const DEFAULT_WINDOW_BYTES: u32 = 65_535;
 /// Maximum output buffered for the socket, about one write's worth. Further data waits in the queue of its stream.
 pub const OUTPUT_BYTES_MAX: usize = 512 << 10;
 /// A header block of up to this many times the limit is decoded and only its stream is rejected; a larger one is a
@@ -28,7 +28,7 @@ const HEAD_EXCESS_MAX: usize = 16;
 const HEAD_FRAMES_MAX: u32 = 128;
 /// The ping after the first GOAWAY of a graceful shutdown: once it is acknowledged, all requests in flight have
 /// arrived.
-const LAST_PING: [u8; 8] = *b"the end.";
+const SHUTDOWN_PING: [u8; 8] = *b"the end.";
 
 const HEADER_TABLE_SIZE: u16 = 1;
 const ENABLE_PUSH: u16 = 2;
@@ -58,9 +58,9 @@ pub enum Event {
         /// The stream of the request and its response.
         stream: StreamId,
         /// The request head. Consecutive identical requests share it.
-        head: Arc<Head>,
+        head: Arc<RequestHead>,
         /// Whether there is no body.
-        ends: bool,
+        end_stream: bool,
     },
     /// The client sent a chunk of a body. Call [`Connection::release`] once it is consumed.
     Data {
@@ -68,54 +68,54 @@ pub enum Event {
         stream: StreamId,
         bytes: Bytes,
         /// Whether this is the last chunk.
-        ends: bool,
+        end_stream: bool,
     },
     /// The stream was reset before its response: the client canceled it or caused a stream error.
-    Gone(StreamId),
+    Reset(StreamId),
     /// The client acknowledged a ping.
     Pong,
 }
 
 /// A connection error. [`Connection::output`] contains the GOAWAY frame for the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Failure {
+pub struct ConnectionError {
     /// The HTTP/2 error code.
-    pub code: Code,
+    pub code: ErrorCode,
     /// A description of the violation.
     pub what: &'static str,
 }
 
 /// A header block, which may span several frames.
-struct Block {
+struct HeaderBlock {
     stream: StreamId,
-    ends: bool,
+    end_stream: bool,
     depends_on_itself: bool,
     bytes: Vec<u8>,
     frames: u32,
 }
 
 /// The last header block that consisted only of indexed fields, with its decoded head. Clients repeat such blocks.
-struct LastHead {
+struct CachedHead {
     bytes: Bytes,
     /// The state of the decoder's table.
     table: u64,
-    head: Arc<Head>,
+    head: Arc<RequestHead>,
     length: Option<u64>,
 }
 
 /// The headers of a gRPC response, and the trailers of a successful call.
-const ANSWER_HEAD: [(&[u8], &[u8]); 2] =
+const GRPC_RESPONSE_HEADERS: [(&[u8], &[u8]); 2] =
     [(b":status", b"200"), (b"content-type", b"application/grpc")];
-const ANSWER_SUCCESS: [(&[u8], &[u8]); 1] = [(b"grpc-status", b"0")];
+const GRPC_OK_TRAILERS: [(&[u8], &[u8]); 1] = [(b"grpc-status", b"0")];
 
 /// An encoded block of indexed fields. It is reused for every response until the dynamic table changes.
 #[derive(Default)]
-struct Repeated {
+struct CachedBlock {
     bytes: BytesMut,
     table: Option<u64>,
 }
 
-impl Repeated {
+impl CachedBlock {
     fn update(&mut self, fields: &[(&[u8], &[u8])], encoder: &mut Encoder) {
         let table = encoder.table_state();
         if table.is_some() && table == self.table {
@@ -133,35 +133,35 @@ impl Repeated {
 pub struct Connection {
     limits: Limits,
     decoder: Decoder,
-    last_head: Option<LastHead>,
+    cached_head: Option<CachedHead>,
     encoder: Encoder,
-    answer_head: Repeated,
-    answer_success: Repeated,
-    out: Output,
+    response_headers: CachedBlock,
+    ok_trailers: CachedBlock,
+    out: OutputBuffer,
     streams: HashMap<StreamId, Stream, RandomState>,
     /// The highest stream that the client has opened.
-    newest: StreamId,
-    ended: Ring,
-    block: Option<Block>,
+    highest_stream: StreamId,
+    closed: ClosedStreams,
+    block: Option<HeaderBlock>,
     has_settings: bool,
     /// The connection's receive window.
     receive_window: i64,
     /// Consumed bytes that have not been returned to the client in a `WINDOW_UPDATE` yet.
-    owed: u32,
+    pending_window_update: u32,
     /// The connection's send window.
     send_window: i64,
     /// The send window of a new stream.
-    send_window_first: i64,
+    initial_send_window: i64,
     /// Streams that have something to send and a window for it.
     ready: VecDeque<StreamId>,
     /// The last stream ID in the GOAWAY that this side sent; later streams are ignored.
     last_served: Option<StreamId>,
     /// The client has sent GOAWAY.
-    is_client_leaving: bool,
+    has_client_goaway: bool,
 }
 
-fn fail<T>(code: Code, what: &'static str) -> Result<T, Failure> {
-    Err(Failure { code, what })
+fn fail<T>(code: ErrorCode, what: &'static str) -> Result<T, ConnectionError> {
+    Err(ConnectionError { code, what })
 }
 
 impl Connection {
@@ -171,37 +171,39 @@ impl Connection {
         let mut connection = Connection {
             limits,
             decoder: Decoder::default(),
-            last_head: None,
+            cached_head: None,
             encoder: Encoder::default(),
-            answer_head: Repeated::default(),
-            answer_success: Repeated::default(),
-            out: Output::default(),
+            response_headers: CachedBlock::default(),
+            ok_trailers: CachedBlock::default(),
+            out: OutputBuffer::default(),
             streams: HashMap::default(),
-            newest: 0,
-            ended: Ring::default(),
+            highest_stream: 0,
+            closed: ClosedStreams::default(),
             block: None,
             has_settings: false,
-            receive_window: i64::from(limits.connection_window.max(WINDOW_BYTES)),
-            owed: 0,
-            send_window: i64::from(WINDOW_BYTES),
-            send_window_first: i64::from(WINDOW_BYTES),
+            receive_window: i64::from(limits.connection_window.max(DEFAULT_WINDOW_BYTES)),
+            pending_window_update: 0,
+            send_window: i64::from(DEFAULT_WINDOW_BYTES),
+            initial_send_window: i64::from(DEFAULT_WINDOW_BYTES),
             ready: VecDeque::new(),
             last_served: None,
-            is_client_leaving: false,
+            has_client_goaway: false,
         };
         let settings = [
             (MAX_CONCURRENT_STREAMS, limits.streams),
             (INITIAL_WINDOW_SIZE, limits.stream_window),
             (MAX_HEADER_LIST_SIZE, limits.head_bytes),
         ];
-        put_head(connection.out.end(), 6 * settings.len(), SETTINGS, 0, 0);
+        put_frame_header(connection.out.tail(), 6 * settings.len(), SETTINGS, 0, 0);
         for (name, value) in settings {
-            connection.out.end().put_u16(name);
-            connection.out.end().put_u32(value);
+            connection.out.tail().put_u16(name);
+            connection.out.tail().put_u32(value);
         }
-        let more = limits.connection_window.saturating_sub(WINDOW_BYTES);
-        if more > 0 {
-            put_number(connection.out.end(), WINDOW_UPDATE, 0, more);
+        let increment = limits
+            .connection_window
+            .saturating_sub(DEFAULT_WINDOW_BYTES);
+        if increment > 0 {
+            put_u32_frame(connection.out.tail(), WINDOW_UPDATE, 0, increment);
         }
         connection
     }
@@ -214,138 +216,143 @@ impl Connection {
         &mut self,
         input: &mut BytesMut,
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
-        let received = self.take_frames(input, events);
+    ) -> Result<(), ConnectionError> {
+        let received = self.process_frames(input, events);
         if let Err(failure) = received {
             self.go_away(failure.code);
         }
         received
     }
 
-    fn take_frames(
+    fn process_frames(
         &mut self,
         input: &mut BytesMut,
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
-        while let Some(head) = FrameHead::read(input) {
+    ) -> Result<(), ConnectionError> {
+        while let Some(head) = FrameHeader::read(input) {
             if head.length > PAYLOAD_BYTES_MAX {
-                return fail(Code::FrameSize, "a frame is larger than allowed");
+                return fail(ErrorCode::FrameSize, "a frame is larger than allowed");
             }
-            if input.len() < HEAD_BYTES + head.length {
+            if input.len() < FRAME_HEADER_BYTES + head.length {
                 break;
             }
             if !self.has_settings && head.kind != SETTINGS {
-                return fail(Code::Protocol, "the first frame has no settings");
+                return fail(ErrorCode::Protocol, "the first frame has no settings");
             }
             let continues =
-                |block: &Block| head.kind == CONTINUATION && head.stream == block.stream;
+                |block: &HeaderBlock| head.kind == CONTINUATION && head.stream == block.stream;
             if !self.block.as_ref().is_none_or(continues) {
-                return fail(Code::Protocol, "another frame interrupts a head");
+                return fail(ErrorCode::Protocol, "another frame interrupts a head");
             }
-            input.advance(HEAD_BYTES);
+            input.advance(FRAME_HEADER_BYTES);
             if head.kind == DATA {
                 let payload = input.split_to(head.length).freeze();
-                self.data_frame(head, payload, events)?;
+                self.on_data(head, payload, events)?;
             } else {
-                self.frame(head, &input[..head.length], events)?;
+                self.on_frame(head, &input[..head.length], events)?;
                 input.advance(head.length);
             }
         }
         Ok(())
     }
 
-    fn frame(
+    fn on_frame(
         &mut self,
-        head: FrameHead,
+        head: FrameHeader,
         payload: &[u8],
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
-        let of_connection = matches!(head.kind, SETTINGS | PING | GOAWAY);
-        let of_stream = matches!(head.kind, HEADERS | PRIORITY | RST_STREAM | CONTINUATION);
-        if of_connection && head.stream != 0 || of_stream && head.stream == 0 {
-            return fail(Code::Protocol, "a frame is for the wrong stream");
+    ) -> Result<(), ConnectionError> {
+        let is_connection_frame = matches!(head.kind, SETTINGS | PING | GOAWAY);
+        let is_stream_frame = matches!(head.kind, HEADERS | PRIORITY | RST_STREAM | CONTINUATION);
+        if is_connection_frame && head.stream != 0 || is_stream_frame && head.stream == 0 {
+            return fail(ErrorCode::Protocol, "a frame is for the wrong stream");
         }
         match head.kind {
-            HEADERS => self.headers_frame(head, payload, events),
-            CONTINUATION => self.continuation_frame(head, payload, events),
-            SETTINGS => self.settings_frame(head, payload),
-            WINDOW_UPDATE => self.window_frame(head.stream, payload, events),
-            RST_STREAM => self.reset_frame(head.stream, payload, events),
-            PING => self.ping_frame(head, payload, events),
+            HEADERS => self.on_headers(head, payload, events),
+            CONTINUATION => self.on_continuation(head, payload, events),
+            SETTINGS => self.on_settings(head, payload),
+            WINDOW_UPDATE => self.on_window_update(head.stream, payload, events),
+            RST_STREAM => self.on_rst_stream(head.stream, payload, events),
+            PING => self.on_ping(head, payload, events),
             GOAWAY => {
-                self.is_client_leaving = true;
+                self.has_client_goaway = true;
                 Ok(())
             }
-            PRIORITY => self.priority_frame(head.stream, payload, events),
-            PUSH_PROMISE => fail(Code::Protocol, "a client cannot push"),
+            PRIORITY => self.on_priority(head.stream, payload, events),
+            PUSH_PROMISE => fail(ErrorCode::Protocol, "a client cannot push"),
             // Frames of unknown types are ignored.
             _ => Ok(()),
         }
     }
 
-    fn data_frame(
+    fn on_data(
         &mut self,
-        head: FrameHead,
+        head: FrameHeader,
         mut payload: Bytes,
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ConnectionError> {
         let size = payload.len();
         self.receive_window -= size as i64;
         if self.receive_window < 0 {
-            return fail(Code::FlowControl, "more data than the window allows");
+            return fail(ErrorCode::FlowControl, "more data than the window allows");
         }
         if head.has(PADDED) {
             let content = unpadded(&payload)?.len();
             payload = payload.slice(1..=content);
         }
-        let (id, ends) = (head.stream, head.has(END_STREAM));
+        let (id, end_stream) = (head.stream, head.has(END_STREAM));
         let Some(stream) = self.streams.get_mut(&id) else {
             self.release(id, size);
-            return self.late_data(id);
+            return self.on_data_for_closed_stream(id);
         };
-        if stream.is_received {
+        if stream.is_remote_closed {
             self.release(id, size);
-            self.break_off(id, Code::StreamClosed, events);
+            self.stream_error(id, ErrorCode::StreamClosed, events);
             return Ok(());
         }
         stream.receive_window -= size as i64;
         let is_within = stream.receive_window >= 0;
-        if !is_within || !stream.receive(payload.len(), ends) {
+        if !is_within || !stream.receive(payload.len(), end_stream) {
             let code = if is_within {
-                Code::Protocol
+                ErrorCode::Protocol
             } else {
-                Code::FlowControl
+                ErrorCode::FlowControl
             };
             self.release(id, size);
-            self.break_off(id, code, events);
+            self.stream_error(id, code, events);
             return Ok(());
         }
         self.release(id, size - payload.len());
         events.push(Event::Data {
             stream: id,
             bytes: payload,
-            ends,
+            end_stream,
         });
         Ok(())
     }
 
     /// Data for a stream that has ended.
-    fn late_data(&mut self, id: StreamId) -> Result<(), Failure> {
-        if id > self.newest || id.is_multiple_of(2) {
-            return fail(Code::Protocol, "data for a stream that does not exist");
+    fn on_data_for_closed_stream(&mut self, id: StreamId) -> Result<(), ConnectionError> {
+        if id > self.highest_stream || id.is_multiple_of(2) {
+            return fail(ErrorCode::Protocol, "data for a stream that does not exist");
         }
-        if self.ended.find(id) != Some(Ended::ResetHere) {
-            put_number(self.out.end(), RST_STREAM, id, Code::StreamClosed as u32);
+        if self.closed.find(id) != Some(CloseReason::LocalReset) {
+            put_u32_frame(
+                self.out.tail(),
+                RST_STREAM,
+                id,
+                ErrorCode::StreamClosed as u32,
+            );
         }
         Ok(())
     }
 
-    fn headers_frame(
+    fn on_headers(
         &mut self,
-        head: FrameHead,
+        head: FrameHeader,
         payload: &[u8],
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ConnectionError> {
         let mut content = match head.has(PADDED) {
             true => unpadded(payload)?,
             false => payload,
@@ -353,211 +360,217 @@ impl Connection {
         let mut depends_on_itself = false;
         if head.has(HAS_PRIORITY) {
             let Some((priority, rest)) = content.split_first_chunk::<5>() else {
-                return fail(Code::FrameSize, "a head without its priority");
+                return fail(ErrorCode::FrameSize, "a head without its priority");
             };
             depends_on_itself = dependency(priority) == head.stream;
             content = rest;
         }
-        let mut block = Block {
+        let mut block = HeaderBlock {
             stream: head.stream,
-            ends: head.has(END_STREAM),
+            end_stream: head.has(END_STREAM),
             depends_on_itself,
             bytes: Vec::new(),
             frames: 1,
         };
         if head.has(END_HEADERS) {
-            return self.head_received(&block, content, events);
+            return self.on_header_block(&block, content, events);
         }
         block.bytes = content.to_vec();
         self.block = Some(block);
         Ok(())
     }
 
-    fn continuation_frame(
+    fn on_continuation(
         &mut self,
-        head: FrameHead,
+        head: FrameHeader,
         payload: &[u8],
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ConnectionError> {
         let Some(mut block) = self.block.take() else {
-            return fail(Code::Protocol, "nothing is continued");
+            return fail(ErrorCode::Protocol, "nothing is continued");
         };
         block.bytes.extend_from_slice(payload);
         block.frames += 1;
         let bytes_max = HEAD_EXCESS_MAX * self.limits.head_bytes as usize;
         if block.frames > HEAD_FRAMES_MAX || block.bytes.len() > bytes_max {
-            return fail(Code::Calm, "a head is too large");
+            return fail(ErrorCode::EnhanceYourCalm, "a head is too large");
         }
         if head.has(END_HEADERS) {
             let bytes = std::mem::take(&mut block.bytes);
-            return self.head_received(&block, &bytes, events);
+            return self.on_header_block(&block, &bytes, events);
         }
         self.block = Some(block);
         Ok(())
     }
 
-    fn head_received(
+    fn on_header_block(
         &mut self,
-        block: &Block,
+        block: &HeaderBlock,
         bytes: &[u8],
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ConnectionError> {
         let id = block.stream;
-        let is_next = !id.is_multiple_of(2) && id > self.newest && self.last_served.is_none();
-        if let Some(last) = &self.last_head
+        let is_next =
+            !id.is_multiple_of(2) && id > self.highest_stream && self.last_served.is_none();
+        if let Some(last) = &self.cached_head
             && is_next
             && last.bytes == bytes
             && last.table == self.decoder.table_state()
         {
-            self.newest = id;
+            self.highest_stream = id;
             let head = (last.head.clone(), last.length);
-            self.open(block, Ok(head), events);
+            self.open_stream(block, Ok(head), events);
             return Ok(());
         }
-        let mut building = Building::new(self.limits.head_bytes as usize);
+        let mut builder = HeadBuilder::new(self.limits.head_bytes as usize);
         if self
             .decoder
-            .decode(bytes, |field| building.add(field))
+            .decode(bytes, |field| builder.add(field))
             .is_err()
         {
-            return fail(Code::Compression, "a head cannot be read");
+            return fail(ErrorCode::Compression, "a head cannot be read");
         }
         if let Some(stream) = self.streams.get_mut(&id) {
-            if stream.is_received {
-                self.break_off(id, Code::StreamClosed, events);
-            } else if !block.ends || !building.are_trailers() || !stream.receive(0, true) {
-                self.break_off(id, Code::Protocol, events);
+            if stream.is_remote_closed {
+                self.stream_error(id, ErrorCode::StreamClosed, events);
+            } else if !block.end_stream || !builder.are_trailers() || !stream.receive(0, true) {
+                self.stream_error(id, ErrorCode::Protocol, events);
             } else {
                 events.push(Event::Data {
                     stream: id,
                     bytes: Bytes::new(),
-                    ends: true,
+                    end_stream: true,
                 });
             }
             return Ok(());
         }
         if id.is_multiple_of(2) {
-            return fail(Code::Protocol, "a client's streams have odd numbers");
+            return fail(ErrorCode::Protocol, "a client's streams have odd numbers");
         }
-        if id <= self.newest {
-            return match self.ended.find(id) {
-                Some(Ended::ResetHere) => {
-                    if !block.ends || !building.are_trailers() {
-                        put_number(self.out.end(), RST_STREAM, id, Code::Protocol as u32);
+        if id <= self.highest_stream {
+            return match self.closed.find(id) {
+                Some(CloseReason::LocalReset) => {
+                    if !block.end_stream || !builder.are_trailers() {
+                        put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32);
                     }
                     Ok(())
                 }
-                Some(Ended::Finished) => {
-                    fail(Code::StreamClosed, "a head for a stream that has ended")
-                }
-                None => fail(Code::Protocol, "a new stream has a lower number"),
+                Some(CloseReason::Finished) => fail(
+                    ErrorCode::StreamClosed,
+                    "a head for a stream that has ended",
+                ),
+                None => fail(ErrorCode::Protocol, "a new stream has a lower number"),
             };
         }
-        self.newest = id;
+        self.highest_stream = id;
         if self.last_served.is_some_and(|last| id > last) {
-            self.ended.add(id, Ended::ResetHere);
+            self.closed.add(id, CloseReason::LocalReset);
             return Ok(());
         }
-        let head = building
+        let head = builder
             .finish()
             .map(|(head, length)| (Arc::new(head), length));
         if let Ok((head, length)) = &head
-            && Decoder::only_refers(bytes)
+            && Decoder::is_fully_indexed(bytes)
         {
-            self.last_head = Some(LastHead {
+            self.cached_head = Some(CachedHead {
                 bytes: Bytes::copy_from_slice(bytes),
                 table: self.decoder.table_state(),
                 head: head.clone(),
                 length: *length,
             });
         }
-        self.open(block, head, events);
+        self.open_stream(block, head, events);
         Ok(())
     }
 
-    fn open(
+    fn open_stream(
         &mut self,
-        block: &Block,
-        head: Result<(Arc<Head>, Option<u64>), NoHead>,
+        block: &HeaderBlock,
+        head: Result<(Arc<RequestHead>, Option<u64>), HeadError>,
         events: &mut Vec<Event>,
     ) {
         let id = block.stream;
         if self.streams.len() >= self.limits.streams as usize {
-            self.refuse(id, Code::Refused);
+            self.send_reset(id, ErrorCode::RefusedStream);
             return;
         }
         let (head, length) = match head {
             Ok(head) if !block.depends_on_itself => head,
-            Err(NoHead::TooLarge) => {
-                let stream = Stream::new(self.limits.stream_window, self.send_window_first, None);
+            Err(HeadError::TooLarge) => {
+                let stream = Stream::new(self.limits.stream_window, self.initial_send_window, None);
                 self.streams.insert(id, stream);
-                self.head(id, 431, std::iter::empty(), true);
+                self.send_headers(id, 431, std::iter::empty(), true);
                 return;
             }
             _ => {
-                self.refuse(id, Code::Protocol);
+                self.send_reset(id, ErrorCode::Protocol);
                 return;
             }
         };
-        let mut stream = Stream::new(self.limits.stream_window, self.send_window_first, length);
-        if block.ends && !stream.receive(0, true) {
-            self.refuse(id, Code::Protocol);
+        let mut stream = Stream::new(self.limits.stream_window, self.initial_send_window, length);
+        if block.end_stream && !stream.receive(0, true) {
+            self.send_reset(id, ErrorCode::Protocol);
             return;
         }
         self.streams.insert(id, stream);
         events.push(Event::Request {
             stream: id,
             head,
-            ends: block.ends,
+            end_stream: block.end_stream,
         });
     }
 
     /// Sends `RST_STREAM` and records the stream as closed, without an event.
-    fn refuse(&mut self, id: StreamId, code: Code) {
-        put_number(self.out.end(), RST_STREAM, id, code as u32);
-        self.ended.add(id, Ended::ResetHere);
+    fn send_reset(&mut self, id: StreamId, code: ErrorCode) {
+        put_u32_frame(self.out.tail(), RST_STREAM, id, code as u32);
+        self.closed.add(id, CloseReason::LocalReset);
     }
 
-    fn settings_frame(&mut self, head: FrameHead, mut payload: &[u8]) -> Result<(), Failure> {
+    fn on_settings(
+        &mut self,
+        head: FrameHeader,
+        mut payload: &[u8],
+    ) -> Result<(), ConnectionError> {
         if head.has(ACK) {
             return match payload.is_empty() && self.has_settings {
                 true => Ok(()),
-                false => fail(Code::FrameSize, "an acknowledgement has a content"),
+                false => fail(ErrorCode::FrameSize, "an acknowledgement has a content"),
             };
         }
         if !payload.len().is_multiple_of(6) {
-            return fail(Code::FrameSize, "settings are cut off");
+            return fail(ErrorCode::FrameSize, "settings are cut off");
         }
         self.has_settings = true;
         while !payload.is_empty() {
             let (name, value) = (payload.get_u16(), payload.get_u32());
             match name {
-                HEADER_TABLE_SIZE => self.encoder.limit(value),
+                HEADER_TABLE_SIZE => self.encoder.set_max_table_size(value),
                 ENABLE_PUSH if value > 1 => {
-                    return fail(Code::Protocol, "a setting is neither 0 nor 1");
+                    return fail(ErrorCode::Protocol, "a setting is neither 0 nor 1");
                 }
-                INITIAL_WINDOW_SIZE => self.change_windows(value)?,
+                INITIAL_WINDOW_SIZE => self.set_initial_window(value)?,
                 // The value is only validated: frames of the minimum size are large enough.
                 MAX_FRAME_SIZE if !(16_384..1 << 24).contains(&value) => {
-                    return fail(Code::Protocol, "a size of frames is not allowed");
+                    return fail(ErrorCode::Protocol, "a size of frames is not allowed");
                 }
                 _ => {}
             }
         }
-        put_head(self.out.end(), 0, SETTINGS, ACK, 0);
+        put_frame_header(self.out.tail(), 0, SETTINGS, ACK, 0);
         Ok(())
     }
 
-    fn change_windows(&mut self, first: u32) -> Result<(), Failure> {
+    fn set_initial_window(&mut self, first: u32) -> Result<(), ConnectionError> {
         if first > MAX_31_BITS {
-            return fail(Code::FlowControl, "a window is too large");
+            return fail(ErrorCode::FlowControl, "a window is too large");
         }
-        let change = i64::from(first) - self.send_window_first;
-        self.send_window_first = i64::from(first);
+        let change = i64::from(first) - self.initial_send_window;
+        self.initial_send_window = i64::from(first);
         for (id, stream) in &mut self.streams {
             stream.send_window += change;
             if stream.send_window > i64::from(MAX_31_BITS) {
-                return fail(Code::FlowControl, "a window is too large");
+                return fail(ErrorCode::FlowControl, "a window is too large");
             }
             if !stream.is_ready && stream.can_send() {
                 stream.is_ready = true;
@@ -567,37 +580,39 @@ impl Connection {
         Ok(())
     }
 
-    fn window_frame(
+    fn on_window_update(
         &mut self,
         id: StreamId,
         payload: &[u8],
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
-        let Ok(more) = <[u8; 4]>::try_from(payload) else {
-            return fail(Code::FrameSize, "a window is cut off");
+    ) -> Result<(), ConnectionError> {
+        let Ok(increment) = <[u8; 4]>::try_from(payload) else {
+            return fail(ErrorCode::FrameSize, "a window is cut off");
         };
-        let more = i64::from(u32::from_be_bytes(more) & MAX_31_BITS);
+        let increment = i64::from(u32::from_be_bytes(increment) & MAX_31_BITS);
         let max = i64::from(MAX_31_BITS);
         if id == 0 {
-            self.send_window += more;
-            return match more {
-                0 => fail(Code::Protocol, "a window grows by nothing"),
-                _ if self.send_window > max => fail(Code::FlowControl, "a window is too large"),
+            self.send_window += increment;
+            return match increment {
+                0 => fail(ErrorCode::Protocol, "a window grows by nothing"),
+                _ if self.send_window > max => {
+                    fail(ErrorCode::FlowControl, "a window is too large")
+                }
                 _ => Ok(()),
             };
         }
         let Some(stream) = self.streams.get_mut(&id) else {
-            self.known(id)?;
-            if more == 0 {
-                put_number(self.out.end(), RST_STREAM, id, Code::Protocol as u32);
+            self.check_not_idle(id)?;
+            if increment == 0 {
+                put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32);
             }
             return Ok(());
         };
-        stream.send_window += more;
-        if more == 0 {
-            self.break_off(id, Code::Protocol, events);
+        stream.send_window += increment;
+        if increment == 0 {
+            self.stream_error(id, ErrorCode::Protocol, events);
         } else if stream.send_window > max {
-            self.break_off(id, Code::FlowControl, events);
+            self.stream_error(id, ErrorCode::FlowControl, events);
         } else if !stream.is_ready && stream.can_send() {
             stream.is_ready = true;
             self.ready.push_back(id);
@@ -606,65 +621,68 @@ impl Connection {
     }
 
     /// Fails if the client has never opened this stream.
-    fn known(&self, id: StreamId) -> Result<(), Failure> {
-        match id <= self.newest {
+    fn check_not_idle(&self, id: StreamId) -> Result<(), ConnectionError> {
+        match id <= self.highest_stream {
             true => Ok(()),
-            false => fail(Code::Protocol, "a frame for a stream that does not exist"),
+            false => fail(
+                ErrorCode::Protocol,
+                "a frame for a stream that does not exist",
+            ),
         }
     }
 
-    fn reset_frame(
+    fn on_rst_stream(
         &mut self,
         id: StreamId,
         payload: &[u8],
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ConnectionError> {
         if payload.len() != 4 {
-            return fail(Code::FrameSize, "the end of a stream is cut off");
+            return fail(ErrorCode::FrameSize, "the end of a stream is cut off");
         }
-        self.known(id)?;
+        self.check_not_idle(id)?;
         match self.streams.remove(&id) {
             Some(_) => {
-                self.ended.add(id, Ended::Finished);
-                events.push(Event::Gone(id));
+                self.closed.add(id, CloseReason::Finished);
+                events.push(Event::Reset(id));
             }
-            None => self.ended.finish(id),
+            None => self.closed.finish(id),
         }
         Ok(())
     }
 
-    fn priority_frame(
+    fn on_priority(
         &mut self,
         id: StreamId,
         payload: &[u8],
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ConnectionError> {
         let Ok(priority) = <[u8; 5]>::try_from(payload) else {
-            return fail(Code::FrameSize, "a priority is cut off");
+            return fail(ErrorCode::FrameSize, "a priority is cut off");
         };
         if dependency(&priority) == id {
             match self.streams.contains_key(&id) {
-                true => self.break_off(id, Code::Protocol, events),
-                false => put_number(self.out.end(), RST_STREAM, id, Code::Protocol as u32),
+                true => self.stream_error(id, ErrorCode::Protocol, events),
+                false => put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32),
             }
         }
         Ok(())
     }
 
-    fn ping_frame(
+    fn on_ping(
         &mut self,
-        head: FrameHead,
+        head: FrameHeader,
         payload: &[u8],
         events: &mut Vec<Event>,
-    ) -> Result<(), Failure> {
-        if payload.len() != LAST_PING.len() {
-            return fail(Code::FrameSize, "a ping has the wrong size");
+    ) -> Result<(), ConnectionError> {
+        if payload.len() != SHUTDOWN_PING.len() {
+            return fail(ErrorCode::FrameSize, "a ping has the wrong size");
         }
         if !head.has(ACK) {
-            put_head(self.out.end(), payload.len(), PING, ACK, 0);
-            self.out.end().put_slice(payload);
-        } else if payload == LAST_PING {
-            self.go_away(Code::NoError);
+            put_frame_header(self.out.tail(), payload.len(), PING, ACK, 0);
+            self.out.tail().put_slice(payload);
+        } else if payload == SHUTDOWN_PING {
+            self.go_away(ErrorCode::NoError);
         } else {
             events.push(Event::Pong);
         }
@@ -672,32 +690,42 @@ impl Connection {
     }
 
     /// Resets a stream because of a client error, and emits the event.
-    fn break_off(&mut self, id: StreamId, code: Code, events: &mut Vec<Event>) {
+    fn stream_error(&mut self, id: StreamId, code: ErrorCode, events: &mut Vec<Event>) {
         self.reset(id, code);
-        events.push(Event::Gone(id));
+        events.push(Event::Reset(id));
     }
 
     /// Returns flow control window for this many consumed bytes of a request.
     pub fn release(&mut self, id: StreamId, bytes: usize) {
         let bytes = u32::try_from(bytes).expect("no more than the window");
-        self.owed += bytes;
-        if self.owed >= self.limits.connection_window / 2 {
-            put_number(self.out.end(), WINDOW_UPDATE, 0, self.owed);
-            self.receive_window += i64::from(self.owed);
-            self.owed = 0;
+        self.pending_window_update += bytes;
+        if self.pending_window_update >= self.limits.connection_window / 2 {
+            put_u32_frame(
+                self.out.tail(),
+                WINDOW_UPDATE,
+                0,
+                self.pending_window_update,
+            );
+            self.receive_window += i64::from(self.pending_window_update);
+            self.pending_window_update = 0;
         }
         let Some(stream) = self
             .streams
             .get_mut(&id)
-            .filter(|stream| !stream.is_received)
+            .filter(|stream| !stream.is_remote_closed)
         else {
             return;
         };
-        stream.owed += bytes;
-        if stream.owed >= self.limits.stream_window / 2 {
-            put_number(self.out.end(), WINDOW_UPDATE, id, stream.owed);
-            stream.receive_window += i64::from(stream.owed);
-            stream.owed = 0;
+        stream.pending_window_update += bytes;
+        if stream.pending_window_update >= self.limits.stream_window / 2 {
+            put_u32_frame(
+                self.out.tail(),
+                WINDOW_UPDATE,
+                id,
+                stream.pending_window_update,
+            );
+            stream.receive_window += i64::from(stream.pending_window_update);
+            stream.pending_window_update = 0;
         }
     }
 
@@ -709,12 +737,12 @@ impl Connection {
 
     /// Sends the status and headers of a response; `end_stream` means that it has no body. Like all other output, it is
     /// dropped if the stream is closed.
-    pub fn head<'f>(
+    pub fn send_headers<'f>(
         &mut self,
         id: StreamId,
         status: u16,
         fields: impl IntoIterator<Item = (&'f [u8], &'f [u8])>,
-        ends: bool,
+        end_stream: bool,
     ) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
@@ -724,81 +752,84 @@ impl Connection {
         let status = std::iter::once((&b":status"[..], &digits[..]));
         #[expect(clippy::map_identity, reason = "it shortens the lifetime")]
         let fields = fields.into_iter().map(|(name, value)| (name, value));
-        self.put_fields(id, status.chain(fields), ends);
-        if ends {
+        self.put_fields(id, status.chain(fields), end_stream);
+        if end_stream {
             self.finish(id);
         }
     }
 
     /// Sends the complete response to a successful gRPC call. Its message, including the five-byte prefix, is `first`
     /// followed by `rest`.
-    pub fn answer(&mut self, id: StreamId, first: Bytes, rest: Option<&Bytes>) {
+    pub fn send_unary_response(&mut self, id: StreamId, first: Bytes, rest: Option<&Bytes>) {
         let rest = rest.map_or(&[][..], std::slice::from_ref);
         let rest_size = rest.iter().map(Bytes::len).sum::<usize>();
         let size = first.len() + rest_size;
-        let is_small = first.len() < SHARED_FROM_BYTES && rest_size < SHARED_FROM_BYTES;
+        let is_small = first.len() < ZERO_COPY_BYTES_MIN && rest_size < ZERO_COPY_BYTES_MIN;
         if !is_small || !self.take_window(id, size) {
-            self.head(id, 200, ANSWER_HEAD.into_iter().skip(1), false);
+            self.send_headers(id, 200, GRPC_RESPONSE_HEADERS.into_iter().skip(1), false);
             match rest {
                 // This may exceed the output limit: the owner then stops reading requests.
-                [] if self.take_window(id, size) => self.out.data(id, first, false),
-                [] => self.data(id, first, false),
-                _ => _ = self.data_of(id, &first, rest),
+                [] if self.take_window(id, size) => self.out.put_data(id, first, false),
+                [] => self.send_data(id, first, false),
+                _ => _ = self.send_data_parts(id, &first, rest),
             }
-            self.trailers(id, ANSWER_SUCCESS);
+            self.send_trailers(id, GRPC_OK_TRAILERS);
             return;
         }
-        self.answer_head.update(&ANSWER_HEAD, &mut self.encoder);
-        let head = &self.answer_head.bytes;
-        let out = self.out.end_for(2 * HEAD_BYTES + head.len() + size);
-        put_head(out, head.len(), HEADERS, END_HEADERS, id);
+        self.response_headers
+            .update(&GRPC_RESPONSE_HEADERS, &mut self.encoder);
+        let head = &self.response_headers.bytes;
+        let out = self
+            .out
+            .tail_for(2 * FRAME_HEADER_BYTES + head.len() + size);
+        put_frame_header(out, head.len(), HEADERS, END_HEADERS, id);
         out.put_slice(head);
-        put_head(out, size, DATA, 0, id);
+        put_frame_header(out, size, DATA, 0, id);
         out.put_slice(&first);
         rest.iter().for_each(|part| out.put_slice(part));
-        self.answer_success
-            .update(&ANSWER_SUCCESS, &mut self.encoder);
-        let success = &self.answer_success.bytes;
-        let out = self.out.end_for(HEAD_BYTES + success.len());
-        put_head(out, success.len(), HEADERS, END_HEADERS | END_STREAM, id);
+        self.ok_trailers
+            .update(&GRPC_OK_TRAILERS, &mut self.encoder);
+        let success = &self.ok_trailers.bytes;
+        let out = self.out.tail_for(FRAME_HEADER_BYTES + success.len());
+        put_frame_header(out, success.len(), HEADERS, END_HEADERS | END_STREAM, id);
         out.put_slice(success);
         self.finish(id);
     }
 
     /// Sends a chunk of a response body.
-    pub fn data(&mut self, id: StreamId, bytes: Bytes, ends: bool) {
+    pub fn send_data(&mut self, id: StreamId, bytes: Bytes, end_stream: bool) {
         if !self.is_open(id) {
             return;
         }
         if self.is_output_full() || !self.take_window(id, bytes.len()) {
-            self.queue(id, Piece::Data { bytes, ends });
+            self.queue(id, QueuedItem::Data { bytes, end_stream });
             return;
         }
-        self.out.data(id, bytes, ends);
-        if ends {
+        self.out.put_data(id, bytes, end_stream);
+        if end_stream {
             self.finish(id);
         }
     }
 
     /// Sends `first` and then `rest` as a non-final chunk of a response body. Returns [`Connection::queued_bytes`].
-    pub fn data_of(&mut self, id: StreamId, first: &[u8], rest: &[Bytes]) -> usize {
+    pub fn send_data_parts(&mut self, id: StreamId, first: &[u8], rest: &[Bytes]) -> usize {
         let mut sizes = rest.iter().map(Bytes::len);
         let size = first.len() + sizes.clone().sum::<usize>();
-        let are_small = sizes.all(|size| size < SHARED_FROM_BYTES);
+        let are_small = sizes.all(|size| size < ZERO_COPY_BYTES_MIN);
         if are_small && !self.is_output_full() && self.take_window(id, size) {
-            self.out.data_of(id, size, first, rest);
+            self.out.put_data_parts(id, size, first, rest);
             return 0;
         }
-        self.data(id, Bytes::copy_from_slice(first), false);
+        self.send_data(id, Bytes::copy_from_slice(first), false);
         for part in rest {
             // Copy small parts, so that queued data does not keep larger buffers alive.
-            let part = match part.len() < SHARED_FROM_BYTES {
+            let part = match part.len() < ZERO_COPY_BYTES_MIN {
                 true => Bytes::copy_from_slice(part),
                 false => part.clone(),
             };
-            self.data(id, part, false);
+            self.send_data(id, part, false);
         }
-        self.waiting(id)
+        self.queued_bytes(id)
     }
 
     fn is_output_full(&self) -> bool {
@@ -828,8 +859,10 @@ impl Connection {
 
     /// Bytes of a response that are queued until their turn or until the client opens its window.
     #[must_use]
-    pub fn waiting(&self, id: StreamId) -> usize {
-        self.streams.get(&id).map_or(0, |stream| stream.waiting)
+    pub fn queued_bytes(&self, id: StreamId) -> usize {
+        self.streams
+            .get(&id)
+            .map_or(0, |stream| stream.queued_bytes)
     }
 
     /// Ends a gRPC call at once, with the status in these fields. If a part of its response is still queued, the stream is
@@ -841,14 +874,14 @@ impl Connection {
     ) {
         match self.streams.get(&id) {
             None => {}
-            Some(stream) if !stream.has_head => self.head(id, 200, status, true),
-            Some(stream) if stream.queue.is_empty() => self.trailers(id, status),
-            Some(_) => self.reset(id, Code::Cancel),
+            Some(stream) if !stream.has_head => self.send_headers(id, 200, status, true),
+            Some(stream) if stream.queue.is_empty() => self.send_trailers(id, status),
+            Some(_) => self.reset(id, ErrorCode::Cancel),
         }
     }
 
     /// Ends a response with these fields.
-    pub fn trailers<'f>(
+    pub fn send_trailers<'f>(
         &mut self,
         id: StreamId,
         fields: impl IntoIterator<Item = (&'f [u8], &'f [u8])>,
@@ -861,26 +894,29 @@ impl Connection {
             self.finish(id);
             return;
         }
-        let field = |(name, value): (&[u8], &[u8])| Field {
+        let field = |(name, value): (&[u8], &[u8])| HeaderField {
             name: Bytes::copy_from_slice(name),
             value: Bytes::copy_from_slice(value),
         };
-        self.queue(id, Piece::Trailers(fields.into_iter().map(field).collect()));
+        self.queue(
+            id,
+            QueuedItem::Trailers(fields.into_iter().map(field).collect()),
+        );
     }
 
     /// Ends a stream before its response is complete.
-    pub fn reset(&mut self, id: StreamId, code: Code) {
+    pub fn reset(&mut self, id: StreamId, code: ErrorCode) {
         if self.streams.remove(&id).is_some() {
-            self.refuse(id, code);
+            self.send_reset(id, code);
         }
     }
 
-    fn queue(&mut self, id: StreamId, piece: Piece) {
+    fn queue(&mut self, id: StreamId, chunk: QueuedItem) {
         let stream = self.streams.get_mut(&id).expect("the caller has looked");
-        if let Piece::Data { bytes, .. } = &piece {
-            stream.waiting += bytes.len();
+        if let QueuedItem::Data { bytes, .. } = &chunk {
+            stream.queued_bytes += bytes.len();
         }
-        stream.queue.push_back(piece);
+        stream.queue.push_back(chunk);
         if !stream.is_ready && stream.can_send() {
             stream.is_ready = true;
             self.ready.push_back(id);
@@ -891,33 +927,33 @@ impl Connection {
         &mut self,
         id: StreamId,
         fields: impl IntoIterator<Item = (&'f [u8], &'f [u8])>,
-        ends: bool,
+        end_stream: bool,
     ) {
-        let out = self.out.end();
+        let out = self.out.tail();
         let start = out.len();
-        let flags = if ends { END_STREAM } else { 0 };
-        put_head(out, 0, HEADERS, flags | END_HEADERS, id);
+        let flags = if end_stream { END_STREAM } else { 0 };
+        put_frame_header(out, 0, HEADERS, flags | END_HEADERS, id);
         for (name, value) in fields {
             self.encoder.encode(name, value, out);
         }
-        let length = out.len() - start - HEAD_BYTES;
+        let length = out.len() - start - FRAME_HEADER_BYTES;
         if length <= PAYLOAD_BYTES_MAX {
             let [_, _, length @ ..] = u32::to_be_bytes(length as u32);
             out[start + 1..start + 3].copy_from_slice(&length);
             return;
         }
-        let block = out.split_off(start + HEAD_BYTES);
+        let block = out.split_off(start + FRAME_HEADER_BYTES);
         out.truncate(start);
         let mut kind = (HEADERS, flags);
-        let mut pieces = block.chunks(PAYLOAD_BYTES_MAX).peekable();
-        while let Some(piece) = pieces.next() {
-            let last = if pieces.peek().is_none() {
+        let mut chunks = block.chunks(PAYLOAD_BYTES_MAX).peekable();
+        while let Some(chunk) = chunks.next() {
+            let last = if chunks.peek().is_none() {
                 END_HEADERS
             } else {
                 0
             };
-            put_head(out, piece.len(), kind.0, kind.1 | last, id);
-            out.put_slice(piece);
+            put_frame_header(out, chunk.len(), kind.0, kind.1 | last, id);
+            out.put_slice(chunk);
             kind = (CONTINUATION, 0);
         }
     }
@@ -927,10 +963,10 @@ impl Connection {
         let Some(stream) = self.streams.remove(&id) else {
             return;
         };
-        match stream.is_received {
-            true => self.ended.add(id, Ended::Finished),
+        match stream.is_remote_closed {
+            true => self.closed.add(id, CloseReason::Finished),
             // The rest of the request is not needed.
-            false => self.refuse(id, Code::NoError),
+            false => self.send_reset(id, ErrorCode::NoError),
         }
     }
 
@@ -949,7 +985,7 @@ impl Connection {
             stream.is_ready = false;
             match stream.queue.front_mut() {
                 None => continue,
-                Some(Piece::Trailers(fields)) => {
+                Some(QueuedItem::Trailers(fields)) => {
                     let fields = std::mem::take(fields);
                     let pairs = fields
                         .iter()
@@ -958,7 +994,7 @@ impl Connection {
                     self.finish(id);
                     continue;
                 }
-                Some(Piece::Data { bytes, ends }) => {
+                Some(QueuedItem::Data { bytes, end_stream }) => {
                     let window = stream.send_window.min(self.send_window).max(0);
                     let size = bytes.len().min(PAYLOAD_BYTES_MAX).min(window as usize);
                     if size == 0 && !bytes.is_empty() {
@@ -968,14 +1004,14 @@ impl Connection {
                         without_window += 1;
                         continue;
                     }
-                    let piece = bytes.split_to(size);
+                    let chunk = bytes.split_to(size);
                     let is_whole = bytes.is_empty();
-                    let is_last = is_whole && *ends;
+                    let is_last = is_whole && *end_stream;
                     stream.send_window -= size as i64;
                     self.send_window -= size as i64;
-                    stream.waiting -= size;
+                    stream.queued_bytes -= size;
                     sent += size;
-                    self.out.data(id, piece, is_last);
+                    self.out.put_data(id, chunk, is_last);
                     if is_whole {
                         stream.queue.pop_front();
                     }
@@ -999,53 +1035,53 @@ impl Connection {
     }
 
     /// The bytes to send. The owner advances it by the number written.
-    pub fn output(&mut self) -> &mut Output {
+    pub fn output(&mut self) -> &mut OutputBuffer {
         &mut self.out
     }
 
     /// Sends a keepalive ping; the acknowledgement arrives as [`Event::Pong`].
     pub fn ping(&mut self) {
-        put_head(self.out.end(), LAST_PING.len(), PING, 0, 0);
-        self.out.end().put_slice(b"are you?");
+        put_frame_header(self.out.tail(), SHUTDOWN_PING.len(), PING, 0, 0);
+        self.out.tail().put_slice(b"are you?");
     }
 
     /// Starts a graceful shutdown. Requests that the client sends before it receives the GOAWAY are still served.
-    pub fn leave(&mut self) {
+    pub fn begin_shutdown(&mut self) {
         if self.last_served.is_none() {
-            self.put_goaway(MAX_31_BITS, Code::NoError);
-            put_head(self.out.end(), LAST_PING.len(), PING, 0, 0);
-            self.out.end().put_slice(&LAST_PING);
+            self.put_goaway(MAX_31_BITS, ErrorCode::NoError);
+            put_frame_header(self.out.tail(), SHUTDOWN_PING.len(), PING, 0, 0);
+            self.out.tail().put_slice(&SHUTDOWN_PING);
         }
     }
 
     /// Sends the final GOAWAY; no further requests are accepted.
-    pub fn go_away(&mut self, code: Code) {
-        self.last_served = Some(self.newest);
-        self.put_goaway(self.newest, code);
+    pub fn go_away(&mut self, code: ErrorCode) {
+        self.last_served = Some(self.highest_stream);
+        self.put_goaway(self.highest_stream, code);
     }
 
-    fn put_goaway(&mut self, last: StreamId, code: Code) {
-        put_head(self.out.end(), 8, GOAWAY, 0, 0);
-        self.out.end().put_u32(last);
-        self.out.end().put_u32(code as u32);
+    fn put_goaway(&mut self, last: StreamId, code: ErrorCode) {
+        put_frame_header(self.out.tail(), 8, GOAWAY, 0, 0);
+        self.out.tail().put_u32(last);
+        self.out.tail().put_u32(code as u32);
     }
 
     /// Whether either side has sent GOAWAY and all streams are closed.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        (self.last_served.is_some() || self.is_client_leaving) && self.streams.is_empty()
+        (self.last_served.is_some() || self.has_client_goaway) && self.streams.is_empty()
     }
 }
 
 /// The content of a padded frame.
-fn unpadded(payload: &[u8]) -> Result<&[u8], Failure> {
+fn unpadded(payload: &[u8]) -> Result<&[u8], ConnectionError> {
     let content = payload.split_first().and_then(|(padding, rest)| {
         let length = rest.len().checked_sub(usize::from(*padding))?;
         Some(&rest[..length])
     });
     match content {
         Some(content) => Ok(content),
-        None => fail(Code::Protocol, "more padding than payload"),
+        None => fail(ErrorCode::Protocol, "more padding than payload"),
     }
 }
 

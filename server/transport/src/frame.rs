@@ -6,7 +6,7 @@ use bytes::{BufMut, BytesMut};
 pub type StreamId = u32;
 
 /// The size of a frame header.
-pub(crate) const HEAD_BYTES: usize = 9;
+pub(crate) const FRAME_HEADER_BYTES: usize = 9;
 /// The largest payload that every receiver must accept; this server does not advertise a larger one.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 16_384;
 /// Stream ids and window sizes have 31 bits.
@@ -32,7 +32,7 @@ pub(crate) const HAS_PRIORITY: u8 = 0x20;
 /// An HTTP/2 error code (RFC 9113, section 7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
-pub enum Code {
+pub enum ErrorCode {
     /// Without an error.
     NoError = 0,
     /// A frame that the protocol does not allow.
@@ -46,30 +46,30 @@ pub enum Code {
     /// A frame of the wrong size.
     FrameSize = 6,
     /// The request was not processed, and may be sent again.
-    Refused = 7,
+    RefusedStream = 7,
     /// The stream is no longer needed.
     Cancel = 8,
     /// The header block cannot be decompressed.
     Compression = 9,
     /// The peer causes excessive load.
-    Calm = 11,
+    EnhanceYourCalm = 11,
 }
 
 /// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FrameHead {
+pub(crate) struct FrameHeader {
     pub(crate) length: usize,
     pub(crate) kind: u8,
     pub(crate) flags: u8,
     pub(crate) stream: StreamId,
 }
 
-impl FrameHead {
+impl FrameHeader {
     /// Parses a header; `None` if it is incomplete.
-    pub(crate) fn read(bytes: &[u8]) -> Option<FrameHead> {
-        let head = bytes.first_chunk::<HEAD_BYTES>()?;
+    pub(crate) fn read(bytes: &[u8]) -> Option<FrameHeader> {
+        let head = bytes.first_chunk::<FRAME_HEADER_BYTES>()?;
         let [a, b, c, kind, flags, stream @ ..] = *head;
-        Some(FrameHead {
+        Some(FrameHeader {
             length: u32::from_be_bytes([0, a, b, c]) as usize,
             kind,
             flags,
@@ -83,7 +83,13 @@ impl FrameHead {
 }
 
 /// Appends the header of a frame with a payload of `length` bytes.
-pub(crate) fn put_head(out: &mut BytesMut, length: usize, kind: u8, flags: u8, stream: StreamId) {
+pub(crate) fn put_frame_header(
+    out: &mut BytesMut,
+    length: usize,
+    kind: u8,
+    flags: u8,
+    stream: StreamId,
+) {
     let [_, length @ ..] = u32::try_from(length)
         .expect("payloads are short")
         .to_be_bytes();
@@ -93,7 +99,7 @@ pub(crate) fn put_head(out: &mut BytesMut, length: usize, kind: u8, flags: u8, s
 }
 
 /// Appends a frame whose payload is one `u32`.
-pub(crate) fn put_number(out: &mut BytesMut, kind: u8, stream: StreamId, number: u32) {
-    put_head(out, 4, kind, 0, stream);
+pub(crate) fn put_u32_frame(out: &mut BytesMut, kind: u8, stream: StreamId, number: u32) {
+    put_frame_header(out, 4, kind, 0, stream);
     out.put_u32(number);
 }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::hpack::Field;
+use crate::hpack::HeaderField;
 
 /// The pseudo-headers and header fields of a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Head {
+pub struct RequestHead {
     /// The method, such as `POST`.
     pub method: Bytes,
     /// `http` or `https`, as sent by the client.
@@ -16,12 +16,12 @@ pub struct Head {
     /// The path and query.
     pub path: Bytes,
     /// All other fields, in order.
-    pub fields: Vec<Field>,
+    pub fields: Vec<HeaderField>,
 }
 
 /// Why a request head is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoHead {
+pub(crate) enum HeadError {
     /// A field is invalid, or a required one is missing.
     Malformed,
     /// All fields together are larger than allowed.
@@ -30,33 +30,33 @@ pub(crate) enum NoHead {
 
 /// Collects the fields of a request. All must be decoded even if the request is rejected, to keep the HPACK table in
 /// sync.
-pub(crate) struct Building {
-    head: Head,
+pub(crate) struct HeadBuilder {
+    head: RequestHead,
     /// The value of `content-length`.
     length: Option<u64>,
-    is_wrong: bool,
+    is_malformed: bool,
     size_left: usize,
 }
 
-impl Building {
-    pub(crate) fn new(size_max: usize) -> Building {
-        Building {
-            head: Head::default(),
+impl HeadBuilder {
+    pub(crate) fn new(size_max: usize) -> HeadBuilder {
+        HeadBuilder {
+            head: RequestHead::default(),
             length: None,
-            is_wrong: false,
+            is_malformed: false,
             size_left: size_max,
         }
     }
 
-    pub(crate) fn add(&mut self, field: Field) {
+    pub(crate) fn add(&mut self, field: HeaderField) {
         let Some(left) = self.size_left.checked_sub(field.size()) else {
             self.size_left = 0;
             self.head.fields = Vec::new();
             return;
         };
         self.size_left = left;
-        self.is_wrong |= match field.name.first() {
-            Some(b':') => !self.add_leading(&field),
+        self.is_malformed |= match field.name.first() {
+            Some(b':') => !self.add_pseudo_header(&field),
             _ => !self.is_allowed(&field),
         };
         if !field.name.starts_with(b":") {
@@ -65,9 +65,9 @@ impl Building {
     }
 
     /// Pseudo-headers must precede all other fields and appear only once.
-    fn add_leading(&mut self, field: &Field) -> bool {
+    fn add_pseudo_header(&mut self, field: &HeaderField) -> bool {
         let value = field.value.clone();
-        let place = match &field.name[..] {
+        let slot = match &field.name[..] {
             b":method" => &mut self.head.method,
             b":scheme" => &mut self.head.scheme,
             b":path" => &mut self.head.path,
@@ -77,11 +77,11 @@ impl Building {
             }
             _ => return false,
         };
-        let is_first = std::mem::replace(place, value).is_empty();
+        let is_first = std::mem::replace(slot, value).is_empty();
         is_first && self.head.fields.is_empty()
     }
 
-    fn is_allowed(&mut self, field: &Field) -> bool {
+    fn is_allowed(&mut self, field: &HeaderField) -> bool {
         match &field.name[..] {
             b"connection" | b"keep-alive" | b"proxy-connection" | b"transfer-encoding"
             | b"upgrade" => return false,
@@ -96,44 +96,44 @@ impl Building {
             }
             _ => {}
         }
-        is_name(&field.name) && !field.value.iter().any(|byte| b"\0\r\n".contains(byte))
+        is_valid_name(&field.name) && !field.value.iter().any(|byte| b"\0\r\n".contains(byte))
     }
 
     /// The head, and the announced length of the body.
-    pub(crate) fn finish(self) -> Result<(Head, Option<u64>), NoHead> {
+    pub(crate) fn finish(self) -> Result<(RequestHead, Option<u64>), HeadError> {
         if self.size_left == 0 {
-            return Err(NoHead::TooLarge);
+            return Err(HeadError::TooLarge);
         }
-        let Head {
+        let RequestHead {
             method,
             scheme,
             path,
             ..
         } = &self.head;
         let is_complete = [method, scheme, path].iter().all(|part| !part.is_empty());
-        match is_complete && !self.is_wrong {
+        match is_complete && !self.is_malformed {
             true => Ok((self.head, self.length)),
-            false => Err(NoHead::Malformed),
+            false => Err(HeadError::Malformed),
         }
     }
 
     /// Whether the fields are valid as trailers.
     pub(crate) fn are_trailers(&self) -> bool {
-        let Head {
+        let RequestHead {
             method,
             scheme,
             path,
             authority,
             ..
         } = &self.head;
-        let is_leading =
+        let has_pseudo_header =
             authority.is_some() || [method, scheme, path].iter().any(|it| !it.is_empty());
-        !is_leading && !self.is_wrong
+        !has_pseudo_header && !self.is_malformed
     }
 }
 
 /// Field names must be lower-case tokens.
-fn is_name(name: &[u8]) -> bool {
+fn is_valid_name(name: &[u8]) -> bool {
     let is_allowed = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'!' | b'#'..=b'\'' | b'*' | b'+' | b'^' | b'`' | b'|' | b'~');
     !name.is_empty() && name.iter().all(is_allowed)
 }
@@ -142,22 +142,24 @@ fn is_name(name: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn built(fields: &[(&'static str, &'static str)]) -> Result<(Head, Option<u64>), NoHead> {
-        let mut building = Building::new(1000);
+    fn build(
+        fields: &[(&'static str, &'static str)],
+    ) -> Result<(RequestHead, Option<u64>), HeadError> {
+        let mut builder = HeadBuilder::new(1000);
         for (name, value) in fields {
-            building.add(Field {
+            builder.add(HeaderField {
                 name: Bytes::from_static(name.as_bytes()),
                 value: Bytes::from_static(value.as_bytes()),
             });
         }
-        building.finish()
+        builder.finish()
     }
 
     #[test]
-    fn a_request_needs_a_method_a_scheme_and_a_path_and_says_each_once() {
+    fn malformed_or_oversized_heads_are_rejected() {
         const GOOD: [(&str, &str); 3] = [(":method", "GET"), (":scheme", "http"), (":path", "/")];
         let (head, length) =
-            built(&[&GOOD[..], &[("content-length", "7")]].concat()).expect("good");
+            build(&[&GOOD[..], &[("content-length", "7")]].concat()).expect("good");
         assert_eq!(
             (&head.method[..], &head.path[..], length),
             (&b"GET"[..], &b"/"[..], Some(7))
@@ -165,7 +167,7 @@ mod tests {
         for missing in 0..3 {
             let mut fields = GOOD.to_vec();
             fields.remove(missing);
-            assert_eq!(built(&fields), Err(NoHead::Malformed));
+            assert_eq!(build(&fields), Err(HeadError::Malformed));
         }
         for wrong in [
             (":path", "/"),
@@ -179,19 +181,19 @@ mod tests {
             ("content-length", "-1"),
         ] {
             assert_eq!(
-                built(&[&GOOD[..], &[wrong]].concat()),
-                Err(NoHead::Malformed),
+                build(&[&GOOD[..], &[wrong]].concat()),
+                Err(HeadError::Malformed),
                 "{wrong:?}"
             );
         }
         assert_eq!(
-            built(&[&[("a", "b")], &GOOD[..]].concat()),
-            Err(NoHead::Malformed)
+            build(&[&[("a", "b")], &GOOD[..]].concat()),
+            Err(HeadError::Malformed)
         );
         let large = ("x".repeat(900).leak() as &str, "");
         assert_eq!(
-            built(&[&GOOD[..], &[large]].concat()),
-            Err(NoHead::TooLarge)
+            build(&[&GOOD[..], &[large]].concat()),
+            Err(HeadError::TooLarge)
         );
     }
 }

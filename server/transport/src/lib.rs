@@ -18,8 +18,8 @@ mod output;
 mod ring;
 mod stream;
 
-pub use connection::{Connection, Event, Failure, Limits, OUTPUT_BYTES_MAX};
-pub use frame::{Code, StreamId};
-pub use head::Head;
-pub use hpack::Field;
-pub use output::Output;
+pub use connection::{Connection, ConnectionError, Event, Limits, OUTPUT_BYTES_MAX};
+pub use frame::{ErrorCode, StreamId};
+pub use head::RequestHead;
+pub use hpack::HeaderField;
+pub use output::OutputBuffer;

@@ -6,10 +6,12 @@ use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::frame::{DATA, END_STREAM, HEAD_BYTES, PAYLOAD_BYTES_MAX, StreamId, put_head};
+use crate::frame::{
+    DATA, END_STREAM, FRAME_HEADER_BYTES, PAYLOAD_BYTES_MAX, StreamId, put_frame_header,
+};
 
 /// A payload of this size or more is not copied: an additional iovec costs less.
-pub(crate) const SHARED_FROM_BYTES: usize = 4 << 10;
+pub(crate) const ZERO_COPY_BYTES_MIN: usize = 4 << 10;
 /// The minimum and maximum buffer size: a few responses with their headers, and the responses to a typical read.
 const BUFFER_BYTES_MIN: usize = 1 << 10;
 const BUFFER_BYTES_MAX: usize = 32 << 10;
@@ -17,118 +19,129 @@ const BUFFER_BYTES_MAX: usize = 32 << 10;
 const SMALL_FRAME_BYTES: usize = 64;
 
 /// The offset of the flags in a frame header.
-const FLAGS_AT: usize = 4;
+const FLAGS_OFFSET: usize = 4;
 
 /// Bytes waiting to be written to the socket, in order. The writer consumes them as a [`Buf`].
 #[derive(Debug, Default)]
-pub struct Output {
+pub struct OutputBuffer {
     /// The sealed parts that precede `tail`.
     parts: VecDeque<Bytes>,
     /// Bytes in `parts`.
     parts_bytes: usize,
-    end: BytesMut,
+    tail: BytesMut,
     /// The last DATA frame. It is extended with more data of the same stream while nothing follows it and none of it
     /// has been sent: a frame costs the client more than the bytes in it.
-    last_data: Option<LastData>,
+    open_frame: Option<OpenDataFrame>,
     /// Bytes sent since the buffer was last freed, and in the period before that, which predicts the next buffer size.
     sent: usize,
     expected: usize,
 }
 
 #[derive(Debug)]
-struct LastData {
+struct OpenDataFrame {
     stream: StreamId,
     /// Its start and end offsets in `tail`.
     start: usize,
     end: usize,
 }
 
-impl Output {
+impl OutputBuffer {
     /// Appends a part of a response.
-    pub(crate) fn data(&mut self, stream: StreamId, payload: Bytes, ends: bool) {
-        let is_copied = payload.len() < SHARED_FROM_BYTES;
+    pub(crate) fn put_data(&mut self, stream: StreamId, payload: Bytes, end_stream: bool) {
+        let is_copied = payload.len() < ZERO_COPY_BYTES_MIN;
         let copied = if is_copied { payload.len() } else { 0 };
-        self.begin_data(stream, (payload.len(), copied), ends);
+        self.start_data_frame(stream, (payload.len(), copied), end_stream);
         self.put(payload);
     }
 
     /// Appends a part of a response by copying `first` and `rest`, which have `size` bytes in total.
-    pub(crate) fn data_of(&mut self, stream: StreamId, size: usize, first: &[u8], rest: &[Bytes]) {
-        self.begin_data(stream, (size, size), false);
-        self.end.extend_from_slice(first);
+    pub(crate) fn put_data_parts(
+        &mut self,
+        stream: StreamId,
+        size: usize,
+        first: &[u8],
+        rest: &[Bytes],
+    ) {
+        self.start_data_frame(stream, (size, size), false);
+        self.tail.extend_from_slice(first);
         for part in rest {
-            self.end.extend_from_slice(part);
+            self.tail.extend_from_slice(part);
         }
     }
 
     /// Starts or extends a DATA frame for `size` bytes, which must be appended next. `copied` of them need space in
     /// `tail`.
-    fn begin_data(&mut self, stream: StreamId, (size, copied): (usize, usize), ends: bool) {
-        let flags = if ends { END_STREAM } else { 0 };
-        self.make_room(HEAD_BYTES + copied);
-        if let Some(last) = &mut self.last_data
+    fn start_data_frame(
+        &mut self,
+        stream: StreamId,
+        (size, copied): (usize, usize),
+        end_stream: bool,
+    ) {
+        let flags = if end_stream { END_STREAM } else { 0 };
+        self.reserve(FRAME_HEADER_BYTES + copied);
+        if let Some(last) = &mut self.open_frame
             && last.stream == stream
-            && last.end == self.end.len()
-            && last.end - last.start - HEAD_BYTES + size <= PAYLOAD_BYTES_MAX
+            && last.end == self.tail.len()
+            && last.end - last.start - FRAME_HEADER_BYTES + size <= PAYLOAD_BYTES_MAX
         {
             last.end += size;
-            let length = (last.end - last.start - HEAD_BYTES) as u32;
+            let length = (last.end - last.start - FRAME_HEADER_BYTES) as u32;
             let [_, length @ ..] = length.to_be_bytes();
-            self.end[last.start..last.start + length.len()].copy_from_slice(&length);
-            self.end[last.start + FLAGS_AT] |= flags;
+            self.tail[last.start..last.start + length.len()].copy_from_slice(&length);
+            self.tail[last.start + FLAGS_OFFSET] |= flags;
             return;
         }
-        let start = self.end.len();
-        put_head(&mut self.end, size, DATA, flags, stream);
-        self.last_data = Some(LastData {
+        let start = self.tail.len();
+        put_frame_header(&mut self.tail, size, DATA, flags, stream);
+        self.open_frame = Some(OpenDataFrame {
             stream,
             start,
-            end: start + HEAD_BYTES + size,
+            end: start + FRAME_HEADER_BYTES + size,
         });
     }
 
     /// The buffer to which frames are appended.
-    pub(crate) fn end(&mut self) -> &mut BytesMut {
-        self.end_for(SMALL_FRAME_BYTES)
+    pub(crate) fn tail(&mut self) -> &mut BytesMut {
+        self.tail_for(SMALL_FRAME_BYTES)
     }
 
     /// The buffer to which frames are appended, with capacity for `bytes` more.
-    pub(crate) fn end_for(&mut self, bytes: usize) -> &mut BytesMut {
-        self.make_room(bytes);
-        &mut self.end
+    pub(crate) fn tail_for(&mut self, bytes: usize) -> &mut BytesMut {
+        self.reserve(bytes);
+        &mut self.tail
     }
 
     /// Reserves capacity for this many bytes. A large full buffer is sealed instead, because growing would copy it.
-    fn make_room(&mut self, bytes: usize) {
-        if self.end.capacity() - self.end.len() >= bytes {
+    fn reserve(&mut self, bytes: usize) {
+        if self.tail.capacity() - self.tail.len() >= bytes {
             return;
         }
-        if self.end.len() >= BUFFER_BYTES_MAX / 2 {
-            self.push_end();
+        if self.tail.len() >= BUFFER_BYTES_MAX / 2 {
+            self.seal_tail();
         }
-        let expected = match self.end.is_empty() && self.parts.is_empty() {
+        let expected = match self.tail.is_empty() && self.parts.is_empty() {
             true => self.expected.clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX),
-            false if self.end.is_empty() => BUFFER_BYTES_MAX,
+            false if self.tail.is_empty() => BUFFER_BYTES_MAX,
             false => 0,
         };
-        self.end.reserve(bytes.max(expected));
+        self.tail.reserve(bytes.max(expected));
     }
 
-    fn push_end(&mut self) {
-        self.last_data = None;
-        if !self.end.is_empty() {
-            let part = self.end.split().freeze();
+    fn seal_tail(&mut self) {
+        self.open_frame = None;
+        if !self.tail.is_empty() {
+            let part = self.tail.split().freeze();
             self.push(part);
         }
     }
 
     /// Appends the payload of a frame.
     fn put(&mut self, payload: Bytes) {
-        if payload.len() < SHARED_FROM_BYTES {
-            self.end.extend_from_slice(&payload);
+        if payload.len() < ZERO_COPY_BYTES_MIN {
+            self.tail.extend_from_slice(&payload);
             return;
         }
-        self.push_end();
+        self.seal_tail();
         self.push(payload);
     }
 
@@ -146,24 +159,24 @@ impl Output {
             0 => self.expected,
             sent => sent,
         };
-        *self = Output {
+        *self = OutputBuffer {
             expected,
-            ..Output::default()
+            ..OutputBuffer::default()
         };
     }
 }
 
-impl Buf for Output {
+impl Buf for OutputBuffer {
     fn remaining(&self) -> usize {
-        self.parts_bytes + self.end.len()
+        self.parts_bytes + self.tail.len()
     }
 
     fn chunk(&self) -> &[u8] {
-        self.parts.front().map_or(&self.end, |part| part)
+        self.parts.front().map_or(&self.tail, |part| part)
     }
 
     fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let end = Some(&self.end[..]).filter(|end| !end.is_empty());
+        let end = Some(&self.tail[..]).filter(|end| !end.is_empty());
         let parts = self.parts.iter().map(|part| &part[..]).chain(end);
         let mut count = 0;
         for (slice, part) in slices.iter_mut().zip(parts) {
@@ -175,7 +188,7 @@ impl Buf for Output {
 
     fn advance(&mut self, mut count: usize) {
         self.sent += count;
-        self.last_data = None;
+        self.open_frame = None;
         while let Some(part) = self.parts.front_mut() {
             let step = count.min(part.len());
             part.advance(step);
@@ -186,27 +199,27 @@ impl Buf for Output {
             }
             self.parts.pop_front();
         }
-        self.end.advance(count);
+        self.tail.advance(count);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frame::FrameHead;
+    use crate::frame::FrameHeader;
 
     /// The client receives the same bytes however many the socket accepts per write.
     #[test]
-    fn parts_leave_in_order_and_whole() {
+    fn partial_writes_preserve_byte_order() {
         for taken in [1, 9, 4096, 5000, 20_000] {
-            let mut output = Output::default();
+            let mut output = OutputBuffer::default();
             let mut expected = Vec::new();
-            for (place, size) in [9, SHARED_FROM_BYTES, 3, 0, 2 * SHARED_FROM_BYTES, 70]
+            for (index, size) in [9, ZERO_COPY_BYTES_MIN, 3, 0, 2 * ZERO_COPY_BYTES_MIN, 70]
                 .into_iter()
                 .enumerate()
             {
-                let payload = vec![place as u8; size];
-                output.end().extend_from_slice(b"before");
+                let payload = vec![index as u8; size];
+                output.tail().extend_from_slice(b"before");
                 output.put(payload.clone().into());
                 expected.extend(b"before");
                 expected.extend(payload);
@@ -233,23 +246,23 @@ mod tests {
     /// The frames in an output: streams, flags and payloads.
     fn frames(mut bytes: &[u8]) -> Vec<(StreamId, u8, Vec<u8>)> {
         let mut frames = Vec::new();
-        while let Some(head) = FrameHead::read(bytes) {
-            let payload = &bytes[HEAD_BYTES..HEAD_BYTES + head.length];
+        while let Some(head) = FrameHeader::read(bytes) {
+            let payload = &bytes[FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + head.length];
             frames.push((head.stream, head.flags, payload.to_vec()));
-            bytes = &bytes[HEAD_BYTES + head.length..];
+            bytes = &bytes[FRAME_HEADER_BYTES + head.length..];
         }
         assert_eq!(bytes, b"");
         frames
     }
 
     #[test]
-    fn small_parts_of_a_response_share_a_frame() {
-        let mut output = Output::default();
+    fn small_chunks_are_coalesced_into_one_frame() {
+        let mut output = OutputBuffer::default();
         let bytes = Bytes::from_static;
-        output.data(1, bytes(b"ab"), false);
-        output.data_of(1, 3, b"c", &[bytes(b"d"), bytes(b"e")]);
-        output.data(3, bytes(b"f"), false);
-        output.data(1, bytes(b"g"), true);
+        output.put_data(1, bytes(b"ab"), false);
+        output.put_data_parts(1, 3, b"c", &[bytes(b"d"), bytes(b"e")]);
+        output.put_data(3, bytes(b"f"), false);
+        output.put_data(1, bytes(b"g"), true);
         let expected = [
             (1, 0, b"abcde".to_vec()),
             (3, 0, b"f".to_vec()),
@@ -260,8 +273,8 @@ mod tests {
 
     /// Frames must stay intact however much was sent before more data is added.
     #[test]
-    fn a_frame_that_is_leaving_or_full_takes_no_more() {
-        let mut output = Output::default();
+    fn partly_sent_or_full_frame_is_not_extended() {
+        let mut output = OutputBuffer::default();
         let mut sent = Vec::new();
         let mut expected = Vec::new();
         for (round, size) in [100, 10_000, 10_000, 5_000, 4_000, 0, 300, 300]
@@ -271,11 +284,11 @@ mod tests {
             let payload = vec![round as u8; size];
             expected.extend_from_slice(&payload);
             let (first, rest) = payload.split_at(size / 2);
-            if size < SHARED_FROM_BYTES {
+            if size < ZERO_COPY_BYTES_MIN {
                 let rest = [Bytes::copy_from_slice(rest)];
-                output.data_of(7, size, first, &rest);
+                output.put_data_parts(7, size, first, &rest);
             } else {
-                output.data(7, payload.into(), false);
+                output.put_data(7, payload.into(), false);
             }
             let leaving = output.remaining() / 3;
             let mut taken = output.copy_to_bytes(leaving);

@@ -5,47 +5,51 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::frame::PAYLOAD_BYTES_MAX;
-use crate::hpack::Field;
+use crate::hpack::HeaderField;
 
 /// A request and its response.
 pub(crate) struct Stream {
     /// Bytes that the client may still send.
     pub(crate) receive_window: i64,
     /// Consumed bytes that have not been returned to the client in a `WINDOW_UPDATE` yet.
-    pub(crate) owed: u32,
+    pub(crate) pending_window_update: u32,
     /// The send window; negative after the client has reduced its initial window size.
     pub(crate) send_window: i64,
     /// Bytes of the announced `content-length` that have not arrived.
-    pub(crate) missing: Option<u64>,
+    pub(crate) content_remaining: Option<u64>,
     /// The client has sent the whole request.
-    pub(crate) is_received: bool,
+    pub(crate) is_remote_closed: bool,
     /// The head of the response is in the output.
     pub(crate) has_head: bool,
     /// The rest of the response.
-    pub(crate) queue: VecDeque<Piece>,
+    pub(crate) queue: VecDeque<QueuedItem>,
     /// Bytes of data in `queue`.
-    pub(crate) waiting: usize,
+    pub(crate) queued_bytes: usize,
     /// Whether the stream is in the connection's ready queue.
     pub(crate) is_ready: bool,
 }
 
 /// A part of a response.
-pub(crate) enum Piece {
-    Data { bytes: Bytes, ends: bool },
-    Trailers(Vec<Field>),
+pub(crate) enum QueuedItem {
+    Data { bytes: Bytes, end_stream: bool },
+    Trailers(Vec<HeaderField>),
 }
 
 impl Stream {
-    pub(crate) fn new(receive_window: u32, send_window: i64, missing: Option<u64>) -> Stream {
+    pub(crate) fn new(
+        receive_window: u32,
+        send_window: i64,
+        content_remaining: Option<u64>,
+    ) -> Stream {
         Stream {
             receive_window: i64::from(receive_window),
-            owed: 0,
+            pending_window_update: 0,
             send_window,
-            missing,
-            is_received: false,
+            content_remaining,
+            is_remote_closed: false,
             has_head: false,
             queue: VecDeque::new(),
-            waiting: 0,
+            queued_bytes: 0,
             is_ready: false,
         }
     }
@@ -60,21 +64,21 @@ impl Stream {
     pub(crate) fn can_send(&self) -> bool {
         match self.queue.front() {
             None => false,
-            Some(Piece::Data { bytes, .. }) => bytes.is_empty() || self.send_window > 0,
-            Some(Piece::Trailers(_)) => true,
+            Some(QueuedItem::Data { bytes, .. }) => bytes.is_empty() || self.send_window > 0,
+            Some(QueuedItem::Trailers(_)) => true,
         }
     }
 
     /// Counts a chunk of the request body; false if the body does not match its `content-length`.
-    pub(crate) fn receive(&mut self, bytes: usize, ends: bool) -> bool {
-        self.is_received = ends;
-        let Some(missing) = &mut self.missing else {
+    pub(crate) fn receive(&mut self, bytes: usize, end_stream: bool) -> bool {
+        self.is_remote_closed = end_stream;
+        let Some(content_remaining) = &mut self.content_remaining else {
             return true;
         };
-        let Some(left) = missing.checked_sub(bytes as u64) else {
+        let Some(left) = content_remaining.checked_sub(bytes as u64) else {
             return false;
         };
-        *missing = left;
-        !ends || left == 0
+        *content_remaining = left;
+        !end_stream || left == 0
     }
 }

@@ -4,9 +4,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::Request;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-use transport::{Connection, Event, Limits, Output, StreamId};
+use transport::{Connection, Event, Limits, OutputBuffer, StreamId};
 
-const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 const LIMITS: Limits = Limits {
     streams: 100,
@@ -15,7 +15,7 @@ const LIMITS: Limits = Limits {
     head_bytes: 16_384,
 };
 
-fn all(output: &mut Output) -> Bytes {
+fn drain_output(output: &mut OutputBuffer) -> Bytes {
     output.copy_to_bytes(output.remaining())
 }
 
@@ -23,13 +23,13 @@ fn all(output: &mut Output) -> Bytes {
 async fn serve(mut socket: DuplexStream, output_max: usize) -> Connection {
     let mut connection = Connection::new(LIMITS);
     let (mut input, mut events) = (BytesMut::new(), Vec::new());
-    let mut greeting = [0; GREETING.len()];
-    socket.read_exact(&mut greeting).await.expect("a greeting");
-    assert_eq!(greeting, GREETING);
+    let mut preface = [0; PREFACE.len()];
+    socket.read_exact(&mut preface).await.expect("a greeting");
+    assert_eq!(preface, PREFACE);
     loop {
         connection.fill(output_max);
         while connection.output().has_remaining() {
-            let output = all(connection.output());
+            let output = drain_output(connection.output());
             if socket.write_all(&output).await.is_err() {
                 return connection;
             }
@@ -49,12 +49,16 @@ async fn serve(mut socket: DuplexStream, output_max: usize) -> Connection {
 
 fn echo(connection: &mut Connection, event: Event) {
     let end = |connection: &mut Connection, stream: StreamId| {
-        connection.trailers(stream, [(&b"after"[..], &b"all"[..])]);
+        connection.send_trailers(stream, [(&b"after"[..], &b"all"[..])]);
     };
     match event {
-        Event::Request { stream, head, ends } => {
+        Event::Request {
+            stream,
+            head,
+            end_stream: ends,
+        } => {
             let path = (&b"path"[..], &head.path[..]);
-            connection.head(stream, 200, [path], false);
+            connection.send_headers(stream, 200, [path], false);
             if ends {
                 end(connection, stream);
             }
@@ -62,20 +66,24 @@ fn echo(connection: &mut Connection, event: Event) {
         Event::Data {
             stream,
             bytes,
-            ends,
+            end_stream: ends,
         } => {
             connection.release(stream, bytes.len());
-            connection.data(stream, bytes, false);
+            connection.send_data(stream, bytes, false);
             if ends {
                 end(connection, stream);
             }
         }
-        Event::Gone(_) | Event::Pong => {}
+        Event::Reset(_) | Event::Pong => {}
     }
 }
 
 /// Sends a body, and returns the response body.
-async fn ask(mut client: h2::client::SendRequest<Bytes>, number: usize, body: Vec<u8>) -> Vec<u8> {
+async fn round_trip(
+    mut client: h2::client::SendRequest<Bytes>,
+    number: usize,
+    body: Vec<u8>,
+) -> Vec<u8> {
     let path = format!("/{number}/{}", "x".repeat(number * 100));
     let request = Request::post(format!("http://test{path}"))
         .body(())
@@ -100,12 +108,12 @@ async fn ask(mut client: h2::client::SendRequest<Bytes>, number: usize, body: Ve
         assert_eq!(response.headers()["path"], path);
         let mut body = response.into_body();
         let mut received = Vec::with_capacity(expected);
-        while let Some(piece) = body.data().await {
-            let piece = piece.expect("data");
+        while let Some(chunk) = body.data().await {
+            let chunk = chunk.expect("data");
             body.flow_control()
-                .release_capacity(piece.len())
+                .release_capacity(chunk.len())
                 .expect("released");
-            received.extend_from_slice(&piece);
+            received.extend_from_slice(&chunk);
         }
         let trailers = body.trailers().await.expect("an end").expect("trailers");
         assert_eq!(trailers["after"], "all");
@@ -128,14 +136,14 @@ proptest! {
 
     /// For any window size, and any size and number of bodies.
     #[test]
-    fn another_implementation_gets_back_what_it_sends(
+    fn h2_client_receives_echoed_bodies(
         bodies in bodies(),
         window in prop_oneof![Just(0u32), 1..100u32, Just(65_535), Just(1 << 20)],
         pipe in 1usize..100_000,
         output_max in 1usize..100_000,
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let answers = runtime.block_on(async {
+        let responses = runtime.block_on(async {
             let (near, far) = duplex(pipe);
             let serving = tokio::spawn(serve(far, output_max));
             let (client, connection) = h2::client::Builder::new()
@@ -144,23 +152,23 @@ proptest! {
                 .await
                 .expect("a connection");
             let connecting = tokio::spawn(connection);
-            let asked = bodies.iter().cloned().enumerate();
-            let asking = asked.map(|(number, body)| tokio::spawn(ask(client.clone(), number, body)));
-            let mut answers = Vec::new();
-            for asked in asking.collect::<Vec<_>>() {
-                answers.push(asked.await.expect("no panic"));
+            let numbered = bodies.iter().cloned().enumerate();
+            let tasks = numbered.map(|(number, body)| tokio::spawn(round_trip(client.clone(), number, body)));
+            let mut responses = Vec::new();
+            for task in tasks.collect::<Vec<_>>() {
+                responses.push(task.await.expect("no panic"));
             }
             drop(client);
             let _ = connecting.await;
             serving.await.expect("no panic");
-            answers
+            responses
         });
-        prop_assert_eq!(answers, bodies);
+        prop_assert_eq!(responses, bodies);
     }
 
     /// No input causes a panic or unbounded output.
     #[test]
-    fn no_frames_bring_the_connection_down(
+    fn random_frames_give_same_result_for_any_chunking(
         frames in prop::collection::vec(
             (0u8..12, any::<u8>(), 0u32..9, prop::collection::vec(any::<u8>(), 0..40)),
             0..60,
@@ -177,9 +185,9 @@ proptest! {
             let flags = if is_good { flags & 1 | 4 } else { flags };
             input.extend(frame(kind, flags, stream, &payload));
         }
-        let whole = heard(&input, input.len());
+        let whole = feed_in_chunks(&input, input.len());
         for cut in [1, 2, 7, 9, 50] {
-            prop_assert_eq!(&heard(&input, cut), &whole, "cut every {} bytes", cut);
+            prop_assert_eq!(&feed_in_chunks(&input, cut), &whole, "cut every {} bytes", cut);
         }
     }
 }
@@ -191,23 +199,23 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// The events and the output for an input that arrives in chunks.
-fn heard(input: &[u8], piece: usize) -> (Vec<Event>, Vec<u8>, bool) {
+fn feed_in_chunks(input: &[u8], chunk: usize) -> (Vec<Event>, Vec<u8>, bool) {
     let mut connection = Connection::new(LIMITS);
     let (mut left, mut events) = (BytesMut::new(), Vec::new());
     let mut has_failed = false;
-    for piece in input.chunks(piece) {
-        left.extend_from_slice(piece);
+    for chunk in input.chunks(chunk) {
+        left.extend_from_slice(chunk);
         if connection.receive(&mut left, &mut events).is_err() {
             has_failed = true;
             break;
         }
     }
-    (events, all(connection.output()).into(), has_failed)
+    (events, drain_output(connection.output()).into(), has_failed)
 }
 
 /// A response may precede the end of the request. The client may not have seen it yet, but must follow the protocol.
 #[test]
-fn streams_that_were_answered_early_still_have_rules() {
+fn frames_after_early_response_are_validated() {
     const POST: [u8; 3] = [0x83, 0x86, 0x84];
     const DATA: u8 = 0;
     const HEADERS: u8 = 1;
@@ -217,8 +225,8 @@ fn streams_that_were_answered_early_still_have_rules() {
     let mut settings = BytesMut::from(&frame(4, 0, 0, &[])[..]);
     let received = connection.receive(&mut settings, &mut Vec::new());
     received.expect("settings");
-    all(connection.output());
-    let mut say = |kind, flags, payload: &[u8]| {
+    drain_output(connection.output());
+    let mut send = |kind, flags, payload: &[u8]| {
         let mut input = BytesMut::from(&frame(kind, flags, 1, payload)[..]);
         let mut events = Vec::new();
         connection
@@ -226,23 +234,23 @@ fn streams_that_were_answered_early_still_have_rules() {
             .expect("no end of the connection");
         for event in events {
             if let Event::Request { stream, .. } = event {
-                connection.head(stream, 200, [], true);
+                connection.send_headers(stream, 200, [], true);
             }
         }
-        all(connection.output())
+        drain_output(connection.output())
     };
     let reset = |code: u8| frame(RESET, 0, 1, &[0, 0, 0, code]);
-    assert!(say(HEADERS, 4, &POST).ends_with(&reset(0)));
-    assert_eq!(say(DATA, 0, b"more"), b""[..]);
-    assert_eq!(say(WINDOW, 0, &[0; 4]), reset(1));
-    assert_eq!(say(HEADERS, 4, &POST), reset(1));
-    assert_eq!(say(RESET, 0, &[0; 4]), b""[..]);
-    assert_eq!(say(DATA, 0, b"more"), reset(5));
+    assert!(send(HEADERS, 4, &POST).ends_with(&reset(0)));
+    assert_eq!(send(DATA, 0, b"more"), b""[..]);
+    assert_eq!(send(WINDOW, 0, &[0; 4]), reset(1));
+    assert_eq!(send(HEADERS, 4, &POST), reset(1));
+    assert_eq!(send(RESET, 0, &[0; 4]), b""[..]);
+    assert_eq!(send(DATA, 0, b"more"), reset(5));
 }
 
 /// Also while the client resizes its table, and when its windows are smaller than a response.
 #[test]
-fn an_answer_as_a_whole_is_the_same_as_its_parts() {
+fn unary_response_equals_headers_data_and_trailers() {
     const CALL: (&[u8], &[u8]) = (b"content-type", b"application/grpc");
     const SUCCESS: (&[u8], &[u8]) = (b"grpc-status", b"0");
     let table_size = |size: u8| frame(4, 0, 0, &[0, 1, 0, 0, 0, size]);
@@ -270,31 +278,31 @@ fn an_answer_as_a_whole_is_the_same_as_its_parts() {
         let request = frame(1, 5, stream, &[0x83, 0x86, 0x84]);
         let mut outputs = Vec::new();
         for (which, connection) in connections.iter_mut().enumerate() {
-            let say = |connection: &mut Connection, input: &[u8]| {
+            let send = |connection: &mut Connection, input: &[u8]| {
                 let received = connection.receive(&mut BytesMut::from(input), &mut Vec::new());
                 received.expect("good frames");
             };
-            say(connection, &[&before[..], &request].concat());
+            send(connection, &[&before[..], &request].concat());
             if which == 0 {
-                connection.answer(stream, first.clone(), rest.as_ref());
+                connection.send_unary_response(stream, first.clone(), rest.as_ref());
             } else {
-                connection.head(stream, 200, [CALL], false);
+                connection.send_headers(stream, 200, [CALL], false);
                 match &rest {
-                    None => connection.data(stream, first.clone(), false),
+                    None => connection.send_data(stream, first.clone(), false),
                     Some(rest) => {
-                        _ = connection.data_of(stream, &first, std::slice::from_ref(rest));
+                        _ = connection.send_data_parts(stream, &first, std::slice::from_ref(rest));
                     }
                 }
-                connection.trailers(stream, [SUCCESS]);
+                connection.send_trailers(stream, [SUCCESS]);
             }
             connection.fill(usize::MAX);
-            let sent = all(connection.output());
+            let sent = drain_output(connection.output());
             if connection.is_open(stream) {
-                say(connection, &more(stream));
+                send(connection, &more(stream));
                 connection.fill(usize::MAX);
             }
             assert!(!connection.is_open(stream), "step {number}");
-            outputs.push([sent, all(connection.output())].concat());
+            outputs.push([sent, drain_output(connection.output())].concat());
         }
         assert_eq!(outputs[0], outputs[1], "step {number}");
     }

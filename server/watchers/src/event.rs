@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
-use mvcc::{Event, EventKind, Fault, KeyValue, View};
+use mvcc::{Event, EventKind, KeyValue, MvccError, View};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 /// Field 11 of `WatchResponse`, length-delimited.
@@ -30,50 +30,50 @@ const MOD_REVISION: u8 = 3 << 3;
 /// The size of a block, unless one event is larger. A slice keeps its whole block in memory.
 const BLOCK_BYTES: usize = 64 << 10;
 /// A shorter part of a block is copied instead of sliced.
-const SLICED_FROM_BYTES: usize = 4 << 10;
+const MIN_SLICE_BYTES: usize = 4 << 10;
 
 /// The events of one response in order.
 #[derive(Debug, Clone, Default)]
-pub struct Encoded {
+pub struct EncodedEvents {
     /// The events as fields of the response. No event spans two chunks.
-    pub pieces: Arc<[Bytes]>,
+    pub chunks: Arc<[Bytes]>,
     /// The number of events.
     pub events: usize,
     /// The size of all events together.
     pub bytes: usize,
 }
 
-impl Encoded {
+impl EncodedEvents {
     /// Splits the events into fragments of fewer than `bytes_max` bytes; a larger event is a fragment by itself.
     #[must_use]
     pub fn fragments(&self, bytes_max: usize) -> Vec<Vec<Bytes>> {
         let mut fragments = Vec::new();
         let (mut fragment, mut bytes) = (Vec::new(), 0);
-        for piece in self.pieces.iter() {
-            let mut piece = piece.clone();
-            while !piece.is_empty() && bytes + piece.len() >= bytes_max {
+        for chunk in self.chunks.iter() {
+            let mut chunk = chunk.clone();
+            while !chunk.is_empty() && bytes + chunk.len() >= bytes_max {
                 let mut cut = 0;
-                while cut < piece.len() {
-                    let end = cut + first_event_len(&piece[cut..]);
+                while cut < chunk.len() {
+                    let end = cut + first_event_len(&chunk[cut..]);
                     if bytes + cut > 0 && bytes + end >= bytes_max {
                         break;
                     }
                     cut = end;
                 }
-                fragment.extend((cut > 0).then(|| piece.split_to(cut)));
+                fragment.extend((cut > 0).then(|| chunk.split_to(cut)));
                 fragments.push(std::mem::take(&mut fragment));
                 bytes = 0;
             }
-            bytes += piece.len();
-            fragment.extend((!piece.is_empty()).then_some(piece));
+            bytes += chunk.len();
+            fragment.extend((!chunk.is_empty()).then_some(chunk));
         }
         fragments.extend((!fragment.is_empty()).then_some(fragment));
         fragments
     }
 }
 
-fn first_event_len(piece: &[u8]) -> usize {
-    let body = decode_varint(&mut &piece[1..]).expect("a piece holds whole events");
+fn first_event_len(chunk: &[u8]) -> usize {
+    let body = decode_varint(&mut &chunk[1..]).expect("a piece holds whole events");
     field_len(usize::try_from(body).expect("it is in memory"))
 }
 
@@ -83,20 +83,24 @@ fn field_len(body: usize) -> usize {
 }
 
 /// An event with everything that its encoding needs.
-pub(crate) struct Field<'a> {
+pub(crate) struct EventField<'a> {
     event: &'a Event,
     previous: Option<KeyValue>,
 }
 
-impl<'a> Field<'a> {
+impl<'a> EventField<'a> {
     /// Reads the previous key-value pair from `view`, if it is requested and exists.
-    pub(crate) fn read(event: &'a Event, previous: bool, view: &View) -> Result<Field<'a>, Fault> {
+    pub(crate) fn read(
+        event: &'a Event,
+        previous: bool,
+        view: &View,
+    ) -> Result<EventField<'a>, MvccError> {
         let previous = if previous {
             view.previous(event)?
         } else {
             None
         };
-        Ok(Field { event, previous })
+        Ok(EventField { event, previous })
     }
 
     pub(crate) fn encoded_len(&self) -> usize {
@@ -109,7 +113,7 @@ impl<'a> Field<'a> {
         (self.event.kind == EventKind::Delete).then_some(revision)
     }
 
-    fn pair_len(&self) -> usize {
+    fn kv_len(&self) -> usize {
         let revision = self.deleted_at().map_or(0, |at| 1 + encoded_len_varint(at));
         self.event.pair.record().len() + revision
     }
@@ -118,7 +122,7 @@ impl<'a> Field<'a> {
         let kind = self.deleted_at().map_or(0, |_| 2);
         let previous = self.previous.as_ref();
         let previous = previous.map_or(0, |pair| field_len(pair.record().len()));
-        kind + field_len(self.pair_len()) + previous
+        kind + field_len(self.kv_len()) + previous
     }
 
     pub(crate) fn encode(&self, buffer: &mut Vec<u8>) {
@@ -128,7 +132,7 @@ impl<'a> Field<'a> {
             buffer.put_slice(&[TYPE, TYPE_DELETE]);
         }
         buffer.put_u8(KV);
-        encode_varint(self.pair_len() as u64, buffer);
+        encode_varint(self.kv_len() as u64, buffer);
         buffer.put_slice(self.event.pair.record());
         if let Some(revision) = self.deleted_at() {
             buffer.put_u8(MOD_REVISION);
@@ -146,9 +150,9 @@ impl<'a> Field<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Recipient {
     /// Identifies the group to the caller.
-    pub(crate) number: usize,
+    pub(crate) group_id: usize,
     /// Whether the watchers requested previous key-value pairs.
-    pub(crate) previous: bool,
+    pub(crate) prev_kv: bool,
 }
 
 /// Encodes events for many recipients, each event at most once with and once without its previous pair.
@@ -158,20 +162,20 @@ pub(crate) struct Encoder {
     /// The blocks being filled, without and with previous pairs.
     open: [Option<usize>; 2],
     bytes: usize,
-    selections: BTreeMap<usize, Selection>,
+    selections: BTreeMap<usize, RecipientEvents>,
 }
 
 /// Consecutive events in a block.
 #[derive(Clone)]
-struct Run {
+struct BlockSpan {
     block: usize,
     range: Range<usize>,
 }
 
 /// The events of one recipient.
 #[derive(Default)]
-struct Selection {
-    runs: Vec<Run>,
+struct RecipientEvents {
+    runs: Vec<BlockSpan>,
     events: usize,
 }
 
@@ -182,12 +186,18 @@ impl Encoder {
         view: &View,
         event: &Event,
         recipients: &[Recipient],
-    ) -> Result<(), Fault> {
-        let mut forms: [Option<Run>; 2] = [None, None];
-        for &Recipient { number, previous } in recipients {
+    ) -> Result<(), MvccError> {
+        let mut forms: [Option<BlockSpan>; 2] = [None, None];
+        for &Recipient {
+            group_id: number,
+            prev_kv: previous,
+        } in recipients
+        {
             let run = match &mut forms[usize::from(previous)] {
                 Some(run) => run,
-                form => form.insert(self.append(&Field::read(event, previous, view)?, previous)),
+                form => {
+                    form.insert(self.append(&EventField::read(event, previous, view)?, previous))
+                }
             };
             let selection = self.selections.entry(number).or_default();
             selection.events += 1;
@@ -201,7 +211,7 @@ impl Encoder {
         Ok(())
     }
 
-    fn append(&mut self, field: &Field<'_>, previous: bool) -> Run {
+    fn append(&mut self, field: &EventField<'_>, previous: bool) -> BlockSpan {
         let length = field.encoded_len();
         let open = &mut self.open[usize::from(previous)];
         let block = match *open {
@@ -215,7 +225,7 @@ impl Encoder {
         let range = buffer.len()..buffer.len() + length;
         field.encode(buffer);
         self.bytes += length;
-        Run { block, range }
+        BlockSpan { block, range }
     }
 
     /// The size of the blocks.
@@ -227,7 +237,7 @@ impl Encoder {
     pub(crate) fn finish(
         self,
         keep: impl Fn(Bytes) -> Bytes,
-    ) -> impl Iterator<Item = (usize, Encoded)> {
+    ) -> impl Iterator<Item = (usize, EncodedEvents)> {
         let freeze = move |buffer: Vec<u8>| keep(buffer.into_boxed_slice().into());
         let blocks: Vec<Bytes> = self.blocks.into_iter().map(&freeze).collect();
         let selections = self.selections.into_iter();
@@ -235,27 +245,27 @@ impl Encoder {
     }
 }
 
-impl Selection {
-    fn gather(self, blocks: &[Bytes], freeze: impl Fn(Vec<u8>) -> Bytes) -> Encoded {
-        let (mut pieces, mut copied, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for Run { block, range } in self.runs {
+impl RecipientEvents {
+    fn gather(self, blocks: &[Bytes], freeze: impl Fn(Vec<u8>) -> Bytes) -> EncodedEvents {
+        let (mut chunks, mut copied, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for BlockSpan { block, range } in self.runs {
             let block = &blocks[block];
             bytes += range.len();
-            let is_sliced = range.len() >= SLICED_FROM_BYTES.min(block.len());
+            let is_sliced = range.len() >= MIN_SLICE_BYTES.min(block.len());
             if !copied.is_empty() && (is_sliced || copied.len() + range.len() > BLOCK_BYTES) {
-                pieces.push(freeze(std::mem::take(&mut copied)));
+                chunks.push(freeze(std::mem::take(&mut copied)));
             }
             if is_sliced {
-                pieces.push(block.slice(range));
+                chunks.push(block.slice(range));
             } else {
                 copied.extend_from_slice(&block[range]);
             }
         }
         if !copied.is_empty() {
-            pieces.push(freeze(copied));
+            chunks.push(freeze(copied));
         }
-        Encoded {
-            pieces: pieces.into(),
+        EncodedEvents {
+            chunks: chunks.into(),
             events: self.events,
             bytes,
         }

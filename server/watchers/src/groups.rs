@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Waker;
 
-use mvcc::{Changed, Event, Fault, Revision, View};
+use mvcc::{Event, MvccError, Revision, RevisionEvents, View};
 
 use crate::event::{Encoder, Recipient};
-use crate::interest::Interest;
+use crate::interest::WatchFilter;
 use crate::key_index::KeyIndex;
 use crate::limits::Limits;
-use crate::queue::{Delivery, Mark, Queue};
-use crate::unsent::Unsent;
-use crate::watchers::Told;
+use crate::queue::{Delivery, DeliveryQueue, ProgressMark};
+use crate::unsent::TrackedBytes;
+use crate::watchers::DeliveryStats;
 
 /// Identifies a stream while it is open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,40 +21,40 @@ pub(crate) struct StreamId(pub(crate) u64);
 
 /// A request of a stream, which the delivering thread executes between two revisions.
 pub(crate) enum Command {
-    Open(Arc<Queue>),
+    Open(Arc<DeliveryQueue>),
     Close,
     Join {
         id: i64,
-        interest: Arc<Interest>,
+        interest: Arc<WatchFilter>,
         from: Revision,
     },
     Leave(i64),
     /// All watchers leave, and the queue accepts deliveries again.
     Resume,
-    Mark(Revision, Mark),
+    Mark(Revision, ProgressMark),
 }
 
 /// Watchers with the same filter.
 struct Group {
-    interest: Arc<Interest>,
+    interest: Arc<WatchFilter>,
     /// The watchers of each stream, by the revision at which they start; 0 for those that have started.
-    members: BTreeMap<(StreamId, Revision), Members>,
+    members: BTreeMap<(StreamId, Revision), StreamWatchers>,
 }
 
 /// Watchers of one stream.
-struct Members {
+struct StreamWatchers {
     ids: BTreeSet<i64>,
     /// `ids` as deliveries share it; built at the first event after a change.
     shared: Option<Arc<[i64]>>,
-    queue: Arc<Queue>,
+    queue: Arc<DeliveryQueue>,
 }
 
-struct Stream {
-    queue: Arc<Queue>,
+struct StreamEntry {
+    queue: Arc<DeliveryQueue>,
     /// Where each watcher is listed: its group, and its revision in [`Group::members`].
     joined: HashMap<i64, (GroupId, Revision)>,
     /// Marks that wait until everything up to a revision is delivered.
-    marks: Vec<(Revision, Mark)>,
+    marks: Vec<(Revision, ProgressMark)>,
 }
 
 type GroupId = usize;
@@ -65,9 +65,9 @@ pub(crate) struct Groups {
     revision: Revision,
     groups: Vec<Option<Group>>,
     free: Vec<GroupId>,
-    by_interest: HashMap<Arc<Interest>, GroupId>,
+    by_interest: HashMap<Arc<WatchFilter>, GroupId>,
     by_key: KeyIndex,
-    streams: HashMap<StreamId, Stream>,
+    streams: HashMap<StreamId, StreamEntry>,
     has_marks: bool,
     limits: Limits,
     /// Bytes of encoded events that queues or connections still hold.
@@ -100,7 +100,7 @@ impl Groups {
         for (stream, command) in commands {
             match command {
                 Command::Open(queue) => {
-                    let opened = Stream {
+                    let opened = StreamEntry {
                         queue,
                         joined: HashMap::new(),
                         marks: Vec::new(),
@@ -126,23 +126,25 @@ impl Groups {
         self.wake_readers();
     }
 
-    fn stream(&mut self, stream: StreamId) -> &mut Stream {
+    fn stream(&mut self, stream: StreamId) -> &mut StreamEntry {
         self.streams.get_mut(&stream).expect("an open stream")
     }
 
-    fn join(&mut self, stream: StreamId, id: i64, interest: Arc<Interest>, from: Revision) {
+    fn join(&mut self, stream: StreamId, id: i64, interest: Arc<WatchFilter>, from: Revision) {
         let is_future = from > self.revision.next();
         let from = if is_future { from } else { Revision(0) };
-        let group = self.group_of(interest);
+        let group = self.find_or_create_group(interest);
         let joining = self.stream(stream);
         joining.joined.insert(id, (group, from));
         let queue = joining.queue.clone();
         let members = &mut self.groups[group].as_mut().expect("just found").members;
-        let of_stream = members.entry((stream, from)).or_insert_with(|| Members {
-            ids: BTreeSet::new(),
-            shared: None,
-            queue,
-        });
+        let of_stream = members
+            .entry((stream, from))
+            .or_insert_with(|| StreamWatchers {
+                ids: BTreeSet::new(),
+                shared: None,
+                queue,
+            });
         of_stream.ids.insert(id);
         of_stream.shared = None;
     }
@@ -166,7 +168,7 @@ impl Groups {
         }
     }
 
-    fn mark(&mut self, stream: StreamId, revision: Revision, mark: Mark) {
+    fn mark(&mut self, stream: StreamId, revision: Revision, mark: ProgressMark) {
         let delivered = self.revision;
         let found = self.stream(stream);
         if revision <= delivered {
@@ -180,14 +182,19 @@ impl Groups {
     }
 
     /// Puts the changes of a revision into the queues of the streams that want them, without waking their readers.
-    pub(crate) fn deliver(&mut self, view: &View, changed: &Changed, told: &mut Told) {
+    pub(crate) fn deliver(
+        &mut self,
+        view: &View,
+        changed: &RevisionEvents,
+        stats: &mut DeliveryStats,
+    ) {
         debug_assert!(changed.revision > self.revision);
         match self.encode(view, changed) {
-            Ok(Some(encoder)) => told.events += self.push(changed.revision, encoder),
+            Ok(Some(encoder)) => stats.events += self.push(changed.revision, encoder),
             Ok(None) => self.defer_to_history(changed),
             Err(fault) => {
                 // The streams hit the same error when they read history, and end with it.
-                told.fault = Some(fault);
+                stats.fault = Some(fault);
                 self.defer_to_history(changed);
             }
         }
@@ -196,13 +203,13 @@ impl Groups {
     }
 
     /// Encodes a revision for the groups that want it; `None` if it is too large.
-    fn encode(&self, view: &View, changed: &Changed) -> Result<Option<Encoder>, Fault> {
+    fn encode(&self, view: &View, changed: &RevisionEvents) -> Result<Option<Encoder>, MvccError> {
         let (mut encoder, mut recipients) = (Encoder::default(), Vec::new());
         for event in &changed.events {
             recipients.clear();
             self.find(event, |recipient| recipients.push(recipient));
             encoder.add(view, event, &recipients)?;
-            if encoder.bytes() > self.limits.waiting_bytes {
+            if encoder.bytes() > self.limits.pending_bytes {
                 return Ok(None);
             }
         }
@@ -213,15 +220,15 @@ impl Groups {
     fn push(&mut self, revision: Revision, encoder: Encoder) -> usize {
         let mut events = 0;
         let unsent = self.unsent.load(Ordering::Relaxed);
-        let is_scarce = unsent + encoder.bytes() > self.limits.unsent_bytes;
-        for (group, encoded) in encoder.finish(|bytes| Unsent::count(bytes, &self.unsent)) {
+        let is_memory_low = unsent + encoder.bytes() > self.limits.unsent_bytes;
+        for (group, encoded) in encoder.finish(|bytes| TrackedBytes::track(bytes, &self.unsent)) {
             let group = self.groups[group].as_mut().expect("listed");
-            for ((_, from), Members { ids, shared, queue }) in &mut group.members {
+            for ((_, from), StreamWatchers { ids, shared, queue }) in &mut group.members {
                 if *from > revision {
                     continue;
                 }
-                if is_scarce && !queue.stays_short(revision, encoded.bytes) {
-                    self.readers.extend(queue.lose(revision));
+                if is_memory_low && !queue.fits_low_memory_limit(revision, encoded.bytes) {
+                    self.readers.extend(queue.mark_lost(revision));
                     continue;
                 }
                 events += encoded.events * ids.len();
@@ -239,18 +246,18 @@ impl Groups {
     }
 
     /// Makes the streams that want a revision read it from history.
-    fn defer_to_history(&mut self, changed: &Changed) {
+    fn defer_to_history(&mut self, changed: &RevisionEvents) {
         let mut groups = BTreeSet::new();
         for event in &changed.events {
             self.find(event, |recipient| {
-                groups.insert(recipient.number);
+                groups.insert(recipient.group_id);
             });
         }
         for group in groups {
             let members = &self.groups[group].as_ref().expect("listed").members;
             let queues = members.values().map(|members| &members.queue);
             self.readers
-                .extend(queues.filter_map(|queue| queue.lose(changed.revision)));
+                .extend(queues.filter_map(|queue| queue.mark_lost(changed.revision)));
         }
     }
 
@@ -260,11 +267,11 @@ impl Groups {
     }
 
     /// The changes from revision `from` to `to` were dropped: all streams read them from history.
-    pub(crate) fn lose(&mut self, from: Revision, to: Revision) {
+    pub(crate) fn mark_lost(&mut self, from: Revision, to: Revision) {
         self.revision = to;
         let queues = self.streams.values().map(|stream| &stream.queue);
         self.readers
-            .extend(queues.filter_map(|queue| queue.lose(from)));
+            .extend(queues.filter_map(|queue| queue.mark_lost(from)));
         self.deliver_marks();
         self.wake_readers();
     }
@@ -294,14 +301,17 @@ impl Groups {
     fn find(&self, event: &Event, mut found: impl FnMut(Recipient)) {
         self.by_key.find(&event.pair.key_bytes(), |number| {
             let interest = &self.groups[number].as_ref().expect("listed").interest;
-            if interest.wants(event) {
-                let previous = interest.previous;
-                found(Recipient { number, previous });
+            if interest.matches_kind(event) {
+                let previous = interest.prev_kv;
+                found(Recipient {
+                    group_id: number,
+                    prev_kv: previous,
+                });
             }
         });
     }
 
-    fn group_of(&mut self, interest: Arc<Interest>) -> GroupId {
+    fn find_or_create_group(&mut self, interest: Arc<WatchFilter>) -> GroupId {
         if let Some(&group) = self.by_interest.get(&interest) {
             return group;
         }

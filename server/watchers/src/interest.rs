@@ -4,7 +4,7 @@ use mvcc::{Event, EventKind, KeyRange};
 
 /// Selects the events that a watcher receives.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Interest {
+pub struct WatchFilter {
     /// The keys to watch, at least one.
     pub keys: KeyRange,
     /// Whether to send puts.
@@ -12,14 +12,14 @@ pub struct Interest {
     /// Whether to send deletions.
     pub deletes: bool,
     /// Whether to include the previous key-value pair.
-    pub previous: bool,
+    pub prev_kv: bool,
     /// Whether a response that is too large may be split.
     pub fragment: bool,
 }
 
-impl Interest {
+impl WatchFilter {
     /// Whether the event's type passes the filter. The key is not checked.
-    pub(crate) fn wants(&self, event: &Event) -> bool {
+    pub(crate) fn matches_kind(&self, event: &Event) -> bool {
         match event.kind {
             EventKind::Put => self.puts,
             EventKind::Delete => self.deletes,

@@ -13,24 +13,24 @@ pub(crate) struct KeyIndex {
     singles: HashMap<Bytes, Vec<usize>>,
     /// Prefix watches, which nearly all clients use.
     prefixes: PatriciaMap<Vec<usize>>,
-    ranges: IntervalMap<Edge, Vec<usize>>,
+    ranges: IntervalMap<RangeBound, Vec<usize>>,
 }
 
 /// The start or end of a range.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Edge {
+enum RangeBound {
     /// Before a key, or right after it, with `true`: no other key is between.
     At(Bytes, bool),
     Infinity,
 }
 
-impl Edge {
-    fn before(key: &Bytes) -> Edge {
-        Edge::At(key.clone(), false)
+impl RangeBound {
+    fn before(key: &Bytes) -> RangeBound {
+        RangeBound::At(key.clone(), false)
     }
 
-    fn after(key: &Bytes) -> Edge {
-        Edge::At(key.clone(), true)
+    fn after(key: &Bytes) -> RangeBound {
+        RangeBound::At(key.clone(), true)
     }
 }
 
@@ -45,7 +45,7 @@ impl KeyIndex {
                 None => drop(self.prefixes.insert(prefix, vec![number])),
             }
         } else {
-            let numbers = self.ranges.entry(edges(keys)).or_insert(Vec::new());
+            let numbers = self.ranges.entry(to_interval(keys)).or_insert(Vec::new());
             numbers.push(number);
         }
     }
@@ -66,9 +66,9 @@ impl KeyIndex {
                 self.prefixes.remove(prefix);
             }
         } else {
-            let edges = edges(keys);
-            if leave(self.ranges.get_mut(&edges)) {
-                self.ranges.remove(&edges);
+            let to_interval = to_interval(keys);
+            if leave(self.ranges.get_mut(&to_interval)) {
+                self.ranges.remove(&to_interval);
             }
         }
     }
@@ -79,7 +79,7 @@ impl KeyIndex {
         let of_key = singles.chain(self.prefixes.common_prefix_values(key));
         of_key.flatten().for_each(|number| found(*number));
         if !self.ranges.is_empty() {
-            let point = Interval::new(Edge::before(key), Edge::after(key));
+            let point = Interval::new(RangeBound::before(key), RangeBound::after(key));
             let covering = self.ranges.filter_iter(&point);
             let numbers = covering.flat_map(|(_, numbers)| numbers);
             numbers.for_each(|number| found(*number));
@@ -100,13 +100,15 @@ fn prefix(keys: &KeyRange) -> Option<&Bytes> {
     is_prefix.then_some(from)
 }
 
-fn edges(keys: &KeyRange) -> Interval<Edge> {
+fn to_interval(keys: &KeyRange) -> Interval<RangeBound> {
     match keys {
-        KeyRange::Single(key) => Interval::new(Edge::before(key), Edge::after(key)),
-        KeyRange::Range { from, to } => Interval::new(Edge::before(from), Edge::before(to)),
-        KeyRange::From(from) => Interval::new(Edge::before(from), Edge::Infinity),
+        KeyRange::Single(key) => Interval::new(RangeBound::before(key), RangeBound::after(key)),
+        KeyRange::Range { from, to } => {
+            Interval::new(RangeBound::before(from), RangeBound::before(to))
+        }
+        KeyRange::From(from) => Interval::new(RangeBound::before(from), RangeBound::Infinity),
         // Clients cannot put the empty key.
-        KeyRange::All => Interval::new(Edge::At(Bytes::new(), true), Edge::Infinity),
+        KeyRange::All => Interval::new(RangeBound::At(Bytes::new(), true), RangeBound::Infinity),
     }
 }
 
@@ -144,9 +146,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn finds_what_a_look_at_every_range_finds(
+        fn find_matches_linear_scan(
             ranges in prop::collection::vec(range(), 0..40),
-            gone in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
+            removed in prop::collection::vec(any::<prop::sample::Index>(), 0..20),
             keys in prop::collection::vec(key(), 1..10),
         ) {
             let mut index = KeyIndex::default();
@@ -154,7 +156,7 @@ mod tests {
             for (number, range) in &live {
                 index.insert(range, *number);
             }
-            for at in gone {
+            for at in removed {
                 if !live.is_empty() {
                     let (number, range) = live.remove(at.index(live.len()));
                     index.remove(&range, number);

@@ -26,10 +26,10 @@ mod tests;
 mod unsent;
 mod watchers;
 
-pub use catch_up::{CatchUp, Plan, Step};
-pub use event::Encoded;
-pub use interest::{Interest, is_empty_range};
+pub use catch_up::{CatchUp, CatchUpPlan, CatchUpStep};
+pub use event::EncodedEvents;
+pub use interest::{WatchFilter, is_empty_range};
 pub use limits::Limits;
-pub use queue::{Delivery, Mark};
-pub use stream::{Client, Events, NewWatcher, Stopped, Stream};
-pub use watchers::{Taken, Told, Watchers};
+pub use queue::{Delivery, ProgressMark};
+pub use stream::{NewWatcher, OutgoingEvents, Stopped, WatchSink, WatcherStream};
+pub use watchers::{DeliveryStats, PendingDeliveries, Watchers};

@@ -6,18 +6,18 @@ pub struct Limits {
     /// Bytes of changes awaiting delivery. Exceeded only when very many streams get very many events; the streams then
     /// read the rest from history. They also read a revision from history, under the limit on response memory, if its
     /// encoded events are larger than this.
-    pub waiting_bytes: usize,
+    pub pending_bytes: usize,
     /// Deliveries queued for one stream: how far a client may lag before it is fed from history.
-    pub queued: usize,
+    pub queued_deliveries: usize,
     /// Bytes queued for one stream, including bytes shared with other streams.
     pub queued_bytes: usize,
     /// Bytes of new events that are queued or being sent, on all streams together. Beyond this, a stream may lag by only a
     /// few small events, and reads all others from history, under the limit on response memory.
     pub unsent_bytes: usize,
     /// Revisions in one response to a watcher that catches up.
-    pub read: i64,
+    pub catch_up_revisions: i64,
     /// Bytes of events in one step through history, for all watchers together. Only a single revision may be larger.
-    pub read_bytes: usize,
+    pub catch_up_bytes: usize,
     /// Watchers on all streams together.
     pub watchers: usize,
 }
@@ -25,14 +25,14 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
-            waiting_bytes: 64 << 20,
-            queued: 1024,
+            pending_bytes: 64 << 20,
+            queued_deliveries: 1024,
             queued_bytes: 4 << 20,
             unsent_bytes: 256 << 20,
             // etcd's value.
-            read: 1000,
+            catch_up_revisions: 1000,
             // With its header, a response fits the 4 MiB that gRPC clients accept by default.
-            read_bytes: (4 << 20) - (1 << 10),
+            catch_up_bytes: (4 << 20) - (1 << 10),
             // About 2 GiB of memory, and far more than the largest Kubernetes clusters have.
             watchers: 2_000_000,
         }

@@ -6,11 +6,11 @@ use std::task::{Context, Poll, Waker};
 
 use mvcc::Revision;
 
-use crate::event::Encoded;
+use crate::event::EncodedEvents;
 use crate::limits::Limits;
 
 /// Bytes that a stream may queue once [`Limits::unsent_bytes`] is reached.
-const SHORT_BYTES_MAX: usize = 16 << 10;
+const LOW_MEMORY_QUEUE_BYTES: usize = 16 << 10;
 
 /// An item in a stream's queue.
 #[derive(Debug)]
@@ -20,14 +20,14 @@ pub enum Delivery {
         /// The revision of the events.
         revision: Revision,
         /// The events, the same for all of them.
-        encoded: Encoded,
+        encoded: EncodedEvents,
         /// The watchers.
         ids: Arc<[i64]>,
         /// Whether a response that is too large may be split.
         fragment: bool,
     },
     /// Everything up to this revision has been delivered before.
-    Mark(Revision, Mark),
+    Mark(Revision, ProgressMark),
     /// Deliveries from this revision on are missing; there are no more until the stream joins again.
     Lost(Revision),
     /// The member is stopping.
@@ -36,29 +36,29 @@ pub enum Delivery {
 
 /// The reason for a mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mark {
+pub enum ProgressMark {
     /// The client has requested its progress.
-    Asked,
+    Requested,
     /// Idle watchers are due for a progress notification.
-    Tick,
+    Periodic,
 }
 
 /// The queue between the delivering thread and a stream.
 #[derive(Debug)]
-pub(crate) struct Queue {
-    waiting: Mutex<Waiting>,
+pub(crate) struct DeliveryQueue {
+    state: Mutex<QueueState>,
     deliveries_max: usize,
     bytes_max: usize,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct QueueState {
     deliveries: VecDeque<Delivery>,
     bytes: usize,
     /// The revision of the last events. Further events of it always fit: a loss starts with a whole revision, or
     /// some watchers would receive it twice.
-    begun: Revision,
-    /// A delivery was dropped. All further ones are dropped too, until [`Queue::resume`].
+    current_revision: Revision,
+    /// A delivery was dropped. All further ones are dropped too, until [`DeliveryQueue::resume`].
     is_suspended: bool,
     /// The revision of that delivery, until the stream has been notified.
     lost: Option<Revision>,
@@ -66,40 +66,40 @@ struct Waiting {
     reader: Option<Waker>,
 }
 
-impl Waiting {
+impl QueueState {
     fn next(&mut self) -> Option<Delivery> {
         match self.deliveries.pop_front() {
             Some(delivery) => {
-                self.bytes -= bytes_of(&delivery);
+                self.bytes -= delivery_bytes(&delivery);
                 Some(delivery)
             }
             None => self.lost.take().map(Delivery::Lost),
         }
     }
 
-    fn lose(&mut self, revision: Revision) {
+    fn mark_lost(&mut self, revision: Revision) {
         if !std::mem::replace(&mut self.is_suspended, true) {
             self.lost = Some(revision);
         }
     }
 }
 
-impl Queue {
-    pub(crate) fn new(limits: &Limits) -> Queue {
-        Queue {
-            waiting: Mutex::default(),
-            deliveries_max: limits.queued,
+impl DeliveryQueue {
+    pub(crate) fn new(limits: &Limits) -> DeliveryQueue {
+        DeliveryQueue {
+            state: Mutex::default(),
+            deliveries_max: limits.queued_deliveries,
             bytes_max: limits.queued_bytes,
         }
     }
 
     /// The next delivery. A loss is reported once, after everything queued before it.
     pub(crate) fn poll_next(&self, context: &Context<'_>) -> Poll<Delivery> {
-        let mut waiting = self.lock();
-        if let Some(delivery) = waiting.next() {
+        let mut state = self.lock();
+        if let Some(delivery) = state.next() {
             return Poll::Ready(delivery);
         }
-        match &mut waiting.reader {
+        match &mut state.reader {
             Some(reader) => reader.clone_from(context.waker()),
             reader => *reader = Some(context.waker().clone()),
         }
@@ -119,59 +119,59 @@ impl Queue {
     /// Adds a delivery, unless the queue is full or has lost one before. Returns the reader to wake.
     #[must_use]
     pub(crate) fn push(&self, revision: Revision, delivery: Delivery) -> Option<Waker> {
-        let mut waiting = self.lock();
-        if waiting.is_suspended {
+        let mut state = self.lock();
+        if state.is_suspended {
             return None;
         }
-        let bytes = bytes_of(&delivery);
+        let bytes = delivery_bytes(&delivery);
         let is_event = matches!(delivery, Delivery::Events { .. });
-        let goes_on = is_event && waiting.begun == revision;
-        let is_full = !goes_on
-            && (waiting.deliveries.len() >= self.deliveries_max
-                || waiting.bytes > 0 && waiting.bytes + bytes > self.bytes_max);
+        let is_same_revision = is_event && state.current_revision == revision;
+        let is_full = !is_same_revision
+            && (state.deliveries.len() >= self.deliveries_max
+                || state.bytes > 0 && state.bytes + bytes > self.bytes_max);
         if is_full && matches!(delivery, Delivery::Mark(..)) {
             // Dropped: the client requests its progress again, and the timer ticks again.
         } else if is_full {
-            waiting.lose(revision);
+            state.mark_lost(revision);
         } else {
-            waiting.bytes += bytes;
-            waiting.deliveries.push_back(delivery);
+            state.bytes += bytes;
+            state.deliveries.push_back(delivery);
             if is_event {
-                waiting.begun = revision;
+                state.current_revision = revision;
             }
         }
-        waiting.reader.take()
+        state.reader.take()
     }
 
     /// Whether events of this size fit the low-memory limit, or belong to a partly queued revision.
-    pub(crate) fn stays_short(&self, revision: Revision, bytes: usize) -> bool {
-        let waiting = self.lock();
-        waiting.begun == revision || waiting.bytes + bytes <= SHORT_BYTES_MAX
+    pub(crate) fn fits_low_memory_limit(&self, revision: Revision, bytes: usize) -> bool {
+        let state = self.lock();
+        state.current_revision == revision || state.bytes + bytes <= LOW_MEMORY_QUEUE_BYTES
     }
 
     /// Drops everything from `revision` on. Returns the reader to wake.
     #[must_use]
-    pub(crate) fn lose(&self, revision: Revision) -> Option<Waker> {
-        let mut waiting = self.lock();
-        waiting.lose(revision);
-        waiting.reader.take()
+    pub(crate) fn mark_lost(&self, revision: Revision) -> Option<Waker> {
+        let mut state = self.lock();
+        state.mark_lost(revision);
+        state.reader.take()
     }
 
     /// Adds [`Delivery::Stop`], which is never dropped. Returns the reader to wake.
     #[must_use]
     pub(crate) fn stop(&self) -> Option<Waker> {
-        let mut waiting = self.lock();
-        waiting.deliveries.push_back(Delivery::Stop);
-        waiting.reader.take()
+        let mut state = self.lock();
+        state.deliveries.push_back(Delivery::Stop);
+        state.reader.take()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         // The queue is consistent between any two calls.
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn bytes_of(delivery: &Delivery) -> usize {
+fn delivery_bytes(delivery: &Delivery) -> usize {
     match delivery {
         Delivery::Events { encoded, .. } => encoded.bytes,
         _ => 0,
@@ -185,7 +185,7 @@ mod tests {
     fn events(revision: i64) -> Delivery {
         Delivery::Events {
             revision: Revision(revision),
-            encoded: Encoded::default(),
+            encoded: EncodedEvents::default(),
             ids: Arc::from([1]),
             fragment: false,
         }
@@ -193,12 +193,12 @@ mod tests {
 
     /// [WA-16]
     #[test]
-    fn a_revision_is_taken_whole_or_not_at_all() {
+    fn revision_is_queued_atomically() {
         let limits = Limits {
-            queued: 10,
+            queued_deliveries: 10,
             ..Limits::default()
         };
-        let (queue, full) = (Queue::new(&limits), 10);
+        let (queue, full) = (DeliveryQueue::new(&limits), 10);
         for revision in 1..=full {
             assert!(queue.push(Revision(revision), events(revision)).is_none());
         }

@@ -6,36 +6,36 @@ use std::task::{Context, Poll};
 
 use mvcc::Revision;
 
-use crate::catch_up::{Behind, CatchUp, Step};
-use crate::event::Encoded;
+use crate::catch_up::{CatchUp, CatchUpStep, UnsyncedWatcher};
+use crate::event::EncodedEvents;
 use crate::groups::StreamId;
-use crate::interest::Interest;
-use crate::queue::{Delivery, Mark, Queue};
+use crate::interest::WatchFilter;
+use crate::queue::{Delivery, DeliveryQueue, ProgressMark};
 use crate::watchers::Watchers;
 
 /// Receives the responses that a stream sends to its client.
-pub trait Client {
+pub trait WatchSink {
     /// Sends the same events to each of these watchers. Always sends to the first, and takes further IDs only while the
     /// sink is not full.
-    fn events(&mut self, events: Events<'_>, ids: impl Iterator<Item = i64>);
+    fn send_events(&mut self, events: OutgoingEvents<'_>, ids: impl Iterator<Item = i64>);
 
     /// Whether further responses should wait (backpressure).
     fn is_full(&self) -> bool;
 
     /// A watcher has received everything up to this revision; without an id, all of them have.
-    fn progress(&mut self, id: Option<i64>, revision: Revision);
+    fn send_progress(&mut self, id: Option<i64>, revision: Revision);
 
     /// Events that a watcher needs were compacted, so it gets no more. `oldest` is the oldest remaining revision.
-    fn compacted(&mut self, id: i64, oldest: Revision);
+    fn send_compacted(&mut self, id: i64, oldest: Revision);
 }
 
 /// Events on their way to a client.
 #[derive(Clone, Copy)]
-pub struct Events<'a> {
+pub struct OutgoingEvents<'a> {
     /// The revision of the state that they are from.
     pub revision: Revision,
     /// The events.
-    pub encoded: &'a Encoded,
+    pub encoded: &'a EncodedEvents,
     /// Whether they may be split into several responses.
     pub fragment: bool,
 }
@@ -43,7 +43,7 @@ pub struct Events<'a> {
 /// The parameters of a watch create request.
 pub struct NewWatcher {
     /// Selects the events to send.
-    pub interest: Interest,
+    pub interest: WatchFilter,
     /// Its first revision; 0 for the next one.
     pub start: Revision,
     /// Whether to send progress notifications while the watcher is idle.
@@ -59,74 +59,74 @@ pub struct Stopped;
 /// The caller passes the results of [`WatcherStream::poll_next`] to `deliver`, and reads history while
 /// [`WatcherStream::unsynced_count`] is not 0. Both pause while the stream [has unsent
 /// responses](WatcherStream::has_unsent).
-pub struct Stream {
-    all: Arc<Watchers>,
+pub struct WatcherStream {
+    registry: Arc<Watchers>,
     id: StreamId,
-    queue: Arc<Queue>,
+    queue: Arc<DeliveryQueue>,
     watchers: BTreeMap<i64, Watcher>,
     next_id: i64,
     /// Number of watchers fed from history.
-    behind: usize,
+    unsynced_count: usize,
     /// Number of watchers that want progress notifications.
-    notified: usize,
+    progress_notify_count: usize,
     /// Deliveries up to this revision may be for watchers that have left.
     left_at: Revision,
-    unsent: Option<Unsent>,
+    unsent: Option<PendingSend>,
 }
 
 /// Responses that wait because the client became full between two watchers.
-enum Unsent {
+enum PendingSend {
     Events {
         revision: Revision,
-        encoded: Encoded,
+        encoded: EncodedEvents,
         ids: Arc<[i64]>,
         fragment: bool,
         /// How many of `ids` are done.
         sent: usize,
     },
-    Step(Step),
+    Step(CatchUpStep),
 }
 
 struct Watcher {
-    interest: Arc<Interest>,
+    interest: Arc<WatchFilter>,
     /// Its first revision.
     start: Revision,
-    phase: Phase,
+    phase: SyncState,
     progress_notify: bool,
     /// Whether it has received nothing since the last tick.
-    silent: bool,
+    is_idle: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum SyncState {
     /// It receives deliveries from this revision on.
-    Joined(Revision),
+    Synced(Revision),
     /// It is fed from history, from this revision on.
-    Behind(Revision),
+    Unsynced(Revision),
     /// Its next revision has been compacted, and the client has not cancelled it yet.
     Compacted,
 }
 
-impl Phase {
+impl SyncState {
     /// Whether deliveries of this revision are for it.
-    fn is_joined_at(self, revision: Revision) -> bool {
-        matches!(self, Phase::Joined(first) if first <= revision)
+    fn is_synced_at(self, revision: Revision) -> bool {
+        matches!(self, SyncState::Synced(first) if first <= revision)
     }
 }
 
-impl Stream {
+impl WatcherStream {
     /// Opens a stream without watchers.
     #[must_use]
-    pub fn open(all: Arc<Watchers>) -> Stream {
-        let (id, queue) = all.open();
-        Stream {
-            all,
+    pub fn open(registry: Arc<Watchers>) -> WatcherStream {
+        let (id, queue) = registry.open();
+        WatcherStream {
+            registry,
             id,
             queue,
             watchers: BTreeMap::new(),
             next_id: 0,
-            behind: 0,
-            notified: 0,
+            unsynced_count: 0,
+            progress_notify_count: 0,
             left_at: Revision(0),
             unsent: None,
         }
@@ -134,32 +134,34 @@ impl Stream {
 
     /// The number of watchers.
     #[must_use]
-    pub fn watchers(&self) -> usize {
+    pub fn watcher_count(&self) -> usize {
         self.watchers.len()
     }
 
     /// The number of watchers that miss events which are only in history.
     #[must_use]
-    pub fn behind(&self) -> usize {
-        self.behind
+    pub fn unsynced_count(&self) -> usize {
+        self.unsynced_count
     }
 
     /// Whether any watcher wants progress notifications.
     #[must_use]
-    pub fn is_notified(&self) -> bool {
-        self.notified > 0
+    pub fn wants_progress_notify(&self) -> bool {
+        self.progress_notify_count > 0
     }
 
     /// The member's limit on watchers, if it has been reached.
     #[must_use]
     pub fn limit_reached(&self) -> Option<usize> {
-        self.all.is_at_limit().then_some(self.all.limits().watchers)
+        self.registry
+            .is_at_limit()
+            .then_some(self.registry.limits().watchers)
     }
 
     /// An id for a new watcher: the one that the client wants, or any if that is 0. `None` if it is taken.
-    pub fn free_id(&mut self, wanted: i64) -> Option<i64> {
-        if wanted != 0 {
-            return (!self.watchers.contains_key(&wanted)).then_some(wanted);
+    pub fn allocate_id(&mut self, requested: i64) -> Option<i64> {
+        if requested != 0 {
+            return (!self.watchers.contains_key(&requested)).then_some(requested);
         }
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -177,14 +179,14 @@ impl Stream {
         let watcher = Watcher {
             interest: Arc::new(new.interest),
             start: new.start,
-            phase: Phase::Behind(next),
+            phase: SyncState::Unsynced(next),
             progress_notify: new.progress_notify,
-            silent: true,
+            is_idle: true,
         };
-        self.notified += usize::from(watcher.progress_notify);
-        self.behind += 1;
+        self.progress_notify_count += usize::from(watcher.progress_notify);
+        self.unsynced_count += 1;
         self.watchers.insert(id, watcher);
-        self.all.count_added();
+        self.registry.count_added();
         if next > revision {
             self.join(id, next);
         }
@@ -195,22 +197,22 @@ impl Stream {
         let Some(watcher) = self.watchers.remove(&id) else {
             return false;
         };
-        self.all.count_removed(1);
-        self.notified -= usize::from(watcher.progress_notify);
+        self.registry.count_removed(1);
+        self.progress_notify_count -= usize::from(watcher.progress_notify);
         match watcher.phase {
-            Phase::Joined(_) => self.left_at = self.all.leave(self.id, id),
-            Phase::Behind(_) => self.behind -= 1,
-            Phase::Compacted => {}
+            SyncState::Synced(_) => self.left_at = self.registry.leave(self.id, id),
+            SyncState::Unsynced(_) => self.unsynced_count -= 1,
+            SyncState::Compacted => {}
         }
         true
     }
 
     /// Requests a progress mark after all events up to `revision`.
-    pub fn mark(&self, revision: Revision, mark: Mark) {
-        self.all.mark(self.id, revision, mark);
+    pub fn mark(&self, revision: Revision, mark: ProgressMark) {
+        self.registry.mark(self.id, revision, mark);
     }
 
-    /// The next delivery, for [`Stream::deliver`].
+    /// The next delivery, for [`WatcherStream::deliver`].
     pub fn poll_next(&self, context: &Context<'_>) -> Poll<Delivery> {
         self.queue.poll_next(context)
     }
@@ -228,7 +230,11 @@ impl Stream {
     ///
     /// # Panics
     /// If there are unsent responses, which the delivery would overtake.
-    pub fn deliver(&mut self, delivery: Delivery, to: &mut impl Client) -> Result<(), Stopped> {
+    pub fn deliver(
+        &mut self,
+        delivery: Delivery,
+        sink: &mut impl WatchSink,
+    ) -> Result<(), Stopped> {
         assert!(!self.has_unsent());
         match delivery {
             Delivery::Events {
@@ -237,60 +243,64 @@ impl Stream {
                 ids,
                 fragment,
             } => {
-                self.unsent = Some(Unsent::Events {
+                self.unsent = Some(PendingSend::Events {
                     revision,
                     encoded,
                     ids,
                     fragment,
                     sent: 0,
                 });
-                self.send_unsent(to);
+                self.send_unsent(sink);
             }
-            Delivery::Mark(revision, Mark::Asked) => self.tell_progress(revision, to),
-            Delivery::Mark(revision, Mark::Tick) => self.tell_silent_ones(revision, to),
+            Delivery::Mark(revision, ProgressMark::Requested) => {
+                self.respond_to_progress_request(revision, sink);
+            }
+            Delivery::Mark(revision, ProgressMark::Periodic) => {
+                self.notify_idle_watchers(revision, sink);
+            }
             Delivery::Lost(from) => self.fall_behind(from),
             Delivery::Stop => return Err(Stopped),
         }
         Ok(())
     }
 
-    /// Whether responses wait for [`Stream::send_unsent`].
+    /// Whether responses wait for [`WatcherStream::send_unsent`].
     #[must_use]
     pub fn has_unsent(&self) -> bool {
         self.unsent.is_some()
     }
 
     /// Continues with the last delivery or step, until it is done or the client is full.
-    pub fn send_unsent(&mut self, to: &mut impl Client) {
+    pub fn send_unsent(&mut self, sink: &mut impl WatchSink) {
         let Some(mut unsent) = self.unsent.take() else {
             return;
         };
         let is_done = match &mut unsent {
-            Unsent::Events {
+            PendingSend::Events {
                 revision,
                 encoded,
                 ids,
                 fragment,
                 sent,
             } => {
-                let events = Events {
+                let events = OutgoingEvents {
                     revision: *revision,
                     encoded,
                     fragment: *fragment,
                 };
                 let mut rest = ids[*sent..].iter().copied();
-                if *revision > self.left_at && self.notified == 0 {
-                    to.events(events, &mut rest);
+                if *revision > self.left_at && self.progress_notify_count == 0 {
+                    sink.send_events(events, &mut rest);
                 } else {
-                    to.events(
+                    sink.send_events(
                         events,
-                        (&mut rest).filter(|id| self.receives(*id, *revision)),
+                        (&mut rest).filter(|id| self.accept_delivery(*id, *revision)),
                     );
                 }
                 *sent = ids.len() - rest.len();
                 *sent == ids.len()
             }
-            Unsent::Step(step) => self.send_step(step, to),
+            PendingSend::Step(step) => self.send_step(step, sink),
         };
         if !is_done {
             self.unsent = Some(unsent);
@@ -298,10 +308,10 @@ impl Stream {
     }
 
     /// Whether a delivery is for the watcher that has this id now: the one that it was for may have left.
-    fn receives(&mut self, id: i64, revision: Revision) -> bool {
+    fn accept_delivery(&mut self, id: i64, revision: Revision) -> bool {
         match self.watchers.get_mut(&id) {
-            Some(watcher) if watcher.phase.is_joined_at(revision) => {
-                watcher.silent = false;
+            Some(watcher) if watcher.phase.is_synced_at(revision) => {
+                watcher.is_idle = false;
                 true
             }
             _ => false,
@@ -310,32 +320,32 @@ impl Stream {
 
     /// Responds to a progress request as etcd does: one response for all watchers, if all have reached the
     /// revision.
-    fn tell_progress(&self, revision: Revision, to: &mut impl Client) {
-        let all_there = self
+    fn respond_to_progress_request(&self, revision: Revision, sink: &mut impl WatchSink) {
+        let all_synced = self
             .watchers
             .values()
             .all(|watcher| watcher.has_reached(revision));
-        if all_there && !self.watchers.is_empty() {
-            to.progress(None, revision);
+        if all_synced && !self.watchers.is_empty() {
+            sink.send_progress(None, revision);
         }
     }
 
-    fn tell_silent_ones(&mut self, revision: Revision, to: &mut impl Client) {
+    fn notify_idle_watchers(&mut self, revision: Revision, sink: &mut impl WatchSink) {
         for (id, watcher) in &mut self.watchers {
-            let was_silent = std::mem::replace(&mut watcher.silent, true);
-            if watcher.progress_notify && was_silent && watcher.has_reached(revision) {
-                to.progress(Some(*id), revision);
+            let was_idle = std::mem::replace(&mut watcher.is_idle, true);
+            if watcher.progress_notify && was_idle && watcher.has_reached(revision) {
+                sink.send_progress(Some(*id), revision);
             }
         }
     }
 
     /// Deliveries from `from` on did not fit: all watchers continue from there in history.
     fn fall_behind(&mut self, from: Revision) {
-        self.all.resume(self.id);
+        self.registry.resume(self.id);
         for watcher in self.watchers.values_mut() {
-            if let Phase::Joined(first) = watcher.phase {
-                watcher.phase = Phase::Behind(from.max(first));
-                self.behind += 1;
+            if let SyncState::Synced(first) = watcher.phase {
+                watcher.phase = SyncState::Unsynced(from.max(first));
+                self.unsynced_count += 1;
             }
         }
     }
@@ -344,16 +354,16 @@ impl Stream {
     #[must_use]
     pub fn catch_up(&self) -> CatchUp {
         let behind = |(id, watcher): (&i64, &Watcher)| match watcher.phase {
-            Phase::Behind(next) => Some(Behind {
+            SyncState::Unsynced(next) => Some(UnsyncedWatcher {
                 id: *id,
                 interest: watcher.interest.clone(),
                 next,
             }),
-            Phase::Joined(_) | Phase::Compacted => None,
+            SyncState::Synced(_) | SyncState::Compacted => None,
         };
         CatchUp {
-            behind: self.watchers.iter().filter_map(behind).collect(),
-            limits: *self.all.limits(),
+            unsynced: self.watchers.iter().filter_map(behind).collect(),
+            limits: *self.registry.limits(),
         }
     }
 
@@ -361,52 +371,52 @@ impl Stream {
     ///
     /// # Panics
     /// If there are unsent responses.
-    pub fn caught_up(&mut self, step: Step, to: &mut impl Client) {
+    pub fn apply_catch_up(&mut self, step: CatchUpStep, sink: &mut impl WatchSink) {
         assert!(!self.has_unsent());
-        self.unsent = Some(Unsent::Step(step));
-        self.send_unsent(to);
+        self.unsent = Some(PendingSend::Step(step));
+        self.send_unsent(sink);
     }
 
     /// Returns whether the step is done.
-    fn send_step(&mut self, step: &mut Step, to: &mut impl Client) -> bool {
-        while !to.is_full()
+    fn send_step(&mut self, step: &mut CatchUpStep, sink: &mut impl WatchSink) -> bool {
+        while !sink.is_full()
             && let Some(missed) = step.compacted.pop_front()
         {
-            if let Some(watcher) = self.behind_still(&missed) {
-                watcher.phase = Phase::Compacted;
-                self.behind -= 1;
-                to.compacted(missed.id, step.compact_revision);
+            if let Some(watcher) = self.unsynced_watcher(&missed) {
+                watcher.phase = SyncState::Compacted;
+                self.unsynced_count -= 1;
+                sink.send_compacted(missed.id, step.compact_revision);
             }
         }
-        while !to.is_full()
-            && let Some((told, encoded)) = step.told.pop_front()
+        while !sink.is_full()
+            && let Some((target, encoded)) = step.deliveries.pop_front()
         {
-            let Some(watcher) = self.behind_still(&told) else {
+            let Some(watcher) = self.unsynced_watcher(&target) else {
                 continue;
             };
-            let next = step.up_to.next().max(told.next);
-            watcher.phase = Phase::Behind(next);
+            let next = step.up_to.next().max(target.next);
+            watcher.phase = SyncState::Unsynced(next);
             if encoded.events > 0 {
-                watcher.silent = false;
-                let events = Events {
+                watcher.is_idle = false;
+                let events = OutgoingEvents {
                     revision: step.revision,
                     encoded: &encoded,
-                    fragment: told.interest.fragment,
+                    fragment: target.interest.fragment,
                 };
-                to.events(events, std::iter::once(told.id));
+                sink.send_events(events, std::iter::once(target.id));
             }
             if next > step.revision {
-                self.join(told.id, next);
+                self.join(target.id, next);
             }
         }
-        step.compacted.is_empty() && step.told.is_empty()
+        step.compacted.is_empty() && step.deliveries.is_empty()
     }
 
     /// The watcher that a step was read for, unless it has left; a new one may have its id by now.
-    fn behind_still(&mut self, told: &Behind) -> Option<&mut Watcher> {
-        let watcher = self.watchers.get_mut(&told.id)?;
-        let same = Arc::ptr_eq(&watcher.interest, &told.interest);
-        (same && watcher.phase == Phase::Behind(told.next)).then_some(watcher)
+    fn unsynced_watcher(&mut self, target: &UnsyncedWatcher) -> Option<&mut Watcher> {
+        let watcher = self.watchers.get_mut(&target.id)?;
+        let same = Arc::ptr_eq(&watcher.interest, &target.interest);
+        (same && watcher.phase == SyncState::Unsynced(target.next)).then_some(watcher)
     }
 
     /// Requests deliveries from `next` on, unless some of those have already been made.
@@ -415,9 +425,9 @@ impl Stream {
             .watchers
             .get_mut(&id)
             .expect("the watcher belongs to this stream");
-        if self.all.join(self.id, id, &watcher.interest, next) {
-            watcher.phase = Phase::Joined(next);
-            self.behind -= 1;
+        if self.registry.join(self.id, id, &watcher.interest, next) {
+            watcher.phase = SyncState::Synced(next);
+            self.unsynced_count -= 1;
         }
     }
 }
@@ -425,13 +435,13 @@ impl Stream {
 impl Watcher {
     /// Whether its deliveries cover everything up to `revision`, and that is not before its start.
     fn has_reached(&self, revision: Revision) -> bool {
-        self.phase.is_joined_at(revision.next()) && self.start <= revision
+        self.phase.is_synced_at(revision.next()) && self.start <= revision
     }
 }
 
-impl Drop for Stream {
+impl Drop for WatcherStream {
     fn drop(&mut self) {
-        self.all.count_removed(self.watchers.len());
-        self.all.close(self.id);
+        self.registry.count_removed(self.watchers.len());
+        self.registry.close(self.id);
     }
 }

@@ -8,20 +8,23 @@ use bytes::Bytes;
 use mvcc::{KeyRange, Revision, Store};
 use proptest::prelude::*;
 
-use crate::event::Field;
-use crate::{Client, Encoded, Events, Interest, Limits, Mark, NewWatcher, Stream, Taken, Watchers};
+use crate::event::EventField;
+use crate::{
+    EncodedEvents, Limits, NewWatcher, OutgoingEvents, PendingDeliveries, ProgressMark,
+    WatchFilter, WatchSink, WatcherStream, Watchers,
+};
 
 /// A client that is full after `capacity` responses.
 #[derive(Default)]
 struct Recorder {
     capacity: usize,
-    responses: Vec<(i64, Encoded)>,
+    responses: Vec<(i64, EncodedEvents)>,
     /// Each progress notification, after how many responses.
     progress: Vec<(usize, Revision)>,
 }
 
-impl Client for Recorder {
-    fn events(&mut self, events: Events<'_>, ids: impl Iterator<Item = i64>) {
+impl WatchSink for Recorder {
+    fn send_events(&mut self, events: OutgoingEvents<'_>, ids: impl Iterator<Item = i64>) {
         for id in ids.take(self.capacity) {
             self.responses.push((id, events.encoded.clone()));
             self.capacity -= 1;
@@ -32,29 +35,29 @@ impl Client for Recorder {
         self.capacity == 0
     }
 
-    fn progress(&mut self, _: Option<i64>, revision: Revision) {
+    fn send_progress(&mut self, _: Option<i64>, revision: Revision) {
         self.progress.push((self.responses.len(), revision));
     }
 
-    fn compacted(&mut self, _: i64, _: Revision) {
+    fn send_compacted(&mut self, _: i64, _: Revision) {
         panic!("nothing is compacted");
     }
 }
 
 struct Fixture {
     store: Store,
-    all: Arc<Watchers>,
-    taken: Option<Taken>,
-    stream: Stream,
+    watchers: Arc<Watchers>,
+    pending: Option<PendingDeliveries>,
+    stream: WatcherStream,
     client: Recorder,
 }
 
-fn interest(keys: KeyRange, previous: bool) -> Interest {
-    Interest {
+fn interest(keys: KeyRange, previous: bool) -> WatchFilter {
+    WatchFilter {
         keys,
         puts: true,
         deletes: true,
-        previous,
+        prev_kv: previous,
         fragment: false,
     }
 }
@@ -63,12 +66,12 @@ impl Fixture {
     fn new(limits: Limits) -> Fixture {
         let disk = Arc::new(storage::disk::simulated::SimulatedDisk::new());
         let store = storage::Store::create(disk, "/db".as_ref()).expect("a store");
-        let all = Arc::new(Watchers::new(Revision(1), limits));
+        let watchers = Arc::new(Watchers::new(Revision(1), limits));
         Fixture {
             store: Store::open(store.committed().clone()).expect("open").store,
-            stream: Stream::open(all.clone()),
-            all,
-            taken: None,
+            stream: WatcherStream::open(watchers.clone()),
+            watchers,
+            pending: None,
             client: Recorder::default(),
         }
     }
@@ -77,7 +80,7 @@ impl Fixture {
         self.store.view().revision()
     }
 
-    fn add(&mut self, id: i64, interest: Interest, start: Revision) {
+    fn add(&mut self, id: i64, interest: WatchFilter, start: Revision) {
         let new = NewWatcher {
             interest,
             start,
@@ -89,22 +92,22 @@ impl Fixture {
 
     /// Puts these keys in one revision.
     fn put(&mut self, keys: impl IntoIterator<Item = u16>, value_bytes: usize) {
-        let mut change = self.store.change();
+        let mut change = self.store.write_txn();
         for key in keys {
             change.put(&key.to_be_bytes(), &vec![7; value_bytes], None);
         }
         let changes = change.finish().into_iter().collect();
-        self.all.publish(self.store.view(), changes);
+        self.watchers.publish(self.store.view(), changes);
     }
 
     /// Half a round of the delivering thread; returns whether it had work.
     fn deliver(&mut self) -> bool {
-        if let Some(taken) = self.taken.take() {
-            self.all.deliver(taken);
+        if let Some(pending) = self.pending.take() {
+            self.watchers.deliver(pending);
             return true;
         }
-        self.taken = self.all.take(Waker::noop());
-        self.taken.is_some()
+        self.pending = self.watchers.take(Waker::noop());
+        self.pending.is_some()
     }
 
     /// One action of the stream's task; returns whether it had work.
@@ -115,29 +118,29 @@ impl Fixture {
         } else if let Some(delivery) = self.stream.try_next() {
             let delivered = self.stream.deliver(delivery, &mut self.client);
             delivered.expect("not stopped");
-        } else if self.stream.behind() > 0 {
+        } else if self.stream.unsynced_count() > 0 {
             let view = self.store.view();
             let plan = self.stream.catch_up().plan(&view, usize::MAX);
             let step = plan.and_then(|plan| plan.read(|bytes| bytes));
             let step = step.expect("history");
-            self.stream.caught_up(step, &mut self.client);
+            self.stream.apply_catch_up(step, &mut self.client);
         } else {
             return false;
         }
         true
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         while self.deliver() | self.send(usize::MAX) {}
     }
 
     /// The encoding of the events from revision `first` up to `last`.
-    fn expected(&mut self, interest: &Interest, first: Revision, last: Revision) -> Vec<u8> {
+    fn expected(&mut self, interest: &WatchFilter, first: Revision, last: Revision) -> Vec<u8> {
         let (view, mut bytes) = (self.store.view(), Vec::new());
         for event in view.history(first).expect("history") {
             let event = event.expect("an event");
             if event.position.revision <= last && interest.keys.contains(event.pair.key()) {
-                let field = Field::read(&event, interest.previous, &view);
+                let field = EventField::read(&event, interest.prev_kv, &view);
                 field.expect("a pair").encode(&mut bytes);
             }
         }
@@ -148,20 +151,20 @@ impl Fixture {
     fn received(&self, id: i64, responses: std::ops::Range<usize>) -> Vec<u8> {
         let responses = self.client.responses[responses].iter();
         let own = responses.filter(|(to, _)| *to == id);
-        own.flat_map(|(_, encoded)| encoded.pieces.concat())
+        own.flat_map(|(_, encoded)| encoded.chunks.concat())
             .collect()
     }
 }
 
 /// With a shared lock, this test would deadlock.
 #[test]
-fn streams_do_not_wait_for_a_delivery() {
+fn stream_operations_do_not_block_on_delivery() {
     let mut fixture = Fixture::new(Limits::default());
-    let all = fixture.all.clone();
-    let _delivering = all.groups();
-    drop(Stream::open(all.clone()));
+    let watchers = fixture.watchers.clone();
+    let _delivering = watchers.groups();
+    drop(WatcherStream::open(watchers.clone()));
     fixture.add(1, interest(KeyRange::All, false), Revision(0));
-    fixture.stream.mark(Revision(1), Mark::Asked);
+    fixture.stream.mark(Revision(1), ProgressMark::Requested);
     assert!(fixture.stream.cancel(1));
 }
 
@@ -182,33 +185,33 @@ fn large_revision_is_shared_and_sent_as_the_client_reads() {
         fixture.send(1);
         assert_eq!(fixture.client.responses.len(), 1);
         fixture.stream.cancel(1);
-        fixture.settle();
+        fixture.run_until_idle();
         let [(0, first), (2, second)] = &fixture.client.responses[..] else {
             panic!("other responses");
         };
-        assert!(Arc::ptr_eq(&first.pieces, &second.pieces));
-        assert!(first.events == 5000 && first.pieces.len() < 5);
+        assert!(Arc::ptr_eq(&first.chunks, &second.chunks));
+        assert!(first.events == 5000 && first.chunks.len() < 5);
     }
 }
 
 #[test]
 fn revision_above_the_limit_is_read_from_history() {
     let mut fixture = Fixture::new(Limits {
-        waiting_bytes: 1000,
+        pending_bytes: 1000,
         ..Limits::default()
     });
     fixture.add(0, interest(KeyRange::All, false), Revision(0));
     fixture.put(0..3, 500);
     while fixture.deliver() {}
     fixture.send(1);
-    assert_eq!(fixture.stream.behind(), 1);
-    fixture.settle();
+    assert_eq!(fixture.stream.unsynced_count(), 1);
+    fixture.run_until_idle();
     assert_eq!(fixture.client.responses[0].1.events, 3);
 }
 
 /// [X4] The client keeps its responses, like a connection whose socket is full.
 #[test]
-fn large_events_come_from_history_while_too_many_are_unsent() {
+fn unsent_limit_defers_large_events_to_history() {
     let mut fixture = Fixture::new(Limits {
         unsent_bytes: 150_000,
         ..Limits::default()
@@ -218,8 +221,8 @@ fn large_events_come_from_history_while_too_many_are_unsent() {
         fixture.put(0..1, value_bytes);
         while fixture.deliver() {}
         fixture.send(1);
-        let is_live = fixture.stream.behind() == 0;
-        fixture.settle();
+        let is_live = fixture.stream.unsynced_count() == 0;
+        fixture.run_until_idle();
         is_live
     };
     assert!(is_live(&mut fixture, 100_000));
@@ -231,16 +234,16 @@ fn large_events_come_from_history_while_too_many_are_unsent() {
 }
 
 #[test]
-fn step_exceeds_its_limit_only_for_a_single_revision() {
+fn catch_up_exceeds_limit_only_for_single_revision() {
     let mut fixture = Fixture::new(Limits {
-        read_bytes: 2500,
+        catch_up_bytes: 2500,
         ..Limits::default()
     });
     for keys in [1, 1, 1, 3, 1, 2] {
         fixture.put(0..keys, 1000);
     }
     fixture.add(0, interest(KeyRange::All, false), Revision(2));
-    fixture.settle();
+    fixture.run_until_idle();
     let responses = fixture.client.responses.iter();
     let counts: Vec<usize> = responses.map(|(_, encoded)| encoded.events).collect();
     assert_eq!(counts, [2, 1, 3, 1, 2]);
@@ -252,7 +255,7 @@ fn limit_counts_the_watchers_of_all_streams() {
         watchers: 2,
         ..Limits::default()
     });
-    let other = Stream::open(fixture.all.clone());
+    let other = WatcherStream::open(fixture.watchers.clone());
     let add =
         |fixture: &mut Fixture, id| fixture.add(id, interest(KeyRange::All, false), Revision(0));
     add(&mut fixture, 0);
@@ -277,18 +280,18 @@ fn many_watchers_of_one_key_join_and_leave() {
         fixture.stream.cancel(id);
     }
     fixture.put([0], 1);
-    fixture.settle();
+    fixture.run_until_idle();
     assert!(matches!(fixture.client.responses[..], [(0, _)]));
 }
 
 #[derive(Debug, Clone)]
 enum Action {
     /// Cancels the watcher with this id, or creates it with a start relative to the current revision.
-    Toggle(i64, Interest, i64),
+    Toggle(i64, WatchFilter, i64),
     Put(Vec<u16>, usize),
     Deliver,
     Send(usize),
-    AskProgress,
+    RequestProgress,
 }
 
 fn action() -> impl Strategy<Value = Action> {
@@ -308,7 +311,7 @@ fn action() -> impl Strategy<Value = Action> {
         3 => put.prop_map(|(keys, bytes)| Action::Put(keys, bytes)),
         4 => Just(Action::Deliver),
         4 => (1..3usize).prop_map(Action::Send),
-        1 => Just(Action::AskProgress),
+        1 => Just(Action::RequestProgress),
     ]
 }
 
@@ -320,14 +323,14 @@ proptest! {
         queued in prop::sample::select(vec![1, 3, 100]),
     ) {
         let mut fixture = Fixture::new(Limits {
-            waiting_bytes: 150_000,
-            queued,
-            read: 3,
-            read_bytes: 10_000,
+            pending_bytes: 150_000,
+            queued_deliveries: queued,
+            catch_up_revisions: 3,
+            catch_up_bytes: 10_000,
             ..Limits::default()
         });
         // By id: the interest, the first revision, and the number of responses before its creation.
-        let mut live: BTreeMap<i64, (Interest, Revision, usize)> = BTreeMap::new();
+        let mut live: BTreeMap<i64, (WatchFilter, Revision, usize)> = BTreeMap::new();
         for action in actions {
             let (revision, responses) = (fixture.revision(), fixture.client.responses.len());
             match action {
@@ -345,7 +348,7 @@ proptest! {
                 Action::Put(keys, bytes) => fixture.put(keys, bytes),
                 Action::Deliver => _ = fixture.deliver(),
                 Action::Send(capacity) => _ = fixture.send(capacity),
-                Action::AskProgress => fixture.stream.mark(revision, Mark::Asked),
+                Action::RequestProgress => fixture.stream.mark(revision, ProgressMark::Requested),
             }
             let new = &fixture.client.responses[responses..];
             prop_assert!(new.iter().all(|(id, _)| live.contains_key(id)));
@@ -356,7 +359,7 @@ proptest! {
                 }
             }
         }
-        fixture.settle();
+        fixture.run_until_idle();
         let (revision, responses) = (fixture.revision(), fixture.client.responses.len());
         for (id, (interest, first, since)) in live {
             let expected = fixture.expected(&interest, first, revision);

@@ -6,26 +6,26 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 /// Bytes that count towards a shared total until they are dropped.
-pub(crate) struct Unsent {
+pub(crate) struct TrackedBytes {
     bytes: Bytes,
     total: Arc<AtomicUsize>,
 }
 
-impl Unsent {
-    pub(crate) fn count(bytes: Bytes, total: &Arc<AtomicUsize>) -> Bytes {
+impl TrackedBytes {
+    pub(crate) fn track(bytes: Bytes, total: &Arc<AtomicUsize>) -> Bytes {
         total.fetch_add(bytes.len(), Ordering::Relaxed);
         let total = total.clone();
-        Bytes::from_owner(Unsent { bytes, total })
+        Bytes::from_owner(TrackedBytes { bytes, total })
     }
 }
 
-impl AsRef<[u8]> for Unsent {
+impl AsRef<[u8]> for TrackedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Drop for Unsent {
+impl Drop for TrackedBytes {
     fn drop(&mut self) {
         self.total.fetch_sub(self.bytes.len(), Ordering::Relaxed);
     }

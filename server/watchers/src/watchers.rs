@@ -5,18 +5,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
-use mvcc::{Changed, Fault, Revision, View};
+use mvcc::{MvccError, Revision, RevisionEvents, View};
 
 use crate::groups::{Command, Groups, StreamId};
-use crate::interest::Interest;
+use crate::interest::WatchFilter;
 use crate::limits::Limits;
-use crate::queue::{Mark, Queue};
+use crate::queue::{DeliveryQueue, ProgressMark};
 
 /// The size of an event in addition to its record.
 const EVENT_BYTES: usize = 64;
 /// Readers are woken after this many events. A wakeup costs more than delivering a few events, and events that arrive
 /// together are sent in one batch.
-const WAKE_AFTER: usize = 256;
+const WAKE_AFTER_EVENTS: usize = 256;
 
 /// The watchers of a member. One thread publishes changes, one delivers them, and any number of streams receive them.
 /// They share only the inbox and the queues, whose locks are held for constant time.
@@ -43,11 +43,11 @@ struct Inbox {
     streams: usize,
     next_stream: u64,
     /// Wakes the delivering thread, which has found nothing to take.
-    idle: Option<Waker>,
+    idle_waker: Option<Waker>,
 }
 
 /// The commands and changes taken from the inbox for the next delivery.
-pub struct Taken {
+pub struct PendingDeliveries {
     /// The revision before these changes.
     after: Revision,
     commands: Vec<(StreamId, Command)>,
@@ -58,16 +58,16 @@ pub struct Taken {
 /// Revisions that were applied together, and the state after them.
 struct Batch {
     view: View,
-    changes: Vec<Changed>,
+    changes: Vec<RevisionEvents>,
 }
 
 /// The result of a delivery.
 #[derive(Debug, Default)]
-pub struct Told {
+pub struct DeliveryStats {
     /// The events, counted once per watcher.
     pub events: usize,
     /// The error from reading an event's previous key-value pair. Its watchers read the event from history.
-    pub fault: Option<Fault>,
+    pub fault: Option<MvccError>,
 }
 
 impl Watchers {
@@ -86,12 +86,12 @@ impl Watchers {
     }
 
     /// Queues the changes that were applied.
-    pub fn publish(&self, view: View, changes: Vec<Changed>) {
+    pub fn publish(&self, view: View, changes: Vec<RevisionEvents>) {
         let (Some(first), Some(last)) = (changes.first(), changes.last()) else {
             return;
         };
         let (first, last) = (first.revision, last.revision);
-        if self.is_unheard(last) {
+        if self.skip_if_no_streams(last) {
             return;
         }
         let events = changes.iter().flat_map(|changed| &changed.events);
@@ -99,7 +99,7 @@ impl Watchers {
             .map(|event| event.pair.record().len() + EVENT_BYTES)
             .sum();
         let mut inbox = self.lock_inbox();
-        let is_full = inbox.bytes > 0 && inbox.bytes + bytes > self.limits.waiting_bytes;
+        let is_full = inbox.bytes > 0 && inbox.bytes + bytes > self.limits.pending_bytes;
         if inbox.lost.is_some() || is_full {
             inbox.lost.get_or_insert((first, last)).1 = last;
         } else {
@@ -110,13 +110,13 @@ impl Watchers {
     }
 
     /// Skips delivery if no stream is open: the next stream starts after `last`.
-    fn is_unheard(&self, last: Revision) -> bool {
+    fn skip_if_no_streams(&self, last: Revision) -> bool {
         let mut inbox = self.lock_inbox();
-        let is_unheard = inbox.streams == 0 && inbox.batches.is_empty() && inbox.lost.is_none();
-        if is_unheard {
+        let is_unwatched = inbox.streams == 0 && inbox.batches.is_empty() && inbox.lost.is_none();
+        if is_unwatched {
             inbox.revision = last;
         }
-        is_unheard
+        is_unwatched
     }
 
     /// Skips revisions that were not published: every stream reads them from history.
@@ -130,10 +130,10 @@ impl Watchers {
 
     /// Drains the inbox. The result of the previous call must have been delivered. If the inbox is empty, registers
     /// `waker` for the next arrival.
-    pub fn take(&self, waker: &Waker) -> Option<Taken> {
+    pub fn take(&self, waker: &Waker) -> Option<PendingDeliveries> {
         let mut inbox = self.lock_inbox();
         if inbox.commands.is_empty() && inbox.batches.is_empty() && inbox.lost.is_none() {
-            inbox.idle = Some(waker.clone());
+            inbox.idle_waker = Some(waker.clone());
             return None;
         }
         let after = inbox.revision;
@@ -141,7 +141,7 @@ impl Watchers {
         let last = last.map_or(after, |changed| changed.revision);
         inbox.revision = inbox.lost.map_or(last, |(_, to)| to);
         inbox.bytes = 0;
-        Some(Taken {
+        Some(PendingDeliveries {
             after,
             commands: std::mem::take(&mut inbox.commands),
             batches: std::mem::take(&mut inbox.batches),
@@ -151,31 +151,31 @@ impl Watchers {
     }
 
     /// Executes the commands that were taken, and then puts the changes into the queues of the streams.
-    pub fn deliver(&self, taken: Taken) -> Told {
-        let mut told = Told::default();
+    pub fn deliver(&self, pending: PendingDeliveries) -> DeliveryStats {
+        let mut stats = DeliveryStats::default();
         let mut groups = self.groups();
-        groups.execute(taken.after, taken.commands);
+        groups.execute(pending.after, pending.commands);
         let mut woken = 0;
-        for batch in taken.batches {
+        for batch in pending.batches {
             for changed in &batch.changes {
-                groups.deliver(&batch.view, changed, &mut told);
-                if told.events - woken >= WAKE_AFTER {
-                    woken = told.events;
+                groups.deliver(&batch.view, changed, &mut stats);
+                if stats.events - woken >= WAKE_AFTER_EVENTS {
+                    woken = stats.events;
                     groups.wake_readers();
                 }
             }
         }
         groups.wake_readers();
-        if let Some((from, to)) = taken.lost {
-            groups.lose(from, to);
+        if let Some((from, to)) = pending.lost {
+            groups.mark_lost(from, to);
         }
-        told
+        stats
     }
 
     /// Ends all streams. Only the delivering thread may call this.
     pub fn stop(&self) {
-        if let Some(taken) = self.take(Waker::noop()) {
-            self.deliver(taken);
+        if let Some(pending) = self.take(Waker::noop()) {
+            self.deliver(pending);
         }
         self.groups().stop();
     }
@@ -198,8 +198,8 @@ impl Watchers {
     }
 
     /// Opens the queue of a new stream.
-    pub(crate) fn open(&self) -> (StreamId, Arc<Queue>) {
-        let queue = Arc::new(Queue::new(&self.limits));
+    pub(crate) fn open(&self) -> (StreamId, Arc<DeliveryQueue>) {
+        let queue = Arc::new(DeliveryQueue::new(&self.limits));
         let mut inbox = self.lock_inbox();
         let stream = StreamId(inbox.next_stream);
         inbox.next_stream += 1;
@@ -221,7 +221,7 @@ impl Watchers {
         &self,
         stream: StreamId,
         id: i64,
-        interest: &Arc<Interest>,
+        interest: &Arc<WatchFilter>,
         from: Revision,
     ) -> bool {
         let inbox = self.lock_inbox();
@@ -247,7 +247,7 @@ impl Watchers {
     }
 
     /// Puts a mark into a stream's queue, after everything up to `revision`.
-    pub(crate) fn mark(&self, stream: StreamId, revision: Revision, mark: Mark) {
+    pub(crate) fn mark(&self, stream: StreamId, revision: Revision, mark: ProgressMark) {
         send(self.lock_inbox(), stream, Command::Mark(revision, mark));
     }
 
@@ -267,9 +267,9 @@ fn send(mut inbox: MutexGuard<'_, Inbox>, stream: StreamId, command: Command) {
 }
 
 fn unlock_and_wake(mut inbox: MutexGuard<'_, Inbox>) {
-    let idle = inbox.idle.take();
+    let idle_waker = inbox.idle_waker.take();
     drop(inbox);
-    idle.into_iter().for_each(Waker::wake);
+    idle_waker.into_iter().for_each(Waker::wake);
 }
 
 #[cfg(test)]
@@ -281,22 +281,22 @@ mod tests {
     use super::*;
     use crate::queue::Delivery;
 
-    const ALL: Interest = Interest {
+    const ALL: WatchFilter = WatchFilter {
         keys: KeyRange::All,
         puts: true,
         deletes: true,
-        previous: false,
+        prev_kv: false,
         fragment: false,
     };
 
     /// The changes of revisions 2 to 4, and the state after them.
-    fn changes() -> (View, [Vec<Changed>; 3]) {
+    fn changes() -> (View, [Vec<RevisionEvents>; 3]) {
         let disk = Arc::new(storage::disk::simulated::SimulatedDisk::new());
         let store = storage::Store::create(disk, Path::new("/db")).expect("a store");
         let store = mvcc::Store::open(store.committed().clone());
         let mut store = store.expect("open").store;
         let changes = [2, 3, 4].map(|revision| {
-            let mut change = store.change();
+            let mut change = store.write_txn();
             change.put(b"k", b"v", None);
             let changed = change.finish().expect("a change");
             assert_eq!(changed.revision, Revision(revision));
@@ -309,24 +309,24 @@ mod tests {
         Watchers::new(Revision(1), Limits::default())
     }
 
-    fn take(watchers: &Watchers) -> Option<Taken> {
+    fn take(watchers: &Watchers) -> Option<PendingDeliveries> {
         watchers.take(Waker::noop())
     }
 
     /// A watcher that joins receives no event twice, and misses none.
     #[test]
-    fn a_stream_may_come_while_changes_for_the_last_one_are_delivered() {
+    fn stream_opened_during_delivery_gets_each_event_once() {
         let (view, [second, third, fourth]) = changes();
         let (watchers, all) = (watchers(), Arc::new(ALL));
-        let (gone, _queue) = watchers.open();
+        let (closed, _queue) = watchers.open();
         watchers.publish(view.clone(), second);
-        let taken = take(&watchers).expect("a change");
-        watchers.close(gone);
+        let pending = take(&watchers).expect("a change");
+        watchers.close(closed);
         watchers.publish(view.clone(), third);
         let (stream, queue) = watchers.open();
         assert!(!watchers.join(stream, 1, &all, Revision(3)));
         assert!(watchers.join(stream, 2, &all, Revision(4)));
-        watchers.deliver(taken);
+        watchers.deliver(pending);
         watchers.publish(view, fourth);
         watchers.deliver(take(&watchers).expect("the next change"));
         assert!(!watchers.join(stream, 3, &all, Revision(4)));
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_leaders_state_skipped_is_read_from_history() {
+    fn revisions_skipped_by_snapshot_come_from_history() {
         let (view, [second, ..]) = changes();
         let (watchers, all) = (watchers(), Arc::new(ALL));
         watchers.publish(view, second);

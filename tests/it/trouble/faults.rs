@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use holdfast_tests::cluster::{Cluster, Surroundings};
-use holdfast_tests::dice::Dice;
+use holdfast_tests::cluster::{Cluster, ClusterOptions};
+use holdfast_tests::dice::Rng;
 use holdfast_tests::member::Product;
 use holdfast_tests::network::Network;
-use holdfast_tests::proxy::{Proxy, Quality};
+use holdfast_tests::proxy::{LinkQuality, Proxy};
 use holdfast_tests::tools::EtcdVersion;
 use nix::sys::signal::Signal;
 
-use super::{OURS, Plan};
+use super::{ChaosPlan, HOLDFAST};
 
 /// The normal quality of the links between distant members.
-const FAR: Quality = Quality {
+const WAN_QUALITY: LinkQuality = LinkQuality {
     delay: Duration::from_millis(2),
     jitter: Duration::from_millis(3),
     bytes_per_second: 0,
@@ -25,7 +25,7 @@ const FAR: Quality = Quality {
 
 /// A member failure or an operator action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(super) enum InjectedFault {
     /// The process is killed.
     Kill,
     /// The process is stopped with SIGTERM and started again.
@@ -35,178 +35,182 @@ pub(super) enum Fault {
     /// The member is partitioned from all others.
     Isolate,
     /// Another member receives no packets from it.
-    Cut,
+    OneWayPartition,
     /// Its links have a long delay, little bandwidth, stalls or resets.
-    Worsen,
+    DegradeLinks,
     /// A new member with an empty directory replaces it.
     Replace,
     /// All members are restarted, one after the other.
-    Roll,
+    RollingRestart,
     /// The other product runs on its directory for a while.
-    Swap,
+    SwapProduct,
     /// The other product takes over the directories of all members, one after the other.
-    Convert,
+    ConvertAll,
     /// New members of the other product, with empty directories, replace all members, one after the other.
-    Succeed,
+    ReplaceAll,
 }
 
-impl Fault {
+impl InjectedFault {
     /// Failures of single members, without operator actions.
-    pub(super) const PLAIN: [Fault; 6] = [
-        Fault::Kill,
-        Fault::Kill,
-        Fault::Restart,
-        Fault::Pause,
-        Fault::Isolate,
-        Fault::Cut,
+    pub(super) const MEMBER_FAILURES: [InjectedFault; 6] = [
+        InjectedFault::Kill,
+        InjectedFault::Kill,
+        InjectedFault::Restart,
+        InjectedFault::Pause,
+        InjectedFault::Isolate,
+        InjectedFault::OneWayPartition,
     ];
 
     /// Whether it needs a healthy cluster, and no other fault at the same time.
-    fn is_work_of_an_operator(self) -> bool {
+    fn is_operator_action(self) -> bool {
         matches!(
             self,
-            Fault::Replace | Fault::Roll | Fault::Swap | Fault::Convert | Fault::Succeed
+            InjectedFault::Replace
+                | InjectedFault::RollingRestart
+                | InjectedFault::SwapProduct
+                | InjectedFault::ConvertAll
+                | InjectedFault::ReplaceAll
         )
     }
 }
 
 /// Injects faults into the cluster that it owns.
-pub(super) struct Site<'n> {
+pub(super) struct FaultInjector<'n> {
     cluster: Cluster,
-    surroundings: Surroundings<'n>,
+    surroundings: ClusterOptions<'n>,
     network: &'n Network,
-    dice: Dice,
-    faults: Vec<Fault>,
-    at_once: usize,
+    rng: Rng,
+    faults: Vec<InjectedFault>,
+    concurrent_faults: usize,
     other: Option<EtcdVersion>,
 }
 
-impl<'n> Site<'n> {
+impl<'n> FaultInjector<'n> {
     pub(super) fn new(
         cluster: Cluster,
-        surroundings: Surroundings<'n>,
+        surroundings: ClusterOptions<'n>,
         seed: u64,
-        plan: &Plan<'_>,
-    ) -> Site<'n> {
-        let site = Site {
+        plan: &ChaosPlan<'_>,
+    ) -> FaultInjector<'n> {
+        let injector = FaultInjector {
             cluster,
             surroundings,
             network: surroundings.network.expect("each member has its own host"),
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             faults: plan.faults.to_vec(),
-            at_once: plan.at_once,
+            concurrent_faults: plan.concurrent_faults,
             other: plan.other,
         };
-        site.proxied(|proxy| proxy.set_all(FAR));
-        site
+        injector.with_proxy(|proxy| proxy.set_all(WAN_QUALITY));
+        injector
     }
 
     /// Injects a random fault for a while, then waits. Returns the number of faults.
-    pub(super) async fn go_wrong(&mut self) -> usize {
-        let fault = self.dice.pick(&self.faults);
-        self.happens(fault).await
+    pub(super) async fn inject_random(&mut self) -> usize {
+        let fault = self.rng.pick(&self.faults);
+        self.inject(fault).await
     }
 
     /// Like [`FaultInjector::inject_random`], with a given fault.
-    pub(super) async fn happens(&mut self, fault: Fault) -> usize {
-        let victim = self.victim().await;
-        let faults = match fault.is_work_of_an_operator() {
+    pub(super) async fn inject(&mut self, fault: InjectedFault) -> usize {
+        let victim = self.pick_victim().await;
+        let faults = match fault.is_operator_action() {
             true => {
                 self.cluster.wait_until_ready().await;
-                self.work(fault, victim).await;
+                self.run_operator_action(fault, victim).await;
                 1
             }
-            false => self.fail(fault, victim).await,
+            false => self.run_failures(fault, victim).await,
         };
-        let peace = Duration::from_millis(self.dice.below(1500));
-        tokio::time::sleep(peace).await;
+        let quiet_period = Duration::from_millis(self.rng.below(1500));
+        tokio::time::sleep(quiet_period).await;
         faults
     }
 
     /// Restores all links.
-    pub(super) fn calm_down(self) -> Cluster {
-        self.proxied(|proxy| proxy.set_all(Quality::default()));
+    pub(super) fn finish(self) -> Cluster {
+        self.with_proxy(|proxy| proxy.set_all(LinkQuality::default()));
         self.cluster
     }
 
-    async fn victim(&mut self) -> usize {
-        match self.dice.one_in(2) {
-            true => self.cluster.leader_place().await,
-            false => self.dice.below(self.cluster.members.len() as u64) as usize,
+    async fn pick_victim(&mut self) -> usize {
+        match self.rng.one_in(2) {
+            true => self.cluster.leader_index().await,
+            false => self.rng.below(self.cluster.members.len() as u64) as usize,
         }
     }
 
-    async fn fail(&mut self, first: Fault, victim: usize) -> usize {
+    async fn run_failures(&mut self, first: InjectedFault, victim: usize) -> usize {
         let members = self.cluster.members.len();
-        let plain: Vec<Fault> = self
+        let plain: Vec<InjectedFault> = self
             .faults
             .iter()
             .copied()
-            .filter(|it| !it.is_work_of_an_operator())
+            .filter(|it| !it.is_operator_action())
             .collect();
         let mut failing = vec![(first, victim)];
-        while failing.len() < self.at_once {
-            let other = (failing[failing.len() - 1].1 + 1 + self.dice.below(2) as usize) % members;
+        while failing.len() < self.concurrent_faults {
+            let other = (failing[failing.len() - 1].1 + 1 + self.rng.below(2) as usize) % members;
             if failing.iter().all(|(_, victim)| *victim != other) {
-                failing.push((self.dice.pick(&plain), other));
+                failing.push((self.rng.pick(&plain), other));
             }
         }
         for (fault, victim) in &failing {
-            self.begin(*fault, *victim).await;
+            self.start_fault(*fault, *victim).await;
         }
-        let a_while = Duration::from_millis(300 + self.dice.below(2500));
-        tokio::time::sleep(a_while).await;
+        let duration = Duration::from_millis(300 + self.rng.below(2500));
+        tokio::time::sleep(duration).await;
         for (fault, victim) in &failing {
-            self.end(*fault, *victim);
+            self.end_fault(*fault, *victim);
         }
         failing.len()
     }
 
-    async fn begin(&mut self, fault: Fault, victim: usize) {
+    async fn start_fault(&mut self, fault: InjectedFault, victim: usize) {
         let members = self.cluster.members.len();
         match fault {
-            Fault::Kill => self.cluster.members[victim].end_at_once(),
-            Fault::Restart => {
-                self.cluster.members[victim].terminate_meanwhile().await;
+            InjectedFault::Kill => self.cluster.members[victim].kill_process(),
+            InjectedFault::Restart => {
+                self.cluster.members[victim].terminate_async().await;
             }
-            Fault::Pause => self.cluster.members[victim].signal(Signal::SIGSTOP),
-            Fault::Isolate => {
+            InjectedFault::Pause => self.cluster.members[victim].signal(Signal::SIGSTOP),
+            InjectedFault::Isolate => {
                 for other in (0..members).filter(|other| *other != victim) {
                     self.cut(victim, other);
                     self.cut(other, victim);
                 }
             }
-            Fault::Cut => self.cut(victim, (victim + 1) % members),
-            Fault::Worsen => {
-                let quality = self.bad_day();
-                self.proxied(|proxy| proxy.set_around(&self.network.address(victim), quality));
+            InjectedFault::OneWayPartition => self.cut(victim, (victim + 1) % members),
+            InjectedFault::DegradeLinks => {
+                let quality = self.degraded_quality();
+                self.with_proxy(|proxy| proxy.set_for_host(&self.network.address(victim), quality));
             }
             _ => unreachable!("work of an operator"),
         }
     }
 
-    fn end(&mut self, fault: Fault, victim: usize) {
+    fn end_fault(&mut self, fault: InjectedFault, victim: usize) {
         let member = &mut self.cluster.members[victim];
         match fault {
-            Fault::Kill | Fault::Restart => member.launch(),
-            Fault::Pause => member.signal(Signal::SIGCONT),
-            Fault::Isolate | Fault::Cut => {
-                self.network.mend();
-                self.proxied(Proxy::mend);
+            InjectedFault::Kill | InjectedFault::Restart => member.launch(),
+            InjectedFault::Pause => member.signal(Signal::SIGCONT),
+            InjectedFault::Isolate | InjectedFault::OneWayPartition => {
+                self.network.heal();
+                self.with_proxy(Proxy::heal);
             }
-            Fault::Worsen => self.proxied(|proxy| proxy.set_all(FAR)),
+            InjectedFault::DegradeLinks => self.with_proxy(|proxy| proxy.set_all(WAN_QUALITY)),
             _ => unreachable!("work of an operator"),
         }
     }
 
-    fn bad_day(&mut self) -> Quality {
-        let mut quality = FAR;
-        match self.dice.below(4) {
+    fn degraded_quality(&mut self) -> LinkQuality {
+        let mut quality = WAN_QUALITY;
+        match self.rng.below(4) {
             0 => {
-                quality.delay = Duration::from_millis(20 + self.dice.below(80));
+                quality.delay = Duration::from_millis(20 + self.rng.below(80));
                 quality.jitter = quality.delay;
             }
-            1 => quality.bytes_per_second = 20_000 + self.dice.below(100_000),
+            1 => quality.bytes_per_second = 20_000 + self.rng.below(100_000),
             2 => {
                 quality.stall_odds = 20;
                 quality.stall_max = Duration::from_millis(800);
@@ -217,51 +221,51 @@ impl<'n> Site<'n> {
     }
 
     /// Executes an operator action while clients continue.
-    async fn work(&mut self, fault: Fault, victim: usize) {
+    async fn run_operator_action(&mut self, fault: InjectedFault, victim: usize) {
         match fault {
-            Fault::Replace => self.cluster.replace(victim, self.surroundings).await,
-            Fault::Roll => {
-                for place in 0..self.cluster.members.len() {
-                    self.start_again(place, self.cluster.members[place].product())
+            InjectedFault::Replace => self.cluster.replace(victim, self.surroundings).await,
+            InjectedFault::RollingRestart => {
+                for index in 0..self.cluster.members.len() {
+                    self.restart_as(index, self.cluster.members[index].product())
                         .await;
                 }
             }
-            Fault::Swap => {
+            InjectedFault::SwapProduct => {
                 let product = self.cluster.members[victim].product();
-                self.start_again(victim, self.other(product)).await;
-                let a_while = Duration::from_millis(self.dice.below(2000));
-                tokio::time::sleep(a_while).await;
-                self.start_again(victim, product).await;
+                self.restart_as(victim, self.other(product)).await;
+                let duration = Duration::from_millis(self.rng.below(2000));
+                tokio::time::sleep(duration).await;
+                self.restart_as(victim, product).await;
             }
-            Fault::Convert => {
-                for place in 0..self.cluster.members.len() {
-                    let product = self.other(self.cluster.members[place].product());
-                    self.start_again(place, product).await;
+            InjectedFault::ConvertAll => {
+                for index in 0..self.cluster.members.len() {
+                    let product = self.other(self.cluster.members[index].product());
+                    self.restart_as(index, product).await;
                 }
             }
-            Fault::Succeed => {
-                for place in 0..self.cluster.members.len() {
-                    let product = self.other(self.cluster.members[place].product());
-                    self.cluster.members[place].become_product(product);
-                    self.cluster.replace(place, self.surroundings).await;
+            InjectedFault::ReplaceAll => {
+                for index in 0..self.cluster.members.len() {
+                    let product = self.other(self.cluster.members[index].product());
+                    self.cluster.members[index].set_product(product);
+                    self.cluster.replace(index, self.surroundings).await;
                 }
             }
             _ => unreachable!("a failure"),
         }
     }
 
-    async fn start_again(&mut self, place: usize, product: Product) {
-        let member = &mut self.cluster.members[place];
-        member.terminate_meanwhile().await;
-        member.become_product(product);
+    async fn restart_as(&mut self, index: usize, product: Product) {
+        let member = &mut self.cluster.members[index];
+        member.terminate_async().await;
+        member.set_product(product);
         member.launch();
         member.wait_until_ready().await;
     }
 
     fn other(&self, product: Product) -> Product {
         match product {
-            OURS => Product::Etcd(self.other.expect("the plan names it")),
-            _ => OURS,
+            HOLDFAST => Product::Etcd(self.other.expect("the plan names it")),
+            _ => HOLDFAST,
         }
     }
 
@@ -269,10 +273,10 @@ impl<'n> Site<'n> {
     fn cut(&self, from: usize, to: usize) {
         self.network.cut(from, to);
         let (from, to) = (self.network.address(from), self.network.address(to));
-        self.proxied(|proxy| proxy.cut(&from, &to));
+        self.with_proxy(|proxy| proxy.cut(&from, &to));
     }
 
-    fn proxied(&self, change: impl FnOnce(&Proxy)) {
+    fn with_proxy(&self, change: impl FnOnce(&Proxy)) {
         if let Some(proxy) = self.surroundings.proxy {
             change(proxy);
         }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
-use holdfast_tests::dice::Dice;
-use holdfast_tests::history::{Action, Answer, Call, Condition, Keys, Pair, Step};
+use holdfast_tests::dice::Rng;
+use holdfast_tests::history::{Action, Call, CallResult, Condition, Keys, Pair, Step};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::response_op::Response as Outcome;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 /// Longer than an election, but shorter than the server's own timeout.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const TIMEOUT: Duration = Duration::from_millis(1500);
 /// The number of keys that are written one at a time.
 const REGISTERS: u64 = 6;
 /// The number of keys that are written together and have leases.
@@ -42,9 +42,9 @@ pub(super) fn all_keys() -> Keys {
 }
 
 /// A client that sends one request at a time, to one member after the other.
-pub(super) struct User {
+pub(super) struct WorkloadClient {
     number: u64,
-    dice: Dice,
+    rng: Rng,
     start: Instant,
     clients: Vec<Client>,
     token: String,
@@ -52,32 +52,32 @@ pub(super) struct User {
     /// The last value and revision that this user has read of each key.
     seen: HashMap<String, (String, i64)>,
     newest: i64,
-    lease: Option<Held>,
+    lease: Option<HeldLease>,
     leases: i64,
 }
 
 /// A lease that its user renews.
 #[derive(Clone, Copy)]
-struct Held {
+struct HeldLease {
     id: i64,
     renewed: Instant,
 }
 
-impl User {
+impl WorkloadClient {
     pub(super) fn new(
         number: u64,
         urls: &[String],
         token: &str,
         seed: u64,
         start: Instant,
-    ) -> User {
-        User {
+    ) -> WorkloadClient {
+        WorkloadClient {
             number,
-            dice: Dice::new(seed ^ (number + 1) << 32),
+            rng: Rng::new(seed ^ (number + 1) << 32),
             start,
             clients: urls
                 .iter()
-                .map(|url| Client::with_patience(url, PATIENCE))
+                .map(|url| Client::with_timeout(url, TIMEOUT))
                 .collect(),
             token: token.to_owned(),
             calls: Vec::new(),
@@ -88,22 +88,22 @@ impl User {
         }
     }
 
-    pub(super) async fn go_on(mut self, stop: Arc<AtomicBool>) -> Vec<Call> {
+    pub(super) async fn run(mut self, stop: Arc<AtomicBool>) -> Vec<Call> {
         while !stop.load(Ordering::Relaxed) {
             let action = self.next();
-            let client = self.dice.pick(&self.clients);
+            let client = self.rng.pick(&self.clients);
             let call = call(&client, &self.token, action, self.start).await;
-            self.learn(&call);
-            let pause = if call.answer.is_some() { 0 } else { 20 } + self.dice.below(20);
+            self.observe(&call);
+            let pause = if call.response.is_some() { 0 } else { 20 } + self.rng.below(20);
             self.calls.push(call);
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
         self.calls
     }
 
-    fn learn(&mut self, call: &Call) {
-        match (&call.action, &call.answer) {
-            (Action::Read { keys, at: 0 }, Some(Answer::Found { revision, pairs })) => {
+    fn observe(&mut self, call: &Call) {
+        match (&call.action, &call.response) {
+            (Action::Read { keys, at: 0 }, Some(CallResult::Pairs { revision, pairs })) => {
                 self.newest = self.newest.max(*revision);
                 self.seen.retain(|key, _| !keys.contains(key));
                 let seen = pairs.iter().cloned();
@@ -112,7 +112,7 @@ impl User {
             }
             (
                 action,
-                Some(Answer::Written {
+                Some(CallResult::Written {
                     revision,
                     done: true,
                     ..
@@ -136,15 +136,15 @@ impl User {
             }
             (Action::Grant { lease, .. }, Some(_)) => {
                 let renewed = self.start + call.begin;
-                self.lease = Some(Held {
+                self.lease = Some(HeldLease {
                     id: *lease,
                     renewed,
                 });
             }
-            (Action::KeepAlive { .. }, Some(Answer::Gone)) => self.lease = None,
+            (Action::KeepAlive { .. }, Some(CallResult::LeaseNotFound)) => self.lease = None,
             (Action::KeepAlive { lease }, Some(_)) => {
                 let renewed = self.start + call.begin;
-                self.lease = Some(Held {
+                self.lease = Some(HeldLease {
                     id: *lease,
                     renewed,
                 });
@@ -159,22 +159,22 @@ impl User {
         {
             return Action::KeepAlive { lease: held.id };
         }
-        let register = format!("r{}", self.dice.below(REGISTERS));
-        match self.dice.below(24) {
+        let register = format!("r{}", self.rng.below(REGISTERS));
+        match self.rng.below(24) {
             0..=4 => Action::put(&register, &self.value()),
-            5..=7 => self.only_if_seen(&register, vec![self.put(&register)]),
+            5..=7 => self.compare_and_swap(&register, vec![self.put(&register)]),
             8 => delete(Keys::one(&register)),
             9..=12 => read(Keys::one(&register), 0),
             13 => read(all_keys(), 0),
             14 | 15 => {
-                let at = self.newest - self.dice.below(REVISIONS_BACK) as i64;
+                let at = self.newest - self.rng.below(REVISIONS_BACK) as i64;
                 read(all_keys(), at.max(0))
             }
             16 => delete(Keys::one(&self.shared())),
             17..=19 => self.transaction(),
             20 => self.delete_several(),
             21 => match self.lease.take() {
-                Some(held) if self.dice.one_in(2) => Action::Revoke { lease: held.id },
+                Some(held) if self.rng.one_in(2) => Action::Revoke { lease: held.id },
                 // The old lease is left to expire.
                 _ => self.grant(),
             },
@@ -188,26 +188,26 @@ impl User {
 
     /// Puts or deletes one to three keys together; the first one is always a put.
     fn transaction(&mut self) -> Action {
-        let first = self.dice.below(SHARED);
+        let first = self.rng.below(SHARED);
         let several =
-            (first..=first + self.dice.below(3)).map(|number| format!("s{}", number % SHARED));
+            (first..=first + self.rng.below(3)).map(|number| format!("s{}", number % SHARED));
         let mut steps = Vec::new();
         for key in several {
-            let is_put = steps.is_empty() || !self.dice.one_in(3);
+            let is_put = steps.is_empty() || !self.rng.one_in(3);
             steps.push(match is_put {
                 true => self.put(&key),
                 false => Step::Delete(Keys::one(&key)),
             });
         }
-        match self.dice.one_in(2) {
-            true => self.only_if_seen(&format!("s{first}"), steps),
+        match self.rng.one_in(2) {
+            true => self.compare_and_swap(&format!("s{first}"), steps),
             false => write(steps),
         }
     }
 
     /// Deletes a range of keys and puts one after it, in the same transaction.
     fn delete_several(&mut self) -> Action {
-        let end = 1 + self.dice.below(SHARED - 1);
+        let end = 1 + self.rng.below(SHARED - 1);
         let range = Keys::range("s0", &format!("s{end}"));
         write(vec![Step::Delete(range), self.put(&format!("s{end}"))])
     }
@@ -216,7 +216,7 @@ impl User {
         self.leases += 1;
         Action::Grant {
             lease: (self.number as i64 + 1) << 32 | self.leases,
-            seconds: self.dice.between(1, 4),
+            seconds: self.rng.between(1, 4),
         }
     }
 
@@ -230,7 +230,7 @@ impl User {
         }
     }
 
-    fn only_if_seen(&self, key: &str, steps: Vec<Step>) -> Action {
+    fn compare_and_swap(&self, key: &str, steps: Vec<Step>) -> Action {
         let seen = self.seen.get(key).cloned();
         let key = key.to_owned();
         let only_if = Some(Condition { key, seen });
@@ -238,7 +238,7 @@ impl User {
     }
 
     fn shared(&mut self) -> String {
-        format!("s{}", self.dice.below(SHARED))
+        format!("s{}", self.rng.below(SHARED))
     }
 
     fn value(&self) -> String {
@@ -262,21 +262,21 @@ fn read(keys: Keys, at: i64) -> Action {
 /// Calls a member and records the result. An error leaves the outcome unknown.
 pub(super) async fn call(client: &Client, token: &str, action: Action, start: Instant) -> Call {
     let begin = start.elapsed();
-    let asked = tokio::time::timeout(PATIENCE, ask(client, token, &action)).await;
-    let answer = asked.ok().and_then(Result::ok);
+    let result = tokio::time::timeout(TIMEOUT, execute(client, token, &action)).await;
+    let response = result.ok().and_then(Result::ok);
     Call {
         begin,
-        end: answer.is_some().then(|| start.elapsed()),
+        end: response.is_some().then(|| start.elapsed()),
         action,
-        answer,
+        response,
     }
 }
 
-async fn ask(client: &Client, token: &str, action: &Action) -> Result<Answer, Status> {
+async fn execute(client: &Client, token: &str, action: &Action) -> Result<CallResult, Status> {
     let mut lease_client = client.lease.clone();
     match action {
         Action::Write { only_if, steps } => {
-            ask_to_write(client, token, only_if.as_ref(), steps).await
+            execute_write(client, token, only_if.as_ref(), steps).await
         }
         Action::Read { keys, at } => {
             let request = RangeRequest {
@@ -287,10 +287,10 @@ async fn ask(client: &Client, token: &str, action: &Action) -> Result<Answer, St
             };
             let found = client.kv.clone().range(with_token(request, token)).await;
             match found {
-                Err(status) if status.message() == COMPACTED => Ok(Answer::Compacted),
+                Err(status) if status.message() == COMPACTED => Ok(CallResult::Compacted),
                 found => {
                     let found = found?.into_inner();
-                    Ok(Answer::Found {
+                    Ok(CallResult::Pairs {
                         revision: revision(found.header),
                         pairs: found.kvs.iter().map(pair).collect(),
                     })
@@ -302,24 +302,24 @@ async fn ask(client: &Client, token: &str, action: &Action) -> Result<Answer, St
             let request = with_token(LeaseGrantRequest { id, ttl }, token);
             let granted = lease_client.lease_grant(request).await?.into_inner();
             let seconds = granted.ttl;
-            Ok(Answer::Alive { seconds })
+            Ok(CallResult::LeaseAlive { seconds })
         }
         Action::KeepAlive { lease } => {
             let requests = tokio_stream::once(LeaseKeepAliveRequest { id: *lease });
-            let answers = lease_client
+            let responses = lease_client
                 .lease_keep_alive(with_token(requests, token))
                 .await;
-            let answer = answers?.into_inner().message().await?;
-            match answer.ok_or_else(|| Status::unknown("no answer"))?.ttl {
-                ..=0 => Ok(Answer::Gone),
-                seconds => Ok(Answer::Alive { seconds }),
+            let response = responses?.into_inner().message().await?;
+            match response.ok_or_else(|| Status::unknown("no answer"))?.ttl {
+                ..=0 => Ok(CallResult::LeaseNotFound),
+                seconds => Ok(CallResult::LeaseAlive { seconds }),
             }
         }
         Action::Revoke { lease } => {
             let request = with_token(LeaseRevokeRequest { id: *lease }, token);
             let revoked = lease_client.lease_revoke(request).await?.into_inner();
             let revision = revision(revoked.header);
-            Ok(Answer::Done { revision })
+            Ok(CallResult::Done { revision })
         }
         Action::Compact { revision: at } => {
             let request = CompactionRequest {
@@ -332,17 +332,17 @@ async fn ask(client: &Client, token: &str, action: &Action) -> Result<Answer, St
                 .compact(with_token(request, token))
                 .await?;
             let revision = revision(compacted.into_inner().header);
-            Ok(Answer::Done { revision })
+            Ok(CallResult::Done { revision })
         }
     }
 }
 
-async fn ask_to_write(
+async fn execute_write(
     client: &Client,
     token: &str,
     only_if: Option<&Condition>,
     steps: &[Step],
-) -> Result<Answer, Status> {
+) -> Result<CallResult, Status> {
     let mut kv = client.kv.clone();
     let (header, done, deleted) = match (only_if, steps) {
         (None, [step @ Step::Put { .. }]) => {
@@ -362,19 +362,19 @@ async fn ask_to_write(
                 success: steps.iter().map(operation).collect(),
                 failure: vec![],
             };
-            let answer = kv.txn(with_token(request, token)).await?.into_inner();
-            let deleted = answer
+            let txn_response = kv.txn(with_token(request, token)).await?.into_inner();
+            let deleted = txn_response
                 .responses
                 .iter()
                 .map(|response| match &response.response {
                     Some(Outcome::ResponseDeleteRange(deleted)) => deleted.deleted,
                     _ => 0,
                 });
-            (answer.header, answer.succeeded, deleted.sum())
+            (txn_response.header, txn_response.succeeded, deleted.sum())
         }
     };
     let revision = revision(header);
-    Ok(Answer::Written {
+    Ok(CallResult::Written {
         revision,
         done,
         deleted,

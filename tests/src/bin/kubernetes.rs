@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use clap::Parser as _;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::dice::Dice;
+use holdfast_tests::dice::Rng;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::{EtcdVersion, checkout};
 
@@ -79,11 +79,11 @@ async fn main() -> ExitCode {
 #[expect(clippy::print_stdout, reason = "a program that reports")]
 async fn run(release: &str, members: usize, options: &Options) -> bool {
     let mut cluster = Cluster::start(&vec![Product::Holdfast; members], &[]).await;
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary folder");
     let urls: Vec<String> = cluster.members.iter().map(Member::url).collect();
-    let (_server, mut load) = start(release, folder.path(), &urls, options, Stdio::inherit());
+    let (_server, mut load) = start(release, dir.path(), &urls, options, Stdio::inherit());
 
-    let mut dice = Dice::new(options.seed);
+    let mut rng = Rng::new(options.seed);
     let mut faults = 0;
     let latest =
         tokio::time::Instant::now() + Duration::from_secs(options.seconds + LOAD_SECONDS_MORE);
@@ -95,15 +95,15 @@ async fn run(release: &str, members: usize, options: &Options) -> bool {
             println!("the load did not end in time");
             break false;
         }
-        tokio::time::sleep(Duration::from_millis(2000 + dice.below(4000))).await;
-        let place = dice.below(members as u64) as usize;
-        fail(&mut cluster.members[place], &mut dice).await;
+        tokio::time::sleep(Duration::from_millis(2000 + rng.below(4000))).await;
+        let index = rng.below(members as u64) as usize;
+        inject_fault(&mut cluster.members[index], &mut rng).await;
         faults += 1;
     };
-    cluster.same_hash().await;
-    println!("{faults} faults; the members are alike");
+    cluster.wait_for_same_hash().await;
+    println!("{faults} faults; all members have the same hash");
     if !ended {
-        let log = fs::read_to_string(folder.path().join("log")).unwrap_or_default();
+        let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         println!(
             "{}",
@@ -123,19 +123,19 @@ async fn compare(release: &str, rounds: usize, options: &Options) {
         products.rotate_left(round % 2);
         for product in products {
             let member = Member::start(product).await;
-            let folder = tempfile::tempdir().expect("a temporary folder");
+            let dir = tempfile::tempdir().expect("a temporary folder");
             let (_server, load) = start(
                 release,
-                folder.path(),
+                dir.path(),
                 &[member.url()],
                 options,
                 Stdio::piped(),
             );
             let before = member.cpu_time();
-            let printed = load.output();
+            let stdout = load.output();
             let took = member.cpu_time() - before;
             let report: Report =
-                serde_json::from_slice(&printed).expect("the load prints what it did");
+                serde_json::from_slice(&stdout).expect("the load prints what it did");
             let each = took.as_secs_f64() * 1e6 / f64::from(report.acknowledged);
             println!(
                 "{product:?}: {each:.0} us ({} writes, {} events)",
@@ -155,14 +155,14 @@ struct Report {
 /// Starts a kube-apiserver on this store, and the program that writes objects.
 fn start(
     release: &str,
-    folder: &Path,
+    dir: &Path,
     store: &[String],
     options: &Options,
     output: Stdio,
-) -> (Ended, Ended) {
+) -> (KillOnDrop, KillOnDrop) {
     let programs = checkout().join("target/kubernetes").join(release);
     let port = free_port();
-    let server = start_server(&programs, folder, &store.join(","), port);
+    let server = start_server(&programs, dir, &store.join(","), port);
     let load = Command::new(programs.join("load"))
         .args(["--server", &format!("https://127.0.0.1:{port}")])
         .args(["--token", TOKEN])
@@ -170,38 +170,41 @@ fn start(
         .args(["--seed", &options.seed.to_string()])
         .stdout(output)
         .spawn();
-    (Ended(server), Ended(load.expect("the program was built")))
+    (
+        KillOnDrop(server),
+        KillOnDrop(load.expect("the program was built")),
+    )
 }
 
 /// Kills or restarts a member, or lets real etcd run on its data for a while.
-async fn fail(member: &mut Member, dice: &mut Dice) {
-    match dice.below(3) {
-        0 => member.end_at_once(),
-        1 => drop(member.terminate_meanwhile().await),
+async fn inject_fault(member: &mut Member, rng: &mut Rng) {
+    match rng.below(3) {
+        0 => member.kill_process(),
+        1 => drop(member.terminate_async().await),
         _ => {
-            member.terminate_meanwhile().await;
-            member.become_product(Product::Etcd(EtcdVersion::V3_7));
+            member.terminate_async().await;
+            member.set_product(Product::Etcd(EtcdVersion::V3_7));
             member.launch();
             member.wait_until_ready().await;
-            tokio::time::sleep(Duration::from_millis(dice.below(5000))).await;
-            member.terminate_meanwhile().await;
-            member.become_product(Product::Holdfast);
+            tokio::time::sleep(Duration::from_millis(rng.below(5000))).await;
+            member.terminate_async().await;
+            member.set_product(Product::Holdfast);
         }
     }
     member.launch();
     member.wait_until_ready().await;
 }
 
-fn start_server(programs: &Path, folder: &Path, etcd: &str, port: u16) -> Child {
-    let path = |name: &str| folder.join(name).display().to_string();
+fn start_server(programs: &Path, dir: &Path, etcd: &str, port: u16) -> Child {
+    let path = |name: &str| dir.join(name).display().to_string();
     let made = Command::new("openssl")
         .args(["genrsa", "-out", &path("accounts.key"), "2048"])
         .stderr(Stdio::null())
         .status();
     assert!(made.expect("openssl is installed").success());
     let users = format!("{TOKEN},admin,1,\"system:masters\"\n");
-    fs::write(folder.join("tokens"), users).expect("written");
-    let log = File::create(folder.join("log")).expect("a log");
+    fs::write(dir.join("tokens"), users).expect("written");
+    let log = File::create(dir.join("log")).expect("a log");
     let flags = [
         ("etcd-servers", etcd.to_owned()),
         // Revisions older than two intervals are compacted.
@@ -237,21 +240,21 @@ fn free_port() -> u16 {
 }
 
 /// A child process that is killed on drop.
-struct Ended(Child);
+struct KillOnDrop(Child);
 
-impl Ended {
+impl KillOnDrop {
     /// Waits until it exits, and returns its standard output.
     fn output(mut self) -> Vec<u8> {
-        let mut printed = Vec::new();
+        let mut stdout = Vec::new();
         let mut output = self.0.stdout.take().expect("a pipe");
-        output.read_to_end(&mut printed).expect("readable");
+        output.read_to_end(&mut stdout).expect("readable");
         let ended = self.0.wait().expect("a child");
         assert!(ended.success(), "the load found faults");
-        printed
+        stdout
     }
 }
 
-impl Drop for Ended {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // It may have exited already.
         let _ = self.0.kill();

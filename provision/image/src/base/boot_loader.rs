@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::super::architecture::Architecture;
-use super::super::fault::{ImageError, file};
-use super::super::tool::Tool;
-use super::layout::{SECTOR_BYTES, Span};
+use super::super::fault::{ImageError, file_error};
+use super::super::tool::Subprocess;
+use super::layout::{SECTOR_BYTES, SectorRange};
 
 /// Boot code that fits before the MBR's disk signature and partition entries.
 pub(super) const BOOT_CODE_BYTES: usize = 440;
@@ -20,7 +20,7 @@ const DRIVE_CHECK_FIELD: usize = 0x66;
 const REST_SECTOR_FIELD: usize = 0x1f4;
 
 /// Staging directory in the tree for the signed EFI binaries, until the disk is assembled.
-const SIGNED_FOLDER: &str = "boot/signed";
+const SIGNED_DIR: &str = "boot/signed";
 
 const MODULES: [&str; 15] = [
     "biosdisk",
@@ -52,34 +52,41 @@ pub(super) struct BiosLoader {
 }
 
 /// Builds both BIOS stages, patched with their positions on the disk.
-pub(super) fn bios(work: &Path, place: Span) -> Result<BiosLoader, ImageError> {
+pub(super) fn build_bios_loader(
+    work: &Path,
+    partition: SectorRange,
+) -> Result<BiosLoader, ImageError> {
     let boot_image = Path::new("/usr/lib/grub/i386-pc/boot.img");
     let core_image = work.join("core.img");
     make_image(&core_image, work)?;
-    let boot = fs::read(boot_image).map_err(file("read", boot_image))?;
-    let core = fs::read(&core_image).map_err(file("read", &core_image))?;
-    patch(&boot, core, place)
+    let boot = fs::read(boot_image).map_err(file_error("read", boot_image))?;
+    let core = fs::read(&core_image).map_err(file_error("read", &core_image))?;
+    patch(&boot, core, partition)
         .map_err(|message| ImageError::description(boot_image.display().to_string(), message))
 }
 
 /// An mmdebstrap hook that extracts the signed EFI binaries into the tree `$1`. The packages are not installed, because
 /// their scripts would try to install a boot loader.
-pub(super) fn fetch_signed() -> String {
+pub(super) fn fetch_signed_hook() -> String {
     let grub = format!("grub-efi-{}-signed", Architecture::HOST.debian());
     format!(
-        "mkdir -p \"$1/{SIGNED_FOLDER}\" && cd \"$1/{SIGNED_FOLDER}\" \
+        "mkdir -p \"$1/{SIGNED_DIR}\" && cd \"$1/{SIGNED_DIR}\" \
          && APT_CONFIG=\"$MMDEBSTRAP_APT_CONFIG\" apt-get download shim-signed {grub} \
          && for package in *.deb; do dpkg-deb --extract \"$package\" . || exit 1; done && rm -r ./*.deb usr/share"
     )
 }
 
 /// Moves the files of the EFI system partition out of the tree. Returns (target, source) pairs.
-pub(super) fn uefi(tree: &Path, work: &Path) -> Result<Vec<(String, PathBuf)>, ImageError> {
+pub(super) fn take_uefi_files(
+    tree: &Path,
+    work: &Path,
+) -> Result<Vec<(String, PathBuf)>, ImageError> {
     let signed = work.join("signed");
-    let folder = tree.join(SIGNED_FOLDER);
-    fs::rename(&folder, &signed).map_err(file("move", &folder))?;
+    let dir = tree.join(SIGNED_DIR);
+    fs::rename(&dir, &signed).map_err(file_error("move", &dir))?;
     let configuration = work.join("grub.cfg");
-    fs::write(&configuration, EMBEDDED_CONFIGURATION).map_err(file("write", &configuration))?;
+    fs::write(&configuration, EMBEDDED_CONFIGURATION)
+        .map_err(file_error("write", &configuration))?;
     let (name, grub) = (Architecture::HOST.uefi(), Architecture::HOST.grub_uefi());
     let program = |path: String| signed.join("usr/lib").join(path);
     Ok(vec![
@@ -99,8 +106,9 @@ pub(super) fn uefi(tree: &Path, work: &Path) -> Result<Vec<(String, PathBuf)>, I
 
 fn make_image(output: &Path, work: &Path) -> Result<(), ImageError> {
     let configuration = work.join("embedded.cfg");
-    fs::write(&configuration, EMBEDDED_CONFIGURATION).map_err(file("write", &configuration))?;
-    Tool::new("grub-mkimage")
+    fs::write(&configuration, EMBEDDED_CONFIGURATION)
+        .map_err(file_error("write", &configuration))?;
+    Subprocess::new("grub-mkimage")
         .args(["-O", "i386-pc", "-p", "/boot/grub", "-c"])
         .arg(&configuration)
         .arg("-o")
@@ -110,25 +118,26 @@ fn make_image(output: &Path, work: &Path) -> Result<(), ImageError> {
     Ok(())
 }
 
-fn patch(boot: &[u8], mut core: Vec<u8>, place: Span) -> Result<BiosLoader, String> {
+fn patch(boot: &[u8], mut core: Vec<u8>, partition: SectorRange) -> Result<BiosLoader, String> {
     let mut boot_code: [u8; BOOT_CODE_BYTES] = boot
         .get(..BOOT_CODE_BYTES)
         .and_then(|code| code.try_into().ok())
         .ok_or("is no boot sector: it is too short")?;
-    if core.len() as u64 > place.bytes() {
+    if core.len() as u64 > partition.bytes() {
         return Err(format!(
             "GRUB's core image has {} bytes, the BIOS boot partition {}",
             core.len(),
-            place.bytes()
+            partition.bytes()
         ));
     }
     if core.len() < SECTOR_BYTES as usize {
         return Err("GRUB's core image is shorter than a sector".to_owned());
     }
-    boot_code[CORE_SECTOR_FIELD..CORE_SECTOR_FIELD + 8].copy_from_slice(&place.start.to_le_bytes());
+    boot_code[CORE_SECTOR_FIELD..CORE_SECTOR_FIELD + 8]
+        .copy_from_slice(&partition.start.to_le_bytes());
     boot_code[DRIVE_CHECK_FIELD..DRIVE_CHECK_FIELD + 2].copy_from_slice(&[0x90, 0x90]);
     core[REST_SECTOR_FIELD..REST_SECTOR_FIELD + 8]
-        .copy_from_slice(&(place.start + 1).to_le_bytes());
+        .copy_from_slice(&(partition.start + 1).to_le_bytes());
     Ok(BiosLoader { boot_code, core })
 }
 
@@ -136,14 +145,14 @@ fn patch(boot: &[u8], mut core: Vec<u8>, place: Span) -> Result<BiosLoader, Stri
 mod tests {
     use super::*;
 
-    const PLACE: Span = Span {
+    const PARTITION: SectorRange = SectorRange {
         start: 2048,
         count: 2048,
     };
 
     #[test]
-    fn boot_code_points_to_the_core_image_and_the_core_image_to_its_rest() {
-        let loader = patch(&[0xee; 512], vec![0xee; 1024], PLACE).expect("it fits");
+    fn patch_writes_core_image_sector_numbers() {
+        let loader = patch(&[0xee; 512], vec![0xee; 1024], PARTITION).expect("it fits");
         assert_eq!(
             loader.boot_code[0x5b..0x65],
             [0xee, 0, 8, 0, 0, 0, 0, 0, 0, 0xee]
@@ -157,10 +166,10 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
-        assert!(patch(&[0; 100], vec![0; 1024], PLACE).is_err());
-        assert!(patch(&[0; 512], vec![0; 100], PLACE).is_err());
-        assert!(patch(&[0; 512], vec![0; 2048 * 512 + 1], PLACE).is_err());
-        assert!(patch(&[0; 512], vec![0; 2048 * 512], PLACE).is_ok());
+    fn patch_rejects_wrong_image_sizes() {
+        assert!(patch(&[0; 100], vec![0; 1024], PARTITION).is_err());
+        assert!(patch(&[0; 512], vec![0; 100], PARTITION).is_err());
+        assert!(patch(&[0; 512], vec![0; 2048 * 512 + 1], PARTITION).is_err());
+        assert!(patch(&[0; 512], vec![0; 2048 * 512], PARTITION).is_ok());
     }
 }

@@ -1,12 +1,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::super::description::System;
+use super::super::description::BaseSystem;
 use super::super::digest;
-use super::super::fault::{ImageError, file};
+use super::super::fault::{ImageError, file_error};
 use super::super::progress::{Step, skip};
 use super::super::remove::remove;
-use super::super::tool::Tool;
+use super::super::tool::Subprocess;
 use super::{disk, tree};
 
 /// Increment when the disk assembly changes.
@@ -24,8 +24,8 @@ pub(in super::super) struct BaseFiles {
 
 impl BaseFiles {
     /// The output paths for `system` in `dir`.
-    pub(in super::super) fn of(system: &System, folder: &Path) -> Self {
-        let named = |ending: &str| folder.join(format!("{}-base.{ending}", system.name));
+    pub(in super::super) fn new(system: &BaseSystem, dir: &Path) -> Self {
+        let named = |ending: &str| dir.join(format!("{}-base.{ending}", system.name));
         Self {
             disk: named("qcow2"),
             kernel: named("vmlinuz"),
@@ -38,16 +38,16 @@ impl BaseFiles {
 ///
 /// Only root can set the file owners inside the image, so other users re-execute through sudo.
 pub(in super::super) fn build(
-    system: &System,
-    folder: &Path,
+    system: &BaseSystem,
+    dir: &Path,
     cache: &Path,
 ) -> Result<BaseFiles, ImageError> {
-    let files = BaseFiles::of(system, folder);
-    for needed in [folder, cache] {
-        fs::create_dir_all(needed).map_err(file("create", needed))?;
+    let files = BaseFiles::new(system, dir);
+    for needed in [dir, cache] {
+        fs::create_dir_all(needed).map_err(file_error("create", needed))?;
     }
     if !nix::unistd::geteuid().is_root() {
-        build_by_sudo(system, folder, cache)?;
+        build_with_sudo(system, dir, cache)?;
         return Ok(files);
     }
     let tar = tree::packages(system, cache)?;
@@ -55,15 +55,15 @@ pub(in super::super) fn build(
     if files.disk.exists() && fs::read_to_string(&files.stamp).is_ok_and(|found| found == stamp) {
         skip(
             "base",
-            format!("{}: made of the same parts", files.disk.display()),
+            format!("{}: inputs are unchanged", files.disk.display()),
         );
         return Ok(files);
     }
-    let step = Step::begin("base", "assembles the disk");
+    let step = Step::start("base", "assembles the disk");
     match assemble(system, &tar, cache, &files) {
         Ok(()) => {
-            fs::write(&files.stamp, stamp).map_err(file("write", &files.stamp))?;
-            hand_over(folder, cache)?;
+            fs::write(&files.stamp, stamp).map_err(file_error("write", &files.stamp))?;
+            chown_to_sudo_user(dir, cache)?;
             step.done(files.disk.display());
             Ok(files)
         }
@@ -75,39 +75,39 @@ pub(in super::super) fn build(
 }
 
 fn assemble(
-    system: &System,
+    system: &BaseSystem,
     tar: &Path,
     cache: &Path,
     files: &BaseFiles,
 ) -> Result<(), ImageError> {
     let work = cache.join("work");
     remove(&work)?;
-    fs::create_dir_all(&work).map_err(file("create", &work))?;
+    fs::create_dir_all(&work).map_err(file_error("create", &work))?;
     let root = work.join("tree");
     tree::unpack(system, tar, &root)?;
     let kernel = root.join("vmlinuz");
-    fs::copy(&kernel, &files.kernel).map_err(file("copy", &kernel))?;
+    fs::copy(&kernel, &files.kernel).map_err(file_error("copy", &kernel))?;
     let made = work.join("disk.qcow2");
     disk::assemble(&root, system.disk_bytes, &work, &made)?;
     // The stamp describes the previous disk.
     remove(&files.stamp)?;
-    fs::rename(&made, &files.disk).map_err(file("rename", &made))?;
+    fs::rename(&made, &files.disk).map_err(file_error("rename", &made))?;
     remove(&work)
 }
 
-fn build_by_sudo(system: &System, folder: &Path, cache: &Path) -> Result<(), ImageError> {
-    let program = std::env::current_exe().map_err(file("find", Path::new("provision")))?;
+fn build_with_sudo(system: &BaseSystem, dir: &Path, cache: &Path) -> Result<(), ImageError> {
+    let program = std::env::current_exe().map_err(file_error("find", Path::new("provision")))?;
     let status = std::process::Command::new("sudo")
         .arg("--")
         .arg(&program)
         .args(["image", "base", "--system"])
-        .arg(&system.folder)
+        .arg(&system.dir)
         .arg("--out")
-        .arg(folder)
+        .arg(dir)
         .arg("--cache")
         .arg(cache)
         .status()
-        .map_err(|_| ImageError::NoTool {
+        .map_err(|_| ImageError::ToolNotInstalled {
             program: "sudo".to_owned(),
         })?;
     if status.success() {
@@ -121,7 +121,7 @@ fn build_by_sudo(system: &System, folder: &Path, cache: &Path) -> Result<(), Ima
 }
 
 /// Changes the files' owner to the user who ran sudo.
-fn hand_over(folder: &Path, cache: &Path) -> Result<(), ImageError> {
+fn chown_to_sudo_user(dir: &Path, cache: &Path) -> Result<(), ImageError> {
     let number = |name: &str| {
         std::env::var(name)
             .ok()
@@ -130,17 +130,17 @@ fn hand_over(folder: &Path, cache: &Path) -> Result<(), ImageError> {
     let (Some(user), Some(group)) = (number("SUDO_UID"), number("SUDO_GID")) else {
         return Ok(());
     };
-    for place in [folder, cache] {
-        Tool::new("chown")
+    for owned_dir in [dir, cache] {
+        Subprocess::new("chown")
             .arg("--recursive")
             .arg(format!("{user}:{group}"))
-            .arg(place)
+            .arg(owned_dir)
             .run()?;
     }
     Ok(())
 }
 
-fn stamp(system: &System, tar: &Path) -> Result<String, ImageError> {
+fn stamp(system: &BaseSystem, tar: &Path) -> Result<String, ImageError> {
     let mut parts: Vec<Vec<u8>> = vec![
         RECIPE_VERSION.into(),
         tar.display().to_string().into(),

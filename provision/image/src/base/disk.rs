@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::super::architecture::Architecture;
-use super::super::fault::{ImageError, file};
-use super::super::tool::Tool;
+use super::super::fault::{ImageError, file_error};
+use super::super::tool::Subprocess;
 use super::boot_loader::{self, BiosLoader};
 use super::layout::Layout;
 
@@ -21,14 +21,14 @@ pub(super) fn assemble(
     work: &Path,
     output: &Path,
 ) -> Result<(), ImageError> {
-    let layout = Layout::of_disk(disk_bytes);
+    let layout = Layout::for_disk_size(disk_bytes);
     let raw = work.join("disk.raw");
     let esp = work.join("esp.img");
 
     let disk = sparse_file(&raw, layout.disk_bytes)?;
     make_esp(tree, work, &layout, &esp)?;
     make_root(tree, &layout, &raw)?;
-    Tool::new("sfdisk")
+    Subprocess::new("sfdisk")
         .arg("--quiet")
         .arg(&raw)
         .input(layout.sfdisk_script())
@@ -36,15 +36,16 @@ pub(super) fn assemble(
     copy_sparse(&esp, &disk, &raw, layout.esp.offset_bytes())?;
     // Without a BIOS the partition stays empty, so that all disks have the same layout.
     if Architecture::HOST.has_bios() {
-        let BiosLoader { boot_code, core } = boot_loader::bios(work, layout.bios_boot)?;
+        let BiosLoader { boot_code, core } =
+            boot_loader::build_bios_loader(work, layout.bios_boot)?;
         disk.write_all_at(&boot_code, 0)
-            .map_err(file("write", &raw))?;
+            .map_err(file_error("write", &raw))?;
         disk.write_all_at(&core, layout.bios_boot.offset_bytes())
-            .map_err(file("write", &raw))?;
+            .map_err(file_error("write", &raw))?;
     }
     drop(disk);
 
-    Tool::new("qemu-img")
+    Subprocess::new("qemu-img")
         .args(["convert", "-f", "raw", "-O", "qcow2"])
         .arg(&raw)
         .arg(output)
@@ -56,7 +57,7 @@ pub(super) fn assemble(
 /// kernel thread does it while the server starts.
 fn make_root(tree: &Path, layout: &Layout, disk: &Path) -> Result<(), ImageError> {
     let offset = layout.root.offset_bytes();
-    Tool::new("mke2fs")
+    Subprocess::new("mke2fs")
         .args(["-q", "-F", "-t", "ext4", "-L", "root", "-m", "1", "-E"])
         .arg(format!(
             "lazy_itable_init=0,lazy_journal_init=0,offset={offset}"
@@ -70,20 +71,20 @@ fn make_root(tree: &Path, layout: &Layout, disk: &Path) -> Result<(), ImageError
 }
 
 fn make_esp(tree: &Path, work: &Path, layout: &Layout, image: &Path) -> Result<(), ImageError> {
-    let programs = boot_loader::uefi(tree, work)?;
+    let programs = boot_loader::take_uefi_files(tree, work)?;
     sparse_file(image, layout.esp.bytes())?;
-    Tool::new("mformat")
+    Subprocess::new("mformat")
         .arg("-i")
         .arg(image)
         .args(["-F", "-v", "ESP", "::"])
         .run()?;
-    Tool::new("mmd")
+    Subprocess::new("mmd")
         .arg("-i")
         .arg(image)
         .args(["::/EFI", "::/EFI/BOOT", "::/EFI/debian"])
         .run()?;
     for (target, program) in programs {
-        Tool::new("mcopy")
+        Subprocess::new("mcopy")
             .arg("-i")
             .arg(image)
             .arg(program)
@@ -94,29 +95,29 @@ fn make_esp(tree: &Path, work: &Path, layout: &Layout, image: &Path) -> Result<(
 }
 
 fn sparse_file(path: &Path, bytes: u64) -> Result<File, ImageError> {
-    let made = File::create(path).map_err(file("create", path))?;
+    let made = File::create(path).map_err(file_error("create", path))?;
     made.set_len(bytes)
-        .map_err(file("set the length of", path))?;
+        .map_err(file_error("set the length of", path))?;
     Ok(made)
 }
 
 /// Copies a partition image to `offset`, leaving holes for all-zero chunks. The target range must be zeroed.
 fn copy_sparse(part: &Path, disk: &File, disk_path: &Path, offset: u64) -> Result<(), ImageError> {
-    let mut source = File::open(part).map_err(file("open", part))?;
+    let mut source = File::open(part).map_err(file_error("open", part))?;
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut at = offset;
     loop {
-        let read = source.read(&mut chunk).map_err(file("read", part))?;
+        let read = source.read(&mut chunk).map_err(file_error("read", part))?;
         if read == 0 {
             break;
         }
         if chunk[..read].iter().any(|byte| *byte != 0) {
             disk.write_all_at(&chunk[..read], at)
-                .map_err(file("write", disk_path))?;
+                .map_err(file_error("write", disk_path))?;
         }
         at += read as u64;
     }
-    fs::remove_file(part).map_err(file("remove", part))
+    fs::remove_file(part).map_err(file_error("remove", part))
 }
 
 #[cfg(test)]
@@ -126,13 +127,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copied_part_lies_in_its_place_and_zeros_take_no_room() {
-        let folder = tempfile::tempdir().expect("a folder can be made");
-        let part = folder.path().join("part");
+    fn copy_sparse_writes_at_offset_and_leaves_holes() {
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        let part = dir.path().join("part");
         let mut content = vec![0_u8; 4 << 20];
         content[3 << 20] = 7;
         fs::write(&part, &content).expect("it can be written");
-        let disk_path = folder.path().join("disk");
+        let disk_path = dir.path().join("disk");
         let disk = sparse_file(&disk_path, 8 << 20).expect("it can be made");
         copy_sparse(&part, &disk, &disk_path, 1 << 20).expect("it can be copied");
 

@@ -28,12 +28,12 @@ const BACKUP_TABLE_SECTORS: u64 = 33;
 
 /// A range of `count` sectors from `start`.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(in super::super) struct Span {
+pub(in super::super) struct SectorRange {
     pub(in super::super) start: u64,
     pub(in super::super) count: u64,
 }
 
-impl Span {
+impl SectorRange {
     pub(in super::super) fn offset_bytes(self) -> u64 {
         self.start * SECTOR_BYTES
     }
@@ -51,20 +51,20 @@ impl Span {
 #[derive(Debug, Clone, PartialEq)]
 pub(in super::super) struct Layout {
     pub(super) disk_bytes: u64,
-    pub(super) bios_boot: Span,
-    pub(super) esp: Span,
-    pub(in super::super) root: Span,
+    pub(super) bios_boot: SectorRange,
+    pub(super) esp: SectorRange,
+    pub(in super::super) root: SectorRange,
 }
 
 impl Layout {
     /// The layout of a disk of `disk_bytes`, which must be at least 1 GiB.
-    pub(in super::super) fn of_disk(disk_bytes: u64) -> Self {
+    pub(in super::super) fn for_disk_size(disk_bytes: u64) -> Self {
         let total = disk_bytes / SECTOR_BYTES;
-        let bios_boot = Span {
+        let bios_boot = SectorRange {
             start: ALIGNMENT_SECTORS,
             count: BIOS_BOOT_SECTORS,
         };
-        let esp = Span {
+        let esp = SectorRange {
             start: bios_boot.end(),
             count: ESP_SECTORS,
         };
@@ -73,7 +73,7 @@ impl Layout {
             usable_end > esp.end(),
             "a disk of {disk_bytes} bytes holds no root partition"
         );
-        let root = Span {
+        let root = SectorRange {
             start: esp.end(),
             count: usable_end - esp.end(),
         };
@@ -97,7 +97,7 @@ impl Layout {
             (self.esp, "C12A7328-F81F-11D2-BA4B-00A0C93EC93B", "esp"),
             (self.root, "4F68BCE3-E8CD-4DB1-96E7-FBCAF984B709", "root"),
         ] {
-            let Span { start, count } = span;
+            let SectorRange { start, count } = span;
             writeln!(
                 script,
                 "start={start}, size={count}, type={kind}, name={name}"
@@ -113,9 +113,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_follow_each_other_and_leave_the_backup_table_alone() {
+    fn partitions_are_contiguous_and_end_before_backup_gpt() {
         for disk_bytes in [1 << 30, (1 << 30) + 511, 8 << 30, (8 << 30) - 1, 16 << 40] {
-            let layout = Layout::of_disk(disk_bytes);
+            let layout = Layout::for_disk_size(disk_bytes);
             assert_eq!(layout.bios_boot.start, 2048);
             assert_eq!(layout.bios_boot.end(), layout.esp.start);
             assert_eq!(layout.esp.end(), layout.root.start);
@@ -129,8 +129,8 @@ mod tests {
     }
 
     #[test]
-    fn the_script_of_a_1_gib_disk() {
-        let script = Layout::of_disk(1 << 30).sfdisk_script();
+    fn sfdisk_script_for_1_gib_disk() {
+        let script = Layout::for_disk_size(1 << 30).sfdisk_script();
         let expected = "label: gpt\nunit: sectors\n\
             start=2048, size=2048, type=21686148-6449-6E6F-744E-656564454649, name=bios\n\
             start=4096, size=131072, type=C12A7328-F81F-11D2-BA4B-00A0C93EC93B, name=esp\n\

@@ -5,27 +5,27 @@ use std::fs;
 use std::path::Path;
 
 use super::super::fault::ImageError;
-use super::super::tool::Tool;
+use super::super::tool::Subprocess;
 
 const DEBIAN_MIRROR: &str = "http://deb.debian.org/debian";
 const DEBIAN_SECURITY_MIRROR: &str = "http://deb.debian.org/debian-security";
 
 /// Mirrors and settings for apt.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Sources {
+pub(super) struct AptSources {
     mirror: String,
     security_mirror: String,
     /// The host's apt settings that are needed to reach its mirror.
     pub(super) apt_options: Vec<String>,
 }
 
-impl Sources {
+impl AptSources {
     /// Reads the host's apt configuration.
-    pub(super) fn of_host(suite: &str) -> Result<Self, ImageError> {
+    pub(super) fn from_host(suite: &str) -> Result<Self, ImageError> {
         let mut entries = Vec::new();
         let mut files = vec![Path::new("/etc/apt/sources.list").to_owned()];
-        if let Ok(folder) = fs::read_dir("/etc/apt/sources.list.d") {
-            files.extend(folder.flatten().map(|entry| entry.path()));
+        if let Ok(dir) = fs::read_dir("/etc/apt/sources.list.d") {
+            files.extend(dir.flatten().map(|entry| entry.path()));
         }
         files.sort();
         for path in files {
@@ -37,11 +37,11 @@ impl Sources {
                 _ => {}
             }
         }
-        let dump = Tool::new("apt-config").arg("dump").run()?.text();
-        Ok(Self::chosen(&entries, suite, needed_options(&dump)))
+        let dump = Subprocess::new("apt-config").arg("dump").run()?.text();
+        Ok(Self::select(&entries, suite, needed_options(&dump)))
     }
 
-    fn chosen(entries: &[Entry], suite: &str, apt_options: Vec<String>) -> Self {
+    fn select(entries: &[SourceEntry], suite: &str, apt_options: Vec<String>) -> Self {
         let find = |wanted: &str, default: &str| {
             entries
                 .iter()
@@ -71,12 +71,12 @@ impl Sources {
 }
 
 #[derive(Debug, PartialEq)]
-struct Entry {
+struct SourceEntry {
     uri: String,
     suite: String,
 }
 
-fn one_line_entries(text: &str) -> Vec<Entry> {
+fn one_line_entries(text: &str) -> Vec<SourceEntry> {
     let mut entries = Vec::new();
     for line in text.lines() {
         let Some(rest) = line.trim().strip_prefix("deb ") else {
@@ -89,7 +89,7 @@ fn one_line_entries(text: &str) -> Vec<Entry> {
         };
         let mut words = rest.split_whitespace();
         if let (Some(uri), Some(suite)) = (words.next(), words.next()) {
-            entries.push(Entry {
+            entries.push(SourceEntry {
                 uri: trimmed(uri),
                 suite: suite.to_owned(),
             });
@@ -98,7 +98,7 @@ fn one_line_entries(text: &str) -> Vec<Entry> {
     entries
 }
 
-fn deb822_entries(text: &str) -> Vec<Entry> {
+fn deb822_entries(text: &str) -> Vec<SourceEntry> {
     let mut entries = Vec::new();
     let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
     for paragraph in lines.split(|line| line.trim().is_empty()) {
@@ -119,7 +119,7 @@ fn deb822_entries(text: &str) -> Vec<Entry> {
         };
         for uri in uris.split_whitespace() {
             for suite in suites.split_whitespace() {
-                entries.push(Entry {
+                entries.push(SourceEntry {
                     uri: trimmed(uri),
                     suite: suite.to_owned(),
                 });
@@ -153,11 +153,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_of_sources_are_read() {
+    fn parses_one_line_and_deb822_sources() {
         let one_line = "# deb http://no/ bookworm main\n\
             deb [arch=amd64 signed-by=/x] http://mirror.example/debian/ bookworm main\n\
             deb-src http://no/ bookworm main\n";
-        let expected = vec![Entry {
+        let expected = vec![SourceEntry {
             uri: "http://mirror.example/debian".into(),
             suite: "bookworm".into(),
         }];
@@ -174,25 +174,25 @@ mod tests {
     }
 
     #[test]
-    fn a_suite_that_the_host_does_not_have_comes_from_debian() {
-        let entries = vec![Entry {
+    fn unknown_suite_falls_back_to_debian_mirror() {
+        let entries = vec![SourceEntry {
             uri: "http://mirror.example/debian".into(),
             suite: "bookworm".into(),
         }];
-        let found = Sources::chosen(&entries, "bookworm", Vec::new());
+        let found = AptSources::select(&entries, "bookworm", Vec::new());
         assert_eq!(found.host(), "mirror.example");
         assert_eq!(
             found.lines("bookworm")[2],
             format!("deb {DEBIAN_SECURITY_MIRROR} bookworm-security main")
         );
         assert_eq!(
-            Sources::chosen(&entries, "trixie", Vec::new()).mirror,
+            AptSources::select(&entries, "trixie", Vec::new()).mirror,
             DEBIAN_MIRROR
         );
     }
 
     #[test]
-    fn only_what_the_mirror_needs_is_taken_over() {
+    fn only_proxy_and_validity_options_are_copied() {
         let dump = "APT::Architecture \"amd64\";\nAcquire::http::Proxy \"http://proxy:3128\";\n\
             Acquire::https::Proxy \"\";\nAcquire::Check-Valid-Until \"false\";\n";
         let expected = [

@@ -6,20 +6,20 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::super::description::System;
+use super::super::description::BaseSystem;
 use super::super::digest;
-use super::super::fault::{ImageError, file};
+use super::super::fault::{ImageError, file_error};
 use super::super::progress::{Step, skip};
 use super::super::remove::remove;
-use super::super::tool::Tool;
+use super::super::tool::Subprocess;
 use super::boot_loader;
-use super::sources::Sources;
+use super::sources::AptSources;
 use ground::clock;
 
 /// From the package debian-archive-keyring.
 const DEBIAN_KEYS: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 /// Ten times the duration on an idle host.
-const INSTALL_LIMIT: Duration = Duration::from_secs(600);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Cached trees that are kept; older ones are removed.
 const CACHED_TREES_MAX: usize = 3;
 /// Part of the cache key: increment when the way the tree is built changes.
@@ -29,9 +29,9 @@ const RECIPE_VERSION: &str = "3";
 const SOURCE_DATE_EPOCH: &str = "1686355200";
 
 /// Returns a tar file of the installed packages. Reuses a cached one that was built today from the same inputs.
-pub(super) fn packages(system: &System, cache: &Path) -> Result<PathBuf, ImageError> {
-    let sources = Sources::of_host(&system.suite)?;
-    let tar = cache.join(format!("tree-{}.tar", &key(system, &sources)?[..16]));
+pub(super) fn packages(system: &BaseSystem, cache: &Path) -> Result<PathBuf, ImageError> {
+    let sources = AptSources::from_host(&system.suite)?;
+    let tar = cache.join(format!("tree-{}.tar", &cache_key(system, &sources)?[..16]));
     let count = system.packages.len();
     if tar.exists() {
         skip(
@@ -48,17 +48,17 @@ pub(super) fn packages(system: &System, cache: &Path) -> Result<PathBuf, ImageEr
     );
     installer(system, &sources, &part)
         .log(&cache.join("mmdebstrap.log"))
-        .limit(INSTALL_LIMIT)
-        .run_as(Step::begin("base", what))?;
-    fs::rename(&part, &tar).map_err(file("rename", &part))?;
-    forget_old_trees(cache)?;
+        .timeout(INSTALL_TIMEOUT)
+        .run_step(Step::start("base", what))?;
+    fs::rename(&part, &tar).map_err(file_error("rename", &part))?;
+    prune_cached_trees(cache)?;
     Ok(tar)
 }
 
 /// Unpacks the packages and applies the image's overlay.
-pub(super) fn unpack(system: &System, tar: &Path, tree: &Path) -> Result<(), ImageError> {
-    fs::create_dir_all(tree).map_err(file("create", tree))?;
-    Tool::new("tar")
+pub(super) fn unpack(system: &BaseSystem, tar: &Path, tree: &Path) -> Result<(), ImageError> {
+    fs::create_dir_all(tree).map_err(file_error("create", tree))?;
+    Subprocess::new("tar")
         .args([
             "--extract",
             "--preserve-permissions",
@@ -71,12 +71,12 @@ pub(super) fn unpack(system: &System, tar: &Path, tree: &Path) -> Result<(), Ima
         .arg("--directory")
         .arg(tree)
         .run()?;
-    lay_over(system, tree)?;
-    settle_units(system, tree)?;
+    apply_overlay(system, tree)?;
+    configure_units(system, tree)?;
     clean(tree)
 }
 
-fn key(system: &System, sources: &Sources) -> Result<String, ImageError> {
+fn cache_key(system: &BaseSystem, sources: &AptSources) -> Result<String, ImageError> {
     let mut packages = system.packages.clone();
     packages.sort();
     let day = clock::unix_seconds() / 86_400;
@@ -97,13 +97,13 @@ fn key(system: &System, sources: &Sources) -> Result<String, ImageError> {
     }
     for early in &system.early_files {
         let path = system.file(early);
-        parts.push(fs::read_to_string(&path).map_err(file("read", &path))?);
+        parts.push(fs::read_to_string(&path).map_err(file_error("read", &path))?);
     }
     Ok(digest::of_parts(parts))
 }
 
-fn installer(system: &System, sources: &Sources, output: &Path) -> Tool {
-    let mut tool = Tool::new("mmdebstrap")
+fn installer(system: &BaseSystem, sources: &AptSources, output: &Path) -> Subprocess {
+    let mut tool = Subprocess::new("mmdebstrap")
         .args(["--variant=minbase", "--mode=root", "--format=tar"])
         .arg("--hook-dir=/usr/share/mmdebstrap/hooks/eatmydata")
         .arg("--aptopt=APT::Install-Recommends \"false\"")
@@ -123,56 +123,59 @@ fn installer(system: &System, sources: &Sources, output: &Path) -> Tool {
         tool = tool.arg(format!("--dpkgopt=path-include={path}"));
     }
     for early in &system.early_files {
-        let folder = Path::new(early).parent().unwrap_or(Path::new(""));
+        let dir = Path::new(early).parent().unwrap_or(Path::new(""));
         let from = system.file(early);
         tool = tool
             .arg(format!(
                 "--essential-hook=mkdir -p \"$1/{}\"",
-                folder.display()
+                dir.display()
             ))
             .arg(format!(
                 "--essential-hook=upload '{}' '/{early}'",
                 from.display()
             ));
     }
-    tool.arg(format!("--customize-hook={}", boot_loader::fetch_signed()))
-        .arg(format!("--include={}", system.packages.join(",")))
-        .arg(&system.suite)
-        .arg(output)
-        .args(sources.lines(&system.suite))
-        .env("DEBIAN_FRONTEND", "noninteractive")
-        .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
+    tool.arg(format!(
+        "--customize-hook={}",
+        boot_loader::fetch_signed_hook()
+    ))
+    .arg(format!("--include={}", system.packages.join(",")))
+    .arg(&system.suite)
+    .arg(output)
+    .args(sources.lines(&system.suite))
+    .env("DEBIAN_FRONTEND", "noninteractive")
+    .env("SOURCE_DATE_EPOCH", SOURCE_DATE_EPOCH)
 }
 
-fn lay_over(system: &System, tree: &Path) -> Result<(), ImageError> {
+fn apply_overlay(system: &BaseSystem, tree: &Path) -> Result<(), ImageError> {
     for (target, overlay) in system.overlay()? {
         let path = tree.join(&target);
-        make_folders(tree, &target)?;
+        make_dirs(tree, &target)?;
         // Do not write through a symlink installed by a package.
         if path.is_symlink() {
-            fs::remove_file(&path).map_err(file("remove", &path))?;
+            fs::remove_file(&path).map_err(file_error("remove", &path))?;
         }
-        fs::write(&path, &overlay.content).map_err(file("write", &path))?;
+        fs::write(&path, &overlay.content).map_err(file_error("write", &path))?;
         let mode = fs::Permissions::from_mode(overlay.mode);
-        fs::set_permissions(&path, mode).map_err(file("set the mode of", &path))?;
+        fs::set_permissions(&path, mode).map_err(file_error("set the mode of", &path))?;
     }
     Ok(())
 }
 
-fn make_folders(tree: &Path, target: &Path) -> Result<(), ImageError> {
-    let mut folder = tree.to_owned();
+fn make_dirs(tree: &Path, target: &Path) -> Result<(), ImageError> {
+    let mut dir = tree.to_owned();
     for part in target.parent().unwrap_or(Path::new("")).components() {
-        folder.push(part);
-        if !folder.exists() {
-            fs::create_dir(&folder).map_err(file("create", &folder))?;
+        dir.push(part);
+        if !dir.exists() {
+            fs::create_dir(&dir).map_err(file_error("create", &dir))?;
             let mode = fs::Permissions::from_mode(0o755);
-            fs::set_permissions(&folder, mode).map_err(file("set the mode of", &folder))?;
+            fs::set_permissions(&dir, mode).map_err(file_error("set the mode of", &dir))?;
         }
     }
     Ok(())
 }
 
-fn settle_units(system: &System, tree: &Path) -> Result<(), ImageError> {
+fn configure_units(system: &BaseSystem, tree: &Path) -> Result<(), ImageError> {
     let units = &system.units;
     for (verb, names) in [
         ("enable", &units.enable),
@@ -184,7 +187,7 @@ fn settle_units(system: &System, tree: &Path) -> Result<(), ImageError> {
         }
         let mut root = std::ffi::OsString::from("--root=");
         root.push(tree);
-        Tool::new("systemctl")
+        Subprocess::new("systemctl")
             .arg(root)
             .arg("--no-pager")
             .arg(verb)
@@ -199,11 +202,11 @@ fn clean(tree: &Path) -> Result<(), ImageError> {
     // Empty, not missing: a missing machine-id means "first boot", and presets would override the configured unit
     // states.
     let machine_id = tree.join("etc/machine-id");
-    fs::write(&machine_id, "").map_err(file("write", &machine_id))?;
+    fs::write(&machine_id, "").map_err(file_error("write", &machine_id))?;
     let resolver = tree.join("etc/resolv.conf");
     remove(&resolver)?;
     std::os::unix::fs::symlink("../run/systemd/resolve/stub-resolv.conf", &resolver)
-        .map_err(file("link", &resolver))?;
+        .map_err(file_error("link", &resolver))?;
     for left_over in [
         "etc/apt/apt.conf.d/99mmdebstrap",
         "etc/apt/sources.list",
@@ -212,40 +215,43 @@ fn clean(tree: &Path) -> Result<(), ImageError> {
     ] {
         remove(&tree.join(left_over))?;
     }
-    for folder in ["var/lib/apt/lists", "var/cache/apt", "var/log", "etc/ssh"] {
-        let host_keys_only = folder == "etc/ssh";
-        remove_files(&tree.join(folder), |name| {
+    for dir in ["var/lib/apt/lists", "var/cache/apt", "var/log", "etc/ssh"] {
+        let host_keys_only = dir == "etc/ssh";
+        remove_files(&tree.join(dir), |name| {
             !host_keys_only || name.starts_with("ssh_host_")
         })?;
     }
     Ok(())
 }
 
-fn remove_files(folder: &Path, chosen: impl Fn(&str) -> bool + Copy) -> Result<(), ImageError> {
-    let Ok(entries) = fs::read_dir(folder) else {
+fn remove_files(dir: &Path, should_remove: impl Fn(&str) -> bool + Copy) -> Result<(), ImageError> {
+    let Ok(entries) = fs::read_dir(dir) else {
         return Ok(());
     };
     for entry in entries {
-        let path = entry.map_err(file("list", folder))?.path();
+        let path = entry.map_err(file_error("list", dir))?.path();
         let name = path
             .file_name()
             .map(|name| name.to_string_lossy().into_owned());
         if path.is_dir() && !path.is_symlink() {
-            remove_files(&path, chosen)?;
-        } else if name.is_some_and(|name| chosen(&name)) {
+            remove_files(&path, should_remove)?;
+        } else if name.is_some_and(|name| should_remove(&name)) {
             remove(&path)?;
         }
     }
     Ok(())
 }
 
-fn forget_old_trees(cache: &Path) -> Result<(), ImageError> {
+fn prune_cached_trees(cache: &Path) -> Result<(), ImageError> {
     let mut trees = Vec::new();
-    for entry in fs::read_dir(cache).map_err(file("list", cache))? {
-        let entry = entry.map_err(file("list", cache))?;
+    for entry in fs::read_dir(cache).map_err(file_error("list", cache))? {
+        let entry = entry.map_err(file_error("list", cache))?;
         if entry.file_name().to_string_lossy().starts_with("tree-") {
             let made = entry.metadata().and_then(|metadata| metadata.modified());
-            trees.push((made.map_err(file("look at", &entry.path()))?, entry.path()));
+            trees.push((
+                made.map_err(file_error("look at", &entry.path()))?,
+                entry.path(),
+            ));
         }
     }
     trees.sort();

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::super::budget::BootTime;
-use super::super::fault::{ImageError, file};
-use super::super::guest::{Guest, KeyValueClient};
-use super::super::machine::{Firmware, MoreDisk, PrivateNetwork, free_port};
+use super::super::fault::{ImageError, file_error};
+use super::super::guest::{EtcdctlClient, Guest};
+use super::super::machine::{ExtraDisk, Firmware, PrivateNetwork, free_port};
 use super::super::progress::Step;
-use super::super::sealed::SealedImage;
-use super::super::tool::Tool;
-use super::{Started, Trial, failed};
+use super::super::sealed::OfflineImage;
+use super::super::tool::Subprocess;
+use super::{BootTest, RunningGuest, failed};
 use ground::clock;
 use ground::paths;
 
@@ -30,10 +30,10 @@ const SEED_BYTES: u64 = 4 << 20;
 /// Network configuration for an interface that the guest does not have.
 const OTHER_NETWORK: &str = "version: 2\nethernets:\n  id0:\n    match: {macaddress: '52:54:00:99:99:99'}\n    addresses: [192.0.2.7/24]\n";
 /// Long, because the members share a few CPUs.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Settings shared by all guests.
-struct Ground {
+struct ClusterSetup {
     port: u16,
     kernel: PathBuf,
     configuration: String,
@@ -42,9 +42,9 @@ struct Ground {
 }
 
 /// How a guest receives its identity.
-enum Told {
+enum IdentitySource {
     /// The guest boots unconfigured and is configured over SSH.
-    Nothing,
+    Unconfigured,
     /// The hypervisor passes the configuration as a file and the token as a string; the name is on the kernel command
     /// line.
     Firmware { token: String },
@@ -52,49 +52,49 @@ enum Told {
     Seed { token: String },
 }
 
-impl Trial<'_> {
+impl BootTest<'_> {
     /// Runs a step that all later steps depend on.
     fn step<T>(
         &mut self,
         name: &str,
-        try_it: impl FnOnce() -> Result<(T, String), ImageError>,
+        action: impl FnOnce() -> Result<(T, String), ImageError>,
     ) -> Option<T> {
-        let began = clock::now();
-        let step = Step::begin(PART, name);
-        match try_it() {
+        let start_time = clock::now();
+        let step = Step::start(PART, name);
+        match action() {
             Ok((value, found)) => {
                 step.done("");
-                self.record_result(PART, name, began, Ok(found));
+                self.record_result(PART, name, start_time, Ok(found));
                 Some(value)
             }
             Err(error) => {
                 step.failed();
-                self.record_result(PART, name, began, Err(error));
+                self.record_result(PART, name, start_time, Err(error));
                 None
             }
         }
     }
 
     /// Runs the cluster test; stops at the first failed step.
-    pub(super) fn of_cluster(&mut self) -> Option<()> {
-        let ground = self.ground()?;
-        let first = self.without_identity(&ground)?;
-        let token = self.found_authority(&first)?;
-        let firmware = Told::Firmware {
+    pub(super) fn test_cluster(&mut self) -> Option<()> {
+        let setup = self.prepare_cluster()?;
+        let first = self.boot_unconfigured(&setup)?;
+        let token = self.create_ca_and_token(&first)?;
+        let firmware = IdentitySource::Firmware {
             token: token.clone(),
         };
-        let mut members = vec![first, self.member(&ground, 1, firmware)?];
+        let mut members = vec![first, self.member(&setup, 1, firmware)?];
         for index in 2..self.members() {
-            let seed = Told::Seed {
+            let seed = IdentitySource::Seed {
                 token: token.clone(),
             };
-            members.push(self.member(&ground, index, seed)?);
+            members.push(self.member(&setup, index, seed)?);
         }
-        self.serving(&mut members)?;
-        self.used(&members)?;
-        self.without_its_disk(&mut members[1])?;
-        self.inside(&members[1]);
-        self.made_anew_around_its_data(&ground, &mut members, Told::Seed { token })?;
+        self.wait_until_serving(&mut members)?;
+        self.check_replication(&members)?;
+        self.test_disk_removal(&mut members[1])?;
+        self.check_in_guest(&members[1]);
+        self.test_rebuild_from_data_disk(&setup, &mut members, IdentitySource::Seed { token })?;
         for member in members {
             let plan = member.machine.plan().clone();
             drop(member);
@@ -111,44 +111,44 @@ impl Trial<'_> {
         self.plan.description.members.min(NAMES.len())
     }
 
-    fn ground(&mut self) -> Option<Ground> {
+    fn prepare_cluster(&mut self) -> Option<ClusterSetup> {
         let (image, work) = (self.plan.image.clone(), self.work.clone());
         let configuration = configuration(self.members());
-        self.step("the image's kernel is taken out", || {
-            let sealed = SealedImage::open(&image, &work)?;
+        self.step("extract the image's kernel", || {
+            let sealed = OfflineImage::open(&image, &work)?;
             let kernel = sealed
-                .kernel(&work)?
+                .extract_kernel(&work)?
                 .ok_or_else(|| failed("/boot", "has no kernel"))?;
             let data = work.join("data.raw");
             let blank = fs::File::create(&data).and_then(|file| file.set_len(DATA_DISK_BYTES));
-            blank.map_err(file("make", &data))?;
-            Tool::new("sfdisk")
+            blank.map_err(file_error("make", &data))?;
+            Subprocess::new("sfdisk")
                 .arg("--quiet")
                 .arg(&data)
                 .input("label: gpt\n,\n")
                 .run()?;
-            let ground = Ground {
+            let setup = ClusterSetup {
                 port: free_port(None)?,
                 kernel,
                 configuration,
                 data,
             };
-            Ok((ground, String::new()))
+            Ok((setup, String::new()))
         })
     }
 
     /// Boots the first guest with its own boot loader and no configuration.
-    fn without_identity(&mut self, ground: &Ground) -> Option<Started> {
-        let started = self.start_member(ground, 0, Told::Nothing);
-        let mut started = self.started(PART, started)?;
+    fn boot_unconfigured(&mut self, setup: &ClusterSetup) -> Option<RunningGuest> {
+        let started = self.start_member(setup, 0, IdentitySource::Unconfigured);
+        let mut started = self.record_start(PART, started)?;
         if !self.log_in(&mut started) {
             return None;
         }
         let guest = started.guest.clone();
         let log = started.machine.plan().serial_log();
-        let mut step = Step::begin(PART, "looks at the console");
-        let limit = self.accelerator.boot_limit();
-        let said = started.machine.wait(&mut step, UNCONFIGURED, limit, || {
+        let mut step = Step::start(PART, "reads the console");
+        let limit = self.accelerator.boot_timeout();
+        let console_result = started.machine.wait(&mut step, UNCONFIGURED, limit, || {
             let printed = fs::read(&log).unwrap_or_default();
             String::from_utf8_lossy(&printed)
                 .contains(UNCONFIGURED)
@@ -156,30 +156,30 @@ impl Trial<'_> {
         });
         step.done("");
         let took = BootTime {
-            elapsed: started.began.elapsed(),
-            worked: started.machine.worked(),
+            elapsed: started.start_time.elapsed(),
+            cpu_time: started.machine.cpu_time(),
         };
         self.record_result(
             PART,
             "without identity the console says what to do",
-            started.began,
-            said,
+            started.start_time,
+            console_result,
         );
-        self.time_the_boot(took);
-        self.case(PART, "without identity no server starts", || {
+        self.check_boot_time(took);
+        self.run_case(PART, "without identity no server starts", || {
             let state = guest
-                .outcome(&["systemctl", "is-active", "holdfast"], &[])?
+                .run_unchecked(&["systemctl", "is-active", "holdfast"], &[])?
                 .text();
             match state.as_str() {
                 "inactive" => Ok(state),
                 _ => Err(failed("holdfast.service", &format!("is {state}"))),
             }
         });
-        self.step("somebody logs in and says who it is", || {
+        self.step("set the host's identity over SSH", || {
             let network = format!("[Match]\nName=eth1\n[Network]\nAddress={}/24\n", address(0));
             write(&guest, "/etc/systemd/network/10-private.network", &network)?;
             guest.run(&["networkctl", "reload"])?;
-            let text = format!("{}[node]\nname = \"n1\"\n", ground.configuration);
+            let text = format!("{}[node]\nname = \"n1\"\n", setup.configuration);
             guest.run(&["mkdir", "-p", "/etc/holdfast/provision.d"])?;
             write(&guest, "/etc/holdfast/provision.d/50-site.toml", &text)?;
             guest.run(&["systemctl", "restart", "provision-first-boot"])?;
@@ -188,46 +188,48 @@ impl Trial<'_> {
         Some(started)
     }
 
-    fn found_authority(&mut self, first: &Started) -> Option<String> {
+    fn create_ca_and_token(&mut self, first: &RunningGuest) -> Option<String> {
         let members = self.members();
         let guest = first.guest.clone();
-        self.step(
-            "it founds the cluster's authority and makes a token",
-            || {
-                guest.run(&["provision", "pki", "init"])?;
-                let hosts = (members - 1).to_string();
-                let mut command = vec!["provision", "--json", "token", "create", "--hosts", &hosts];
-                command.extend(["--allow", "10.77.0.0/24"]);
-                for name in &NAMES[1..members] {
-                    command.extend(["--allow", name]);
-                }
-                let printed = guest.run(&command)?.text();
-                let token = printed.lines().find_map(|line| {
-                    let event: serde_json::Value = serde_json::from_str(line).ok()?;
-                    Some(event["result"]["token"].as_str()?.to_owned())
-                });
-                let token = token.ok_or_else(|| failed("provision token create", &printed))?;
-                Ok((format!("{token}@{}:2382", address(0)), String::new()))
-            },
-        )
+        self.step("create the cluster's CA and a join token", || {
+            guest.run(&["provision", "pki", "init"])?;
+            let hosts = (members - 1).to_string();
+            let mut command = vec!["provision", "--json", "token", "create", "--hosts", &hosts];
+            command.extend(["--allow", "10.77.0.0/24"]);
+            for name in &NAMES[1..members] {
+                command.extend(["--allow", name]);
+            }
+            let printed = guest.run(&command)?.text();
+            let token = printed.lines().find_map(|line| {
+                let event: serde_json::Value = serde_json::from_str(line).ok()?;
+                Some(event["result"]["token"].as_str()?.to_owned())
+            });
+            let token = token.ok_or_else(|| failed("provision token create", &printed))?;
+            Ok((format!("{token}@{}:2382", address(0)), String::new()))
+        })
     }
 
-    fn member(&mut self, ground: &Ground, index: usize, told: Told) -> Option<Started> {
-        let started = self.start_member(ground, index, told);
-        self.started(PART, started)
+    fn member(
+        &mut self,
+        setup: &ClusterSetup,
+        index: usize,
+        identity: IdentitySource,
+    ) -> Option<RunningGuest> {
+        let started = self.start_member(setup, index, identity);
+        self.record_start(PART, started)
     }
 
     fn start_member(
         &self,
-        ground: &Ground,
+        setup: &ClusterSetup,
         index: usize,
-        told: Told,
-    ) -> Result<Started, ImageError> {
+        identity: IdentitySource,
+    ) -> Result<RunningGuest, ImageError> {
         let name = NAMES[index];
         let number = u8::try_from(11 + index).unwrap_or(u8::MAX);
         let mut firmware = Firmware::Kernel {
-            file: ground.kernel.clone(),
-            words: format!(
+            file: setup.kernel.clone(),
+            cmdline: format!(
                 "root=/dev/nvme0n1p3 rootwait ro console=ttyS0 net.ifnames=0 panic=-1 quiet \
                  ip={}:::255.255.255.0::eth1:off",
                 address(index)
@@ -235,28 +237,28 @@ impl Trial<'_> {
         };
         let mut disks = Vec::new();
         let (mut credentials, mut short_credentials) = (Vec::new(), Vec::new());
-        let mut text = ground.configuration.clone();
+        let mut text = setup.configuration.clone();
         if index == 1 {
             text.push_str(
                 "[node]\ndata_disk = \"holdfast-data\"\nformat_blank = \"/dev/disk/by-id/virtio-data-part1\"\n",
             );
-            disks.push(MoreDisk {
-                file: ground.data.clone(),
+            disks.push(ExtraDisk {
+                file: setup.data.clone(),
                 serial: "data".to_owned(),
             });
         }
-        match told {
-            Told::Nothing => firmware = Firmware::Bios,
-            Told::Firmware { token } => {
-                if let Firmware::Kernel { words, .. } = &mut firmware {
+        match identity {
+            IdentitySource::Unconfigured => firmware = Firmware::Bios,
+            IdentitySource::Firmware { token } => {
+                if let Firmware::Kernel { cmdline: words, .. } = &mut firmware {
                     words.push_str(&format!(" provision.name={name}"));
                 }
                 let path = self.work.join("provision.config");
-                fs::write(&path, text).map_err(file("write", &path))?;
+                fs::write(&path, text).map_err(file_error("write", &path))?;
                 credentials.push(("provision.config", path));
                 short_credentials.push(("provision.token", token));
             }
-            Told::Seed { token } => {
+            IdentitySource::Seed { token } => {
                 let seed = self.work.join(format!("{name}-seed.raw"));
                 let user_data = format!("#provision\n{text}");
                 let meta_data = format!("instance-id: {name}\nlocal-hostname: {name}\n");
@@ -269,7 +271,7 @@ impl Trial<'_> {
                         ("provision.token", &token),
                     ],
                 )?;
-                disks.push(MoreDisk {
+                disks.push(ExtraDisk {
                     file: seed,
                     serial: "seed".to_owned(),
                 });
@@ -278,9 +280,9 @@ impl Trial<'_> {
         let root = self.fresh_disk(name)?;
         self.boot(name, root, firmware, |plan| {
             // With more, the CPUs of emulated guests stall waiting for each other.
-            plan.processors = 1;
+            plan.cpus = 1;
             plan.network = Some(PrivateNetwork {
-                port: ground.port,
+                port: setup.port,
                 guest: number,
             });
             plan.disks = disks;
@@ -290,48 +292,48 @@ impl Trial<'_> {
     }
 
     /// Waits until all members respond, using the first member's client certificate.
-    fn serving(&mut self, members: &mut [Started]) -> Option<()> {
-        let folder = self.work.join("certificates");
+    fn wait_until_serving(&mut self, members: &mut [RunningGuest]) -> Option<()> {
+        let dir = self.work.join("certificates");
         let first = members[0].guest.clone();
         let etcdctl = self.plan.etcdctl.clone();
-        let limit = self.accelerator.boot_limit() * 2;
-        self.step("they found a cluster with TLS", || {
-            take_certificates(&first, &folder)?;
+        let limit = self.accelerator.boot_timeout() * 2;
+        self.step("the members bootstrap a cluster with TLS", || {
+            fetch_certificates(&first, &dir)?;
             for member in members.iter_mut() {
-                member.client = KeyValueClient::secure(&etcdctl, member.client_port, &folder);
-                wait_for_answer(member, limit)?;
+                member.client = EtcdctlClient::with_tls(&etcdctl, member.client_port, &dir);
+                wait_for_response(member, limit)?;
             }
             Ok(((), String::new()))
         })?;
-        self.first_boot_ends(&mut members[1])
+        self.wait_for_first_boot(&mut members[1])
     }
 
     /// A member serves before its host has recorded the membership; until then `provision` is still running there.
-    fn first_boot_ends(&mut self, member: &mut Started) -> Option<()> {
-        let limit = self.accelerator.boot_limit() * 2;
+    fn wait_for_first_boot(&mut self, member: &mut RunningGuest) -> Option<()> {
+        let limit = self.accelerator.boot_timeout() * 2;
         let guest = member.guest.clone();
         self.step("the first boot ends", || {
             let done = ["test", "-e", paths::FIRST_BOOT_DONE];
-            let mut step = Step::begin(PART, "waits for its mark");
-            let look = || guest.try_text(&done);
+            let mut step = Step::start(PART, "waits for the marker file");
+            let poll = || guest.try_text(&done);
             let found = member
                 .machine
-                .wait(&mut step, "its first boot ended", limit, look)?;
+                .wait(&mut step, "its first boot ended", limit, poll)?;
             step.done("");
             Ok(((), found))
         })
     }
 
-    fn used(&mut self, members: &[Started]) -> Option<()> {
-        self.step("what one member takes, every member has", || {
+    fn check_replication(&mut self, members: &[RunningGuest]) -> Option<()> {
+        self.step("a put is replicated to every member", || {
             members[0].client.put(KEY, "of all")?;
             for member in members {
-                expect(member, "of all")?;
+                expect_value(member, "of all")?;
             }
             Ok(((), String::new()))
         })?;
         let guest = members[1].guest.clone();
-        self.step("its data lie on the partition that was blank", || {
+        self.step("the data is on the formerly blank partition", || {
             let found = guest
                 .run(&[
                     "findmnt",
@@ -349,8 +351,8 @@ impl Trial<'_> {
     }
 
     /// Detaches and reattaches the data disk while the guest runs.
-    fn without_its_disk(&mut self, member: &mut Started) -> Option<()> {
-        const PULL: &str = "set -e
+    fn test_disk_removal(&mut self, member: &mut RunningGuest) -> Option<()> {
+        const DETACH_DISK: &str = "set -e
             systemctl stop holdfast var-lib-holdfast.mount
             # Nobody has to wait for it as long as for a disk that is slow.
             unit='/run/systemd/system/dev-disk-by\\x2dlabel-holdfast\\x2ddata.device.d'
@@ -362,8 +364,8 @@ impl Trial<'_> {
             echo 1 >\"${device%%/virtio*}/remove\"";
         let guest = member.guest.clone();
         self.step("without its data disk the server does not start", || {
-            guest.run(&["sh", "-c", PULL])?;
-            let started = guest.outcome(&["systemctl", "start", "holdfast"], &[])?;
+            guest.run(&["sh", "-c", DETACH_DISK])?;
+            let started = guest.run_unchecked(&["systemctl", "start", "holdfast"], &[])?;
             if started.success().is_ok() {
                 return Err(failed("holdfast.service", "started without its disk"));
             }
@@ -376,43 +378,43 @@ impl Trial<'_> {
                 )),
             }
         })?;
-        let limit = self.accelerator.boot_limit();
-        self.step("with the disk back it goes on", || {
+        let limit = self.accelerator.boot_timeout();
+        self.step("the server starts once the disk is reattached", || {
             guest.run(&["sh", "-c", "echo 1 >/sys/bus/pci/rescan && udevadm settle"])?;
             guest.run(&["systemctl", "start", "holdfast"])?;
-            wait_for_answer(member, limit)?;
-            expect(member, "of all")?;
+            wait_for_response(member, limit)?;
+            expect_value(member, "of all")?;
             Ok(((), String::new()))
         })
     }
 
     /// Rebuilds a host from its data disk alone; the member must keep its identity.
-    fn made_anew_around_its_data(
+    fn test_rebuild_from_data_disk(
         &mut self,
-        ground: &Ground,
-        members: &mut Vec<Started>,
-        told: Told,
+        setup: &ClusterSetup,
+        members: &mut Vec<RunningGuest>,
+        identity: IdentitySource,
     ) -> Option<()> {
         let lost = members.remove(1);
-        let limit = self.accelerator.boot_limit();
+        let limit = self.accelerator.boot_timeout();
         let id = self.step("a host loses all but its data disk", || {
-            let id = lost.client.member()?;
+            let id = lost.client.member_id()?;
             // Simulates a power failure.
             drop(lost);
-            let grown = fs::File::options().write(true).open(&ground.data);
+            let grown = fs::File::options().write(true).open(&setup.data);
             grown
                 .and_then(|file| file.set_len(GROWN_DISK_BYTES))
-                .map_err(file("enlarge", &ground.data))?;
+                .map_err(file_error("enlarge", &setup.data))?;
             Ok((id, format!("member {id:x}")))
         })?;
-        let mut rebuilt = self.member(ground, 1, told)?;
-        let folder = self.work.join("certificates");
+        let mut rebuilt = self.member(setup, 1, identity)?;
+        let dir = self.work.join("certificates");
         let etcdctl = self.plan.etcdctl.clone();
         self.step("a new host with that disk is the same member", || {
-            rebuilt.client = KeyValueClient::secure(&etcdctl, rebuilt.client_port, &folder);
-            wait_for_answer(&mut rebuilt, limit * 2)?;
-            expect(&rebuilt, "of all")?;
-            match rebuilt.client.member()? {
+            rebuilt.client = EtcdctlClient::with_tls(&etcdctl, rebuilt.client_port, &dir);
+            wait_for_response(&mut rebuilt, limit * 2)?;
+            expect_value(&rebuilt, "of all")?;
+            match rebuilt.client.member_id()? {
                 found if found == id => Ok(((), format!("member {id:x}"))),
                 found => Err(failed("n2", &format!("is member {found:x}, not {id:x}"))),
             }
@@ -420,43 +422,40 @@ impl Trial<'_> {
         if !self.log_in(&mut rebuilt) {
             return None;
         }
-        self.first_boot_ends(&mut rebuilt)?;
+        self.wait_for_first_boot(&mut rebuilt)?;
         let guest = rebuilt.guest.clone();
-        self.step(
-            "the disk has grown meanwhile, partition and file system too",
-            || {
-                let size = [
-                    "stat",
-                    "--file-system",
-                    "--format=%b %S",
-                    "/var/lib/holdfast",
-                ];
-                let found = guest.run(&size)?.text();
-                let numbers: Vec<u64> = found.split(' ').filter_map(|n| n.parse().ok()).collect();
-                match numbers[..] {
-                    // File system metadata takes some of the space.
-                    [blocks, size] if blocks * size > (DATA_DISK_BYTES + GROWN_DISK_BYTES) / 2 => {
-                        Ok(((), found))
-                    }
-                    _ => Err(failed(
-                        "/var/lib/holdfast",
-                        &format!("has {found:?} blocks"),
-                    )),
+        self.step("partition and file system grow with the disk", || {
+            let size = [
+                "stat",
+                "--file-system",
+                "--format=%b %S",
+                "/var/lib/holdfast",
+            ];
+            let found = guest.run(&size)?.text();
+            let numbers: Vec<u64> = found.split(' ').filter_map(|n| n.parse().ok()).collect();
+            match numbers[..] {
+                // File system metadata takes some of the space.
+                [blocks, size] if blocks * size > (DATA_DISK_BYTES + GROWN_DISK_BYTES) / 2 => {
+                    Ok(((), found))
                 }
-            },
-        )?;
+                _ => Err(failed(
+                    "/var/lib/holdfast",
+                    &format!("has {found:?} blocks"),
+                )),
+            }
+        })?;
         members.insert(1, rebuilt);
         Some(())
     }
 }
 
 /// Copies the client's certificates and key from a host.
-fn take_certificates(guest: &Guest, folder: &Path) -> Result<(), ImageError> {
-    fs::create_dir_all(folder).map_err(file("create", folder))?;
+fn fetch_certificates(guest: &Guest, dir: &Path) -> Result<(), ImageError> {
+    fs::create_dir_all(dir).map_err(file_error("create", dir))?;
     for name in ["ca.crt", "client.crt", "client.key"] {
-        let path = folder.join(name);
+        let path = dir.join(name);
         let text = guest.run(&["cat", &format!("/etc/holdfast/pki/{name}")])?;
-        fs::write(&path, text.output).map_err(file("write", &path))?;
+        fs::write(&path, text.stdout).map_err(file_error("write", &path))?;
     }
     Ok(())
 }
@@ -486,7 +485,7 @@ fn configuration(members: usize) -> String {
 fn write(guest: &Guest, path: &str, text: &str) -> Result<(), ImageError> {
     let command = ["sh", "-c", &format!("cat > {path}")];
     guest
-        .outcome(&command, text.as_bytes())?
+        .run_unchecked(&command, text.as_bytes())?
         .success()
         .map(drop)
 }
@@ -495,13 +494,13 @@ fn write(guest: &Guest, path: &str, text: &str) -> Result<(), ImageError> {
 fn make_seed(seed: &Path, files: &[(&str, &str)]) -> Result<(), ImageError> {
     fs::File::create(seed)
         .and_then(|file| file.set_len(SEED_BYTES))
-        .map_err(file("make", seed))?;
-    Tool::new("mkfs.vfat")
+        .map_err(file_error("make", seed))?;
+    Subprocess::new("mkfs.vfat")
         .args(["-n", "CIDATA"])
         .arg(seed)
         .run()?;
     for (name, text) in files {
-        Tool::new("mcopy")
+        Subprocess::new("mcopy")
             .arg("-i")
             .arg(seed)
             .args(["-", &format!("::{name}")])
@@ -511,23 +510,23 @@ fn make_seed(seed: &Path, files: &[(&str, &str)]) -> Result<(), ImageError> {
     Ok(())
 }
 
-fn wait_for_answer(member: &mut Started, limit: Duration) -> Result<(), ImageError> {
+fn wait_for_response(member: &mut RunningGuest, limit: Duration) -> Result<(), ImageError> {
     let client = member.client.clone();
-    let mut step = Step::begin(PART, format!("waits for {}", member.part));
+    let mut step = Step::start(PART, format!("waits for {}", member.part));
     member
         .machine
         .wait(&mut step, "the member answered", limit, || {
-            let answer = client.get(KEY).ok();
-            if answer.is_none() {
-                std::thread::sleep(LOOK_INTERVAL);
+            let response = client.get(KEY).ok();
+            if response.is_none() {
+                std::thread::sleep(POLL_INTERVAL);
             }
-            answer.map(drop)
+            response.map(drop)
         })?;
     step.done("");
     Ok(())
 }
 
-fn expect(member: &Started, value: &str) -> Result<(), ImageError> {
+fn expect_value(member: &RunningGuest, value: &str) -> Result<(), ImageError> {
     let found = member.client.get(KEY)?;
     match found == value {
         true => Ok(()),

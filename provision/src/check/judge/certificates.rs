@@ -8,35 +8,39 @@ use super::super::certificates::Certificates;
 use super::super::finding::{Finding, Verdict};
 use super::super::measure::Measurements;
 use super::unknown;
-use crate::pki::{Flaw, Row};
+use crate::pki::{CertificateStatus, ProblemKind};
 use crate::spec::{CheckId, Spec, TlsMode};
 
 const DAY: i64 = 86_400;
 /// Less than this is too little time to react.
-const LEFT_MIN: i64 = DAY;
+const REMAINING_MIN: i64 = DAY;
 /// The role of the file with the trusted CAs.
-const AUTHORITY: &str = "ca";
+const CA_ROLE: &str = "ca";
 
 pub(super) fn names(spec: &Spec, measured: &Measurements) -> Finding {
-    let rule = Rule {
+    let rule = CertificateCheck {
         id: CheckId::NameSan,
         threshold: "every advertised name",
-        flaws: &[Flaw::Name],
-        well: "all names are present",
+        flaws: &[ProblemKind::Name],
+        ok_text: "all names are present",
         advice: "install a certificate with that name, or advertise a name that the certificate contains",
     };
-    rule.judge(spec, measured, |_| Vec::new())
+    rule.evaluate(spec, measured, |_| Vec::new())
 }
 
 pub(super) fn files(spec: &Spec, measured: &Measurements) -> Finding {
-    let rule = Rule {
+    let rule = CertificateCheck {
         id: CheckId::TlsFiles,
         threshold: "all files exist, keys match, only the server can read them",
-        flaws: &[Flaw::Missing, Flaw::File, Flaw::Exposed],
-        well: "all files exist",
+        flaws: &[
+            ProblemKind::Missing,
+            ProblemKind::File,
+            ProblemKind::KeyExposed,
+        ],
+        ok_text: "all files exist",
         advice: "install the files, keys with chown root:holdfast and chmod 0640; provision pki status lists each file",
     };
-    rule.judge(spec, measured, |found| {
+    rule.evaluate(spec, measured, |found| {
         // Our own files may be older than the service account; bootstrap and renewal correct their owner.
         let verdict = match spec.tls.mode {
             TlsMode::ClusterCa => Verdict::Warn,
@@ -51,37 +55,37 @@ pub(super) fn files(spec: &Spec, measured: &Measurements) -> Finding {
 }
 
 pub(super) fn chain(spec: &Spec, measured: &Measurements) -> Finding {
-    let rule = Rule {
+    let rule = CertificateCheck {
         id: CheckId::TlsChain,
         threshold: "signed by a CA in ca.crt, with the usages of its role",
-        flaws: &[Flaw::Chain],
-        well: "all are trusted",
+        flaws: &[ProblemKind::Chain],
+        ok_text: "all are trusted",
         advice: "append the intermediate certificates to the certificate file, or add the CA to ca.crt",
     };
-    rule.judge(spec, measured, |_| Vec::new())
+    rule.evaluate(spec, measured, |_| Vec::new())
 }
 
 pub(super) fn expiry(spec: &Spec, measured: &Measurements) -> Finding {
-    let warning = days(spec);
+    let warning = warning_days(spec);
     let threshold = format!("{warning} days, fails below 1 day");
     let advice = if spec.tls.kubeadm_dir.is_some() {
         "run provision pki renew; if a certificate is not valid yet, correct the clock"
     } else {
         "install new files, which the server reloads without a restart; if a certificate is not valid yet, correct the clock"
     };
-    let rule = Rule {
+    let rule = CertificateCheck {
         id: CheckId::TlsExpiry,
         threshold: &threshold,
-        flaws: &[Flaw::Ended, Flaw::Early],
-        well: "all are valid",
+        flaws: &[ProblemKind::Expired, ProblemKind::NotYetValid],
+        ok_text: "all are valid",
         advice,
     };
     let now = i64::try_from(measured.unix_seconds).unwrap_or(i64::MAX);
-    let finding = rule.judge(spec, measured, |found| {
+    let finding = rule.evaluate(spec, measured, |found| {
         found
             .rows
             .iter()
-            .filter_map(|row| ends_soon(spec, row, now))
+            .filter_map(|row| expires_soon(spec, row, now))
             .collect()
     });
     let Some(Ok(found)) = &measured.certificates else {
@@ -91,28 +95,28 @@ pub(super) fn expiry(spec: &Spec, measured: &Measurements) -> Finding {
     finding.numbers(json!({ "days_left": first }))
 }
 
-fn days(spec: &Spec) -> i64 {
+fn warning_days(spec: &Spec) -> i64 {
     let seconds = spec.alerts.certificate_warning.as_millis() / 1000;
     i64::try_from(seconds).unwrap_or(i64::MAX) / DAY
 }
 
 /// The verdict for a valid certificate that expires soon.
-fn ends_soon(spec: &Spec, row: &Row, now: i64) -> Option<(Verdict, String)> {
+fn expires_soon(spec: &Spec, row: &CertificateStatus, now: i64) -> Option<(Verdict, String)> {
     let leaf = row.leaf.as_ref()?;
     let left = leaf.not_after.saturating_sub(now);
     if left < 0 || leaf.not_before > now {
         return None;
     }
-    let mut enough = days(spec).saturating_mul(DAY);
-    if is_renewed(spec, row) {
+    let mut enough = warning_days(spec).saturating_mul(DAY);
+    if is_auto_renewed(spec, row) {
         // The timer tries every day from then on; warn after half of the remaining time.
-        let renewed = leaf.at_share(spec.tls.renew_at);
+        let renewed = leaf.time_at_fraction(spec.tls.renew_at);
         enough = enough.min(leaf.not_after.saturating_sub(renewed) / 2);
     }
     if left >= enough {
         return None;
     }
-    let verdict = match left < LEFT_MIN && !is_renewed(spec, row) {
+    let verdict = match left < REMAINING_MIN && !is_auto_renewed(spec, row) {
         true => Verdict::Fail,
         false => Verdict::Warn,
     };
@@ -121,44 +125,48 @@ fn ends_soon(spec: &Spec, row: &Row, now: i64) -> Option<(Verdict, String)> {
 }
 
 /// Whether `provision pki renew` issues it; bootstrap also replaces unusable ones.
-fn is_renewed(spec: &Spec, row: &Row) -> bool {
-    spec.tls.mode == TlsMode::ClusterCa && row.role != AUTHORITY
+fn is_auto_renewed(spec: &Spec, row: &CertificateStatus) -> bool {
+    spec.tls.mode == TlsMode::ClusterCa && row.role != CA_ROLE
 }
 
 /// One check of the certificates.
-struct Rule<'a> {
+struct CertificateCheck<'a> {
     id: CheckId,
     threshold: &'a str,
     /// The flaws that it reports.
-    flaws: &'a [Flaw],
-    well: &'a str,
+    flaws: &'a [ProblemKind],
+    ok_text: &'a str,
     /// For certificates that only the operator can renew.
     advice: &'a str,
 }
 
-impl Rule<'_> {
-    fn judge(
+impl CertificateCheck<'_> {
+    fn evaluate(
         &self,
         spec: &Spec,
         measured: &Measurements,
         more: impl FnOnce(&Certificates) -> Vec<(Verdict, String)>,
     ) -> Finding {
-        let well = |value: &str| Finding::new(self.id, Verdict::Ok, value, self.threshold);
+        let passed = |value: &str| Finding::new(self.id, Verdict::Ok, value, self.threshold);
         let found = match &measured.certificates {
-            None => return well("TLS is off"),
+            None => return passed("TLS is off"),
             Some(Err(why)) => {
                 return unknown(self.id, self.threshold, why).advice("run the check as root");
             }
             Some(Ok(found)) => found,
         };
-        let is_missing = |row: &Row| row.troubles.iter().any(|it| it.flaw == Flaw::Missing);
+        let is_missing = |row: &CertificateStatus| {
+            row.problems
+                .iter()
+                .any(|it| it.kind == ProblemKind::Missing)
+        };
         if spec.tls.mode == TlsMode::ClusterCa && found.rows.iter().all(is_missing) {
-            return well("not issued yet: provision bootstrap or provision pki join does that");
+            return passed("not issued yet: provision bootstrap or provision pki join does that");
         }
         let mut bad = more(found);
-        bad.extend(found.rows.iter().flat_map(|row| self.troubles(spec, row)));
+        bad.extend(found.rows.iter().flat_map(|row| self.problems(spec, row)));
         let Some(verdict) = worst(&bad) else {
-            return well(self.well);
+            return passed(self.ok_text);
         };
         let texts: Vec<String> = bad.into_iter().map(|(_, text)| text).collect();
         let advice = match (spec.tls.mode, verdict) {
@@ -168,17 +176,17 @@ impl Rule<'_> {
         Finding::new(self.id, verdict, texts.join("; "), self.threshold).advice(advice)
     }
 
-    fn troubles(&self, spec: &Spec, row: &Row) -> Vec<(Verdict, String)> {
-        let ours = row.troubles.iter();
-        let ours = ours.filter(|trouble| self.flaws.contains(&trouble.flaw));
-        ours.map(|trouble| {
-            let is_mended = is_renewed(spec, row) && trouble.flaw.is_mended_by_renewal();
-            let verdict = if is_mended {
+    fn problems(&self, spec: &Spec, row: &CertificateStatus) -> Vec<(Verdict, String)> {
+        let ours = row.problems.iter();
+        let ours = ours.filter(|problem| self.flaws.contains(&problem.kind));
+        ours.map(|problem| {
+            let is_fixable = is_auto_renewed(spec, row) && problem.kind.is_fixed_by_renewal();
+            let verdict = if is_fixable {
                 Verdict::Warn
             } else {
                 Verdict::Fail
             };
-            (verdict, format!("{}: {}", row.path.display(), trouble.why))
+            (verdict, format!("{}: {}", row.path.display(), problem.why))
         })
         .collect()
     }
@@ -195,7 +203,7 @@ fn worst(bad: &[(Verdict, String)]) -> Option<Verdict> {
 mod tests {
     use super::super::tests::{check_with, finding_of};
     use super::*;
-    use crate::pki::{self, Folder, Keeper, Trouble};
+    use crate::pki::{self, CertDir, CertificateProblem, FileOwner};
     use crate::spec::{Profile, parse};
 
     /// The clock of the test host.
@@ -206,12 +214,12 @@ mod tests {
     /// Certificates that are valid for 90 days, from a CA that is valid for ten years, checked after `days`.
     fn after(config: &str, days: u64) -> impl FnOnce(&mut Measurements) {
         let temporary = tempfile::tempdir().expect("temporary folder");
-        let folder = Folder::new(&temporary.path().join("pki"), Keeper::of_caller());
+        let dir = CertDir::new(&temporary.path().join("pki"), FileOwner::current_user());
         let own = parse(OWN, None).expect("good");
-        pki::make_missing(&folder, &own, "n1", NOW).expect("made");
+        pki::issue_missing(&dir, &own, "n1", NOW).expect("made");
         let spec = parse(config, None).expect("good");
         let now = NOW + days * 86_400;
-        let rows = pki::rows(&folder, &spec, "n1", now);
+        let rows = pki::certificate_statuses(&dir, &spec, "n1", now);
         move |measured| {
             measured.unix_seconds = now;
             let unreadable = Vec::new();
@@ -219,14 +227,16 @@ mod tests {
         }
     }
 
-    fn with(row: usize, flaw: Flaw) -> impl FnOnce(&mut Measurements) {
+    fn with(row: usize, flaw: ProblemKind) -> impl FnOnce(&mut Measurements) {
         move |measured| {
             after(OWN, 0)(measured);
             let Some(Ok(found)) = &mut measured.certificates else {
                 unreachable!("just set");
             };
             let why = "for a test".to_owned();
-            found.rows[row].troubles.push(Trouble { flaw, why });
+            found.rows[row]
+                .problems
+                .push(CertificateProblem { kind: flaw, why });
         }
     }
 
@@ -236,68 +246,68 @@ mod tests {
     }
 
     #[test]
-    fn each_flaw_fails_its_own_check_and_only_warns_where_a_renewal_mends_it() {
+    fn each_flaw_fails_its_check_or_warns_if_renewable() {
         // The row, its flaw, the check that reports it, the verdict with mode "files" and with the cluster's own CA.
         for (row, flaw, id, elsewhere, own) in [
             (
                 1,
-                Flaw::Missing,
+                ProblemKind::Missing,
                 CheckId::TlsFiles,
                 Verdict::Fail,
                 Verdict::Warn,
             ),
             (
                 1,
-                Flaw::File,
+                ProblemKind::File,
                 CheckId::TlsFiles,
                 Verdict::Fail,
                 Verdict::Warn,
             ),
             (
                 1,
-                Flaw::Exposed,
+                ProblemKind::KeyExposed,
                 CheckId::TlsFiles,
                 Verdict::Fail,
                 Verdict::Fail,
             ),
             (
                 0,
-                Flaw::File,
+                ProblemKind::File,
                 CheckId::TlsFiles,
                 Verdict::Fail,
                 Verdict::Fail,
             ),
             (
                 2,
-                Flaw::Chain,
+                ProblemKind::Chain,
                 CheckId::TlsChain,
                 Verdict::Fail,
                 Verdict::Warn,
             ),
             (
                 2,
-                Flaw::Name,
+                ProblemKind::Name,
                 CheckId::NameSan,
                 Verdict::Fail,
                 Verdict::Warn,
             ),
             (
                 2,
-                Flaw::Ended,
+                ProblemKind::Expired,
                 CheckId::TlsExpiry,
                 Verdict::Fail,
                 Verdict::Warn,
             ),
             (
                 0,
-                Flaw::Ended,
+                ProblemKind::Expired,
                 CheckId::TlsExpiry,
                 Verdict::Fail,
                 Verdict::Fail,
             ),
             (
                 2,
-                Flaw::Early,
+                ProblemKind::NotYetValid,
                 CheckId::TlsExpiry,
                 Verdict::Fail,
                 Verdict::Fail,
@@ -319,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_ends_soon_is_told_in_time_for_whoever_renews_it() {
+    fn expiry_warning_depends_on_renewal_mode() {
         let id = CheckId::TlsExpiry;
         for (config, days, expected) in [
             (FILES, 60, Verdict::Ok),
@@ -338,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_the_server_may_not_read_is_told() {
+    fn file_unreadable_by_server_is_reported() {
         let id = CheckId::TlsFiles;
         for (config, expected) in [(FILES, Verdict::Fail), (OWN, Verdict::Warn)] {
             check(config, id, expected, |measured| {
@@ -354,12 +364,12 @@ mod tests {
     }
 
     #[test]
-    fn certificates_that_a_first_start_makes_are_not_missed() {
+    fn cluster_ca_certificates_may_be_missing_before_bootstrap() {
         let nothing = |config: &'static str| {
             move |measured: &mut Measurements| {
-                let folder = Folder::new("/nowhere".as_ref(), Keeper::of_caller());
+                let dir = CertDir::new("/nowhere".as_ref(), FileOwner::current_user());
                 let spec = parse(config, None).expect("good");
-                let rows = pki::rows(&folder, &spec, "n1", NOW);
+                let rows = pki::certificate_statuses(&dir, &spec, "n1", NOW);
                 let unreadable = Vec::new();
                 measured.certificates = Some(Ok(Certificates { rows, unreadable }));
             }

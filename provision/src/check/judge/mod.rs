@@ -11,11 +11,11 @@ use serde_json::json;
 
 use super::clock_sync::ClockSync;
 use super::data::DataState;
-use super::device::{Filesystem, Leaf, LeafKind, Place};
+use super::device::{Filesystem, LeafDevice, LeafKind, PathStorage};
 use super::finding::{Finding, Verdict};
-use super::fsync::{self, Round};
+use super::fsync::{self, FsyncRound};
 use super::machine::Virtualization;
-use super::measure::{Measurements, Space};
+use super::measure::{DiskSpace, Measurements};
 use super::ports::PortUse;
 use crate::spec::{ByteSize, CheckId, Day, Profile, Spec};
 
@@ -23,7 +23,7 @@ use crate::spec::{ByteSize, CheckId, Day, Profile, Spec};
 const FSYNC_IOPS_OK: f64 = 500.0;
 const FSYNC_IOPS_MIN: f64 = 50.0;
 /// No disk syncs faster than this; a cache acknowledges the writes.
-const FSYNC_TOO_GOOD: Duration = Duration::from_micros(10);
+const FSYNC_IMPLAUSIBLE: Duration = Duration::from_micros(10);
 /// Memory that a member and its host need in addition to the database.
 const MEMORY_SPARE: ByteSize = ByteSize::from_gib(1);
 const MEMORY_MIN: ByteSize = ByteSize::from_gib(2);
@@ -33,36 +33,36 @@ const QUOTA_ADVISED_MAX: ByteSize = ByteSize::from_gib(8);
 const NOFILE_OK: u64 = 65_536;
 const NOFILE_MIN: u64 = 4_096;
 /// Schedulers that do not delay requests to divide the disk between processes.
-pub(in crate::check) const PLAIN_SCHEDULERS: [&str; 3] = ["none", "mq-deadline", "kyber"];
+pub(in crate::check) const LOW_LATENCY_SCHEDULERS: [&str; 3] = ["none", "mq-deadline", "kyber"];
 /// Governors that keep a processor slow while work is waiting.
 pub(in crate::check) const SLOW_GOVERNORS: [&str; 3] = ["powersave", "ondemand", "conservative"];
 const SYSTEMD_MIN: u32 = 249;
 const KERNEL_MIN: (u32, u32) = (4, 19);
 
 /// The findings in the order of the report.
-pub(crate) fn judge(spec: &Spec, measured: &Measurements) -> Vec<Finding> {
+pub(crate) fn evaluate(spec: &Spec, measured: &Measurements) -> Vec<Finding> {
     CheckId::ALL
         .into_iter()
-        .map(|id| one(id, spec, measured))
+        .map(|id| evaluate_check(id, spec, measured))
         .collect()
 }
 
-fn one(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding {
+fn evaluate_check(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding {
     let mut finding = match id {
-        CheckId::DiskDevice => worse_place(measured, device),
-        CheckId::DiskEphemeral => worse_place(measured, |place| ephemeral(spec, place)),
-        CheckId::DiskFilesystem => worse_place(measured, filesystem),
+        CheckId::DiskDevice => worst_storage(measured, device),
+        CheckId::DiskEphemeral => worst_storage(measured, |storage| ephemeral(spec, storage)),
+        CheckId::DiskFilesystem => worst_storage(measured, filesystem),
         CheckId::DiskFsyncP99 => fsync_p99(spec, measured),
         CheckId::DiskFsyncIops => fsync_iops(measured),
         CheckId::DiskCommitP99 => trend::commit_p99(measured),
         CheckId::DiskTrend => trend::trend(spec, measured),
         CheckId::DiskFree => free(spec, measured),
         CheckId::DiskShared => shared(measured),
-        CheckId::DiskScheduler => worse_place(measured, scheduler),
+        CheckId::DiskScheduler => worst_storage(measured, scheduler),
         CheckId::MemoryTotal => memory(spec, measured),
         CheckId::MemorySwap => swap(measured),
         CheckId::MemoryHugePages => huge_pages(measured),
-        CheckId::CpuCount => processors(measured),
+        CheckId::CpuCount => cpus(measured),
         CheckId::CpuGovernor => governor(measured),
         CheckId::LimitNofile => nofile(spec, measured),
         CheckId::ClockSync => clock(measured),
@@ -85,25 +85,25 @@ fn one(id: CheckId, spec: &Spec, measured: &Measurements) -> Finding {
         CheckId::SystemVirtual => virtualization(measured),
         CheckId::SystemSizing => sizing::sizing(spec, measured),
     };
-    waive(&mut finding, spec, measured.unix_seconds);
+    apply_skip(&mut finding, spec, measured.unix_seconds);
     finding
 }
 
 /// An override of the operator replaces the verdict until it expires.
-fn waive(finding: &mut Finding, spec: &Spec, now: u64) {
+fn apply_skip(finding: &mut Finding, spec: &Spec, now: u64) {
     let bad = matches!(
         finding.verdict,
         Verdict::Warn | Verdict::Fail | Verdict::Unknown
     );
-    let answers = spec.skipped_checks.iter();
-    let mut answers = answers.filter(|skip| bad && skip.id == finding.id);
-    let holds = |until: Option<&Day>| until.is_none_or(|until| !until.is_over(now));
+    let skips = spec.skipped_checks.iter();
+    let mut skips = skips.filter(|skip| bad && skip.id == finding.id);
+    let is_in_effect = |until: Option<&Day>| until.is_none_or(|until| !until.is_over(now));
     // The last entry wins: the command line overrides the configuration.
-    let Some(skip) = answers.next_back() else {
-        weaken(finding, spec);
+    let Some(skip) = skips.next_back() else {
+        downgrade_in_dev(finding, spec);
         return;
     };
-    if holds(skip.until.as_ref()) {
+    if is_in_effect(skip.until.as_ref()) {
         finding.verdict = Verdict::Skip;
         let until = skip.until.as_ref();
         let until = until.map(|until| format!(", until {until}"));
@@ -113,10 +113,10 @@ fn waive(finding: &mut Finding, spec: &Spec, now: u64) {
     if let Some(until) = &skip.until {
         finding.advice = format!("{}; skipped until {until}: {}", finding.advice, skip.reason);
     }
-    weaken(finding, spec);
+    downgrade_in_dev(finding, spec);
 }
 
-fn weaken(finding: &mut Finding, spec: &Spec) {
+fn downgrade_in_dev(finding: &mut Finding, spec: &Spec) {
     if spec.profile == Profile::Dev && finding.verdict == Verdict::Fail {
         finding.verdict = Verdict::Warn;
     }
@@ -132,38 +132,38 @@ fn unknown(id: CheckId, threshold: &str, why: &str) -> Finding {
 }
 
 /// The storage of a path, or why it is unknown.
-type Placed = Result<Place, String>;
+type StorageResult = Result<PathStorage, String>;
 
 /// If the log has its own directory, evaluates both locations and returns the worse finding.
-fn worse_place(measured: &Measurements, judge: impl Fn(&Placed) -> Finding) -> Finding {
+fn worst_storage(measured: &Measurements, evaluate: impl Fn(&StorageResult) -> Finding) -> Finding {
     let rank = |finding: &Finding| match finding.verdict {
         Verdict::Ok | Verdict::Skip => 0,
         Verdict::Unknown => 1,
         Verdict::Warn => 2,
         Verdict::Fail => 3,
     };
-    let of_log = judge(&measured.place);
-    match measured.data_place.as_ref().map(judge) {
-        Some(mut of_data) if rank(&of_data) > rank(&of_log) => {
-            of_data.value = format!("node.data_dir: {}", of_data.value);
-            of_data
+    let wal_finding = evaluate(&measured.wal_storage);
+    match measured.data_storage.as_ref().map(evaluate) {
+        Some(mut data_finding) if rank(&data_finding) > rank(&wal_finding) => {
+            data_finding.value = format!("node.data_dir: {}", data_finding.value);
+            data_finding
         }
-        _ => of_log,
+        _ => wal_finding,
     }
 }
 
-fn device(place: &Placed) -> Finding {
+fn device(storage: &StorageResult) -> Finding {
     const THRESHOLD: &str = "a local SSD";
     let id = CheckId::DiskDevice;
-    let place = match place {
-        Ok(place) => place,
+    let storage = match storage {
+        Ok(storage) => storage,
         Err(error) => return unknown(id, THRESHOLD, error),
     };
-    let Some(worst) = place.leaves.iter().max_by_key(|leaf| leaf.kind) else {
+    let Some(worst) = storage.leaves.iter().max_by_key(|leaf| leaf.kind) else {
         return unknown(
             id,
             THRESHOLD,
-            &format!("{} has no block device", place.filesystem),
+            &format!("{} has no block device", storage.filesystem),
         )
         .advice("check the underlying disk yourself; disk.fsync_p99 shows how fast it is");
     };
@@ -187,23 +187,24 @@ fn device(place: &Placed) -> Finding {
             "put the data on a disk: data in memory is lost at a restart",
         ),
     };
-    Finding::new(id, verdict, describe(&place.leaves), THRESHOLD).advice(advice)
+    Finding::new(id, verdict, describe(&storage.leaves), THRESHOLD).advice(advice)
 }
 
-fn describe(leaves: &[Leaf]) -> String {
-    let one = |leaf: &Leaf| format!("{}: {} ({})", leaf.name, leaf.kind.word(), leaf.evidence);
+fn describe(leaves: &[LeafDevice]) -> String {
+    let one =
+        |leaf: &LeafDevice| format!("{}: {} ({})", leaf.name, leaf.kind.label(), leaf.evidence);
     leaves.iter().map(one).collect::<Vec<_>>().join("; ")
 }
 
-fn ephemeral(spec: &Spec, place: &Placed) -> Finding {
+fn ephemeral(spec: &Spec, storage: &StorageResult) -> Finding {
     const THRESHOLD: &str = "data that survives a stop of the machine";
     let id = CheckId::DiskEphemeral;
-    let place = match place {
-        Ok(place) => place,
+    let storage = match storage {
+        Ok(storage) => storage,
         Err(error) => return unknown(id, THRESHOLD, error),
     };
-    let is_ephemeral = |leaf: &&Leaf| leaf.kind == LeafKind::LocalEphemeral;
-    let Some(leaf) = place.leaves.iter().find(is_ephemeral) else {
+    let is_ephemeral = |leaf: &&LeafDevice| leaf.kind == LeafKind::LocalEphemeral;
+    let Some(leaf) = storage.leaves.iter().find(is_ephemeral) else {
         return Finding::new(id, Verdict::Ok, "not an ephemeral disk", THRESHOLD);
     };
     let value = format!("{}: {}", leaf.name, leaf.evidence);
@@ -217,20 +218,20 @@ fn ephemeral(spec: &Spec, place: &Placed) -> Finding {
     }
 }
 
-fn scheduler(place: &Placed) -> Finding {
+fn scheduler(storage: &StorageResult) -> Finding {
     const THRESHOLD: &str = "none, mq-deadline or kyber";
     let id = CheckId::DiskScheduler;
-    let leaves = place.as_ref().map_or(&[][..], |place| &place.leaves);
+    let leaves = storage.as_ref().map_or(&[][..], |storage| &storage.leaves);
     let all: Vec<(&str, &str)> = leaves
         .iter()
-        .filter_map(|leaf| Some((leaf.name.as_str(), leaf.scheduler.as_ref()?.chosen.as_str())))
+        .filter_map(|leaf| Some((leaf.name.as_str(), leaf.scheduler.as_ref()?.active.as_str())))
         .collect();
     if all.is_empty() {
         return unknown(id, THRESHOLD, "no disk reports its scheduler");
     }
     let text = |(name, word): &(&str, &str)| format!("{word} on {name}");
     let value = all.iter().map(text).collect::<Vec<_>>().join(", ");
-    let is_plain = |(_, word): &(&str, &str)| PLAIN_SCHEDULERS.contains(word);
+    let is_plain = |(_, word): &(&str, &str)| LOW_LATENCY_SCHEDULERS.contains(word);
     if all.iter().all(is_plain) {
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     }
@@ -239,18 +240,18 @@ fn scheduler(place: &Placed) -> Finding {
     )
 }
 
-fn filesystem(place: &Placed) -> Finding {
+fn filesystem(storage: &StorageResult) -> Finding {
     const THRESHOLD: &str = "ext4 or xfs";
     let id = CheckId::DiskFilesystem;
-    let Place {
+    let PathStorage {
         filesystem, mount, ..
-    } = match place {
-        Ok(place) => place,
+    } = match storage {
+        Ok(storage) => storage,
         Err(error) => return unknown(id, THRESHOLD, error),
     };
     let at = mount
         .as_ref()
-        .map(|mount| format!(" on {}", mount.folder.display()));
+        .map(|mount| format!(" on {}", mount.dir.display()));
     let value = format!("{filesystem}{}", at.unwrap_or_default());
     let (verdict, advice) = match filesystem {
         Filesystem::InPlace(_) => (Verdict::Ok, ""),
@@ -282,7 +283,7 @@ fn fsync_p99(spec: &Spec, measured: &Measurements) -> Finding {
     let id = CheckId::DiskFsyncP99;
     let (warn, fail) = (spec.fsync_p99_warn, spec.fsync_p99_fail);
     let threshold = format!("below {warn}, fails above {fail}");
-    let (rounds, median) = match usable(&measured.rounds) {
+    let (rounds, median) = match usable(&measured.fsync_rounds) {
         Ok(usable) => usable,
         Err(why) => return unknown(id, &threshold, &why),
     };
@@ -297,7 +298,7 @@ fn fsync_p99(spec: &Spec, measured: &Measurements) -> Finding {
             Verdict::Warn,
             "expect slow writes; look for other write load on this disk",
         )
-    } else if p99 < FSYNC_TOO_GOOD {
+    } else if p99 < FSYNC_IMPLAUSIBLE {
         (
             Verdict::Warn,
             "no disk is that fast: a cache acknowledges the writes, and may lose data at a power failure",
@@ -316,7 +317,7 @@ fn fsync_p99(spec: &Spec, measured: &Measurements) -> Finding {
         millis(median.p50),
         millis(median.max)
     );
-    let number = |round: &Round| {
+    let number = |round: &FsyncRound| {
         json!({
             "writes": round.writes,
             "p50_us": micros(round.p50),
@@ -336,7 +337,7 @@ fn fsync_p99(spec: &Spec, measured: &Measurements) -> Finding {
 fn fsync_iops(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "500/s, fails below 50/s";
     let id = CheckId::DiskFsyncIops;
-    let (_, median) = match usable(&measured.rounds) {
+    let (_, median) = match usable(&measured.fsync_rounds) {
         Ok(usable) => usable,
         Err(why) => return unknown(id, THRESHOLD, &why),
     };
@@ -357,12 +358,12 @@ fn fsync_iops(measured: &Measurements) -> Finding {
 }
 
 /// Synced writes per second.
-fn fsync_rate(round: &Round) -> f64 {
+fn fsync_rate(round: &FsyncRound) -> f64 {
     let writes = u32::try_from(round.writes).unwrap_or(u32::MAX);
     f64::from(writes) / round.total.as_secs_f64().max(f64::MIN_POSITIVE)
 }
 
-fn usable(rounds: &Result<Vec<Round>, String>) -> Result<(&[Round], Round), String> {
+fn usable(rounds: &Result<Vec<FsyncRound>, String>) -> Result<(&[FsyncRound], FsyncRound), String> {
     let rounds = rounds.as_ref().map_err(Clone::clone)?;
     let median = fsync::median(rounds).ok_or("no round was measured")?;
     if median.writes == 0 {
@@ -379,7 +380,7 @@ fn free(spec: &Spec, measured: &Measurements) -> Finding {
         "{} (3 times the quota plus 1 GiB), fails below 2 times the quota",
         good.rounded()
     );
-    let Space { available, .. } = match &measured.space {
+    let DiskSpace { available, .. } = match &measured.space {
         Ok(space) => *space,
         Err(error) => return unknown(id, &threshold, error),
     };
@@ -401,13 +402,13 @@ fn free(spec: &Spec, measured: &Measurements) -> Finding {
 fn shared(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "a dedicated file system";
     let id = CheckId::DiskShared;
-    let Ok(Place {
+    let Ok(PathStorage {
         mount: Some(mount), ..
-    }) = &measured.place
+    }) = &measured.wal_storage
     else {
         return unknown(id, THRESHOLD, "the mount point is unknown");
     };
-    let is_root = mount.folder.as_os_str() == "/";
+    let is_root = mount.dir.as_os_str() == "/";
     let verdict = if is_root { Verdict::Warn } else { Verdict::Ok };
     let advice = match is_root {
         true => "put the data on a dedicated disk, so that logs and updates do not delay writes",
@@ -416,7 +417,7 @@ fn shared(measured: &Measurements) -> Finding {
     Finding::new(
         id,
         verdict,
-        format!("on {}", mount.folder.display()),
+        format!("on {}", mount.dir.display()),
         THRESHOLD,
     )
     .advice(advice)
@@ -470,10 +471,10 @@ fn huge_pages(measured: &Measurements) -> Finding {
     }
 }
 
-fn processors(measured: &Measurements) -> Finding {
+fn cpus(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "2";
     let id = CheckId::CpuCount;
-    match measured.machine.processors {
+    match measured.machine.cpus {
         None => unknown(id, THRESHOLD, "the kernel does not report it"),
         Some(count @ 0..=1) => Finding::new(id, Verdict::Warn, count.to_string(), THRESHOLD)
             .advice("add a processor: writes to the log must not wait for network traffic"),
@@ -556,7 +557,7 @@ fn ports(measured: &Measurements) -> Finding {
     let Some(ports) = &measured.ports else {
         return unknown(id, THRESHOLD, "/proc/net/tcp cannot be read");
     };
-    let taken = ports.iter().find_map(|port| match &port.use_ {
+    let taken = ports.iter().find_map(|port| match &port.usage {
         PortUse::Taken(by) => Some((port.number, by)),
         PortUse::Free | PortUse::Ours => None,
     });
@@ -573,7 +574,7 @@ fn ports(measured: &Measurements) -> Finding {
             "stop it (systemctl disable --now UNIT), or set other ports in [listen]"
         }),
         None => {
-            let word = |port: &super::ports::Port| match port.use_ {
+            let word = |port: &super::ports::Port| match port.usage {
                 PortUse::Ours => format!("{} used by holdfast", port.number),
                 PortUse::Free | PortUse::Taken(_) => format!("{} free", port.number),
             };
@@ -614,26 +615,26 @@ fn quota(spec: &Spec, measured: &Measurements) -> Finding {
 fn data(spec: &Spec, measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "empty, or a complete member";
     let id = CheckId::DataState;
-    let folder = &spec.data_dir;
+    let dir = &spec.data_dir;
     match &measured.data {
         DataState::Empty => Finding::new(id, Verdict::Ok, "empty", THRESHOLD),
         DataState::Member => Finding::new(id, Verdict::Ok, "a complete member", THRESHOLD),
         DataState::Incomplete(part) => {
-            Finding::new(id, Verdict::Fail, format!("{folder} lacks {part}"), THRESHOLD).advice(
+            Finding::new(id, Verdict::Fail, format!("{dir} lacks {part}"), THRESHOLD).advice(
                 "restore a backup, or move the directory away to start over with an empty member; do not delete it before you have a copy",
             )
         }
         DataState::NotADatabase => {
-            let value = format!("{folder}/member/snap/db is not a database of etcd or holdfast");
+            let value = format!("{dir}/member/snap/db is not a database of etcd or holdfast");
             Finding::new(id, Verdict::Fail, value, THRESHOLD).advice(
                 "restore a backup, or set node.data_dir to the right directory; do not delete it before you have a copy",
             )
         }
         DataState::Foreign(name) => {
-            Finding::new(id, Verdict::Warn, format!("{folder} contains {name}"), THRESHOLD)
+            Finding::new(id, Verdict::Warn, format!("{dir} contains {name}"), THRESHOLD)
                 .advice("use a separate directory for the database")
         }
-        DataState::Unreadable => unknown(id, THRESHOLD, &format!("no permission to read {folder}"))
+        DataState::Unreadable => unknown(id, THRESHOLD, &format!("no permission to read {dir}"))
             .advice("run the check as root"),
     }
 }
@@ -667,7 +668,7 @@ fn virtualization(measured: &Measurements) -> Finding {
     let id = CheckId::SystemVirtual;
     let value = match &measured.machine.virtualization {
         None => return unknown(id, THRESHOLD, "systemd-detect-virt failed"),
-        Some(Virtualization::Metal) => "bare metal".to_owned(),
+        Some(Virtualization::BareMetal) => "bare metal".to_owned(),
         Some(Virtualization::Machine(kind)) => format!("a virtual machine ({kind})"),
         Some(Virtualization::Container(kind)) => match measured.machine.memory_limit {
             Some(limit) => format!("a container ({kind}) with {} of memory", limit.rounded()),
@@ -695,25 +696,25 @@ pub(in crate::check) mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use super::super::device::Scheduler;
-    use super::super::firewall::{Firewall, Manager};
+    use super::super::firewall::{Firewall, FirewallManager};
     use super::super::machine::Machine;
     use super::super::ports::Port;
     use super::*;
 
     /// A host without any problem.
-    pub(in crate::check) fn good() -> Measurements {
+    pub(in crate::check) fn healthy_host() -> Measurements {
         Measurements {
             unix_seconds: 1_800_000_000,
-            place: Ok(Place {
+            wal_storage: Ok(PathStorage {
                 filesystem: Filesystem::InPlace("ext4"),
                 mount: None,
                 leaves: vec![leaf(LeafKind::LocalSsd)],
             }),
-            data_place: None,
-            rounds: Ok(vec![round(2); 3]),
+            data_storage: None,
+            fsync_rounds: Ok(vec![round(2); 3]),
             commits: Ok(vec![round(2); 3]),
             baseline: None,
-            space: Ok(Space {
+            space: Ok(DiskSpace {
                 total: ByteSize::from_gib(100),
                 available: ByteSize::from_gib(50),
             }),
@@ -721,19 +722,19 @@ pub(in crate::check) mod tests {
                 memory: Some(ByteSize::from_gib(8)),
                 swaps: Some(Vec::new()),
                 huge_pages: Some("madvise".to_owned()),
-                processors: Some(4),
+                cpus: Some(4),
                 nofile_max: Some(1 << 20),
                 kernel: Some((6, 1)),
                 systemd: Some(252),
                 governors: BTreeMap::new(),
-                virtualization: Some(Virtualization::Metal),
+                virtualization: Some(Virtualization::BareMetal),
                 memory_limit: None,
                 time_service: None,
             },
             clock: ClockSync::Synchronised,
             ports: Some(vec![Port {
                 number: 2379,
-                use_: PortUse::Free,
+                usage: PortUse::Free,
             }]),
             firewall: Firewall::Absent,
             data: DataState::Empty,
@@ -747,8 +748,8 @@ pub(in crate::check) mod tests {
         }
     }
 
-    fn leaf(kind: LeafKind) -> Leaf {
-        Leaf {
+    fn leaf(kind: LeafKind) -> LeafDevice {
+        LeafDevice {
             name: "sda".to_owned(),
             kind,
             evidence: "a test".to_owned(),
@@ -758,14 +759,14 @@ pub(in crate::check) mod tests {
 
     fn scheduled(word: &str) -> Scheduler {
         Scheduler {
-            chosen: word.to_owned(),
-            offered: vec!["none".to_owned(), word.to_owned()],
+            active: word.to_owned(),
+            available: vec!["none".to_owned(), word.to_owned()],
         }
     }
 
-    fn round(p99_millis: u64) -> Round {
+    fn round(p99_millis: u64) -> FsyncRound {
         let p99 = Duration::from_millis(p99_millis);
-        Round {
+        FsyncRound {
             writes: 1000,
             p50: p99,
             p99,
@@ -805,21 +806,24 @@ pub(in crate::check) mod tests {
         change: impl FnOnce(&mut Measurements),
     ) -> Finding {
         let spec = crate::spec::parse(config, Some(profile)).expect("configuration");
-        let mut measured = good();
+        let mut measured = healthy_host();
         change(&mut measured);
-        judge(&spec, &measured)
+        evaluate(&spec, &measured)
             .into_iter()
             .find(|finding| finding.id == id)
             .expect("every check")
     }
 
-    fn places(measured: &mut Measurements) -> &mut Place {
-        measured.place.as_mut().expect("the good host has one")
+    fn storage_mut(measured: &mut Measurements) -> &mut PathStorage {
+        measured
+            .wal_storage
+            .as_mut()
+            .expect("the good host has one")
     }
 
     #[test]
-    fn a_good_host_has_nothing_to_mend() {
-        let findings = judge(&Spec::defaults(Profile::Prod), &good());
+    fn healthy_host_passes_all_checks() {
+        let findings = evaluate(&Spec::defaults(Profile::Prod), &healthy_host());
         let bad = |finding: &&Finding| {
             finding.verdict != Verdict::Ok && finding.id != CheckId::DiskShared
         };
@@ -830,7 +834,7 @@ pub(in crate::check) mod tests {
     fn the_worst_device_decides() {
         let id = CheckId::DiskDevice;
         let with =
-            |kind| move |measured: &mut Measurements| places(measured).leaves.push(leaf(kind));
+            |kind| move |measured: &mut Measurements| storage_mut(measured).leaves.push(leaf(kind));
         check(id, Verdict::Ok, with(LeafKind::LocalSsd));
         check(id, Verdict::Unknown, with(LeafKind::Unknown));
         check(id, Verdict::Warn, with(LeafKind::LocalRotational));
@@ -838,35 +842,39 @@ pub(in crate::check) mod tests {
         check(id, Verdict::Fail, with(LeafKind::Remote));
         check(id, Verdict::Fail, with(LeafKind::Memory));
         check(id, Verdict::Unknown, |measured| {
-            places(measured).leaves.clear();
+            storage_mut(measured).leaves.clear();
         });
         check(id, Verdict::Unknown, |measured| {
-            measured.place = Err("no".to_owned());
+            measured.wal_storage = Err("no".to_owned());
         });
     }
 
     #[test]
-    fn a_disk_that_does_not_outlive_its_instance_needs_backups() {
+    fn ephemeral_disk_fails_without_backups() {
         let id = CheckId::DiskEphemeral;
         let cloud = |measured: &mut Measurements| {
-            places(measured).leaves.push(leaf(LeafKind::LocalEphemeral));
+            storage_mut(measured)
+                .leaves
+                .push(leaf(LeafKind::LocalEphemeral));
         };
         check(id, Verdict::Ok, |_| {});
         check(id, Verdict::Warn, cloud);
         let without = "[backup]\nenabled = false\n";
         check_with(without, Profile::Prod, id, Verdict::Fail, cloud);
         check_with(without, Profile::Prod, id, Verdict::Ok, |_| {});
-        check(id, Verdict::Unknown, |m| m.place = Err("no".to_owned()));
+        check(id, Verdict::Unknown, |m| {
+            m.wal_storage = Err("no".to_owned());
+        });
     }
 
     #[test]
-    fn a_scheduler_that_shares_the_disk_is_told() {
+    fn fair_queueing_scheduler_warns() {
         let id = CheckId::DiskScheduler;
         let with = |word| {
             move |measured: &mut Measurements| {
                 let mut leaf = leaf(LeafKind::LocalSsd);
                 leaf.scheduler = Some(scheduled(word));
-                places(measured).leaves.push(leaf);
+                storage_mut(measured).leaves.push(leaf);
             }
         };
         for word in ["none", "mq-deadline", "kyber"] {
@@ -875,12 +883,12 @@ pub(in crate::check) mod tests {
         check(id, Verdict::Warn, with("bfq"));
         check(id, Verdict::Warn, with("cfq"));
         check(id, Verdict::Unknown, |m| {
-            places(m).leaves[0].scheduler = None;
+            storage_mut(m).leaves[0].scheduler = None;
         });
     }
 
     #[test]
-    fn a_saving_processor_is_told_where_this_host_decides() {
+    fn power_saving_governor_warns_on_bare_metal() {
         let id = CheckId::CpuGovernor;
         let with = |word: &'static str, virtualization: Virtualization| {
             move |m: &mut Measurements| {
@@ -889,17 +897,25 @@ pub(in crate::check) mod tests {
             }
         };
         check(id, Verdict::Ok, |_| {});
-        check(id, Verdict::Ok, with("performance", Virtualization::Metal));
-        check(id, Verdict::Ok, with("schedutil", Virtualization::Metal));
+        check(
+            id,
+            Verdict::Ok,
+            with("performance", Virtualization::BareMetal),
+        );
+        check(
+            id,
+            Verdict::Ok,
+            with("schedutil", Virtualization::BareMetal),
+        );
         for word in ["powersave", "ondemand", "conservative"] {
-            check(id, Verdict::Warn, with(word, Virtualization::Metal));
+            check(id, Verdict::Warn, with(word, Virtualization::BareMetal));
             let machine = Virtualization::Machine("kvm".to_owned());
             check(id, Verdict::Ok, with(word, machine));
         }
     }
 
     #[test]
-    fn a_container_without_a_limit_is_told() {
+    fn container_without_memory_limit_warns() {
         let id = CheckId::SystemVirtual;
         let with = |virtualization, limit: Option<u64>| {
             move |m: &mut Measurements| {
@@ -908,7 +924,7 @@ pub(in crate::check) mod tests {
             }
         };
         let container = || Some(Virtualization::Container("docker".to_owned()));
-        check(id, Verdict::Ok, with(Some(Virtualization::Metal), None));
+        check(id, Verdict::Ok, with(Some(Virtualization::BareMetal), None));
         let machine = Virtualization::Machine("kvm".to_owned());
         check(id, Verdict::Ok, with(Some(machine), None));
         check(id, Verdict::Ok, with(container(), Some(4)));
@@ -917,10 +933,10 @@ pub(in crate::check) mod tests {
     }
 
     #[test]
-    fn an_answer_holds_until_its_day_is_over() {
+    fn skip_expires_after_its_until_date() {
         let id = CheckId::DiskFilesystem;
         let tmpfs = |m: &mut Measurements| {
-            places(m).filesystem = Filesystem::Memory("tmpfs");
+            storage_mut(m).filesystem = Filesystem::Memory("tmpfs");
             // 2027-01-15
             m.unix_seconds = 1_800_000_000;
         };
@@ -932,17 +948,17 @@ pub(in crate::check) mod tests {
         check_with(&skip("2027-01-15"), Profile::Prod, id, Verdict::Skip, tmpfs);
         check_with(&skip("2027-01-14"), Profile::Prod, id, Verdict::Fail, tmpfs);
         check_with(&skip("2027-01-14"), Profile::Dev, id, Verdict::Warn, tmpfs);
-        let told = finding_of(&skip("2027-01-14"), Profile::Prod, id, tmpfs);
+        let finding = finding_of(&skip("2027-01-14"), Profile::Prod, id, tmpfs);
         assert!(
-            told.advice.ends_with("skipped until 2027-01-14: a toy"),
-            "{told:?}"
+            finding.advice.ends_with("skipped until 2027-01-14: a toy"),
+            "{finding:?}"
         );
-        let told = finding_of(&skip("2027-01-15"), Profile::Prod, id, tmpfs);
-        assert_eq!(told.advice, "skipped: a toy, until 2027-01-15");
+        let finding = finding_of(&skip("2027-01-15"), Profile::Prod, id, tmpfs);
+        assert_eq!(finding.advice, "skipped: a toy, until 2027-01-15");
     }
 
     #[test]
-    fn the_command_line_answers_a_check_by_name_and_with_a_reason() {
+    fn skip_argument_needs_check_name_and_reason() {
         use crate::spec::SkippedCheck;
         let skip = SkippedCheck::from_argument("disk.device= a local SSD = here").expect("skip");
         assert_eq!(
@@ -956,10 +972,10 @@ pub(in crate::check) mod tests {
     }
 
     #[test]
-    fn a_database_wants_a_disk_file_system() {
+    fn file_system_type_determines_verdict() {
         let id = CheckId::DiskFilesystem;
         let with = |filesystem| {
-            move |measured: &mut Measurements| places(measured).filesystem = filesystem
+            move |measured: &mut Measurements| storage_mut(measured).filesystem = filesystem
         };
         check(id, Verdict::Ok, with(Filesystem::InPlace("xfs")));
         check(id, Verdict::Warn, with(Filesystem::CopyOnWrite("btrfs")));
@@ -969,18 +985,18 @@ pub(in crate::check) mod tests {
         check(id, Verdict::Unknown, with(Filesystem::Fuse));
         // The log has its own disk, and the database is on network storage.
         check(id, Verdict::Fail, |measured| {
-            let mut elsewhere = places(measured).clone();
+            let mut elsewhere = storage_mut(measured).clone();
             elsewhere.filesystem = Filesystem::Network("nfs");
-            measured.data_place = Some(Ok(elsewhere));
+            measured.data_storage = Some(Ok(elsewhere));
         });
     }
 
     #[test]
-    fn the_median_round_is_judged_by_both_thresholds() {
+    fn median_fsync_p99_has_warn_and_fail_thresholds() {
         let id = CheckId::DiskFsyncP99;
         let with = |p99: [u64; 3]| {
             move |measured: &mut Measurements| {
-                measured.rounds = Ok(p99.into_iter().map(round).collect());
+                measured.fsync_rounds = Ok(p99.into_iter().map(round).collect());
             }
         };
         check(id, Verdict::Ok, with([9, 10, 400]));
@@ -988,7 +1004,7 @@ pub(in crate::check) mod tests {
         check(id, Verdict::Warn, with([150, 150, 150]));
         check(id, Verdict::Fail, with([151, 151, 2]));
         check(id, Verdict::Unknown, |measured| {
-            measured.rounds = Err("denied".to_owned());
+            measured.fsync_rounds = Err("denied".to_owned());
         });
         let stricter = "[preflight]\nfsync_p99_warn = \"1ms\"\nfsync_p99_fail = \"5ms\"\n";
         check_with(stricter, Profile::Prod, id, Verdict::Fail, with([6, 6, 6]));
@@ -1000,7 +1016,7 @@ pub(in crate::check) mod tests {
     fn the_rate_of_synced_writes_has_two_thresholds() {
         let id = CheckId::DiskFsyncIops;
         let with = |millis| {
-            move |measured: &mut Measurements| measured.rounds = Ok(vec![round(millis); 3])
+            move |measured: &mut Measurements| measured.fsync_rounds = Ok(vec![round(millis); 3])
         };
         check(id, Verdict::Ok, with(2));
         check(id, Verdict::Warn, with(3));
@@ -1009,10 +1025,10 @@ pub(in crate::check) mod tests {
     }
 
     #[test]
-    fn space_and_memory_are_measured_in_quotas() {
+    fn space_and_memory_thresholds_scale_with_quota() {
         let available = |gib| {
             move |measured: &mut Measurements| {
-                measured.space = Ok(Space {
+                measured.space = Ok(DiskSpace {
                     total: ByteSize::from_gib(100),
                     available: ByteSize::from_gib(gib),
                 });
@@ -1034,7 +1050,7 @@ pub(in crate::check) mod tests {
     }
 
     #[test]
-    fn the_quota_fits_advice_memory_and_disk() {
+    fn quota_is_checked_against_8_gib_memory_and_disk() {
         let id = CheckId::Quota;
         let quota = |text: &str| format!("[storage]\nquota = \"{text}\"\n");
         let with = |gib: u64| {
@@ -1049,9 +1065,9 @@ pub(in crate::check) mod tests {
     }
 
     #[test]
-    fn the_machine_s_settings_are_judged() {
+    fn bad_machine_settings_are_reported() {
         check(CheckId::CpuCount, Verdict::Warn, |m| {
-            m.machine.processors = Some(1);
+            m.machine.cpus = Some(1);
         });
         check(CheckId::MemorySwap, Verdict::Warn, |m| {
             m.machine.swaps = Some(vec!["/swapfile".to_owned()]);
@@ -1086,9 +1102,15 @@ pub(in crate::check) mod tests {
     }
 
     #[test]
-    fn a_port_or_a_folder_of_somebody_else_is_told() {
-        let port =
-            |use_| move |m: &mut Measurements| m.ports = Some(vec![Port { number: 2379, use_ }]);
+    fn taken_port_firewall_and_bad_data_dir_are_reported() {
+        let port = |use_| {
+            move |m: &mut Measurements| {
+                m.ports = Some(vec![Port {
+                    number: 2379,
+                    usage: use_,
+                }]);
+            }
+        };
         check(CheckId::NetPorts, Verdict::Ok, port(PortUse::Ours));
         check(
             CheckId::NetPorts,
@@ -1097,7 +1119,7 @@ pub(in crate::check) mod tests {
         );
         check(CheckId::NetPorts, Verdict::Unknown, |m| m.ports = None);
         let firewall = |found| move |m: &mut Measurements| m.firewall = found;
-        let ufw = Manager::Ufw;
+        let ufw = FirewallManager::Ufw;
         let id = CheckId::NetFirewall;
         check(id, Verdict::Ok, firewall(Firewall::Active(ufw, vec![])));
         check(
@@ -1105,7 +1127,7 @@ pub(in crate::check) mod tests {
             Verdict::Warn,
             firewall(Firewall::Active(ufw, vec![2380])),
         );
-        check(id, Verdict::Unknown, firewall(Firewall::Silent(ufw)));
+        check(id, Verdict::Unknown, firewall(Firewall::Unreadable(ufw)));
         check(CheckId::DataState, Verdict::Ok, |m| {
             m.data = DataState::Member;
         });
@@ -1124,9 +1146,9 @@ pub(in crate::check) mod tests {
     }
 
     #[test]
-    fn in_the_dev_profile_nothing_fails_and_a_skip_shows_its_reason() {
+    fn dev_profile_and_skip_override_a_failure() {
         let id = CheckId::DiskFilesystem;
-        let tmpfs = |m: &mut Measurements| places(m).filesystem = Filesystem::Memory("tmpfs");
+        let tmpfs = |m: &mut Measurements| storage_mut(m).filesystem = Filesystem::Memory("tmpfs");
         check_with("", Profile::Dev, id, Verdict::Warn, tmpfs);
         let skip = "[preflight]\nskip = [{ name = \"disk.filesystem\", reason = \"a toy\" }]\n";
         check_with(skip, Profile::Prod, id, Verdict::Skip, tmpfs);

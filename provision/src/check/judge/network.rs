@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::super::addresses::{Name, Whose};
+use super::super::addresses::{NameOwner, ResolvedName};
 use super::super::data::DataState;
 use super::super::finding::{Finding, Verdict};
-use super::super::firewall::{Firewall, Manager};
+use super::super::firewall::{Firewall, FirewallManager};
 use super::super::measure::Measurements;
 use super::super::peers::{PathMtu, PeerLink};
 use super::super::srv::SrvTarget;
 use super::{micros, millis, unknown};
 use crate::spec::{AdvertisedUrl, CheckId, Host, HttpUrl, Spec, TimeSpan};
 
-const ALONE: &str = "no other members";
+const NO_PEERS: &str = "no other members";
 /// The share of lost handshakes that fails the check.
 const LOSS_FAIL: f64 = 0.01;
 /// Differences between clocks in seconds.
@@ -29,8 +29,8 @@ const ELECTION_MIN: u64 = 1000;
 const ROUND_TRIPS_PER_ELECTION: u64 = 10;
 const HEARTBEATS_PER_ELECTION: u64 = 5;
 
-fn alone(id: CheckId, threshold: &str) -> Finding {
-    Finding::new(id, Verdict::Ok, ALONE, threshold)
+fn no_peers(id: CheckId, threshold: &str) -> Finding {
+    Finding::new(id, Verdict::Ok, NO_PEERS, threshold)
 }
 
 pub(super) fn firewall(measured: &Measurements) -> Finding {
@@ -41,25 +41,28 @@ pub(super) fn firewall(measured: &Measurements) -> Finding {
             let value = "neither firewalld nor ufw is active";
             return Finding::new(id, Verdict::Ok, value, THRESHOLD);
         }
-        Firewall::Silent(manager) => {
-            let why = format!("{} does not tell its rules", manager.name());
+        Firewall::Unreadable(manager) => {
+            let why = format!("{} does not list its rules", manager.name());
             return unknown(id, THRESHOLD, &why).advice("run the check as root");
         }
         Firewall::Active(manager, closed) => (manager, closed),
     };
     let name = manager.name();
     if closed.is_empty() {
-        let value = format!("{name} lets them in");
+        let value = format!("{name} allows them");
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     }
     let ports: Vec<String> = closed.iter().map(u16::to_string).collect();
-    let mut commands: Vec<String> = closed.iter().map(|port| manager.opening(*port)).collect();
-    if *manager == Manager::Firewalld {
+    let mut commands: Vec<String> = closed
+        .iter()
+        .map(|port| manager.open_port_command(*port))
+        .collect();
+    if *manager == FirewallManager::Firewalld {
         commands.push("firewall-cmd --reload".to_owned());
     }
     let value = format!("{name} closes {}", ports.join(", "));
     let advice = format!(
-        "open them, if other hosts shall reach them: {}",
+        "open them, if other hosts need to reach them: {}",
         commands.join(" && ")
     );
     Finding::new(id, Verdict::Warn, value, THRESHOLD).advice(&advice)
@@ -70,10 +73,11 @@ pub(super) fn reach(measured: &Measurements) -> Finding {
     let id = CheckId::NetReach;
     let peers = &measured.peers;
     if peers.is_empty() {
-        return alone(id, THRESHOLD);
+        return no_peers(id, THRESHOLD);
     }
-    let (reached, unreached): (Vec<&PeerLink>, Vec<&PeerLink>) =
-        peers.iter().partition(|peer| peer.handshakes.is_reached());
+    let (reached, unreached): (Vec<&PeerLink>, Vec<&PeerLink>) = peers
+        .iter()
+        .partition(|peer| peer.handshakes.is_reachable());
     let value = if unreached.is_empty() {
         let listening = peers.iter().filter(|peer| peer.handshakes.is_listening);
         format!(
@@ -83,8 +87,8 @@ pub(super) fn reach(measured: &Measurements) -> Finding {
         )
     } else {
         let one = |peer: &&PeerLink| {
-            let trouble = peer.handshakes.trouble.as_deref().unwrap_or("no answer");
-            format!("{} ({trouble})", peer.url)
+            let reason = peer.handshakes.failure.as_deref().unwrap_or("no answer");
+            format!("{} ({reason})", peer.url)
         };
         format!(
             "unreachable: {}",
@@ -119,10 +123,10 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
         measured
             .peers
             .iter()
-            .filter(|peer| peer.handshakes.is_reached())
+            .filter(|peer| peer.handshakes.is_reachable())
     };
     if measured.peers.is_empty() {
-        return alone(id, &threshold);
+        return no_peers(id, &threshold);
     }
     let Some(slowest) = reached().max_by_key(|peer| peer.handshakes.p99()) else {
         return unknown(id, &threshold, "no other member's host is reachable");
@@ -132,7 +136,7 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
         .map(|peer| peer.handshakes.average())
         .max()
         .unwrap_or_default();
-    let (proposed_heartbeat, proposed_election) = proposal(average, p99);
+    let (proposed_heartbeat, proposed_election) = suggest_timing(average, p99);
     // If all responses are that slow, the member loses its leader again and again; a single slow one costs a heartbeat.
     let verdict = if average >= limit {
         Verdict::Fail
@@ -176,14 +180,14 @@ pub(super) fn round_trip(spec: &Spec, measured: &Measurements) -> Finding {
 
 /// Heartbeat interval and election timeout that fit these round trips, rounded up to ten milliseconds. The heartbeat
 /// follows the average, the election timeout the p99.
-fn proposal(average: Duration, p99: Duration) -> (TimeSpan, TimeSpan) {
-    let whole = |time: Duration| {
+fn suggest_timing(average: Duration, p99: Duration) -> (TimeSpan, TimeSpan) {
+    let round_up = |time: Duration| {
         let millis = micros(time).div_ceil(1000);
         millis.div_ceil(10) * 10
     };
-    let heartbeat = whole(average).max(HEARTBEAT_MIN);
+    let heartbeat = round_up(average).max(HEARTBEAT_MIN);
     let election = ELECTION_MIN
-        .max(whole(p99) * ROUND_TRIPS_PER_ELECTION)
+        .max(round_up(p99) * ROUND_TRIPS_PER_ELECTION)
         .max(heartbeat * HEARTBEATS_PER_ELECTION);
     (
         TimeSpan::from_millis(heartbeat),
@@ -195,14 +199,14 @@ pub(super) fn loss(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "none, fails from 1 %";
     let id = CheckId::NetLoss;
     if measured.peers.is_empty() {
-        return alone(id, THRESHOLD);
+        return no_peers(id, THRESHOLD);
     }
     let share =
         |peer: &PeerLink| f64::from(peer.handshakes.lost) / f64::from(peer.handshakes.sent.max(1));
     let reached = measured
         .peers
         .iter()
-        .filter(|peer| peer.handshakes.is_reached());
+        .filter(|peer| peer.handshakes.is_reachable());
     let Some(worst) = reached.max_by(|a, b| share(a).total_cmp(&share(b))) else {
         return unknown(id, THRESHOLD, "no other member's host is reachable");
     };
@@ -229,24 +233,24 @@ pub(super) fn mtu(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "the MTU of the link";
     let id = CheckId::NetMtu;
     if measured.peers.is_empty() {
-        return alone(id, THRESHOLD);
+        return no_peers(id, THRESHOLD);
     }
     let rank = |peer: &&PeerLink| match peer.mtu {
-        PathMtu::Whole(_) => 0,
+        PathMtu::Full(_) => 0,
         PathMtu::Unknown(_) => 1,
         PathMtu::Lower { .. } => 2,
-        PathMtu::Swallowed(_) => 3,
+        PathMtu::BlackHole(_) => 3,
     };
     let reached = measured
         .peers
         .iter()
-        .filter(|peer| peer.handshakes.is_reached());
+        .filter(|peer| peer.handshakes.is_reachable());
     let Some(worst) = reached.max_by_key(rank) else {
         return unknown(id, THRESHOLD, "no other member's host is reachable");
     };
     let url = &worst.url;
     match &worst.mtu {
-        PathMtu::Whole(bytes) => Finding::new(
+        PathMtu::Full(bytes) => Finding::new(
             id,
             Verdict::Ok,
             format!("{bytes} to every member"),
@@ -259,7 +263,7 @@ pub(super) fn mtu(measured: &Measurements) -> Finding {
                 "set the MTU of the interface to {path}, so that no packet has to be sent twice"
             ))
         }
-        PathMtu::Swallowed(link) => {
+        PathMtu::BlackHole(link) => {
             let value = format!("packets of {link} bytes to {url} are lost, small ones arrive");
             Finding::new(id, Verdict::Fail, value, THRESHOLD).advice(
                 "lower the MTU of the interface (1400 fits most tunnels), or allow ICMP: otherwise snapshots to members hang",
@@ -272,17 +276,18 @@ pub(super) fn clock_offset(measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "within 100 ms, fails above 1 s";
     let id = CheckId::ClockOffset;
     if measured.peers.is_empty() {
-        return alone(id, THRESHOLD);
+        return no_peers(id, THRESHOLD);
     }
-    let told = measured
+    let offsets = measured
         .peers
         .iter()
         .filter_map(|peer| Some((&peer.url, peer.clock?)));
-    let Some((url, worst)) = told.max_by(|a, b| a.1.certain().total_cmp(&b.1.certain())) else {
+    let Some((url, worst)) = offsets.max_by(|a, b| a.1.min_offset().total_cmp(&b.1.min_offset()))
+    else {
         return unknown(id, THRESHOLD, "no member reports its time")
             .advice("repeat the check once the members run and accept this host's certificate; until then rely on clock.sync of each host");
     };
-    let certain = worst.certain();
+    let certain = worst.min_offset();
     let verdict = if certain > OFFSET_FAIL {
         Verdict::Fail
     } else if certain > OFFSET_OK {
@@ -294,7 +299,7 @@ pub(super) fn clock_offset(measured: &Measurements) -> Finding {
         Verdict::Ok => "no known difference above 100 ms".to_owned(),
         _ => format!(
             "the clock of {url} is {:+.2} s from this host's",
-            worst.middle()
+            worst.midpoint()
         ),
     };
     let advice = match verdict {
@@ -305,12 +310,12 @@ pub(super) fn clock_offset(measured: &Measurements) -> Finding {
     };
     Finding::new(id, verdict, value, THRESHOLD)
         .advice(advice)
-        .numbers(json!({ "least_s": worst.least, "most_s": worst.most }))
+        .numbers(json!({ "least_s": worst.lower, "most_s": worst.upper }))
 }
 
 /// An advertised peer address that no interface of this host has.
 fn missing_address(spec: &Spec, measured: &Measurements) -> Option<IpAddr> {
-    let told = spec
+    let advertised = spec
         .listen
         .advertise_peer
         .iter()
@@ -322,30 +327,31 @@ fn missing_address(spec: &Spec, measured: &Measurements) -> Option<IpAddr> {
             AdvertisedUrl::HostName { .. } => None,
         });
     let own = &measured.own_addresses;
-    let mut missing = told.filter(|ip| !own.is_empty() && !ip.is_loopback() && !own.contains(ip));
+    let mut missing =
+        advertised.filter(|ip| !own.is_empty() && !ip.is_loopback() && !own.contains(ip));
     missing.next()
 }
 
 pub(super) fn names(spec: &Spec, measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "every name resolves to its host";
     let id = CheckId::NameResolve;
-    let mut troubles: Vec<(Verdict, String)> = measured
+    let mut problems: Vec<(Verdict, String)> = measured
         .names
         .iter()
-        .filter_map(|name| name_trouble(name, measured))
+        .filter_map(|name| name_problem(name, measured))
         .collect();
     let mut advice = "correct DNS or /etc/hosts, or use IP addresses in the configuration";
     if let Some(ip) = missing_address(spec, measured) {
-        if troubles.is_empty() {
+        if problems.is_empty() {
             advice = "assign it to an interface (on an image: a file in /etc/systemd/network), or correct listen.advertise_peer; behind NAT this is correct, override the check there";
         }
         let text = format!(
             "{ip} is advertised to the other members, but no interface of this host has it"
         );
-        troubles.push((Verdict::Warn, text));
+        problems.push((Verdict::Warn, text));
     }
-    troubles.sort_by_key(|(verdict, _)| *verdict != Verdict::Fail);
-    let Some((verdict, _)) = troubles.first() else {
+    problems.sort_by_key(|(verdict, _)| *verdict != Verdict::Fail);
+    let Some((verdict, _)) = problems.first() else {
         let value = match measured.names.len() {
             0 => "no names are used".to_owned(),
             count => format!("{count} names resolve to their hosts"),
@@ -353,12 +359,12 @@ pub(super) fn names(spec: &Spec, measured: &Measurements) -> Finding {
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     };
     let verdict = *verdict;
-    let value = troubles.into_iter().map(|(_, text)| text);
+    let value = problems.into_iter().map(|(_, text)| text);
     let value = value.collect::<Vec<_>>().join("; ");
     Finding::new(id, verdict, value, THRESHOLD).advice(advice)
 }
 
-fn name_trouble(name: &Name, measured: &Measurements) -> Option<(Verdict, String)> {
+fn name_problem(name: &ResolvedName, measured: &Measurements) -> Option<(Verdict, String)> {
     let addresses = match &name.addresses {
         Ok(addresses) if addresses.is_empty() => {
             return Some((Verdict::Fail, format!("{} has no address", name.name)));
@@ -367,19 +373,21 @@ fn name_trouble(name: &Name, measured: &Measurements) -> Option<(Verdict, String
         Err(error) => return Some((Verdict::Fail, format!("{}: {error}", name.name))),
     };
     let is_only_loopback = addresses.iter().all(IpAddr::is_loopback);
-    match name.whose {
-        Whose::Peer if is_only_loopback => Some((
+    match name.owner {
+        NameOwner::Peer if is_only_loopback => Some((
             Verdict::Warn,
             format!("{} resolves to this host itself", name.name),
         )),
-        Whose::ThisHost if is_only_loopback && !measured.peers.is_empty() => Some((
+        NameOwner::ThisHost if is_only_loopback && !measured.peers.is_empty() => Some((
             Verdict::Warn,
             format!(
                 "{} resolves to a loopback address, which only works on this host",
                 name.name
             ),
         )),
-        Whose::ThisHost if addresses.is_disjoint(&measured.own_addresses) && !is_only_loopback => {
+        NameOwner::ThisHost
+            if addresses.is_disjoint(&measured.own_addresses) && !is_only_loopback =>
+        {
             let mut text = format!("{} resolves to", name.name);
             for address in addresses {
                 // Writing into a string does not fail.
@@ -387,7 +395,7 @@ fn name_trouble(name: &Name, measured: &Measurements) -> Option<(Verdict, String
             }
             Some((Verdict::Warn, format!("{text}, which is not this host")))
         }
-        Whose::Peer | Whose::ThisHost => None,
+        NameOwner::Peer | NameOwner::ThisHost => None,
     }
 }
 
@@ -414,14 +422,14 @@ pub(super) fn srv(spec: &Spec, measured: &Measurements) -> Finding {
         .join(", ");
     if !own_authorities(spec, measured)
         .iter()
-        .any(|own| names_one(targets, own))
+        .any(|own| has_target(targets, own))
     {
         return fail(format!("this member is not among {listed}"));
     }
     let missing = measured
         .peers
         .iter()
-        .find(|peer| !names_one(targets, &authority(&peer.url)));
+        .find(|peer| !has_target(targets, &authority(&peer.url)));
     match missing {
         Some(peer) => fail(format!("{} is not among {listed}", peer.url)),
         None => Finding::new(id, Verdict::Ok, listed, THRESHOLD),
@@ -449,7 +457,7 @@ fn own_authorities(spec: &Spec, measured: &Measurements) -> Vec<(String, u16)> {
 }
 
 /// Records contain fully qualified names; a host may know only its short name.
-fn names_one(targets: &[SrvTarget], (host, port): &(String, u16)) -> bool {
+fn has_target(targets: &[SrvTarget], (host, port): &(String, u16)) -> bool {
     targets.iter().any(|target| {
         let name = target.host.to_ascii_lowercase();
         let is_same = name == *host
@@ -479,19 +487,19 @@ mod tests {
                 times: vec![Duration::from_millis(1); 100],
                 ..Handshakes::default()
             },
-            mtu: PathMtu::Whole(1500),
+            mtu: PathMtu::Full(1500),
             clock: Some(ClockBounds {
-                least: -0.05,
-                most: 0.05,
+                lower: -0.05,
+                upper: 0.05,
             }),
         };
         change(&mut link);
         link
     }
 
-    fn well(_: &mut PeerLink) {}
+    fn healthy(_: &mut PeerLink) {}
 
-    fn gone(link: &mut PeerLink) {
+    fn down(link: &mut PeerLink) {
         link.handshakes = Handshakes {
             sent: 3,
             lost: 3,
@@ -503,10 +511,10 @@ mod tests {
 
     /// Two peers; `change` applies to the second.
     fn with(change: impl FnOnce(&mut PeerLink)) -> impl FnOnce(&mut Measurements) {
-        |measured| measured.peers = vec![peer(2, well), peer(3, change)]
+        |measured| measured.peers = vec![peer(2, healthy), peer(3, change)]
     }
 
-    const ABOUT_PEERS: [CheckId; 5] = [
+    const PEER_CHECKS: [CheckId; 5] = [
         CheckId::NetReach,
         CheckId::NetRoundTrip,
         CheckId::NetLoss,
@@ -515,24 +523,24 @@ mod tests {
     ];
 
     #[test]
-    fn two_good_peers_and_none_at_all_are_well() {
-        for id in ABOUT_PEERS {
-            check(id, Verdict::Ok, with(well));
+    fn peer_checks_pass_with_healthy_or_no_peers() {
+        for id in PEER_CHECKS {
+            check(id, Verdict::Ok, with(healthy));
             check(id, Verdict::Ok, |measured| measured.peers.clear());
         }
-        let only_gone = |measured: &mut Measurements| measured.peers = vec![peer(2, gone)];
-        for id in &ABOUT_PEERS[1..] {
-            check(*id, Verdict::Unknown, only_gone);
+        let only_peer_down = |measured: &mut Measurements| measured.peers = vec![peer(2, down)];
+        for id in &PEER_CHECKS[1..] {
+            check(*id, Verdict::Unknown, only_peer_down);
         }
     }
 
     #[test]
-    fn a_majority_must_be_reached_by_a_member_with_data() {
+    fn member_with_data_must_reach_a_quorum() {
         let id = CheckId::NetReach;
-        check(id, Verdict::Warn, with(gone));
+        check(id, Verdict::Warn, with(down));
         let none = |data: DataState| {
             move |measured: &mut Measurements| {
-                measured.peers = vec![peer(2, gone), peer(3, gone)];
+                measured.peers = vec![peer(2, down), peer(3, down)];
                 measured.data = data;
             }
         };
@@ -541,7 +549,7 @@ mod tests {
         check(id, Verdict::Warn, none(DataState::Empty));
         // The quorum of two members is two.
         check(id, Verdict::Fail, |measured| {
-            measured.peers = vec![peer(2, gone)];
+            measured.peers = vec![peer(2, down)];
             measured.data = DataState::Member;
         });
         // The quorum of four members is three.
@@ -549,9 +557,9 @@ mod tests {
             move |measured: &mut Measurements| {
                 let one = |n: u8| {
                     if n < lost {
-                        peer(n, gone)
+                        peer(n, down)
                     } else {
-                        peer(n, well)
+                        peer(n, healthy)
                     }
                 };
                 measured.peers = (0..3).map(one).collect();
@@ -563,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trips_are_held_against_heartbeat_and_election() {
+    fn round_trip_is_compared_with_raft_timeouts() {
         let id = CheckId::NetRoundTrip;
         let slow = |millis: u64| {
             with(move |link| link.handshakes.times = vec![Duration::from_millis(millis); 100])
@@ -579,20 +587,21 @@ mod tests {
         let wide = "[timing]\nheartbeat = \"400ms\"\nelection = \"4s\"\n";
         check_with(wide, Profile::Prod, id, Verdict::Ok, slow(150));
         check_with(wide, Profile::Prod, id, Verdict::Fail, slow(400));
-        let told = finding_of("", Profile::Prod, id, slow(123));
+        let finding = finding_of("", Profile::Prod, id, slow(123));
         assert!(
-            told.advice
+            finding
+                .advice
                 .contains("timing.heartbeat = \"130ms\", timing.election = \"1s300ms\""),
-            "{told:?}"
+            "{finding:?}"
         );
-        assert_eq!(told.numbers["proposed_election_ms"], 1300);
+        assert_eq!(finding.numbers["proposed_election_ms"], 1300);
     }
 
     #[test]
-    fn a_proposal_holds_etcd_s_rules() {
+    fn suggested_timing_follows_etcd_rules() {
         let millis = Duration::from_millis;
         let proposed = |average, p99| {
-            let (heartbeat, election) = proposal(millis(average), millis(p99));
+            let (heartbeat, election) = suggest_timing(millis(average), millis(p99));
             (heartbeat.as_millis(), election.as_millis())
         };
         assert_eq!(proposed(1, 2), (100, 1000));
@@ -602,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_others_are_told_and_no_interface_has_is_told() {
+    fn advertised_address_without_interface_warns() {
         let id = CheckId::NameResolve;
         let config = "[listen]\npeer = [\"http://0.0.0.0:2380\"]\nadvertise_peer = [\"http://192.0.2.7:2380\"]\n";
         let has = |last: u8| {
@@ -629,7 +638,7 @@ mod tests {
     }
 
     #[test]
-    fn full_sized_packets_must_arrive() {
+    fn low_path_mtu_warns_and_black_hole_fails() {
         let id = CheckId::NetMtu;
         let mtu = |mtu| with(|link: &mut PeerLink| link.mtu = mtu);
         let lower = PathMtu::Lower {
@@ -637,7 +646,7 @@ mod tests {
             path: 1400,
         };
         check(id, Verdict::Warn, mtu(lower));
-        check(id, Verdict::Fail, mtu(PathMtu::Swallowed(1500)));
+        check(id, Verdict::Fail, mtu(PathMtu::BlackHole(1500)));
         check(
             id,
             Verdict::Unknown,
@@ -646,10 +655,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_certain_difference_of_clocks_is_told() {
+    fn only_provable_clock_offset_is_reported() {
         let id = CheckId::ClockOffset;
         let clock = |least, most| {
-            with(move |link: &mut PeerLink| link.clock = Some(ClockBounds { least, most }))
+            with(move |link: &mut PeerLink| {
+                link.clock = Some(ClockBounds {
+                    lower: least,
+                    upper: most,
+                });
+            })
         };
         check(id, Verdict::Ok, clock(-0.9, 0.1));
         check(id, Verdict::Ok, clock(0.09, 0.2));
@@ -662,29 +676,29 @@ mod tests {
     }
 
     #[test]
-    fn names_must_lead_to_their_hosts() {
+    fn names_must_resolve_to_their_hosts() {
         let id = CheckId::NameResolve;
         let own: IpAddr = "192.0.2.1".parse().expect("address");
         let loopback: IpAddr = "127.0.1.1".parse().expect("address");
         let other: IpAddr = "192.0.2.9".parse().expect("address");
-        let name = |whose, addresses: Result<Vec<IpAddr>, &str>, has_peers: bool| {
+        let name = |owner, addresses: Result<Vec<IpAddr>, &str>, has_peers: bool| {
             let addresses = addresses
                 .map(|all| all.into_iter().collect())
                 .map_err(str::to_owned);
             move |measured: &mut Measurements| {
                 measured.own_addresses =
                     BTreeSet::from([own, "127.0.0.1".parse().expect("address")]);
-                measured.names = vec![Name {
+                measured.names = vec![ResolvedName {
                     name: "n1.example".to_owned(),
-                    whose,
+                    owner,
                     addresses,
                 }];
                 if has_peers {
-                    measured.peers = vec![peer(2, well)];
+                    measured.peers = vec![peer(2, healthy)];
                 }
             }
         };
-        use Whose::*;
+        use NameOwner::*;
         check(id, Verdict::Ok, |measured| measured.names.clear());
         check(
             id,
@@ -702,7 +716,7 @@ mod tests {
     }
 
     #[test]
-    fn dns_must_name_every_member() {
+    fn srv_records_must_list_every_member() {
         let id = CheckId::NameSrv;
         let config = "[listen]\nadvertise_peer = [\"http://N1.example:2380\"]\n";
         let target = |host: &str, port| SrvTarget {
@@ -736,7 +750,7 @@ mod tests {
         let with_peer = |targets: Vec<SrvTarget>| {
             move |measured: &mut Measurements| {
                 measured.srv = Some(Ok(targets));
-                measured.peers = vec![peer(2, well)];
+                measured.peers = vec![peer(2, healthy)];
             }
         };
         check_srv(config, Verdict::Fail, with_peer(vec![own()]));

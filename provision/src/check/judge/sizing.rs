@@ -4,18 +4,18 @@ use serde_json::json;
 
 use super::super::finding::{Finding, Verdict};
 use super::super::fsync;
-use super::super::load::Load;
+use super::super::load::MemberLoad;
 use super::super::measure::Measurements;
 use super::{fsync_rate, unknown};
 use crate::spec::{ByteSize, CheckId, LoadClass, Spec};
 
 /// A load class: its limits, and the machine that it needs.
-struct Class {
+struct SizingClass {
     class: LoadClass,
     clients_max: usize,
     requests_max: f64,
     data_max: ByteSize,
-    processors: usize,
+    cpus: usize,
     /// Less than the nominal size: a machine sold with 8 GB reports less.
     memory: ByteSize,
     /// A tenth of the guide's IOPS, which are for many parallel writers.
@@ -23,40 +23,40 @@ struct Class {
 }
 
 /// From small to large; the last one has no upper limit.
-const CLASSES: [Class; 4] = [
-    Class {
+const CLASSES: [SizingClass; 4] = [
+    SizingClass {
         class: LoadClass::Small,
         clients_max: 100,
         requests_max: 200.0,
         data_max: ByteSize::from_mib(100),
-        processors: 2,
+        cpus: 2,
         memory: ByteSize::from_gib(7),
         syncs: 150.0,
     },
-    Class {
+    SizingClass {
         class: LoadClass::Medium,
         clients_max: 500,
         requests_max: 1_000.0,
         data_max: ByteSize::from_mib(500),
-        processors: 4,
+        cpus: 4,
         memory: ByteSize::from_gib(14),
         syncs: 450.0,
     },
-    Class {
+    SizingClass {
         class: LoadClass::Large,
         clients_max: 1_500,
         requests_max: 10_000.0,
         data_max: ByteSize::from_gib(1),
-        processors: 8,
+        cpus: 8,
         memory: ByteSize::from_gib(28),
         syncs: 750.0,
     },
-    Class {
+    SizingClass {
         class: LoadClass::Xlarge,
         clients_max: usize::MAX,
         requests_max: f64::INFINITY,
         data_max: ByteSize::from_bytes(u64::MAX),
-        processors: 16,
+        cpus: 16,
         memory: ByteSize::from_gib(56),
         syncs: 1_500.0,
     },
@@ -65,25 +65,24 @@ const CLASSES: [Class; 4] = [
 pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
     const THRESHOLD: &str = "the machine's class is at least the load's class";
     let id = CheckId::SystemSizing;
-    let (Some(processors), Some(memory)) = (measured.machine.processors, measured.machine.memory)
-    else {
+    let (Some(cpus), Some(memory)) = (measured.machine.cpus, measured.machine.memory) else {
         return unknown(
             id,
             THRESHOLD,
             "the number of processors or the memory is unknown",
         );
     };
-    let rounds = measured.rounds.as_deref().unwrap_or_default();
+    let rounds = measured.fsync_rounds.as_deref().unwrap_or_default();
     let syncs = fsync::median(rounds).map(|round| fsync_rate(&round));
-    let carries = |class: &&Class| {
-        processors >= class.processors
+    let supports = |class: &&SizingClass| {
+        cpus >= class.cpus
             && memory >= class.memory
             && syncs.is_none_or(|syncs| syncs >= class.syncs)
     };
-    let carried = CLASSES.iter().rfind(carries).map(|class| class.class);
+    let supported = CLASSES.iter().rfind(supports).map(|class| class.class);
     let seen = measured.load.map(|load| load_class(&load));
     let wanted = spec.load.max(seen);
-    let machine = carried.map_or("the machine is below class small".to_owned(), |class| {
+    let machine = supported.map_or("the machine is below class small".to_owned(), |class| {
         format!("the machine fits loads of class {class}")
     });
     let load = match (&measured.load, spec.load) {
@@ -97,16 +96,16 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
         (None, Some(class)) => format!("; preflight.load is {class}"),
         (None, None) => "; the load is unknown".to_owned(),
     };
-    let is_small = wanted.is_some() && carried < wanted;
+    let is_small = wanted.is_some() && supported < wanted;
     let verdict = if is_small { Verdict::Warn } else { Verdict::Ok };
     let advice = wanted
         .filter(|_| is_small)
         .and_then(|wanted| CLASSES.iter().find(|class| class.class == wanted))
         .map(|class| {
             format!(
-                "a load of class {} needs {} processors, {} and {:.0} synced writes/s; this host has {processors}, {}{}",
+                "a load of class {} needs {} processors, {} and {:.0} synced writes/s; this host has {cpus}, {}{}",
                 class.class,
-                class.processors,
+                class.cpus,
                 class.memory.rounded(),
                 class.syncs,
                 memory.rounded(),
@@ -116,13 +115,13 @@ pub(super) fn sizing(spec: &Spec, measured: &Measurements) -> Finding {
     Finding::new(id, verdict, format!("{machine}{load}"), THRESHOLD)
         .advice(advice.unwrap_or_default())
         .numbers(json!({
-            "machine": carried.map(|class| class.to_string()),
+            "machine": supported.map(|class| class.to_string()),
             "load": wanted.map(|class| class.to_string()),
         }))
 }
 
-fn load_class(load: &Load) -> LoadClass {
-    let fits = |class: &&Class| {
+fn load_class(load: &MemberLoad) -> LoadClass {
+    let fits = |class: &&SizingClass| {
         load.clients <= class.clients_max
             && load.requests_per_second <= class.requests_max
             && load.in_use <= class.data_max
@@ -137,23 +136,23 @@ fn load_class(load: &Load) -> LoadClass {
 mod tests {
     use std::time::Duration;
 
-    use super::super::super::fsync::Round;
+    use super::super::super::fsync::FsyncRound;
     use super::super::tests::{check, check_with, finding_of};
     use super::*;
     use crate::spec::Profile;
 
     fn machine(
-        processors: usize,
+        cpus: usize,
         gib: u64,
         syncs: u32,
-        load: Option<Load>,
+        load: Option<MemberLoad>,
     ) -> impl FnOnce(&mut Measurements) {
         move |measured| {
-            measured.machine.processors = Some(processors);
+            measured.machine.cpus = Some(cpus);
             measured.machine.memory = Some(ByteSize::from_gib(gib));
             let each = Duration::from_secs(1) / syncs;
-            measured.rounds = Ok(vec![
-                Round {
+            measured.fsync_rounds = Ok(vec![
+                FsyncRound {
                     writes: 1000,
                     p50: each,
                     p99: each,
@@ -166,8 +165,8 @@ mod tests {
         }
     }
 
-    fn load(clients: usize, requests_per_second: f64, mib: u64) -> Option<Load> {
-        Some(Load {
+    fn load(clients: usize, requests_per_second: f64, mib: u64) -> Option<MemberLoad> {
+        Some(MemberLoad {
             clients,
             requests_per_second,
             in_use: ByteSize::from_mib(mib),
@@ -175,8 +174,8 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_part_of_a_load_decides_its_class() {
-        let class = |load: Option<Load>| load_class(&load.expect("load"));
+    fn largest_load_dimension_decides_the_class() {
+        let class = |load: Option<MemberLoad>| load_class(&load.expect("load"));
         assert_eq!(class(load(100, 200.0, 100)), LoadClass::Small);
         assert_eq!(class(load(101, 1.0, 1)), LoadClass::Medium);
         assert_eq!(class(load(1, 1001.0, 1)), LoadClass::Large);
@@ -184,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_below_its_load_is_told() {
+    fn undersized_machine_warns() {
         let id = CheckId::SystemSizing;
         check(id, Verdict::Ok, machine(1, 1, 100, None));
         check(id, Verdict::Ok, machine(2, 8, 151, load(10, 10.0, 10)));
@@ -201,16 +200,16 @@ mod tests {
         check(id, Verdict::Unknown, |measured| {
             measured.machine.memory = None;
         });
-        let meant = "[preflight]\nload = \"large\"\n";
+        let configured = "[preflight]\nload = \"large\"\n";
         check_with(
-            meant,
+            configured,
             Profile::Prod,
             id,
             Verdict::Warn,
             machine(4, 16, 451, None),
         );
         check_with(
-            meant,
+            configured,
             Profile::Prod,
             id,
             Verdict::Ok,
@@ -218,16 +217,16 @@ mod tests {
         );
         // The larger of the configured and the measured load counts.
         let seen = machine(8, 32, 760, load(9000, 1.0, 1));
-        check_with(meant, Profile::Prod, id, Verdict::Warn, seen);
-        let told = finding_of(
+        check_with(configured, Profile::Prod, id, Verdict::Warn, seen);
+        let finding = finding_of(
             "",
             Profile::Prod,
             id,
             machine(2, 8, 151, load(101, 10.0, 10)),
         );
         assert!(
-            told.advice.contains("medium needs 4 processors"),
-            "{told:?}"
+            finding.advice.contains("medium needs 4 processors"),
+            "{finding:?}"
         );
     }
 }

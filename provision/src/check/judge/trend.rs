@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use super::super::baseline::Spread;
+use super::super::baseline::Percentiles;
 use super::super::finding::{Finding, Verdict};
-use super::super::fsync::{self, Round};
+use super::super::fsync::{self, FsyncRound};
 use super::super::measure::Measurements;
 use super::{micros, millis, unknown, usable};
 use crate::spec::{CheckId, Spec, TimeSpan};
@@ -54,13 +54,13 @@ pub(super) fn trend(spec: &Spec, measured: &Measurements) -> Finding {
         let value = "no baseline yet; a check as root stores this measurement";
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     };
-    let first = moment::shown(baseline.unix_seconds);
+    let first = moment::format_utc(baseline.unix_seconds);
     let first = first.split('T').next().unwrap_or_default();
     let compared = [
         (
             "syncs",
             baseline.sync,
-            &measured.rounds,
+            &measured.fsync_rounds,
             spec.fsync_p99_warn,
         ),
         ("commits", baseline.commit, &measured.commits, COMMIT_OK),
@@ -85,7 +85,7 @@ pub(super) fn trend(spec: &Spec, measured: &Measurements) -> Finding {
     }
 }
 
-struct Compared {
+struct Comparison {
     is_worse: bool,
     times: u64,
     text: String,
@@ -93,10 +93,10 @@ struct Compared {
 
 fn compare(
     what: &str,
-    then: Spread,
-    now: &Result<Vec<Round>, String>,
+    then: Percentiles,
+    now: &Result<Vec<FsyncRound>, String>,
     limit: TimeSpan,
-) -> Option<Compared> {
+) -> Option<Comparison> {
     let now = fsync::median(now.as_ref().ok()?).filter(|round| round.writes > 0)?;
     let times = |now: u64, then: u64| now / then.max(1);
     let (p50, p99) = (micros(now.p50), micros(now.p99));
@@ -118,7 +118,7 @@ fn compare(
     } else {
         format!("{what} {name} {}, was {}", in_millis(now), in_millis(then))
     };
-    Some(Compared {
+    Some(Comparison {
         is_worse: p50_worse || p99_worse,
         times: times(now, then),
         text,
@@ -134,8 +134,8 @@ mod tests {
     use super::*;
     use crate::spec::Profile;
 
-    fn round(p50: Duration, p99: Duration) -> Round {
-        Round {
+    fn round(p50: Duration, p99: Duration) -> FsyncRound {
+        FsyncRound {
             writes: 100,
             p50,
             p99,
@@ -161,9 +161,9 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_compared_with_itself() {
+    fn disk_slower_than_its_baseline_warns() {
         let id = CheckId::DiskTrend;
-        let spread = |p50_us, p99_us| Some(Spread { p50_us, p99_us });
+        let spread = |p50_us, p99_us| Some(Percentiles { p50_us, p99_us });
         let baseline = |sync, commit| Baseline {
             unix_seconds: 1_800_000_000,
             sync,
@@ -173,7 +173,7 @@ mod tests {
             let round = round(Duration::from_micros(p50), Duration::from_micros(p99));
             move |measured: &mut Measurements| {
                 measured.baseline = Some(baseline(sync, commit));
-                measured.rounds = Ok(vec![round; 3]);
+                measured.fsync_rounds = Ok(vec![round; 3]);
                 measured.commits = Ok(vec![round; 3]);
             }
         };
@@ -200,14 +200,14 @@ mod tests {
         check(id, Verdict::Ok, with(None, spread(500, 900), 600, 24_000));
         // Very short times depend on caches.
         check(id, Verdict::Ok, with(spread(20, 50), None, 190, 400));
-        let told = finding_of(
+        let finding = finding_of(
             "",
             Profile::Prod,
             id,
             with(spread(500, 900), None, 2100, 5000),
         );
         assert_eq!(
-            told.value,
+            finding.value,
             "syncs 4.2 times slower, p50 2.10 ms, was 0.50 ms on 2027-01-15"
         );
     }

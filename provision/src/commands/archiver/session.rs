@@ -7,18 +7,18 @@ use serde_json::json;
 
 use super::super::CommandError;
 use super::super::backup::base_for_archive;
-use super::{Archiver, CHECK_INTERVAL, PHASE, Role};
+use super::{Archiver, ArchiverRole, CHECK_INTERVAL, PHASE};
 use crate::clock;
-use crate::maintenance::archive::{self, Chain, Segment, Storage, Writer};
-use crate::maintenance::catalog::{Base, HostIdentity, Repository};
-use crate::maintenance::{self, MaintenanceError, Meta};
-use crate::member::{Address, Client, LogPosition, MemberError};
+use crate::maintenance::archive::{self, ArchiveStore, Segment, SegmentChain, SegmentWriter};
+use crate::maintenance::catalog::{BackupRepository, BaseBackup, HostIdentity};
+use crate::maintenance::{self, BackupMeta, MaintenanceError};
+use crate::member::{LogPosition, MemberAddress, MemberClient, MemberError};
 use crate::output::StepStatus;
 
 /// A member sends a message every second or two.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Unstored entries are held in memory up to this size.
-const WAITING_BYTES_MAX: usize = 4 << 20;
+const BUFFERED_BYTES_MAX: usize = 4 << 20;
 /// After this long without entries, only one empty segment is written per such interval.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the last run waits for a quorum to confirm that it has everything.
@@ -30,19 +30,19 @@ const REMOVALS_MAX: usize = 5;
 /// The pause after a backup has failed: each attempt reads the whole database.
 const BACKUP_RETRY: Duration = Duration::from_secs(1800);
 /// An entry is stamped before it is committed; this is the margin for that delay, in seconds.
-const COMMIT_TIME: u64 = 2;
+const COMMIT_MARGIN_SECONDS: u64 = 2;
 /// After a change of the leader, the previous archiver stops within two checks.
 const CONTESTED_CHECKS: u32 = 3;
 /// The incarnation in messages from a member that does not stamp one.
 const NO_INCARNATION: u64 = 0;
 
-struct Session<'a, 'c> {
+struct ArchiveSession<'a, 'c> {
     archiver: &'a mut Archiver<'c>,
     /// This host's member.
-    member: Client,
-    role: Role,
+    member: MemberClient,
+    role: ArchiverRole,
     position: &'a LogPosition,
-    storage: &'a Storage<'c>,
+    storage: &'a ArchiveStore<'c>,
     /// Segments to remove, oldest last, each with the id of its incarnation.
     obsolete: Vec<(String, Segment)>,
     upkeep_due: Instant,
@@ -52,14 +52,14 @@ struct Session<'a, 'c> {
 
 pub(super) fn run(
     archiver: &mut Archiver<'_>,
-    member: Client,
-    role: Role,
+    member: MemberClient,
+    role: ArchiverRole,
     position: &LogPosition,
 ) -> Result<(), CommandError> {
     let spec = &archiver.configuration.spec;
-    let directory = archiver.arguments.place.folder(spec);
-    let storage = archive::open(&spec.backup, directory, &position.filed_under())?;
-    let mut session = Session {
+    let directory = archiver.arguments.place.dir(spec);
+    let storage = archive::open(&spec.backup, directory, &position.storage_key())?;
+    let mut session = ArchiveSession {
         archiver,
         member,
         role,
@@ -69,34 +69,36 @@ pub(super) fn run(
         upkeep_due: clock::now(),
         contested: 0,
     };
-    let mut writer = match Chain::all(&storage.list()?).pop() {
-        Some(chain) if chain.diverged_at().is_none() => Writer::after(&storage, chain.head()),
-        diverged => session.begin(diverged.map_or(0, |chain| chain.head().end()))?,
+    let mut writer = match SegmentChain::all(&storage.list()?).pop() {
+        Some(chain) if chain.diverged_at().is_none() => {
+            SegmentWriter::after(&storage, chain.head())
+        }
+        diverged => session.start_chain(diverged.map_or(0, |chain| chain.head().end()))?,
     };
-    let local = Address::local(spec);
-    let lacking = match session.follow(&local, &mut writer) {
+    let local = MemberAddress::local(spec);
+    let log_error = match session.follow(&local, &mut writer) {
         Err(CommandError::Maintenance(MaintenanceError::Member(error))) if error.is_other_log() => {
             error
         }
-        ended => return ended,
+        result => return result,
     };
     // A member that has received a snapshot lacks entries that others still have.
-    if lacking.lacks_entries() && session.fill_from_others(&mut writer)? {
+    if log_error.lacks_entries() && session.fill_from_others(&mut writer)? {
         return Ok(());
     }
     session.archiver.warn(&format!(
-        "the archive ends at entry {}, but {lacking}; times between then and the next backup cannot be restored",
+        "the archive ends at entry {}, but {log_error}; times between then and the next backup cannot be restored",
         writer.head().last
     ));
-    let mut writer = session.begin(writer.head().end())?;
+    let mut writer = session.start_chain(writer.head().end())?;
     session.follow(&local, &mut writer)
 }
 
-impl<'a, 'c: 'a> Session<'a, 'c> {
+impl<'a, 'c: 'a> ArchiveSession<'a, 'c> {
     /// Starts a new chain: at the oldest backup taken after the second `end` that the member's log continues, or else
     /// now. In that case the first segment is written before the new backup, so that no snapshot is taken for a storage
     /// that rejects writes.
-    fn begin(&mut self, end: u64) -> Result<Writer<'a>, MaintenanceError> {
+    fn start_chain(&mut self, end: u64) -> Result<SegmentWriter<'a>, MaintenanceError> {
         let position = self.member.position()?;
         self.check_incarnation(position.incarnation.unwrap_or(NO_INCARNATION))?;
         let (index, time, base) = match self.continued_backup(end)? {
@@ -107,7 +109,11 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
                 "a new backup".to_owned(),
             ),
         };
-        let writer = Writer::begin(self.storage, index, time.saturating_sub(COMMIT_TIME))?;
+        let writer = SegmentWriter::start_chain(
+            self.storage,
+            index,
+            time.saturating_sub(COMMIT_MARGIN_SECONDS),
+        )?;
         let text = format!("the archive begins after entry {index}, with {base}");
         self.archiver
             .output
@@ -116,15 +122,18 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
         Ok(writer)
     }
 
-    fn continued_backup(&mut self, end: u64) -> Result<Option<(u64, Meta)>, MaintenanceError> {
+    fn continued_backup(
+        &mut self,
+        end: u64,
+    ) -> Result<Option<(u64, BackupMeta)>, MaintenanceError> {
         let spec = &self.archiver.configuration.spec;
-        let directory = self.archiver.arguments.place.folder(spec);
+        let directory = self.archiver.arguments.place.dir(spec);
         let repository =
-            Repository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
+            BackupRepository::open(&spec.backup, directory, self.archiver.output.bar(PHASE))?;
         let keep = spec.backup.archive.keep.as_duration().as_secs();
         let after = end.max(self.position.now.saturating_sub(keep));
-        for base in repository.incarnation(&self.position.filed_under())?.bases {
-            let Base { meta, remote } = base;
+        for base in repository.incarnation(&self.position.storage_key())?.bases {
+            let BaseBackup { meta, remote } = base;
             let is_candidate =
                 remote.is_some() == spec.backup.remote.is_some() && meta.usable_from() > after + 1;
             let Some(index @ 1..) = meta.log_index.filter(|_| is_candidate) else {
@@ -132,15 +141,15 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
             };
             // If the data directory was rolled back since, the entry at the backup's last index is newer than the
             // backup.
-            let is_younger = |it: &PastMoment| {
+            let is_newer = |it: &PastMoment| {
                 it.after_index < index && it.second.cast_unsigned() >= meta.usable_from()
             };
             match self
                 .member
                 .log(index - 1, 0)
-                .and_then(|mut log| log.next(SILENCE_MAX))
+                .and_then(|mut log| log.next(MESSAGE_TIMEOUT))
             {
-                Ok(first) if first.last_index >= index && !first.moments.iter().any(is_younger) => {
+                Ok(first) if first.last_index >= index && !first.moments.iter().any(is_newer) => {
                     return Ok(Some((index, meta)));
                 }
                 Err(error) if !error.is_other_log() => return Err(error.into()),
@@ -160,7 +169,10 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
 
     /// Archives from another member, up to the applied index of this host's member. Returns whether one had the
     /// entries.
-    fn fill_from_others(&mut self, writer: &mut Writer<'_>) -> Result<bool, MaintenanceError> {
+    fn fill_from_others(
+        &mut self,
+        writer: &mut SegmentWriter<'_>,
+    ) -> Result<bool, MaintenanceError> {
         let spec = &self.archiver.configuration.spec;
         let (own, applied) = (
             self.member.status()?.member_id,
@@ -172,15 +184,15 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
             .filter_map(|url| url.parse().ok())
         {
             let fill = || {
-                let mut source = maintenance::connect(&Address::of(spec, url))?;
+                let mut source = maintenance::connect(&MemberAddress::new(spec, url))?;
                 let head = writer.head();
                 let mut log = source.log(head.last, head.entry_checksum)?;
-                let deadline = clock::now() + SILENCE_MAX;
+                let deadline = clock::now() + MESSAGE_TIMEOUT;
                 while clock::now() < deadline {
-                    let message = log.next(SILENCE_MAX)?;
+                    let message = log.next(MESSAGE_TIMEOUT)?;
                     self.check_incarnation(message.incarnation)?;
-                    writer.take(message)?;
-                    writer.store()?;
+                    writer.push(message)?;
+                    writer.flush()?;
                     if writer.head().last >= applied {
                         break;
                     }
@@ -196,7 +208,11 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
         Ok(false)
     }
 
-    fn follow(&mut self, address: &Address, writer: &mut Writer<'_>) -> Result<(), CommandError> {
+    fn follow(
+        &mut self,
+        address: &MemberAddress,
+        writer: &mut SegmentWriter<'_>,
+    ) -> Result<(), CommandError> {
         let interval = self
             .archiver
             .configuration
@@ -213,10 +229,10 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
         let mut checked: Option<Instant> = None;
         let mut last_run: Option<(LogPosition, Instant)> = None;
         loop {
-            let message = match log.next(SILENCE_MAX) {
+            let message = match log.next(MESSAGE_TIMEOUT) {
                 Ok(message) => message,
                 Err(error) => {
-                    writer.store()?;
+                    writer.flush()?;
                     return Err(MaintenanceError::from(error).into());
                 }
             };
@@ -226,7 +242,7 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
             if !message.entries.is_empty() {
                 changed = now;
             }
-            writer.take(message)?;
+            writer.push(message)?;
             let is_idle = now - changed > IDLE_INTERVAL && !writer.has_entries();
             let due = if is_idle {
                 interval.max(IDLE_INTERVAL)
@@ -235,13 +251,13 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
             };
             // Allow for jitter: messages arrive about once a second.
             if now - stored + Duration::from_millis(500) >= due
-                || writer.waiting_bytes() >= WAITING_BYTES_MAX
+                || writer.buffered_bytes() >= BUFFERED_BYTES_MAX
             {
-                writer.store()?;
+                writer.flush()?;
                 stored = now;
             }
             if now >= self.upkeep_due {
-                writer.store()?;
+                writer.flush()?;
                 self.upkeep()?;
             }
             self.remove_obsolete();
@@ -257,35 +273,38 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
                 }
             } else if checked.is_none_or(|checked| now - checked >= CHECK_INTERVAL) {
                 checked = Some(now);
-                let is_relieved = self.is_relieved(checked_head, writer)?;
+                let has_other_archiver = self.has_other_archiver(checked_head, writer)?;
                 checked_head = writer.head();
                 self.record(writer);
-                if is_relieved || self.archiver.has_new_configuration() {
-                    return Ok(writer.store()?);
+                if has_other_archiver || self.archiver.has_new_configuration() {
+                    return Ok(writer.flush()?);
                 }
             }
         }
     }
 
-    fn finish(&mut self, writer: &mut Writer<'_>) -> Result<(), CommandError> {
-        writer.store()?;
+    fn finish(&mut self, writer: &mut SegmentWriter<'_>) -> Result<(), CommandError> {
+        writer.flush()?;
         self.record(writer);
         while self.archiver.arguments.once && !self.obsolete.is_empty() {
             self.remove_obsolete();
         }
         let last = writer.head().last;
-        let text = format!("entries up to {last} are in {}", self.storage.shown());
+        let text = format!(
+            "entries up to {last} are in {}",
+            self.storage.display_location()
+        );
         let output = self.archiver.output;
         output.log(StepStatus::Ok, PHASE, &text, json!({ "last": last }));
         output.result(json!({ "last": last }));
         Ok(())
     }
 
-    fn record(&mut self, writer: &Writer<'_>) {
+    fn record(&mut self, writer: &SegmentWriter<'_>) {
         let position = self.member.position().ok();
         let head = writer.head();
-        let lacking = position.filter(|position| position.applied_index > head.last);
-        let behind = lacking.map_or(0, |position| position.now.saturating_sub(head.end()));
+        let ahead = position.filter(|position| position.applied_index > head.last);
+        let behind = ahead.map_or(0, |position| position.now.saturating_sub(head.end()));
         let problem = if head.clock.is_none() {
             Some("the newest entries have no time, because the leader runs etcd or an earlier release".to_owned())
         } else if self.contested >= CONTESTED_CHECKS {
@@ -300,13 +319,13 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
     }
 
     /// Whether another host archives now. `since` was the head at the previous call.
-    fn is_relieved(
+    fn has_other_archiver(
         &mut self,
         since: Segment,
-        writer: &mut Writer<'_>,
+        writer: &mut SegmentWriter<'_>,
     ) -> Result<bool, MaintenanceError> {
         let own = writer.take_stored();
-        if self.role == Role::Alone {
+        if self.role == ArchiverRole::Alone {
             return Ok(false);
         }
         let recent = clock::unix_seconds().saturating_sub(2 * CHECK_INTERVAL.as_secs());
@@ -314,7 +333,7 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
             |it: &Segment| !own.contains(&it.checksum) && it.end() >= recent.max(self.position.now);
         let has_other = self.storage.list_after(since)?.iter().any(is_other);
         self.contested = if has_other { self.contested + 1 } else { 0 };
-        if self.role == Role::Substitute {
+        if self.role == ArchiverRole::Fallback {
             return Ok(has_other);
         }
         // Without a leader nobody else would. A member that stops ends the stream itself, after its last entries.
@@ -335,9 +354,9 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
         self.upkeep_due = clock::now() + (keep / 2).min(UPKEEP_INTERVAL_MAX);
         let position = self.member.position().map_err(MaintenanceError::from)?;
         let since = position.now.saturating_sub(keep.as_secs());
-        let directory = arguments.place.folder(spec);
-        let repository = Repository::open(&spec.backup, directory, output.bar(PHASE))?;
-        let host = HostIdentity::of(
+        let directory = arguments.place.dir(spec);
+        let repository = BackupRepository::open(&spec.backup, directory, output.bar(PHASE))?;
+        let host = HostIdentity::new(
             Some(&position),
             spec.data_dir.as_path(),
             &arguments.means.state_dir,
@@ -361,7 +380,7 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
         }
         self.obsolete.reverse();
 
-        let own = lineage.get(&position.filed_under());
+        let own = lineage.get(&position.storage_key());
         let newest = own.and_then(|own| own.bases_of(own.chains.last()?).pop());
         if newest.is_some_and(|(base, _)| base.meta.usable_from() > since) {
             self.archiver.backup_failed = None;
@@ -398,7 +417,7 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
     /// A bucket may refuse deletes by design, so that is no failure of the archive.
     fn remove_obsolete(&mut self) {
         let spec = &self.archiver.configuration.spec;
-        let directory = self.archiver.arguments.place.folder(spec);
+        let directory = self.archiver.arguments.place.dir(spec);
         let count = if spec.backup.remote.is_some() {
             REMOVALS_MAX
         } else {
@@ -408,7 +427,7 @@ impl<'a, 'c: 'a> Session<'a, 'c> {
             .obsolete
             .split_off(self.obsolete.len().saturating_sub(count));
         let removed = now.iter().rev().try_for_each(|(id, segment)| {
-            if *id == self.position.filed_under() {
+            if *id == self.position.storage_key() {
                 self.storage.remove(*segment)
             } else {
                 archive::open(&spec.backup, directory, id)?.remove(*segment)

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 
-use moment::timeline::{ClockId, Reading, Timeline};
+use moment::timeline::{ClockId, ClockReading, Timeline};
 
 use super::Segment;
 
@@ -12,7 +12,7 @@ const COMMIT_TIME_MAX: u64 = 5;
 
 /// Segments of which each continues the one before it.
 #[derive(Clone, Debug)]
-pub(crate) struct Chain {
+pub(crate) struct SegmentChain {
     /// Never empty.
     segments: Vec<Segment>,
     timeline: Timeline,
@@ -24,12 +24,12 @@ pub(crate) struct Chain {
     diverged_at: Option<u64>,
 }
 
-impl Chain {
+impl SegmentChain {
     /// The chains among the segments of one incarnation, the newest last.
     ///
     /// Two hosts that archive at the same time continue the same segment, so the segments form trees. The longest branch
     /// counts. The others have the same entries, unless a copy of the data directory has run beside the original.
-    pub(crate) fn all(segments: &[Segment]) -> Vec<Chain> {
+    pub(crate) fn all(segments: &[Segment]) -> Vec<SegmentChain> {
         let (mut legacy, mut linked): (Vec<Segment>, Vec<Segment>) =
             segments.iter().partition(|it| it.legacy_term.is_some());
         let by_checksum: HashMap<u64, Segment> =
@@ -39,7 +39,7 @@ impl Chain {
         linked.sort_by_key(|leaf| std::cmp::Reverse((leaf.last, leaf.end())));
         // For each visited segment, the number of its chain.
         let mut visited: HashMap<u64, usize> = HashMap::new();
-        let mut chains: Vec<Chain> = Vec::new();
+        let mut chains: Vec<SegmentChain> = Vec::new();
         for leaf in linked {
             let mut branch = Vec::new();
             let mut next = Some(leaf);
@@ -52,7 +52,7 @@ impl Chain {
             visited.extend(branch.iter().map(|segment| (segment.checksum, number)));
             match next {
                 Some(fork) => chains[number].add_branch(fork, branch),
-                None => chains.push(Chain::of(branch)),
+                None => chains.push(SegmentChain::new(branch)),
             }
         }
 
@@ -68,12 +68,12 @@ impl Chain {
                 _ => runs.push((segment.last, vec![segment])),
             }
         }
-        chains.extend(runs.into_iter().map(|(_, run)| Chain::of(run)));
+        chains.extend(runs.into_iter().map(|(_, run)| SegmentChain::new(run)));
         chains.sort_by_key(|chain| (chain.head().end(), chain.head().last));
         chains
     }
 
-    fn of(segments: Vec<Segment>) -> Chain {
+    fn new(segments: Vec<Segment>) -> SegmentChain {
         let (mut timeline, mut readings) = (Timeline::default(), Vec::new());
         let mut last = 0;
         for (position, segment) in segments.iter().enumerate() {
@@ -92,11 +92,11 @@ impl Chain {
             last = segment.last;
             for second in seconds {
                 let clock = segment.clock.unwrap_or(ClockId::LOCAL);
-                timeline.push(Reading { clock, second });
+                timeline.push(ClockReading { clock, second });
                 readings.push((second, position));
             }
         }
-        Chain {
+        SegmentChain {
             segments,
             timeline,
             readings,
@@ -193,22 +193,25 @@ pub(crate) mod tests {
         let segment = Segment {
             first: previous.last + 1,
             last,
-            clock: Some(ClockId::of_leader(2, 0)),
+            clock: Some(ClockId::for_leader(2, 0)),
             from,
             to,
             until: to,
             previous: previous.checksum,
             ..Segment::default()
         };
-        segment.sealed("c", b"")
+        segment.with_checksum("c", b"")
     }
 
     fn spans(segments: &[Segment]) -> Vec<Vec<RangeInclusive<u64>>> {
-        Chain::all(segments).iter().map(Chain::spans).collect()
+        SegmentChain::all(segments)
+            .iter()
+            .map(SegmentChain::spans)
+            .collect()
     }
 
     #[test]
-    fn a_missing_or_foreign_segment_breaks_the_chain() {
+    fn missing_or_foreign_segment_breaks_chain() {
         let one = after(Segment::default(), 10, (100, 110));
         let two = after(one, 20, (111, 120));
         let three = after(two, 30, (125, 130));
@@ -225,18 +228,18 @@ pub(crate) mod tests {
             until: 130,
             ..after(one, 10, (110, 110))
         };
-        let diverged_at = |two| Chain::all(&[one, idle, two])[0].diverged_at();
+        let diverged_at = |two| SegmentChain::all(&[one, idle, two])[0].diverged_at();
         assert_eq!(diverged_at(after(one, 20, (111, 120))), Some(110));
         assert_eq!(diverged_at(after(one, 20, (129, 140))), None);
     }
 
     #[test]
-    fn the_longest_branch_counts() {
+    fn longest_branch_wins() {
         let one = after(Segment::default(), 10, (100, 110));
         let abandoned = after(one, 25, (111, 126));
         let two = after(one, 20, (111, 120));
         let three = after(two, 30, (125, 130));
-        let chains = Chain::all(&[one, abandoned, two, three]);
+        let chains = SegmentChain::all(&[one, abandoned, two, three]);
         assert_eq!(chains.len(), 1);
         assert_eq!(chains[0].segments(), [one, two, three]);
         let found = [110, 111, 121, 131].map(|second| chains[0].locate(second));

@@ -10,7 +10,7 @@ mod segment;
 mod storage;
 mod writer;
 
-pub(crate) use chain::Chain;
+pub(crate) use chain::SegmentChain;
 pub(crate) use segment::Segment;
-pub(crate) use storage::{Storage, open};
-pub(crate) use writer::Writer;
+pub(crate) use storage::{ArchiveStore, open};
+pub(crate) use writer::SegmentWriter;

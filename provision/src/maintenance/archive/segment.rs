@@ -13,7 +13,7 @@ use std::fmt;
 use moment::timeline::ClockId;
 use sha2::{Digest, Sha256};
 
-use super::super::backup_name::{compact, parse_compact};
+use super::super::backup_name::{format_compact, parse_compact};
 
 const SUFFIX: &str = ".log.gz";
 const NO_CLOCK: &str = "none";
@@ -54,7 +54,7 @@ impl fmt::Display for Segment {
             return write!(
                 formatter,
                 "{first:016x}-{last:016x}-{term:x}-{}{SUFFIX}",
-                compact(to)
+                format_compact(to)
             );
         }
         write!(formatter, "{first:012x}-{:x}-", last + 1 - first)?;
@@ -65,7 +65,7 @@ impl fmt::Display for Segment {
         write!(
             formatter,
             "-{}-{:x}-{:x}-{:x}-{:x}-{:x}{SUFFIX}",
-            compact(from),
+            format_compact(from),
             to - from,
             self.until,
             self.entry_checksum,
@@ -120,7 +120,7 @@ impl Segment {
     }
 
     /// Returns this segment with its checksum, computed over `content` and the directory name `cluster`.
-    pub(crate) fn sealed(self, cluster: &str, content: &[u8]) -> Segment {
+    pub(crate) fn with_checksum(self, cluster: &str, content: &[u8]) -> Segment {
         let unsealed = Segment {
             checksum: 0,
             ..self
@@ -144,20 +144,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_both_formats_read_back_and_others_are_ignored() {
+    fn segment_names_round_trip_in_both_formats() {
         let old = "0000000000000001-0000000000001234-11-20260131T020000Z.log.gz";
         let parsed = Segment::parse(old).expect("version 2");
         assert_eq!((parsed.last, parsed.to), (0x1234, 1_769_824_800));
-        for clock in [None, Some(ClockId::of_leader(2, 1))] {
+        for clock in [None, Some(ClockId::for_leader(2, 1))] {
             let segment = Segment {
                 clock,
                 legacy_term: None,
                 ..parsed
             };
-            let sealed = segment.sealed("a-1", b"content");
+            let sealed = segment.with_checksum("a-1", b"content");
             assert_eq!(Segment::parse(&sealed.to_string()), Some(sealed));
-            assert_ne!(sealed, segment.sealed("a-2", b"content"));
-            assert_ne!(sealed, segment.sealed("a-1", b"other"));
+            assert_ne!(sealed, segment.with_checksum("a-2", b"content"));
+            assert_ne!(sealed, segment.with_checksum("a-1", b"other"));
         }
         for other in [
             "0000000000000001-0000000000001234-11-20260131T020000Z.log",

@@ -11,22 +11,22 @@ use super::super::remote::open_store;
 use super::Segment;
 use crate::encryption::{self, EncryptionError};
 use crate::host::{
-    Ownership, file_error, give_to_owner_of, parent_dir, read_secret, replace_file, sync_parent,
+    Ownership, chown_like, file_error, parent_dir, read_secret, replace_file, sync_parent,
 };
 use crate::spec::{Backup, Remote};
 use crate::store::{Object, Store};
 
 /// The directory of all logs, beside the backups.
 const DIRECTORY: &str = "log";
-const ENCRYPTED: &str = ".age";
+const ENCRYPTED_SUFFIX: &str = ".age";
 
 /// The segments of one incarnation.
-pub(crate) struct Storage<'s> {
+pub(crate) struct ArchiveStore<'s> {
     cluster: String,
-    location: Location<'s>,
+    location: ArchiveLocation<'s>,
 }
 
-enum Location<'s> {
+enum ArchiveLocation<'s> {
     Directory(PathBuf),
     Bucket(Box<Bucket<'s>>),
 }
@@ -46,13 +46,13 @@ pub(crate) fn open<'s>(
     backup: &'s Backup,
     directory: &Path,
     cluster: &str,
-) -> Result<Storage<'s>, MaintenanceError> {
+) -> Result<ArchiveStore<'s>, MaintenanceError> {
     let Some(remote) = &backup.remote else {
-        return Ok(Storage::local(directory, cluster));
+        return Ok(ArchiveStore::local(directory, cluster));
     };
-    Ok(Storage {
+    Ok(ArchiveStore {
         cluster: cluster.to_owned(),
-        location: Location::Bucket(Box::new(Bucket {
+        location: ArchiveLocation::Bucket(Box::new(Bucket {
             store: open_store(remote)?,
             prefix: format!("{}{DIRECTORY}/{cluster}/", remote.prefix),
             remote,
@@ -60,26 +60,28 @@ pub(crate) fn open<'s>(
     })
 }
 
-impl Storage<'_> {
-    pub(super) fn local(directory: &Path, cluster: &str) -> Storage<'static> {
-        Storage {
+impl ArchiveStore<'_> {
+    pub(super) fn local(directory: &Path, cluster: &str) -> ArchiveStore<'static> {
+        ArchiveStore {
             cluster: cluster.to_owned(),
-            location: Location::Directory(directory.join(DIRECTORY).join(cluster)),
+            location: ArchiveLocation::Directory(directory.join(DIRECTORY).join(cluster)),
         }
     }
 
     /// The location, to show to the operator.
-    pub(crate) fn shown(&self) -> String {
+    pub(crate) fn display_location(&self) -> String {
         match &self.location {
-            Location::Directory(path) => format!("{}/", path.display()),
-            Location::Bucket(bucket) => format!("{}/{}", bucket.store.shown(), bucket.prefix),
+            ArchiveLocation::Directory(path) => format!("{}/", path.display()),
+            ArchiveLocation::Bucket(bucket) => {
+                format!("{}/{}", bucket.store.display_url(), bucket.prefix)
+            }
         }
     }
 
     /// All segments, ordered by their entries.
     pub(crate) fn list(&self) -> Result<Vec<Segment>, MaintenanceError> {
         match &self.location {
-            Location::Directory(path) => match fs::read_dir(path) {
+            ArchiveLocation::Directory(path) => match fs::read_dir(path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
                 entries => {
                     let entries = entries.map_err(file_error("read", path.display()))?;
@@ -87,15 +89,17 @@ impl Storage<'_> {
                     Ok(parse(entries.filter_map(|entry| name(entry.ok()?))))
                 }
             },
-            Location::Bucket(bucket) => Ok(bucket.parse(&bucket.store.list(&bucket.prefix)?)),
+            ArchiveLocation::Bucket(bucket) => {
+                Ok(bucket.parse(&bucket.store.list(&bucket.prefix)?))
+            }
         }
     }
 
     /// The segments whose names sort after that of `segment`. In a bucket this is one request, not one per thousand.
     pub(crate) fn list_after(&self, segment: Segment) -> Result<Vec<Segment>, MaintenanceError> {
         let mut segments = match &self.location {
-            Location::Directory(_) => self.list()?,
-            Location::Bucket(bucket) => {
+            ArchiveLocation::Directory(_) => self.list()?,
+            ArchiveLocation::Bucket(bucket) => {
                 let key = bucket.key(segment, false);
                 bucket.parse(&bucket.store.list_after(&bucket.prefix, &key)?)
             }
@@ -111,21 +115,21 @@ impl Storage<'_> {
         segment: Segment,
         content: &[u8],
     ) -> Result<Segment, MaintenanceError> {
-        let segment = segment.sealed(&self.cluster, content);
+        let segment = segment.with_checksum(&self.cluster, content);
         match &self.location {
-            Location::Directory(path) => {
+            ArchiveLocation::Directory(path) => {
                 if !path.exists() {
                     fs::create_dir_all(path).map_err(file_error("create", path.display()))?;
                     // Root may run the archiver by hand; the unit must be able to continue.
                     let logs = parent_dir(path);
-                    give_to_owner_of(logs, parent_dir(logs))?;
+                    chown_like(logs, parent_dir(logs))?;
                     sync_parent(path)?;
                     sync_parent(logs)?;
                 }
                 let file = path.join(segment.to_string());
-                replace_file(&file, content, Ownership::of_the_folder(&file, 0o600)?)?;
+                replace_file(&file, content, Ownership::from_parent_dir(&file, 0o600)?)?;
             }
-            Location::Bucket(bucket) => bucket.put(segment, content)?,
+            ArchiveLocation::Bucket(bucket) => bucket.put(segment, content)?,
         }
         Ok(segment)
     }
@@ -133,14 +137,15 @@ impl Storage<'_> {
     /// The compressed content of a segment, verified.
     pub(crate) fn read(&self, segment: Segment) -> Result<Vec<u8>, MaintenanceError> {
         let content = match &self.location {
-            Location::Directory(path) => {
+            ArchiveLocation::Directory(path) => {
                 let path = path.join(segment.to_string());
                 Some(fs::read(&path).map_err(file_error("read", path.display()))?)
             }
-            Location::Bucket(bucket) => bucket.read(segment)?,
+            ArchiveLocation::Bucket(bucket) => bucket.read(segment)?,
         };
         let is_intact = |content: &[u8]| {
-            segment.legacy_term.is_some() || segment.sealed(&self.cluster, content) == segment
+            segment.legacy_term.is_some()
+                || segment.with_checksum(&self.cluster, content) == segment
         };
         let problem = match content {
             Some(content) if is_intact(&content) => return Ok(content),
@@ -150,21 +155,21 @@ impl Storage<'_> {
             }
             None => "was removed meanwhile; run the command again",
         };
-        let text = format!("{}{segment} {problem}", self.shown());
+        let text = format!("{}{segment} {problem}", self.display_location());
         Err(MaintenanceError::Refused(text))
     }
 
     /// Removes a segment; does nothing if it does not exist.
     pub(crate) fn remove(&self, segment: Segment) -> Result<(), MaintenanceError> {
         match &self.location {
-            Location::Directory(path) => {
+            ArchiveLocation::Directory(path) => {
                 let path = path.join(segment.to_string());
                 match fs::remove_file(&path) {
                     Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
                     removed => Ok(removed.map_err(file_error("remove", path.display()))?),
                 }
             }
-            Location::Bucket(bucket) => match bucket.find(segment)? {
+            ArchiveLocation::Bucket(bucket) => match bucket.find(segment)? {
                 Some((key, _)) => Ok(bucket.store.remove(&key)?),
                 None => Ok(()),
             },
@@ -181,7 +186,7 @@ fn parse(names: impl Iterator<Item = impl AsRef<str>>) -> Vec<Segment> {
 
 impl Bucket<'_> {
     fn key(&self, segment: Segment, is_encrypted: bool) -> String {
-        let suffix = if is_encrypted { ENCRYPTED } else { "" };
+        let suffix = if is_encrypted { ENCRYPTED_SUFFIX } else { "" };
         format!("{}{segment}{suffix}", self.prefix)
     }
 
@@ -193,7 +198,7 @@ impl Bucket<'_> {
         let names = objects
             .iter()
             .filter_map(|it| it.key.strip_prefix(&self.prefix));
-        parse(names.map(|name| name.strip_suffix(ENCRYPTED).unwrap_or(name)))
+        parse(names.map(|name| name.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(name)))
     }
 
     /// The key of a segment, and whether it is encrypted: the recipients may have been set or removed since.
@@ -209,12 +214,12 @@ impl Bucket<'_> {
 
     fn put(&self, segment: Segment, content: &[u8]) -> Result<(), MaintenanceError> {
         let content = if self.encrypts() {
-            let sealed = encryption::encrypt(&self.remote.encrypt_to, Vec::new());
-            let sealed = sealed.and_then(|mut writer| {
+            let encrypted = encryption::encrypt(&self.remote.encrypt_to, Vec::new());
+            let encrypted = encrypted.and_then(|mut writer| {
                 writer.write_all(content)?;
                 writer.finish()
             });
-            sealed.map_err(|error| EncryptionError::NotEncrypted(error.to_string()))?
+            encrypted.map_err(|error| EncryptionError::EncryptFailed(error.to_string()))?
         } else {
             content.to_vec()
         };
@@ -238,7 +243,7 @@ impl Bucket<'_> {
         let identity = read_secret(identity.ok_or(EncryptionError::IdentityMissing)?)?;
         let mut plain = Vec::new();
         let read = encryption::decrypt(&content[..], &identity)?.read_to_end(&mut plain);
-        read.map_err(|error| EncryptionError::NotDecrypted(error.to_string()))?;
+        read.map_err(|error| EncryptionError::DecryptFailed(error.to_string()))?;
         Ok(Some(plain))
     }
 }

@@ -4,16 +4,16 @@ use std::io::Write;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use moment::timeline::{ClockId, Reading};
+use moment::timeline::{ClockId, ClockReading};
 use prost::Message;
 use proto::holdfastpb::{PastLogResponse, PastMoment};
 
 use super::super::MaintenanceError;
-use super::{Segment, Storage};
+use super::{ArchiveStore, Segment};
 
 /// Appends segments to a chain.
-pub(crate) struct Writer<'s> {
-    storage: &'s Storage<'s>,
+pub(crate) struct SegmentWriter<'s> {
+    storage: &'s ArchiveStore<'s>,
     /// The last segment that was stored.
     head: Segment,
     /// The next one, without its checksum.
@@ -21,13 +21,13 @@ pub(crate) struct Writer<'s> {
     content: Vec<u8>,
     /// Whether `open` has requests, and so times of its own.
     has_requests: bool,
-    /// The checksums of the segments that were stored since [`Writer::take_stored`].
+    /// The checksums of the segments that were stored since [`SegmentWriter::take_stored`].
     stored: Vec<u64>,
 }
 
-impl<'s> Writer<'s> {
-    pub(crate) fn after(storage: &'s Storage<'s>, head: Segment) -> Writer<'s> {
-        Writer {
+impl<'s> SegmentWriter<'s> {
+    pub(crate) fn after(storage: &'s ArchiveStore<'s>, head: Segment) -> SegmentWriter<'s> {
+        SegmentWriter {
             storage,
             head,
             open: Segment {
@@ -46,18 +46,18 @@ impl<'s> Writer<'s> {
     ///
     /// # Errors
     /// When its first segment cannot be stored.
-    pub(crate) fn begin(
-        storage: &'s Storage<'s>,
+    pub(crate) fn start_chain(
+        storage: &'s ArchiveStore<'s>,
         index: u64,
         time: u64,
-    ) -> Result<Writer<'s>, MaintenanceError> {
+    ) -> Result<SegmentWriter<'s>, MaintenanceError> {
         let before = Segment {
             last: index,
             clock: Some(ClockId::LOCAL),
             to: time,
             ..Segment::default()
         };
-        let mut writer = Writer::after(storage, before);
+        let mut writer = SegmentWriter::after(storage, before);
         writer.seal()?;
         Ok(writer)
     }
@@ -74,10 +74,10 @@ impl<'s> Writer<'s> {
     ///
     /// # Errors
     /// When a segment cannot be stored. The writer must then be discarded.
-    pub(crate) fn take(&mut self, mut message: PastLogResponse) -> Result<(), MaintenanceError> {
+    pub(crate) fn push(&mut self, mut message: PastLogResponse) -> Result<(), MaintenanceError> {
         for moment in std::mem::take(&mut message.moments) {
             let time = reading(&moment);
-            let last = self.open.clock.map(|clock| Reading {
+            let last = self.open.clock.map(|clock| ClockReading {
                 clock,
                 second: self.open.to,
             });
@@ -118,7 +118,7 @@ impl<'s> Writer<'s> {
         self.open.last > self.head.last
     }
 
-    pub(crate) fn waiting_bytes(&self) -> usize {
+    pub(crate) fn buffered_bytes(&self) -> usize {
         self.content.len()
     }
 
@@ -126,7 +126,7 @@ impl<'s> Writer<'s> {
     ///
     /// # Errors
     /// When the segment cannot be stored. The writer must then be discarded.
-    pub(crate) fn store(&mut self) -> Result<(), MaintenanceError> {
+    pub(crate) fn flush(&mut self) -> Result<(), MaintenanceError> {
         if self.has_entries() || self.open.until != self.head.until {
             self.seal()?;
         }
@@ -143,16 +143,16 @@ impl<'s> Writer<'s> {
         let segment = self.storage.put(self.open, &compressed)?;
         let mut stored = self.take_stored();
         stored.push(segment.checksum);
-        *self = Writer {
+        *self = SegmentWriter {
             stored,
-            ..Writer::after(self.storage, segment)
+            ..SegmentWriter::after(self.storage, segment)
         };
         Ok(())
     }
 }
 
-fn reading(moment: &PastMoment) -> Option<Reading> {
-    (moment.second > 0).then_some(Reading {
+fn reading(moment: &PastMoment) -> Option<ClockReading> {
+    (moment.second > 0).then_some(ClockReading {
         clock: ClockId(moment.clock),
         second: moment.second.cast_unsigned(),
     })
@@ -176,7 +176,7 @@ fn split_off_up_to(message: &mut PastLogResponse, index: u64) -> PastLogResponse
 mod tests {
     use proto::holdfastpb::PastEntry;
 
-    use super::super::Chain;
+    use super::super::SegmentChain;
     use super::*;
 
     /// Entries from `first` on, with the steps of their clock and their second; second 0 for none.
@@ -193,23 +193,23 @@ mod tests {
             message.moments.push(PastMoment {
                 second,
                 after_index: index - 1,
-                clock: ClockId::of_leader(2, steps).0,
+                clock: ClockId::for_leader(2, steps).0,
             });
         }
         message
     }
 
     #[test]
-    fn the_names_show_idle_time_clock_steps_and_entries_without_a_time() {
+    fn segments_record_idle_time_clock_steps_and_untimed_entries() {
         let directory = tempfile::tempdir().expect("a directory");
-        let storage = Storage::local(directory.path(), "c-1");
-        let mut writer = Writer::begin(&storage, 4, 100).expect("stored");
+        let storage = ArchiveStore::local(directory.path(), "c-1");
+        let mut writer = SegmentWriter::start_chain(&storage, 4, 100).expect("stored");
         let mut spans_after = |message| {
             writer
-                .take(message)
-                .and_then(|()| writer.store())
+                .push(message)
+                .and_then(|()| writer.flush())
                 .expect("stored");
-            let chains = Chain::all(&storage.list().expect("listed"));
+            let chains = SegmentChain::all(&storage.list().expect("listed"));
             assert_eq!(chains.len(), 1);
             chains[0].spans()
         };

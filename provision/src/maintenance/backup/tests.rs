@@ -17,19 +17,19 @@ use tonic::{Request, Response, Status};
 
 use super::*;
 use crate::host::server_tool_built as built;
-use crate::member::Address;
+use crate::member::MemberAddress;
 
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A member whose snapshot consists of these chunks; with `aborts`, an error replaces the last one.
 #[derive(Clone)]
-struct Member {
-    pieces: Vec<Bytes>,
-    breaks_off: bool,
+struct MockMember {
+    chunks: Vec<Bytes>,
+    aborts: bool,
 }
 
 #[tonic::async_trait]
-impl Maintenance for Member {
+impl Maintenance for MockMember {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         Ok(Response::new(StatusResponse {
             header: Some(ResponseHeader {
@@ -51,21 +51,21 @@ impl Maintenance for Member {
         &self,
         _: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let mut left: u64 = self.pieces.iter().map(|piece| piece.len() as u64).sum();
-        let mut answers: Vec<Result<SnapshotResponse, Status>> = Vec::new();
-        for piece in &self.pieces {
-            left -= piece.len() as u64;
-            answers.push(Ok(SnapshotResponse {
+        let mut left: u64 = self.chunks.iter().map(|chunk| chunk.len() as u64).sum();
+        let mut responses: Vec<Result<SnapshotResponse, Status>> = Vec::new();
+        for chunk in &self.chunks {
+            left -= chunk.len() as u64;
+            responses.push(Ok(SnapshotResponse {
                 remaining_bytes: left,
-                blob: piece.clone(),
+                blob: chunk.clone(),
                 ..Default::default()
             }));
         }
-        if self.breaks_off {
-            answers.pop();
-            answers.push(Err(Status::unavailable("the member is going down")));
+        if self.aborts {
+            responses.pop();
+            responses.push(Err(Status::unavailable("the member is going down")));
         }
-        Ok(Response::new(Box::pin(tokio_stream::iter(answers))))
+        Ok(Response::new(Box::pin(tokio_stream::iter(responses))))
     }
 
     async fn alarm(&self, _: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
@@ -103,7 +103,7 @@ impl Maintenance for Member {
 }
 
 /// Serves on a free port until the test process exits.
-fn serve(member: Member) -> Client {
+fn serve(member: MockMember) -> MemberClient {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("listen");
     let address: SocketAddr = listener.local_addr().expect("address");
     listener.set_nonblocking(true).expect("nonblocking");
@@ -125,11 +125,11 @@ fn serve(member: Member) -> Client {
         });
     });
     let url = format!("http://{address}").parse().expect("url");
-    Client::connect(&Address { url, tls: None }).expect("connect")
+    MemberClient::connect(&MemberAddress { url, tls: None }).expect("connect")
 }
 
 /// A database of one page in three chunks, with the hash split between the last two.
-fn whole() -> Vec<Bytes> {
+fn valid_chunks() -> Vec<Bytes> {
     let page = vec![7; 4096];
     let mut all = page.clone();
     all.extend_from_slice(&Sha256::digest(&page));
@@ -138,43 +138,43 @@ fn whole() -> Vec<Bytes> {
         .to_vec()
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let mut names = file_names(folder).expect("folder");
+fn names(dir: &Path) -> Vec<String> {
+    let mut names = file_names(dir).expect("folder");
     names.sort();
     names
 }
 
-fn create_in(folder: &Path, client: &mut Client) -> MaintenanceError {
+fn create_in(dir: &Path, client: &mut MemberClient) -> MaintenanceError {
     let tool = built();
-    let making = Making {
+    let options = BackupOptions {
         incarnations: &[],
-        folder,
+        dir,
         tool: &tool,
         config: "schema = 1\n",
-        deadline: Deadline::within(LIMIT),
-        bar: &crate::progress::Bar::new("test", false),
+        deadline: Deadline::within(TIMEOUT),
+        bar: &crate::progress::ProgressLine::new("test", false),
     };
-    create(client, &making).expect_err("no backup")
+    create(client, &options).expect_err("no backup")
 }
 
 /// A backup that was never verified.
-fn plant(folder: &Path, name: &str) {
-    std::fs::create_dir(folder.join(name)).expect("folder");
-    std::fs::write(folder.join(name).join(SNAPSHOT), "x").expect("file");
+fn write_unverified(dir: &Path, name: &str) {
+    std::fs::create_dir(dir.join(name)).expect("folder");
+    std::fs::write(dir.join(name).join(SNAPSHOT), "x").expect("file");
 }
 
 /// A backup that counts as verified according to its metadata.
-fn plant_noted(folder: &Path, name: &str) {
-    plant_of("c", folder, name);
+fn write_verified(dir: &Path, name: &str) {
+    write_verified_for("c", dir, name);
 }
 
-fn plant_of(cluster: &str, folder: &Path, name: &str) {
-    plant(folder, name);
-    write_beside(&folder.join(name), &meta(cluster, name), "").expect("notes");
+fn write_verified_for(cluster: &str, dir: &Path, name: &str) {
+    write_unverified(dir, name);
+    write_sidecar_files(&dir.join(name), &meta(cluster, name), "").expect("notes");
 }
 
-pub(in super::super) fn meta(cluster: &str, name: &str) -> Meta {
-    Meta {
+pub(in super::super) fn meta(cluster: &str, name: &str) -> BackupMeta {
+    BackupMeta {
         schema: META_SCHEMA,
         name: name.to_owned(),
         time: String::new(),
@@ -202,10 +202,10 @@ pub(in super::super) fn meta(cluster: &str, name: &str) -> Meta {
 }
 
 #[test]
-fn a_snapshot_that_is_not_whole_leaves_only_the_old_backups() {
-    let mut flipped = whole().concat();
+fn invalid_snapshot_leaves_only_old_backups() {
+    let mut flipped = valid_chunks().concat();
     flipped[100] ^= 1;
-    let cut = whole().concat()[..4096 - 512].to_vec();
+    let cut = valid_chunks().concat()[..4096 - 512].to_vec();
     let cases = [
         (vec![Bytes::from(flipped)], false, "its trailer has"),
         (
@@ -214,54 +214,54 @@ fn a_snapshot_that_is_not_whole_leaves_only_the_old_backups() {
             "not a multiple of the page size",
         ),
         (Vec::new(), false, "0 bytes"),
-        (whole(), true, "going down"),
+        (valid_chunks(), true, "going down"),
         // The hash is right, but no server could start with this content.
-        (whole(), false, "snapshot status"),
+        (valid_chunks(), false, "snapshot status"),
     ];
-    for (pieces, breaks_off, expected) in cases {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        plant(folder.path(), "holdfast-20260101T000000Z-r1");
-        let before = names(folder.path());
-        let mut client = serve(Member { pieces, breaks_off });
-        let error = create_in(folder.path(), &mut client).to_string();
+    for (chunks, aborts, expected) in cases {
+        let dir = tempfile::tempdir().expect("temporary folder");
+        write_unverified(dir.path(), "holdfast-20260101T000000Z-r1");
+        let before = names(dir.path());
+        let mut client = serve(MockMember { chunks, aborts });
+        let error = create_in(dir.path(), &mut client).to_string();
         assert!(error.contains(expected), "wanted {expected:?}: {error}");
-        assert_eq!(names(folder.path()), before, "{expected}");
+        assert_eq!(names(dir.path()), before, "{expected}");
     }
 }
 
 #[test]
-fn parts_of_a_run_that_was_cut_off_go_and_strangers_stay() {
-    let folder = tempfile::tempdir().expect("temporary folder");
+fn cleanup_removes_only_our_partial_backups() {
+    let dir = tempfile::tempdir().expect("temporary folder");
     for name in [
         "holdfast-20260101T000000Z-r1.part",
         "notes.part",
         "holdfast-20260102T000000Z-r2",
     ] {
-        plant(folder.path(), name);
+        write_unverified(dir.path(), name);
     }
-    remove_leftovers(folder.path()).expect("removed");
+    remove_leftovers(dir.path()).expect("removed");
     assert_eq!(
-        names(folder.path()),
+        names(dir.path()),
         ["holdfast-20260102T000000Z-r2", "notes.part"]
     );
 }
 
 #[test]
-fn a_cluster_founded_by_mistake_does_not_cost_the_last_backup_of_the_right_one() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let folder = folder.path();
+fn pruning_keeps_last_backup_of_previous_cluster() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = dir.path();
     let now = clock::unix_seconds();
     let made = |cluster: &str, seconds_ago: u64| {
         let name = BackupName {
             unix_seconds: now - seconds_ago,
             revision: 1,
         };
-        plant_of(cluster, folder, &name.to_string());
+        write_verified_for(cluster, dir, &name.to_string());
         name.to_string()
     };
     let (older, last) = (made("right", 400), made("right", 300));
     let (first, newest) = (made("mistake", 200), made("mistake", 100));
-    let (of_old_times, alone) = (
+    let (expired, keep_none) = (
         made("long gone", 90 * 24 * 3600),
         Retention {
             hourly: 0,
@@ -269,36 +269,36 @@ fn a_cluster_founded_by_mistake_does_not_cost_the_last_backup_of_the_right_one()
             weekly: 0,
         },
     );
-    let mut gone = prune(folder, alone, &BTreeSet::new(), false).expect("prune");
-    gone.sort();
-    assert_eq!(gone, [of_old_times, older, first]);
-    assert_eq!(names(folder), [last, newest]);
+    let mut removed = prune(dir, keep_none, &BTreeSet::new(), false).expect("prune");
+    removed.sort();
+    assert_eq!(removed, [expired, older, first]);
+    assert_eq!(names(dir), [last, newest]);
 }
 
 #[test]
-fn pruning_keeps_the_newest_that_counts_and_what_is_not_ours() {
-    let folder = tempfile::tempdir().expect("temporary folder");
-    let folder = folder.path();
+fn pruning_keeps_newest_valid_and_foreign_dirs() {
+    let dir = tempfile::tempdir().expect("temporary folder");
+    let dir = dir.path();
     for day in 1..=3 {
-        plant_noted(folder, &format!("holdfast-2026010{day}T000000Z-r{day}"));
+        write_verified(dir, &format!("holdfast-2026010{day}T000000Z-r{day}"));
     }
-    plant(folder, "holdfast-20260104T000000Z-r4");
-    plant(folder, "other-20260101T000000Z-r1");
+    write_unverified(dir, "holdfast-20260104T000000Z-r4");
+    write_unverified(dir, "other-20260101T000000Z-r1");
     let retention = |daily| Retention {
         hourly: 0,
         daily,
         weekly: 0,
     };
-    let named = prune(folder, retention(2), &BTreeSet::new(), true).expect("dry run");
+    let named = prune(dir, retention(2), &BTreeSet::new(), true).expect("dry run");
     assert_eq!(named, ["holdfast-20260101T000000Z-r1"]);
-    assert_eq!(names(folder).len(), 5);
+    assert_eq!(names(dir).len(), 5);
     assert_eq!(
-        prune(folder, retention(2), &BTreeSet::new(), false).expect("prune"),
+        prune(dir, retention(2), &BTreeSet::new(), false).expect("prune"),
         named
     );
-    prune(folder, retention(0), &BTreeSet::new(), false).expect("prune");
+    prune(dir, retention(0), &BTreeSet::new(), false).expect("prune");
     assert_eq!(
-        names(folder),
+        names(dir),
         [
             "holdfast-20260103T000000Z-r3",
             "holdfast-20260104T000000Z-r4",
@@ -306,16 +306,16 @@ fn pruning_keeps_the_newest_that_counts_and_what_is_not_ours() {
         ]
     );
     // Once the third is damaged, no backup counts, and none is removed.
-    let damaged = folder.join("holdfast-20260103T000000Z-r3").join(DAMAGED);
+    let damaged = dir.join("holdfast-20260103T000000Z-r3").join(DAMAGED);
     std::fs::write(damaged, "").expect("mark");
     assert!(
-        list(folder)
+        list(dir)
             .expect("list")
             .iter()
             .all(|backup| !backup.verified)
     );
     assert_eq!(
-        prune(folder, retention(0), &BTreeSet::new(), false).expect("prune"),
+        prune(dir, retention(0), &BTreeSet::new(), false).expect("prune"),
         Vec::<String>::new()
     );
 }

@@ -8,7 +8,7 @@ use crate::host::{Ownership, replace_file};
 use crate::member::LogPosition;
 
 /// In the directory of the maintenance state.
-const RECORD: &str = "incarnations.json";
+const INCARNATIONS_FILE: &str = "incarnations.json";
 /// Older ones are still found through the backups of their successors.
 const RECORDED_MAX: usize = 16;
 
@@ -25,12 +25,12 @@ pub(crate) struct HostIdentity {
 
 impl HostIdentity {
     /// `position` is that of the member, if it responds.
-    pub(crate) fn of(position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
+    pub(crate) fn new(position: Option<&LogPosition>, data: &Path, state: &Path) -> HostIdentity {
         // The server's file begins with the number.
         let stored = std::fs::read_to_string(data.join("member/incarnation")).unwrap_or_default();
         let stored = u64::from_str_radix(stored.split(' ').next().unwrap_or_default(), 16);
         HostIdentity {
-            running: position.map(LogPosition::filed_under),
+            running: position.map(LogPosition::storage_key),
             incarnation: match position {
                 Some(position) => position.incarnation,
                 None => stored.ok().filter(|incarnation| *incarnation != 0),
@@ -42,7 +42,7 @@ impl HostIdentity {
 
 /// The incarnations that this host has been part of. Without the record, fewer backups are chosen unasked.
 pub(crate) fn recorded_incarnations(state: &Path) -> Vec<String> {
-    read_history(&state.join(RECORD))
+    read_history(&state.join(INCARNATIONS_FILE))
         .ok()
         .flatten()
         .unwrap_or_default()
@@ -56,11 +56,11 @@ pub(crate) fn record_incarnation(state: &Path, id: &str) -> Result<(), Maintenan
     }
     ids.push(id.to_owned());
     let ids = &ids[ids.len().saturating_sub(RECORDED_MAX)..];
-    let path = state.join(RECORD);
+    let path = state.join(INCARNATIONS_FILE);
     let text = serde_json::to_vec(ids).expect("strings serialize");
     Ok(replace_file(
         &path,
         &text,
-        Ownership::of_the_folder(&path, 0o640)?,
+        Ownership::from_parent_dir(&path, 0o640)?,
     )?)
 }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashSet};
 use std::ops::RangeInclusive;
 
-use super::super::archive::{Chain, Segment};
-use super::super::{Meta, RemoteInfo};
+use super::super::archive::{Segment, SegmentChain};
+use super::super::{BackupMeta, RemoteBackupInfo};
 use super::OVERLAP_MAX;
 
 /// By how many seconds a member may have been behind when an earlier release saved its snapshot.
@@ -14,10 +14,10 @@ const AHEAD_MAX: u64 = 5;
 
 /// A verified backup.
 #[derive(Clone, Debug)]
-pub(crate) struct Base {
-    pub(crate) meta: Meta,
+pub(crate) struct BaseBackup {
+    pub(crate) meta: BackupMeta,
     /// `None` if it is on this host.
-    pub(crate) remote: Option<RemoteInfo>,
+    pub(crate) remote: Option<RemoteBackupInfo>,
 }
 
 /// A cluster from one bootstrap, restore or forced new cluster to the next.
@@ -26,9 +26,9 @@ pub(crate) struct Incarnation {
     /// Its storage key.
     pub(crate) id: String,
     /// The oldest first, after those from the future; of two copies, the local one last.
-    pub(crate) bases: Vec<Base>,
+    pub(crate) bases: Vec<BaseBackup>,
     /// The newest last.
-    pub(crate) chains: Vec<Chain>,
+    pub(crate) chains: Vec<SegmentChain>,
     /// When the next one of its lineage began. Later times belong to that one.
     pub(crate) replaced_at: Option<u64>,
     /// The last second that is not in the future.
@@ -37,9 +37,9 @@ pub(crate) struct Incarnation {
 
 /// A backup, and the segments to apply to it.
 #[derive(Clone, Debug)]
-pub(crate) struct Route<'a> {
+pub(crate) struct RestorePlan<'a> {
     pub(crate) id: &'a str,
-    pub(crate) base: &'a Base,
+    pub(crate) base: &'a BaseBackup,
     /// Ordered by their entries.
     pub(crate) segments: Vec<Segment>,
     /// Other segments with some of the same entries. The replay refuses if they differ.
@@ -52,7 +52,12 @@ pub(super) fn start_of(incarnation: u64) -> u64 {
 }
 
 impl Incarnation {
-    pub(super) fn new(id: &str, mut bases: Vec<Base>, chains: Vec<Chain>, now: u64) -> Incarnation {
+    pub(super) fn new(
+        id: &str,
+        mut bases: Vec<BaseBackup>,
+        chains: Vec<SegmentChain>,
+        now: u64,
+    ) -> Incarnation {
         let horizon = now + AHEAD_MAX;
         bases.sort_by_key(|base| {
             let time = base.meta.usable_from();
@@ -86,22 +91,23 @@ impl Incarnation {
         times.all(|time| time <= second.saturating_add(OVERLAP_MAX) || time > self.horizon)
     }
 
-    pub(super) fn newest_backup(&self) -> Option<&Base> {
+    pub(super) fn newest_backup(&self) -> Option<&BaseBackup> {
         let until = self.replaced_at.unwrap_or(u64::MAX);
-        let is_own = |base: &&Base| self.has_ended_by(until) || base.meta.unix_seconds() <= until;
+        let is_own =
+            |base: &&BaseBackup| self.has_ended_by(until) || base.meta.unix_seconds() <= until;
         self.bases.iter().rfind(is_own)
     }
 
     /// The backups that a chain continues, each with the position of the first segment that it needs.
-    pub(crate) fn bases_of(&self, chain: &Chain) -> Vec<(&Base, usize)> {
-        let position = |meta: &Meta| chain.after_backup(meta.log_index?, meta.usable_from());
+    pub(crate) fn bases_of(&self, chain: &SegmentChain) -> Vec<(&BaseBackup, usize)> {
+        let position = |meta: &BackupMeta| chain.after_backup(meta.log_index?, meta.usable_from());
         let bases = self.bases.iter().filter(|base| !contradicts(base, chain));
         bases
             .filter_map(|base| Some((base, position(&base.meta)?)))
             .collect()
     }
 
-    fn spans_of(&self, chain: &Chain) -> Vec<RangeInclusive<u64>> {
+    fn spans_of(&self, chain: &SegmentChain) -> Vec<RangeInclusive<u64>> {
         let bases = self.bases_of(chain).into_iter();
         let Some(first) = bases.map(|(base, _)| base.meta.usable_from()).min() else {
             return Vec::new();
@@ -125,25 +131,26 @@ impl Incarnation {
         moment::timeline::merge(self.chains.iter().flat_map(|chain| self.spans_of(chain)))
     }
 
-    pub(crate) fn route(&self, second: u64) -> Option<Route<'_>> {
-        let covers = |chain: &&Chain| self.spans_of(chain).iter().any(|it| it.contains(&second));
+    pub(crate) fn restore_plan(&self, second: u64) -> Option<RestorePlan<'_>> {
+        let covers =
+            |chain: &&SegmentChain| self.spans_of(chain).iter().any(|it| it.contains(&second));
         let chain = self.chains.iter().rfind(covers)?;
         let last = chain.locate(second)?;
         let mut bases = self.bases_of(chain).into_iter();
         let (base, first) =
             bases.rfind(|(base, at)| base.meta.usable_from() <= second && *at <= last)?;
-        Some(self.route_through(base, chain, first..=last))
+        Some(self.plan_from(base, chain, first..=last))
     }
 
     /// `None` without a backup; an error if the newest archived changes cannot be reached.
-    pub(super) fn route_to_end(&self) -> Option<Result<Route<'_>, &'static str>> {
+    pub(super) fn plan_to_end(&self) -> Option<Result<RestorePlan<'_>, &'static str>> {
         let backup = self.newest_backup()?;
         if self.replaced_at.is_some_and(|at| !self.has_ended_by(at)) {
             return Some(Err(
                 "the cluster that this one was copied from has run on since",
             ));
         }
-        let backup_alone = Route {
+        let backup_alone = RestorePlan {
             id: &self.id,
             base: backup,
             segments: Vec::new(),
@@ -162,7 +169,7 @@ impl Incarnation {
                 Err("two copies of a data directory have written to the archive")
             }
             Some((base, first)) => {
-                Ok(self.route_through(base, chain, first..=chain.segments().len() - 1))
+                Ok(self.plan_from(base, chain, first..=chain.segments().len() - 1))
             }
             None => Err("segments are missing between the last backup and the end of the archive"),
         })
@@ -170,12 +177,12 @@ impl Incarnation {
 
     /// Whether the log archive has anything from this second or a later one.
     pub(crate) fn has_log_from(&self, second: u64) -> bool {
-        let is_later = |chain: &Chain| (second..=self.horizon).contains(&chain.head().end());
+        let is_later = |chain: &SegmentChain| (second..=self.horizon).contains(&chain.head().end());
         self.chains.iter().any(is_later)
     }
 
     /// The plan that covers as many changes between two times as a single chain has, using the newest such chain.
-    pub(crate) fn route_between(&self, since: u64, until: u64) -> Option<Route<'_>> {
+    pub(crate) fn plan_between(&self, since: u64, until: u64) -> Option<RestorePlan<'_>> {
         self.chains.iter().rev().find_map(|chain| {
             let bases = self.bases_of(chain);
             let oldest = bases
@@ -186,20 +193,20 @@ impl Incarnation {
                 .rfind(|(base, _)| base.meta.usable_from() <= since);
             let (base, first) = *before.unwrap_or(oldest);
             let last = chain.locate(until).unwrap_or(chain.segments().len() - 1);
-            (first <= last).then(|| self.route_through(base, chain, first..=last))
+            (first <= last).then(|| self.plan_from(base, chain, first..=last))
         })
     }
 
-    fn route_through<'a>(
+    fn plan_from<'a>(
         &'a self,
-        base: &'a Base,
-        chain: &Chain,
+        base: &'a BaseBackup,
+        chain: &SegmentChain,
         positions: RangeInclusive<usize>,
-    ) -> Route<'a> {
+    ) -> RestorePlan<'a> {
         let segments = &chain.segments()[positions];
         let last = segments[segments.len() - 1];
         // After a rollback, chains have the same indexes at different times. Only copies have them at the same time.
-        let is_concurrent = |other: &&Chain| {
+        let is_concurrent = |other: &&SegmentChain| {
             !std::ptr::eq(*other, chain)
                 && other.segments()[0].end() < last.end()
                 && other.head().end() > base.meta.usable_from().max(chain.segments()[0].end())
@@ -208,10 +215,10 @@ impl Incarnation {
             .chains
             .iter()
             .filter(is_concurrent)
-            .flat_map(Chain::segments);
+            .flat_map(SegmentChain::segments);
         let index = base.meta.log_index.unwrap_or(0);
         let overlaps = |it: &&Segment| it.last > index && it.first <= it.last.min(last.last);
-        Route {
+        RestorePlan {
             id: &self.id,
             base,
             segments: segments.to_vec(),
@@ -224,7 +231,7 @@ impl Incarnation {
     }
 
     /// The backup with which a chain restores everything from the second `since` on, as far as it can.
-    fn first_needed(&self, chain: &Chain, since: u64) -> Option<(&Base, usize)> {
+    fn first_needed(&self, chain: &SegmentChain, since: u64) -> Option<(&BaseBackup, usize)> {
         let bases = self.bases_of(chain);
         let before = bases
             .iter()
@@ -269,7 +276,7 @@ impl Incarnation {
 
 /// Whether a chain has entries after a backup that were made before it. Format version 2 filed two restores of one backup
 /// under one name, and continued the log of the first with that of the second.
-fn contradicts(base: &Base, chain: &Chain) -> bool {
+fn contradicts(base: &BaseBackup, chain: &SegmentChain) -> bool {
     let Some(index) = base.meta.log_index.filter(|_| chain.is_legacy()) else {
         return false;
     };

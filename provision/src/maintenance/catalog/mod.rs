@@ -14,18 +14,18 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 
 pub(crate) use host::{HostIdentity, record_incarnation, recorded_incarnations};
-pub(crate) use incarnation::{Base, Incarnation, Route};
+pub(crate) use incarnation::{BaseBackup, Incarnation, RestorePlan};
 
-use super::archive::{self, Chain, Storage};
+use super::archive::{self, ArchiveStore, SegmentChain};
 use super::{BackupInfo, MaintenanceError, RemoteBackups};
-use crate::progress::Bar;
+use crate::progress::ProgressLine;
 use crate::spec::Backup;
 
 /// How long an incarnation may seem to outlive the start of its successor, in seconds: clocks differ.
 const OVERLAP_MAX: u64 = 60;
 
 /// Where backups and log are stored: a directory, and optionally a bucket.
-pub(crate) struct Repository<'a> {
+pub(crate) struct BackupRepository<'a> {
     settings: &'a Backup,
     pub(crate) directory: &'a Path,
     pub(crate) remote: Option<RemoteBackups<'a>>,
@@ -39,15 +39,15 @@ pub(crate) struct Lineage {
     pub(crate) incarnations: Vec<Incarnation>,
 }
 
-impl<'a> Repository<'a> {
+impl<'a> BackupRepository<'a> {
     /// Lists the directory, and reads the credentials of the bucket.
     pub(crate) fn open(
         settings: &'a Backup,
         directory: &'a Path,
-        bar: Bar,
-    ) -> Result<Repository<'a>, MaintenanceError> {
+        bar: ProgressLine,
+    ) -> Result<BackupRepository<'a>, MaintenanceError> {
         let remote = settings.remote.as_ref();
-        Ok(Repository {
+        Ok(BackupRepository {
             settings,
             directory,
             remote: remote.map(|it| RemoteBackups::open(it, bar)).transpose()?,
@@ -59,13 +59,13 @@ impl<'a> Repository<'a> {
         })
     }
 
-    pub(crate) fn storage(&self, id: &str) -> Result<Storage<'a>, MaintenanceError> {
+    pub(crate) fn storage(&self, id: &str) -> Result<ArchiveStore<'a>, MaintenanceError> {
         archive::open(self.settings, self.directory, id)
     }
 
     fn local_ids(&self) -> impl Iterator<Item = String> {
         let backups = self.local.iter().filter_map(BackupInfo::verified_meta);
-        backups.map(super::Meta::filed_under)
+        backups.map(super::BackupMeta::storage_key)
     }
 
     /// The incarnations that have backups here.
@@ -82,19 +82,19 @@ impl<'a> Repository<'a> {
         let remote = remote
             .filter(|backup| backup.verified)
             .filter_map(|backup| {
-                Some(Base {
+                Some(BaseBackup {
                     meta: backup.meta.clone()?,
                     remote: Some(backup),
                 })
             });
         let local = self.local.iter().filter_map(BackupInfo::verified_meta);
         let local = local
-            .filter(|meta| meta.filed_under() == id)
-            .map(|meta| Base {
+            .filter(|meta| meta.storage_key() == id)
+            .map(|meta| BaseBackup {
                 meta: meta.clone(),
                 remote: None,
             });
-        let chains = Chain::all(&self.storage(id)?.list()?);
+        let chains = SegmentChain::all(&self.storage(id)?.list()?);
         Ok(Incarnation::new(
             id,
             remote.chain(local).collect(),
@@ -116,14 +116,14 @@ impl<'a> Repository<'a> {
         };
         let ids = self.local_ids().chain(host.recorded.iter().cloned());
         let incarnations = self.with_predecessors(ids.chain(current.clone()).collect())?;
-        let began = host.incarnation.map(incarnation::start_of);
-        Ok(Lineage::of(incarnations, current.as_deref(), began))
+        let started_at = host.incarnation.map(incarnation::start_of);
+        Ok(Lineage::new(incarnations, current.as_deref(), started_at))
     }
 
     /// An incarnation that the operator has named, and those that it has replaced.
     pub(crate) fn lineage_of(&self, id: &str) -> Result<Lineage, MaintenanceError> {
         let incarnations = self.with_predecessors(vec![id.to_owned()])?;
-        Ok(Lineage::of(incarnations, Some(id), None))
+        Ok(Lineage::new(incarnations, Some(id), None))
     }
 
     fn with_predecessors(
@@ -170,14 +170,14 @@ fn not_replaced(mut all: Vec<Incarnation>) -> Vec<Incarnation> {
 
 impl Lineage {
     /// `started_at` is the start of the host's current incarnation, which may have no files yet.
-    fn of(
+    fn new(
         mut incarnations: Vec<Incarnation>,
         current: Option<&str>,
-        began: Option<u64>,
+        started_at: Option<u64>,
     ) -> Lineage {
         let is_current = |it: &Incarnation| Some(it.id.as_str()) == current;
         incarnations.sort_by_key(|it| (is_current(it), it.start()));
-        let mut next = began.filter(|_| current.is_none());
+        let mut next = started_at.filter(|_| current.is_none());
         for incarnation in incarnations.iter_mut().rev() {
             incarnation.replaced_at = next;
             next = Some(incarnation.start())
@@ -192,7 +192,7 @@ impl Lineage {
     }
 
     /// Keeps only the backups for which `keep` returns true.
-    pub(crate) fn retain_bases(&mut self, keep: impl Fn(&Base) -> bool) {
+    pub(crate) fn retain_bases(&mut self, keep: impl Fn(&BaseBackup) -> bool) {
         for incarnation in &mut self.incarnations {
             incarnation.bases.retain(&keep);
         }
@@ -210,23 +210,23 @@ impl Lineage {
     }
 
     /// How to restore a second. There is a plan for each second of [`Lineage::spans`].
-    pub(crate) fn route(&self, second: u64) -> Option<Route<'_>> {
+    pub(crate) fn restore_plan(&self, second: u64) -> Option<RestorePlan<'_>> {
         self.incarnations
             .iter()
             .rev()
-            .find_map(|it| it.route(second))
+            .find_map(|it| it.restore_plan(second))
     }
 
     /// How to restore the newest data.
-    pub(crate) fn route_to_end(&self) -> Result<Route<'_>, &'static str> {
+    pub(crate) fn plan_to_end(&self) -> Result<RestorePlan<'_>, &'static str> {
         self.incarnations
             .iter()
             .rev()
-            .find_map(Incarnation::route_to_end)
+            .find_map(Incarnation::plan_to_end)
             .unwrap_or(Err("this cluster has no backup"))
     }
 
-    pub(crate) fn newest_backup(&self) -> Option<&Base> {
+    pub(crate) fn newest_backup(&self) -> Option<&BaseBackup> {
         self.incarnations
             .iter()
             .rev()

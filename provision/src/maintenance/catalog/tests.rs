@@ -6,7 +6,7 @@ use super::super::backup_name::BackupName;
 use super::*;
 
 /// A backup with the entry `index`, from which the seconds after `second` can be restored.
-fn base(index: u64, second: u64, predecessors: &[&str]) -> Base {
+fn base(index: u64, second: u64, predecessors: &[&str]) -> BaseBackup {
     let name = BackupName {
         unix_seconds: second,
         revision: index,
@@ -15,7 +15,7 @@ fn base(index: u64, second: u64, predecessors: &[&str]) -> Base {
     meta.log_index = Some(index);
     meta.completed = Some(second);
     meta.predecessors = predecessors.iter().map(|id| (*id).to_owned()).collect();
-    Base { meta, remote: None }
+    BaseBackup { meta, remote: None }
 }
 
 /// Segments of ten entries and ten seconds: entry 1000 is made in second 1000.
@@ -25,13 +25,13 @@ fn segments(seconds: RangeInclusive<u64>) -> Vec<Segment> {
         let segment = Segment {
             first: last - 9,
             last,
-            clock: Some(ClockId::of_leader(2, 0)),
+            clock: Some(ClockId::for_leader(2, 0)),
             from: last - 9,
             to: last,
             previous,
             ..Segment::default()
         };
-        let segment = segment.sealed("c", b"");
+        let segment = segment.with_checksum("c", b"");
         previous = segment.checksum;
         segment
     };
@@ -42,12 +42,12 @@ fn id(start: u64) -> String {
     format!("c-{:016x}", start << 32)
 }
 
-fn incarnation(start: u64, bases: Vec<Base>, segments: &[Segment]) -> Incarnation {
-    Incarnation::new(&id(start), bases, Chain::all(segments), 3000)
+fn incarnation(start: u64, bases: Vec<BaseBackup>, segments: &[Segment]) -> Incarnation {
+    Incarnation::new(&id(start), bases, SegmentChain::all(segments), 3000)
 }
 
 #[test]
-fn exactly_the_listed_seconds_have_a_route() {
+fn exactly_the_listed_seconds_are_restorable() {
     let mut log = segments(1010..=1200);
     log.retain(|segment| segment.last != 1100);
     let bases = [900, 1005, 1045, 1150].map(|at| base(at, at, &[]));
@@ -55,9 +55,9 @@ fn exactly_the_listed_seconds_have_a_route() {
     assert_eq!(own.spans(), [1006..=1090, 1151..=1200]);
     for second in 800..1300 {
         let is_listed = own.spans().iter().any(|span| span.contains(&second));
-        assert_eq!(own.route(second).is_some(), is_listed, "{second}");
+        assert_eq!(own.restore_plan(second).is_some(), is_listed, "{second}");
     }
-    let route = own.route(1062).expect("listed");
+    let route = own.restore_plan(1062).expect("listed");
     let ends: Vec<u64> = route.segments.iter().map(|it| it.last).collect();
     assert_eq!(
         (route.base.meta.log_index, ends),
@@ -66,7 +66,7 @@ fn exactly_the_listed_seconds_have_a_route() {
 }
 
 #[test]
-fn pruning_keeps_every_second_that_is_promised() {
+fn pruning_keeps_retention_window_restorable() {
     let log = segments(1010..=1200);
     let bases = [1005, 1045, 1150].map(|at| base(at, at, &[])).to_vec();
     let own = incarnation(800, bases.clone(), &log);
@@ -83,7 +83,7 @@ fn pruning_keeps_every_second_that_is_promised() {
         assert!(
             promised
                 .into_iter()
-                .all(|second| pruned.route(second).is_some()),
+                .all(|second| pruned.restore_plan(second).is_some()),
             "{since}"
         );
         assert_eq!(log.is_empty(), since > 1200);
@@ -92,13 +92,13 @@ fn pruning_keeps_every_second_that_is_promised() {
 }
 
 #[test]
-fn a_backup_from_before_a_rollback_is_no_base_for_the_log_after_it() {
+fn pre_rollback_backup_is_not_a_base_for_later_log() {
     let own = incarnation(800, vec![base(1050, 900, &[])], &segments(1010..=1100));
     assert_eq!(own.spans(), []);
 }
 
 #[test]
-fn a_cluster_that_was_copied_and_still_runs_is_another_cluster() {
+fn running_original_is_not_replaced_by_its_copy() {
     let both = |original_ends| {
         let original = [1005, original_ends].map(|at| base(at, at, &[])).to_vec();
         let copy = vec![base(5, 1105, &[&id(800)])];
@@ -109,7 +109,7 @@ fn a_cluster_that_was_copied_and_still_runs_is_another_cluster() {
     };
     assert_eq!(not_replaced(both(1090)).len(), 1);
     assert_eq!(not_replaced(both(1500)).len(), 2);
-    let lineage = Lineage::of(both(1500), Some(&id(1100)), None);
+    let lineage = Lineage::new(both(1500), Some(&id(1100)), None);
     assert_eq!(lineage.spans(), [1006..=1100]);
     assert_eq!(
         lineage.newest_backup().map(|it| it.meta.log_index),
@@ -118,7 +118,7 @@ fn a_cluster_that_was_copied_and_still_runs_is_another_cluster() {
 }
 
 #[test]
-fn an_archive_of_version_2_ends_where_a_second_restore_continued_it() {
+fn v2_archive_ends_at_second_restore() {
     let legacy = |segment: Segment| Segment {
         legacy_term: Some(2),
         clock: Some(ClockId::LOCAL),
@@ -140,14 +140,14 @@ fn the_end_of_the_archive_is_refused_behind_a_gap() {
     let mut log = segments(1010..=1100);
     log.remove(3);
     let own = incarnation(800, vec![base(1005, 1005, &[])], &log);
-    assert!(own.route_to_end().expect("a backup").is_err());
+    assert!(own.plan_to_end().expect("a backup").is_err());
 }
 
 #[test]
 fn a_backup_from_the_future_is_not_the_newest() {
     let bases = vec![base(1005, 1005, &[]), base(1020, 9000, &[])];
     let own = incarnation(800, bases, &segments(1010..=1100));
-    let route = own.route_to_end().expect("a backup").expect("no gap");
+    let route = own.plan_to_end().expect("a backup").expect("no gap");
     assert_eq!(route.segments.last().map(|it| it.last), Some(1100));
     assert_eq!(
         own.newest_backup().map(|it| it.meta.log_index),

@@ -6,13 +6,13 @@ use proto::holdfastpb::past_client::PastClient;
 use proto::holdfastpb::{PastLogRequest, PastLogResponse, PastPositionRequest};
 use tonic::{Code, Streaming};
 
-use super::{Client, MemberError, refusal};
+use super::{MemberClient, MemberError, status_error};
 
 const CALL: &str = "Past.Log";
 
 /// The entries of a log, as they are committed.
 pub(crate) struct LogStream<'c> {
-    client: &'c Client,
+    client: &'c MemberClient,
     messages: Streaming<PastLogResponse>,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct LogPosition {
 
 impl LogPosition {
     /// The name of the directory for this log's backups, and of its archive directory.
-    pub(crate) fn filed_under(&self) -> String {
+    pub(crate) fn storage_key(&self) -> String {
         match self.incarnation {
             Some(incarnation) => format!("{:x}-{incarnation:016x}", self.cluster_id),
             None => format!("{:x}", self.cluster_id),
@@ -38,12 +38,12 @@ impl LogPosition {
     }
 }
 
-impl Client {
+impl MemberClient {
     /// Requests the position of the member's log.
     pub(crate) fn position(&mut self) -> Result<LogPosition, MemberError> {
         let mut past = PastClient::new(self.channel.clone());
         let request = async move { past.position(PastPositionRequest {}).await };
-        match self.call("Past.Position", self.look_limit, request) {
+        match self.call("Past.Position", self.read_timeout, request) {
             Ok(position) => {
                 let header = position.header.unwrap_or_default();
                 Ok(LogPosition {
@@ -82,8 +82,8 @@ impl Client {
             after_term: 0,
             after_checksum: checksum,
         };
-        let limit = self.look_limit;
-        let messages = self.call(CALL, limit, async move { past.log(request).await })?;
+        let timeout = self.read_timeout;
+        let messages = self.call(CALL, timeout, async move { past.log(request).await })?;
         Ok(LogStream {
             client: self,
             messages,
@@ -96,23 +96,23 @@ impl LogStream<'_> {
     ///
     /// # Errors
     /// When none arrives within `timeout`, or the member ends the stream.
-    pub(crate) fn next(&mut self, limit: Duration) -> Result<PastLogResponse, MemberError> {
+    pub(crate) fn next(&mut self, timeout: Duration) -> Result<PastLogResponse, MemberError> {
         let url = &self.client.url;
         let next = self
             .client
             .runtime
-            .block_on(async { tokio::time::timeout(limit, self.messages.message()).await });
+            .block_on(async { tokio::time::timeout(timeout, self.messages.message()).await });
         match next {
             Ok(Ok(Some(message))) => Ok(message),
-            Ok(Ok(None)) => Err(MemberError::Strange {
+            Ok(Ok(None)) => Err(MemberError::Implausible {
                 url: url.clone(),
                 what: "an end of its log".to_owned(),
             }),
-            Ok(Err(status)) => Err(refusal(CALL, url, &status)),
+            Ok(Err(status)) => Err(status_error(CALL, url, &status)),
             Err(_) => Err(MemberError::TimedOut {
                 call: CALL,
                 url: url.clone(),
-                limit,
+                timeout,
             }),
         }
     }

@@ -4,43 +4,43 @@ use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{Member, MemberListRequest, RangeRequest};
 
-use super::{Client, LOOK_LIMIT, MemberError};
+use super::{MemberClient, MemberError, READ_TIMEOUT};
 use crate::member::PeerMember;
 use crate::spec::MEMBERS_MAX;
 
-impl Client {
+impl MemberClient {
     /// This member's local view of the member list; needs no leader.
     pub(crate) fn members(&mut self) -> Result<Vec<PeerMember>, MemberError> {
         let mut cluster = ClusterClient::new(self.channel.clone());
         let request = MemberListRequest {
             linearizable: false,
         };
-        let answer = self.call("Cluster.MemberList", self.look_limit, async move {
+        let response = self.call("Cluster.MemberList", self.read_timeout, async move {
             cluster.member_list(request).await
         })?;
-        self.known(answer.members)
+        self.convert_members(response.members)
     }
 
     /// # Errors
     /// When there are more members than a cluster can have.
-    pub(in crate::member) fn known(
+    pub(in crate::member) fn convert_members(
         &self,
         members: Vec<Member>,
     ) -> Result<Vec<PeerMember>, MemberError> {
         if members.len() > MEMBERS_MAX {
-            return Err(MemberError::Strange {
+            return Err(MemberError::Implausible {
                 url: self.url.clone(),
                 what: format!("{} members", members.len()),
             });
         }
-        let known = |member: Member| PeerMember {
+        let convert = |member: Member| PeerMember {
             id: member.id,
             name: member.name,
             peer_urls: member.peer_urls,
             client_urls: member.client_urls,
             is_learner: member.is_learner,
         };
-        Ok(members.into_iter().map(known).collect())
+        Ok(members.into_iter().map(convert).collect())
     }
 
     /// The number of keys; `None` if authentication is enabled and this client has no user.
@@ -53,13 +53,13 @@ impl Client {
             count_only: true,
             ..Default::default()
         };
-        let answer = self.call(
+        let response = self.call(
             "KV.Range",
-            LOOK_LIMIT,
+            READ_TIMEOUT,
             async move { kv.range(request).await },
         );
-        match answer {
-            Ok(answer) => Ok(Some(u64::try_from(answer.count).unwrap_or(0))),
+        match response {
+            Ok(response) => Ok(Some(u64::try_from(response.count).unwrap_or(0))),
             Err(MemberError::Refused { message, .. }) if message.contains("user name") => Ok(None),
             Err(error) => Err(error),
         }

@@ -9,13 +9,16 @@ mod tests;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::authority::Key;
-use super::{Authority, Folder, Leaf, PkiError, Request, Trust, Why, is_fit};
+use super::authority::PrivateKey;
+use super::{
+    CertDir, CertificateAuthority, CertificateSpec, LeafCertificate, PkiError, RenewalReason,
+    TrustedCas, verify_key_pair,
+};
 use crate::host::{Ownership, file_error, replace_file};
 use crate::spec::{API_SERVER_CLIENT, LeafRole, Tls};
 
 /// The certificates that the member has copies of, below kubeadm's directory and without the extension.
-const OF_MEMBER: [(&str, LeafRole); 3] = [
+const MEMBER_CERTIFICATES: [(&str, LeafRole); 3] = [
     ("etcd/server", LeafRole::Server),
     ("etcd/peer", LeafRole::Peer),
     ("etcd/healthcheck-client", LeafRole::Client),
@@ -25,24 +28,33 @@ const CA_KEY: &str = "etcd/ca.key";
 
 /// The result of [`renew`]. A certificate that fails does not keep the others from being renewed.
 #[derive(Debug, Default)]
-pub(crate) struct Renewal {
+pub(crate) struct RenewalOutcome {
     /// The files that were replaced, each with a description of the change.
     pub(crate) changed: Vec<(PathBuf, String)>,
     pub(crate) errors: Vec<PkiError>,
 }
 
 /// Renews the certificates in kubeadm's `dir` that are due, or with `all` every one, and updates the copies in
-/// `folder`. The copies also follow certificates that somebody else has replaced.
-pub(crate) fn renew(dir: &Path, folder: &Folder, tls: &Tls, all: bool, now: u64) -> Renewal {
-    let mut renewal = Renewal::default();
+/// `cert_dir`. The copies also follow certificates that somebody else has replaced.
+pub(crate) fn renew(
+    dir: &Path,
+    cert_dir: &CertDir,
+    tls: &Tls,
+    all: bool,
+    now: u64,
+) -> RenewalOutcome {
+    let mut renewal = RenewalOutcome::default();
     let of_api_server = (API_SERVER_CLIENT, LeafRole::Client);
-    for (name, role) in OF_MEMBER.into_iter().chain([of_api_server]) {
-        let renewed = Pair::read(dir, name, role).and_then(|pair| {
-            let Some(why) = pair.due(tls, now).or(all.then_some(Why::Asked)) else {
+    for (name, role) in MEMBER_CERTIFICATES.into_iter().chain([of_api_server]) {
+        let renewed = CertificatePair::read(dir, name, role).and_then(|pair| {
+            let Some(why) = pair
+                .renewal_reason(tls, now)
+                .or(all.then_some(RenewalReason::Requested))
+            else {
                 return Ok(None);
             };
             let leaf = pair.renew(dir, tls, now)?;
-            let until = moment::shown(u64::try_from(leaf.not_after).unwrap_or(0));
+            let until = moment::format_utc(u64::try_from(leaf.not_after).unwrap_or(0));
             Ok(Some((pair.path, format!("is valid until {until} ({why})"))))
         });
         match renewed {
@@ -50,7 +62,7 @@ pub(crate) fn renew(dir: &Path, folder: &Folder, tls: &Tls, all: bool, now: u64)
             Err(error) => renewal.errors.push(error),
         }
     }
-    if let Err(error) = update_copies(dir, folder, now, &mut renewal.changed) {
+    if let Err(error) = update_copies(dir, cert_dir, now, &mut renewal.changed) {
         renewal.errors.push(error);
     }
     renewal
@@ -59,31 +71,32 @@ pub(crate) fn renew(dir: &Path, folder: &Folder, tls: &Tls, all: bool, now: u64)
 /// Copies nothing unless all three pairs are valid for kubeadm's CA: the present copies may still work.
 fn update_copies(
     dir: &Path,
-    folder: &Folder,
+    cert_dir: &CertDir,
     now: u64,
     changed: &mut Vec<(PathBuf, String)>,
 ) -> Result<(), PkiError> {
     let bundle_path = dir.join(CA_CERTIFICATE);
     let bundle = read(&bundle_path)?;
-    let trust = Trust::read(&bundle).map_err(invalid(&bundle_path))?;
+    let trust = TrustedCas::read(&bundle).map_err(invalid(&bundle_path))?;
     let mut pairs = Vec::new();
-    for (name, role) in OF_MEMBER {
-        let pair = Pair::read(dir, name, role)?;
+    for (name, role) in MEMBER_CERTIFICATES {
+        let pair = CertificatePair::read(dir, name, role)?;
         let verified = pair.leaf.verify(role, &trust, now);
         verified.map_err(invalid(&pair.path))?;
         pairs.push(pair);
     }
-    let contains = |path: &Path, text: &str| read(path).is_ok_and(|there| there == text);
+    let contains = |path: &Path, text: &str| read(path).is_ok_and(|existing| existing == text);
     let copied = |from: &Path| format!("is a copy of {} again", from.display());
-    if !contains(&folder.bundle_path(), &bundle) {
-        folder.write_bundle(&bundle)?;
-        changed.push((folder.bundle_path(), copied(&bundle_path)));
+    if !contains(&cert_dir.bundle_path(), &bundle) {
+        cert_dir.write_bundle(&bundle)?;
+        changed.push((cert_dir.bundle_path(), copied(&bundle_path)));
     }
     for pair in pairs {
-        let copy = folder.certificate_path(pair.role);
-        if !contains(&copy, &pair.certificate) || !contains(&folder.key_path(pair.role), &pair.key)
+        let copy = cert_dir.certificate_path(pair.role);
+        if !contains(&copy, &pair.certificate)
+            || !contains(&cert_dir.key_path(pair.role), &pair.key)
         {
-            folder.write_pair(pair.role, &pair.certificate, &pair.key, |_| Ok(()))?;
+            cert_dir.write_pair(pair.role, &pair.certificate, &pair.key, |_| Ok(()))?;
             changed.push((copy, copied(&pair.path)));
         }
     }
@@ -91,21 +104,22 @@ fn update_copies(
 }
 
 /// One of kubeadm's certificates, with its key.
-struct Pair {
+struct CertificatePair {
     /// Path of the certificate.
     path: PathBuf,
     role: LeafRole,
     certificate: String,
     key: String,
-    leaf: Leaf,
+    leaf: LeafCertificate,
 }
 
-impl Pair {
-    fn read(dir: &Path, name: &str, role: LeafRole) -> Result<Pair, PkiError> {
+impl CertificatePair {
+    fn read(dir: &Path, name: &str, role: LeafRole) -> Result<CertificatePair, PkiError> {
         let path = dir.join(format!("{name}.crt"));
         let (certificate, key) = (read(&path)?, read(&path.with_extension("key"))?);
-        let leaf = is_fit(&certificate, &key).and_then(|()| Leaf::read(&certificate));
-        Ok(Pair {
+        let leaf =
+            verify_key_pair(&certificate, &key).and_then(|()| LeafCertificate::read(&certificate));
+        Ok(CertificatePair {
             leaf: leaf.map_err(invalid(&path))?,
             path,
             role,
@@ -114,16 +128,17 @@ impl Pair {
         })
     }
 
-    fn due(&self, tls: &Tls, now: u64) -> Option<Why> {
-        let is_due = self.leaf.at_share(tls.renew_at) <= i64::try_from(now).unwrap_or(i64::MAX);
-        is_due.then(|| Why::Age {
+    fn renewal_reason(&self, tls: &Tls, now: u64) -> Option<RenewalReason> {
+        let is_due =
+            self.leaf.time_at_fraction(tls.renew_at) <= i64::try_from(now).unwrap_or(i64::MAX);
+        is_due.then(|| RenewalReason::Age {
             days_left: self.leaf.days_left(now),
         })
     }
 
     /// Replaces the certificate by one for the same key, common name and names, so that a reader always gets a matching
     /// pair. The API server reads both files for each new connection.
-    fn renew(&self, dir: &Path, tls: &Tls, now: u64) -> Result<Leaf, PkiError> {
+    fn renew(&self, dir: &Path, tls: &Tls, now: u64) -> Result<LeafCertificate, PkiError> {
         let (bundle, ca_key) = (read(&dir.join(CA_CERTIFICATE))?, dir.join(CA_KEY));
         if !ca_key.exists() {
             return Err(invalid(&self.path)(format!(
@@ -132,10 +147,10 @@ impl Pair {
             )));
         }
         let authority =
-            Authority::read(Some(&bundle), &read(&ca_key)?).map_err(invalid(&ca_key))?;
-        let key = Key::read(self.key.clone())
+            CertificateAuthority::read(Some(&bundle), &read(&ca_key)?).map_err(invalid(&ca_key))?;
+        let key = PrivateKey::read(self.key.clone())
             .ok_or_else(|| invalid(&self.path)("its type of key is not supported".to_owned()))?;
-        let request = Request {
+        let request = CertificateSpec {
             role: self.role,
             common_name: self.leaf.common_name.clone(),
             names: self.leaf.names.clone(),
@@ -143,9 +158,9 @@ impl Pair {
         };
         let certificate = authority.sign(&request, &key.pair, now)?;
         let verified = || {
-            is_fit(&certificate, &self.key)?;
-            let leaf = Leaf::read(&certificate)?;
-            leaf.verify(self.role, &Trust::read(&bundle)?, now)?;
+            verify_key_pair(&certificate, &self.key)?;
+            let leaf = LeafCertificate::read(&certificate)?;
+            leaf.verify(self.role, &TrustedCas::read(&bundle)?, now)?;
             Ok(leaf)
         };
         let leaf = verified()
@@ -162,8 +177,8 @@ impl Pair {
 }
 
 /// Reads one of kubeadm's certificates.
-pub(super) fn read_leaf(path: &Path) -> Result<Leaf, PkiError> {
-    Leaf::read(&read(path)?).map_err(invalid(path))
+pub(super) fn read_leaf(path: &Path) -> Result<LeafCertificate, PkiError> {
+    LeafCertificate::read(&read(path)?).map_err(invalid(path))
 }
 
 fn read(path: &Path) -> Result<String, PkiError> {

@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
-use crate::host::Child;
-use crate::pki::{Keeper, rows};
+use crate::host::ChildCommand;
+use crate::pki::{FileOwner, certificate_statuses};
 use crate::spec::{self, Spec};
 
 const DAY: u64 = 86_400;
@@ -15,15 +15,15 @@ const ALL: [&str; 4] = [
     API_SERVER_CLIENT,
 ];
 
-struct Host {
+struct Fixture {
     dir: PathBuf,
-    folder: Folder,
+    cert_dir: CertDir,
     spec: Spec,
     _root: tempfile::TempDir,
 }
 
-impl Host {
-    fn adopted() -> Host {
+impl Fixture {
+    fn adopted() -> Fixture {
         let root = tempfile::tempdir().expect("temporary directory");
         let dir = root.path().join("kubeadm");
         std::fs::create_dir_all(dir.join("etcd")).expect("directory");
@@ -32,9 +32,9 @@ impl Host {
              [tls]\nmode = \"files\"\nvalidity = \"365d\"\nkubeadm_dir = {dir:?}\n",
             dir = dir.display().to_string()
         );
-        let host = Host {
+        let host = Fixture {
             dir,
-            folder: Folder::new(&root.path().join("pki"), Keeper::of_caller()),
+            cert_dir: CertDir::new(&root.path().join("pki"), FileOwner::current_user()),
             spec: spec::parse(&text, None).expect("valid"),
             _root: root,
         };
@@ -42,7 +42,7 @@ impl Host {
         for name in ALL {
             host.issue(name);
         }
-        host.folder.make(false).expect("directory");
+        host.cert_dir.create(false).expect("directory");
         assert_eq!(
             host.renew_after(0).changed.len(),
             4,
@@ -52,8 +52,11 @@ impl Host {
     }
 
     fn openssl(&self, arguments: &str) {
-        let child = Child::new("openssl").folder(&self.dir);
-        child.args(arguments.split(' ')).succeed().expect("openssl");
+        let child = ChildCommand::new("openssl").dir(&self.dir);
+        child
+            .args(arguments.split(' '))
+            .run_checked()
+            .expect("openssl");
     }
 
     fn make_ca(&self) {
@@ -71,26 +74,26 @@ impl Host {
         ));
     }
 
-    fn renew_after(&self, days: u64) -> Renewal {
+    fn renew_after(&self, days: u64) -> RenewalOutcome {
         let now = crate::clock::unix_seconds() + days * DAY;
-        renew(&self.dir, &self.folder, &self.spec.tls, false, now)
+        renew(&self.dir, &self.cert_dir, &self.spec.tls, false, now)
     }
 
-    fn pair(&self, name: &str) -> Pair {
-        Pair::read(&self.dir, name, LeafRole::Client).expect("a matching pair")
+    fn pair(&self, name: &str) -> CertificatePair {
+        CertificatePair::read(&self.dir, name, LeafRole::Client).expect("a matching pair")
     }
 
-    fn copies_follow(&self) -> bool {
-        OF_MEMBER.into_iter().all(|(name, role)| {
-            let copy = self.folder.leaf(role).expect("a copy");
-            copy == Some(self.pair(name).leaf) && self.folder.pair_matches(role)
+    fn copies_match(&self) -> bool {
+        MEMBER_CERTIFICATES.into_iter().all(|(name, role)| {
+            let copy = self.cert_dir.leaf(role).expect("a copy");
+            copy == Some(self.pair(name).leaf) && self.cert_dir.pair_matches(role)
         })
     }
 }
 
 #[test]
-fn four_certificates_are_renewed_when_due_and_keep_key_names_and_mode() {
-    let host = Host::adopted();
+fn renewal_preserves_key_names_and_mode() {
+    let host = Fixture::adopted();
     let before = ALL.map(|name| host.pair(name));
     std::fs::set_permissions(&before[3].path, PermissionsExt::from_mode(0o604)).expect("mode");
     assert_eq!(host.renew_after(200).changed, []);
@@ -100,7 +103,7 @@ fn four_certificates_are_renewed_when_due_and_keep_key_names_and_mode() {
         let renewal = host.renew_after(days);
         assert!(renewal.errors.is_empty(), "{renewal:?}");
         assert_eq!(renewal.changed.len(), 4 + 3, "{renewal:?}");
-        assert!(host.copies_follow());
+        assert!(host.copies_match());
         assert_eq!(host.renew_after(days).changed, []);
     }
     let later = crate::clock::unix_seconds() + 1000 * DAY;
@@ -120,17 +123,17 @@ fn four_certificates_are_renewed_when_due_and_keep_key_names_and_mode() {
     let roles: Vec<&str> = watched.keys().map(String::as_str).collect();
     assert_eq!(roles, [API_SERVER_CLIENT, "ca", "client", "peer", "server"]);
     assert_eq!(watched[API_SERVER_CLIENT].as_path(), before[3].path);
-    let rows = rows(&host.folder, &host.spec, "cp-1", later + 60 * DAY);
+    let rows = certificate_statuses(&host.cert_dir, &host.spec, "cp-1", later + 60 * DAY);
     let row = rows.iter().find(|row| row.path == before[3].path);
     assert!(row.expect("a row for the API server").is_urgent());
 }
 
 #[test]
-fn copies_follow_only_valid_replacements_and_a_missing_ca_key_is_an_error() {
-    let host = Host::adopted();
+fn only_valid_pairs_are_copied_and_renewal_needs_ca_key() {
+    let host = Fixture::adopted();
     host.issue("etcd/peer");
     assert_eq!(host.renew_after(0).changed.len(), 1);
-    assert!(host.copies_follow());
+    assert!(host.copies_match());
 
     std::fs::remove_file(host.dir.join(CA_KEY)).expect("removed");
     assert!(host.renew_after(200).errors.is_empty());

@@ -1,12 +1,12 @@
 //! Converts times in cron notation or plain English into systemd's calendar notation.
 
-use super::notation::{WEEKDAYS, is_understood};
+use super::notation::{WEEKDAYS, is_valid_expression};
 
 /// The equivalent in systemd's notation, if the meaning is clear.
-pub(super) fn meant(text: &str) -> Option<String> {
+pub(super) fn suggest_expression(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
     let words: Vec<&str> = text.split_whitespace().collect();
-    let meant = match words[..] {
+    let suggestion = match words[..] {
         [] => return None,
         [word] if word.starts_with('@') => word[1..].replace("midnight", "daily"),
         [minute, hour, day, month, weekday] if is_cron(&words) => {
@@ -14,7 +14,7 @@ pub(super) fn meant(text: &str) -> Option<String> {
         }
         _ => from_words(&words)?,
     };
-    is_understood(&meant).then_some(meant)
+    is_valid_expression(&suggestion).then_some(suggestion)
 }
 
 fn is_cron(words: &[&str]) -> bool {
@@ -126,7 +126,7 @@ fn short(day: &str) -> String {
 
 /// `3am`, `3:30pm`, `15h`, `15:30`.
 fn clock_time(word: &str) -> Option<String> {
-    let (digits, later) = if let Some(digits) = word.strip_suffix("pm") {
+    let (digits, pm_offset) = if let Some(digits) = word.strip_suffix("pm") {
         (digits, Some(12))
     } else if let Some(digits) = word.strip_suffix("am") {
         (digits, Some(0))
@@ -135,8 +135,8 @@ fn clock_time(word: &str) -> Option<String> {
     };
     let (hour, minute) = digits.split_once([':', '.']).unwrap_or((digits, "0"));
     let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
-    let hour = match later {
-        Some(later) if (1..=12).contains(&hour) => hour % 12 + later,
+    let hour = match pm_offset {
+        Some(pm_offset) if (1..=12).contains(&hour) => hour % 12 + pm_offset,
         Some(_) => return None,
         None => hour,
     };

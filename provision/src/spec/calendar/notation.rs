@@ -2,7 +2,7 @@
 //! zone. It does not evaluate expressions.
 
 /// Keywords for whole expressions.
-const WORDS: [&str; 13] = [
+const KEYWORDS: [&str; 13] = [
     "minutely",
     "hourly",
     "daily",
@@ -67,11 +67,11 @@ impl Part {
 type Parts = Vec<Part>;
 
 /// Whether systemd accepts `text`.
-pub(super) fn is_understood(text: &str) -> bool {
+pub(super) fn is_valid_expression(text: &str) -> bool {
     let text = without_zone(text);
     let is = |word: &&str| word.eq_ignore_ascii_case(text);
     !text.is_empty()
-        && (WORDS.iter().any(is)
+        && (KEYWORDS.iter().any(is)
             || weekdays(text)
                 .and_then(date)
                 .is_some_and(|rest| time(rest).is_some()))
@@ -152,10 +152,10 @@ fn date(text: &str) -> Option<&str> {
         (first, second, third, days_from_end, rest)
     };
     let days = if from_end { 1..=28 } else { 1..=31 };
-    let year: Parts = year.into_iter().map(whole_year).collect();
-    let fit = all_fit(&year, &(1970..=2199), false)
-        && all_fit(&month, &(1..=12), false)
-        && all_fit(&day, &days, from_end);
+    let year: Parts = year.into_iter().map(expand_year).collect();
+    let fit = all_in_range(&year, &(1970..=2199), false)
+        && all_in_range(&month, &(1..=12), false)
+        && all_in_range(&day, &days, from_end);
     (fit && is_over(rest)).then(|| rest.trim_start_matches(' '))
 }
 
@@ -165,7 +165,7 @@ fn separator(text: &str) -> Option<(bool, &str)> {
 }
 
 /// `26` is 2026, `89` is 1989.
-fn whole_year(part: Part) -> Part {
+fn expand_year(part: Part) -> Part {
     let whole = |year: i64| match year {
         0..70 => year + 2000,
         70..100 => year + 1900,
@@ -189,9 +189,9 @@ fn time(text: &str) -> Option<()> {
         "" => (Parts::new(), ""),
         _ => parts(rest.strip_prefix(':')?, SECOND)?,
     };
-    let fit = all_fit(&hour, &(0..=23), false)
-        && all_fit(&minute, &(0..=59), false)
-        && all_fit(&second, &(0..=60 * SECOND - 1), false);
+    let fit = all_in_range(&hour, &(0..=23), false)
+        && all_in_range(&minute, &(0..=59), false)
+        && all_in_range(&second, &(0..=60 * SECOND - 1), false);
     (fit && rest.is_empty()).then_some(())
 }
 
@@ -263,7 +263,7 @@ fn digits(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Whether each element is within `range`, and repeats at least once if it has an interval.
-fn all_fit(parts: &Parts, range: &std::ops::RangeInclusive<i64>, from_end: bool) -> bool {
+fn all_in_range(parts: &Parts, range: &std::ops::RangeInclusive<i64>, from_end: bool) -> bool {
     let (least, most) = (*range.start(), *range.end());
     parts.iter().all(|part| {
         let Part { start, end, every } = part.shortened();

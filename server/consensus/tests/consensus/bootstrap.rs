@@ -1,22 +1,22 @@
 //! Starting a new cluster, and starting from invalid states.
 
 use consensus::{
-    ConfState, ConsensusError, Entry, EntryKind, HardState, Index, Initial, Node, NodeId, Role,
-    SnapshotMark, Term,
+    ConfState, ConsensusError, Entry, EntryKind, HardState, Index, InitialState, Node, NodeId,
+    Role, SnapshotMark, Term,
 };
 
 use crate::member::{Disk, Member, options, text};
 
 #[test]
-fn a_new_cluster_of_one_delivers_its_member_and_leads_in_term_2() {
+fn new_single_node_cluster_leads_in_term_2() {
     let mut member = Member::start(1, 0, Disk::bootstrapped(&[1]));
     assert_eq!(member.node.status().voters, []);
-    member.settle();
+    member.run_until_idle();
     assert_eq!(member.applied.len(), 1);
     assert_eq!(member.members.voters, [NodeId(1)]);
 
     member.node.campaign();
-    member.settle();
+    member.run_until_idle();
     let status = member.node.status();
     assert_eq!((status.role, status.term), (Role::Leader, Term(2)));
     assert_eq!(
@@ -30,7 +30,7 @@ fn a_new_cluster_of_one_delivers_its_member_and_leads_in_term_2() {
     );
 
     member.node.propose(text("first")).unwrap();
-    member.settle();
+    member.run_until_idle();
     let last = member.applied.last().unwrap();
     assert_eq!(
         (last.index, last.term, &last.data),
@@ -39,30 +39,30 @@ fn a_new_cluster_of_one_delivers_its_member_and_leads_in_term_2() {
 }
 
 #[test]
-fn a_sole_voter_is_elected_by_its_ticks_too() {
+fn sole_voter_is_elected_on_timeout() {
     let mut member = Member::start(1, 0, Disk::bootstrapped(&[1]));
-    member.settle();
+    member.run_until_idle();
     for _ in 0..20 {
         member.node.tick();
-        member.settle();
+        member.run_until_idle();
     }
     assert_eq!(member.node.status().role, Role::Leader);
 }
 
 #[test]
-fn who_is_in_no_configuration_never_stands_for_election() {
-    let mut node = Node::new(&options(1, 0), Initial::default()).unwrap();
+fn node_outside_configuration_never_campaigns() {
+    let mut node = Node::new(&options(1, 0), InitialState::default()).unwrap();
     node.campaign();
     for _ in 0..100 {
         node.tick();
     }
     assert_eq!(node.status().role, Role::Follower);
     assert_eq!(node.status().term, Term(0));
-    assert!(node.work().is_none());
+    assert!(node.next_work().is_none());
 }
 
 #[test]
-fn no_election_while_configuration_changes_wait_to_be_applied() {
+fn no_election_with_unapplied_conf_changes() {
     let mut node = Node::new(&options(1, 0), Disk::bootstrapped(&[1]).initial()).unwrap();
     node.campaign();
     assert_eq!(node.status().role, Role::Follower);
@@ -73,7 +73,7 @@ fn a_commit_index_behind_the_applied_index_is_raised() {
     // A power loss may lose the latest commit index, because it alone does not cause a sync.
     let mut start = options(1, 0);
     start.applied = Index(3);
-    let mut initial = sound();
+    let mut initial = valid_state();
     initial.hard_state.commit = Index(2);
     let node = Node::new(&start, initial).unwrap();
     assert_eq!(node.status().commit, Index(3));
@@ -81,25 +81,27 @@ fn a_commit_index_behind_the_applied_index_is_raised() {
 }
 
 #[test]
-fn a_hard_state_torn_off_the_last_entries_does_not_give_the_term_twice() {
-    let mut initial = sound();
+fn torn_hard_state_takes_term_from_last_entry() {
+    let mut initial = valid_state();
     initial.hard_state.term = Term(1);
     initial.hard_state.vote = 1;
-    let status = Node::new(&applied_2(), initial).unwrap().status();
+    let status = Node::new(&options_applied_at_2(), initial)
+        .unwrap()
+        .status();
     assert_eq!((status.term, status.vote), (Term(3), None));
 }
 
 #[test]
 fn contradictory_states_are_refused() {
-    type Spoil = fn(&mut Initial);
+    type Corrupt = fn(&mut InitialState);
     type Expected = fn(&ConsensusError) -> bool;
-    let refused = |spoil: Spoil| {
-        let mut initial = sound();
-        spoil(&mut initial);
-        Node::new(&applied_2(), initial).err()
+    let refused = |corrupt: Corrupt| {
+        let mut initial = valid_state();
+        corrupt(&mut initial);
+        Node::new(&options_applied_at_2(), initial).err()
     };
     assert!(refused(|_| {}).is_none());
-    let cases: [(Spoil, Expected); 9] = [
+    let cases: [(Corrupt, Expected); 9] = [
         (
             |i| i.entries[1].index = Index(5),
             |e| matches!(e, ConsensusError::Gap { .. }),
@@ -118,11 +120,11 @@ fn contradictory_states_are_refused() {
         ),
         (
             |i| i.hard_state.commit = Index(5),
-            |e| matches!(e, ConsensusError::Commit { .. }),
+            |e| matches!(e, ConsensusError::CommitOutOfRange { .. }),
         ),
         (
             |i| i.hard_state.commit = Index(1),
-            |e| matches!(e, ConsensusError::Commit { .. }),
+            |e| matches!(e, ConsensusError::CommitOutOfRange { .. }),
         ),
         (
             |i| i.hard_state.term = Term(u64::MAX),
@@ -130,15 +132,15 @@ fn contradictory_states_are_refused() {
         ),
         (
             |i| i.snapshot.conf_state.voters.clear(),
-            |e| matches!(e, ConsensusError::Members { .. }),
+            |e| matches!(e, ConsensusError::InvalidMembers { .. }),
         ),
         (
             |i| i.snapshot.conf_state.learners.push(NodeId(1)),
-            |e| matches!(e, ConsensusError::Members { .. }),
+            |e| matches!(e, ConsensusError::InvalidMembers { .. }),
         ),
     ];
-    for (number, (spoil, expected)) in cases.into_iter().enumerate() {
-        let found = refused(spoil);
+    for (number, (corrupt, expected)) in cases.into_iter().enumerate() {
+        let found = refused(corrupt);
         assert!(
             found.as_ref().is_some_and(expected),
             "case {number}: {found:?}"
@@ -151,9 +153,9 @@ fn an_applied_index_outside_the_log_is_refused() {
     for applied in [Index(1), Index(5), Index(u64::MAX)] {
         let mut start = options(1, 0);
         start.applied = applied;
-        let found = Node::new(&start, sound()).err();
+        let found = Node::new(&start, valid_state()).err();
         assert!(
-            matches!(found, Some(ConsensusError::Applied { .. })),
+            matches!(found, Some(ConsensusError::AppliedOutOfRange { .. })),
             "{applied}: {found:?}"
         );
     }
@@ -173,7 +175,7 @@ fn a_configuration_change_is_never_skipped() {
 #[test]
 fn reserved_ids_and_impossible_intervals_are_refused() {
     for id in [0, u64::MAX, u64::MAX - 1] {
-        let found = Node::new(&options(id, 0), Initial::default()).err();
+        let found = Node::new(&options(id, 0), InitialState::default()).err();
         assert!(
             matches!(found, Some(ConsensusError::ReservedId(_))),
             "{id}: {found:?}"
@@ -182,22 +184,22 @@ fn reserved_ids_and_impossible_intervals_are_refused() {
     for (election, heartbeat) in [(1, 1), (10, 0), (0, 0), (3, 5)] {
         let mut start = options(1, 0);
         (start.election_ticks, start.heartbeat_ticks) = (election, heartbeat);
-        let found = Node::new(&start, Initial::default()).err();
+        let found = Node::new(&start, InitialState::default()).err();
         assert!(
-            matches!(found, Some(ConsensusError::Ticks { .. })),
+            matches!(found, Some(ConsensusError::InvalidTicks { .. })),
             "{election}/{heartbeat}"
         );
     }
 }
 
-fn applied_2() -> consensus::Options {
+fn options_applied_at_2() -> consensus::Options {
     let mut start = options(1, 0);
     start.applied = Index(2);
     start
 }
 
 /// A snapshot at 2, entries 3 and 4, of which 3 is committed.
-fn sound() -> Initial {
+fn valid_state() -> InitialState {
     let entry = |index, term| Entry {
         kind: EntryKind::Normal,
         term: Term(term),
@@ -208,7 +210,7 @@ fn sound() -> Initial {
         voters: vec![NodeId(1)],
         learners: vec![],
     };
-    Initial {
+    InitialState {
         hard_state: HardState {
             term: Term(3),
             vote: 1,

@@ -4,21 +4,21 @@ use std::collections::HashMap;
 
 use consensus::{ConfigurationChangeKind, Envelope, NodeId, Role, Term};
 
-use crate::member::{Dice, Disk, Member, change, text};
+use crate::member::{Disk, Member, Rng, change, text};
 
 const IDS: [u64; 3] = [1, 2, 3];
 const SEEDS: u64 = 60;
 const STEPS: u64 = 3_000;
 /// Far more ticks than an election takes without faults.
-const CALM_TICKS: usize = 400;
+const RECOVERY_TICKS: usize = 400;
 
 #[test]
-fn members_agree_whatever_is_lost_delayed_or_crashed() {
+fn members_agree_despite_loss_delay_and_crashes() {
     let (mut elections, mut delivered) = (0, 0);
     for seed in 0..SEEDS {
         let mut cluster = Cluster::new(seed);
-        cluster.suffer();
-        cluster.calm_down();
+        cluster.run_with_faults();
+        cluster.recover();
         elections += cluster.leaders.len();
         delivered += cluster.agreed.len();
     }
@@ -36,7 +36,7 @@ fn members_agree_whatever_is_lost_delayed_or_crashed() {
 fn the_same_seed_gives_the_same_elections() {
     let run = |seed| {
         let mut cluster = Cluster::new(seed);
-        cluster.suffer();
+        cluster.run_with_faults();
         let mut leaders: Vec<(Term, NodeId)> = cluster.leaders.into_iter().collect();
         leaders.sort();
         (leaders, cluster.agreed)
@@ -48,44 +48,47 @@ fn the_same_seed_gives_the_same_elections() {
 }
 
 #[test]
-fn who_is_left_alone_leads_only_once_its_log_is_durable() {
+fn last_voter_leads_only_after_its_log_is_durable() {
     let mut members = [1, 2].map(|id| Member::start(id, 0, Disk::bootstrapped(&[1, 2])));
     for member in &mut members {
-        member.settle();
+        member.run_until_idle();
     }
-    let [stays, leaves] = &mut members;
-    leaves.node.campaign();
-    exchange_until_quiet(leaves, stays);
-    assert_eq!(leaves.node.status().role, Role::Leader);
+    let [remaining, removed] = &mut members;
+    removed.node.campaign();
+    exchange_until_quiet(removed, remaining);
+    assert_eq!(removed.node.status().role, Role::Leader);
 
     let removal = change(ConfigurationChangeKind::RemoveNode, 2);
-    leaves.node.propose_configuration(&removal).unwrap();
-    leaves.take_work();
-    leaves.finish_write();
-    exchange(leaves, stays);
-    stays.settle();
+    removed.node.propose_configuration(&removal).unwrap();
+    removed.take_work();
+    removed.finish_write();
+    exchange(removed, remaining);
+    remaining.run_until_idle();
     // This response commits the removal of the leader. One more entry is sent together with the new commit index.
-    exchange(stays, leaves);
-    leaves.node.propose(text("y")).unwrap();
-    let news = leaves.node.work().unwrap().messages;
-    for envelope in news {
-        stays.node.step(envelope).unwrap();
+    exchange(remaining, removed);
+    removed.node.propose(text("y")).unwrap();
+    let messages = removed.node.next_work().unwrap().messages;
+    for envelope in messages {
+        remaining.node.step(envelope).unwrap();
     }
-    stays.take_work();
-    assert_eq!(stays.members.voters, [NodeId(1)]);
-    let status = stays.node.status();
+    remaining.take_work();
+    assert_eq!(remaining.members.voters, [NodeId(1)]);
+    let status = remaining.node.status();
     assert!(status.persisted < status.last_index);
 
     for _ in 0..30 {
-        stays.node.tick();
+        remaining.node.tick();
     }
-    stays.node.campaign();
-    assert_eq!(stays.node.status().role, Role::Follower);
-    stays.settle();
-    stays.node.campaign();
-    stays.settle();
-    assert_eq!(stays.node.status().role, Role::Leader);
-    assert_eq!(stays.applied[stays.applied.len() - 2].data, text("y"));
+    remaining.node.campaign();
+    assert_eq!(remaining.node.status().role, Role::Follower);
+    remaining.run_until_idle();
+    remaining.node.campaign();
+    remaining.run_until_idle();
+    assert_eq!(remaining.node.status().role, Role::Leader);
+    assert_eq!(
+        remaining.applied[remaining.applied.len() - 2].data,
+        text("y")
+    );
 }
 
 fn exchange(from: &mut Member, to: &mut Member) {
@@ -96,8 +99,8 @@ fn exchange(from: &mut Member, to: &mut Member) {
 
 fn exchange_until_quiet(one: &mut Member, other: &mut Member) {
     loop {
-        one.settle();
-        other.settle();
+        one.run_until_idle();
+        other.run_until_idle();
         if one.outbox.is_empty() && other.outbox.is_empty() {
             break;
         }
@@ -108,9 +111,9 @@ fn exchange_until_quiet(one: &mut Member, other: &mut Member) {
 
 struct Cluster {
     seed: u64,
-    dice: Dice,
+    rng: Rng,
     members: Vec<Member>,
-    wire: Vec<Envelope>,
+    in_transit: Vec<Envelope>,
     leaders: HashMap<Term, NodeId>,
     /// The applied entries, in order, as recorded by the first member that applied each.
     agreed: Vec<(Term, bytes::Bytes)>,
@@ -122,42 +125,42 @@ impl Cluster {
         let start = |id: &u64| Member::start(*id, seed, Disk::bootstrapped(&IDS));
         Cluster {
             seed,
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             members: IDS.iter().map(start).collect(),
-            wire: Vec::new(),
+            in_transit: Vec::new(),
             leaders: HashMap::new(),
             agreed: Vec::new(),
             proposals: 0,
         }
     }
 
-    fn suffer(&mut self) {
+    fn run_with_faults(&mut self) {
         for _ in 0..STEPS {
-            let who = self.dice.below(IDS.len() as u64) as usize;
-            match self.dice.below(16) {
-                0..=2 => self.members[who].node.tick(),
+            let member_index = self.rng.below(IDS.len() as u64) as usize;
+            match self.rng.below(16) {
+                0..=2 => self.members[member_index].node.tick(),
                 3..=5 => {
-                    self.members[who].take_work();
+                    self.members[member_index].take_work();
                 }
                 6..=8 => {
-                    self.members[who].finish_write();
+                    self.members[member_index].finish_write();
                 }
-                9 => self.propose(who),
-                10 if self.dice.one_in(20) => self.crash(who),
-                11 if self.dice.one_in(4) => {
-                    let lost = self.dice.below(self.wire.len() as u64 + 1) as usize;
-                    self.wire.truncate(lost);
+                9 => self.propose(member_index),
+                10 if self.rng.one_in(20) => self.crash(member_index),
+                11 if self.rng.one_in(4) => {
+                    let lost = self.rng.below(self.in_transit.len() as u64 + 1) as usize;
+                    self.in_transit.truncate(lost);
                 }
                 _ => self.deliver_one(),
             }
-            self.collect();
+            self.collect_messages();
             self.check();
         }
     }
 
     /// Ends the faults. The cluster must then elect a leader, and all members must apply what it proposes.
-    fn calm_down(&mut self) {
-        for _ in 0..CALM_TICKS {
+    fn recover(&mut self) {
+        for _ in 0..RECOVERY_TICKS {
             for member in &mut self.members {
                 member.node.tick();
             }
@@ -188,38 +191,38 @@ impl Cluster {
     fn run_until_quiet(&mut self) {
         loop {
             for member in &mut self.members {
-                member.settle();
+                member.run_until_idle();
             }
-            self.collect();
+            self.collect_messages();
             self.check();
-            if self.wire.is_empty() {
+            if self.in_transit.is_empty() {
                 break;
             }
-            while !self.wire.is_empty() {
+            while !self.in_transit.is_empty() {
                 self.deliver_one();
             }
         }
     }
 
-    fn propose(&mut self, who: usize) {
+    fn propose(&mut self, member_index: usize) {
         self.proposals += 1;
         let data = text(format!("{}", self.proposals));
         // Refused while no leader is known.
-        let _ = self.members[who].node.propose(data);
+        let _ = self.members[member_index].node.propose(data);
     }
 
-    fn crash(&mut self, who: usize) {
-        let mut disk = self.members[who].disk.clone();
-        disk.lose(self.dice.below(disk.unsynced() as u64 + 1) as usize);
-        self.members[who] = Member::start(IDS[who], self.seed, disk);
+    fn crash(&mut self, member_index: usize) {
+        let mut disk = self.members[member_index].disk.clone();
+        disk.lose_unsynced(self.rng.below(disk.unsynced() as u64 + 1) as usize);
+        self.members[member_index] = Member::start(IDS[member_index], self.seed, disk);
     }
 
     fn deliver_one(&mut self) {
-        if self.wire.is_empty() {
+        if self.in_transit.is_empty() {
             return;
         }
-        let which = self.dice.below(self.wire.len().min(4) as u64) as usize;
-        let envelope = self.wire.remove(which);
+        let which = self.rng.below(self.in_transit.len().min(4) as u64) as usize;
+        let envelope = self.in_transit.remove(which);
         let to = envelope.to();
         let receiver = IDS
             .iter()
@@ -229,9 +232,9 @@ impl Cluster {
         let _ = self.members[receiver].node.step(envelope);
     }
 
-    fn collect(&mut self) {
+    fn collect_messages(&mut self) {
         for member in &mut self.members {
-            self.wire.append(&mut member.outbox);
+            self.in_transit.append(&mut member.outbox);
         }
     }
 

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use consensus::{
-    ConfState, ConfigurationChangeKind, Envelope, EnvelopeKind, Index, LOG_BYTES_KEPT_FOR_LAGGARDS,
-    NodeId, ReadContext, ReadReady, Role, SnapshotMark, Term, UNAPPLIED_BYTES_MAX,
+    ConfState, ConfigurationChangeKind, Envelope, EnvelopeKind, Index,
+    LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, NodeId, ReadContext, ReadReady, Role, SnapshotMark, Term,
+    UNAPPLIED_BYTES_MAX,
 };
 
 use crate::member::{Disk, Member, change, text};
@@ -11,9 +12,9 @@ use crate::member::{Disk, Member, change, text};
 const IDS: [u64; 3] = [1, 2, 3];
 
 /// Three members. The first one is the leader and has committed an entry in its term.
-fn company() -> [Member; 3] {
+fn three_members() -> [Member; 3] {
     let mut members = IDS.map(|id| Member::start(id, 5, Disk::bootstrapped(&IDS)));
-    members.iter_mut().for_each(Member::settle);
+    members.iter_mut().for_each(Member::run_until_idle);
     members[0].node.campaign();
     deliver(&mut members, |_| true);
     assert_eq!(members[0].node.status().role, Role::Leader);
@@ -31,7 +32,7 @@ fn deliver_by(
     step: impl Fn(&mut [Member; 3], &Envelope),
 ) {
     loop {
-        members.iter_mut().for_each(Member::settle);
+        members.iter_mut().for_each(Member::run_until_idle);
         let sent = members
             .iter_mut()
             .flat_map(|member| std::mem::take(&mut member.outbox));
@@ -56,14 +57,14 @@ fn step(members: &mut [Member; 3], envelope: &Envelope) {
 }
 
 /// Delivers the message without copying it, so that many large entries share memory.
-fn share(members: &mut [Member; 3], envelope: &Envelope) {
+fn step_without_copy(members: &mut [Member; 3], envelope: &Envelope) {
     let to = envelope.to().0 as usize - 1;
     let stepped = members[to].node.step(envelope.clone());
     stepped.expect("the message is valid");
 }
 
 /// The leader receives nothing from 3 for so long that it keeps no entries for it.
-fn lose_sight_of_3(members: &mut [Member; 3]) {
+fn time_out_member_3(members: &mut [Member; 3]) {
     for _ in 0..30 {
         members[0].node.tick();
         deliver(members, without_3);
@@ -75,8 +76,8 @@ fn without_3(envelope: &Envelope) -> bool {
 }
 
 #[test]
-fn a_follower_learns_from_the_leader_up_to_where_it_must_read() {
-    let mut members = company();
+fn follower_gets_read_index_from_leader() {
+    let mut members = three_members();
     members[0]
         .node
         .propose(text("a"))
@@ -85,7 +86,7 @@ fn a_follower_learns_from_the_leader_up_to_where_it_must_read() {
     let commit = members[0].node.status().commit;
     members[1]
         .node
-        .read(ReadContext(9))
+        .read_index(ReadContext(9))
         .expect("there is a leader");
     deliver(&mut members, |_| true);
     let expected = ReadReady {
@@ -98,20 +99,23 @@ fn a_follower_learns_from_the_leader_up_to_where_it_must_read() {
 
 /// [L2] A late response to the first use of a context must not confirm a read requested between its two uses.
 #[test]
-fn a_context_that_a_member_uses_twice_confirms_nothing_too_early() {
-    let mut members = company();
+fn reused_read_context_confirms_no_stale_read() {
+    let mut members = three_members();
     let again = ReadContext(0xA);
-    let is_answer_of_3 = |envelope: &Envelope| envelope.from() == NodeId(3);
+    let is_from_3 = |envelope: &Envelope| envelope.from() == NodeId(3);
 
     // 1. Follower 2 requests a read. Its own response confirms it, while that of 3 is still in flight.
-    members[1].node.read(again).expect("there is a leader");
+    members[1]
+        .node
+        .read_index(again)
+        .expect("there is a leader");
     let mut late = Vec::new();
     loop {
-        members.iter_mut().for_each(Member::settle);
+        members.iter_mut().for_each(Member::run_until_idle);
         let sent = members
             .iter_mut()
             .flat_map(|member| std::mem::take(&mut member.outbox));
-        let (held, passing): (Vec<_>, Vec<_>) = sent.partition(is_answer_of_3);
+        let (held, passing): (Vec<_>, Vec<_>) = sent.partition(is_from_3);
         late.extend(held);
         if passing.is_empty() {
             break;
@@ -123,53 +127,54 @@ fn a_context_that_a_member_uses_twice_confirms_nothing_too_early() {
     assert_eq!(members[1].reads.len(), 1);
 
     // 2. The leader is partitioned. 2 becomes the leader and commits more.
-    let cut = |envelope: &Envelope| envelope.from() != NodeId(1) && envelope.to() != NodeId(1);
+    let without_1 =
+        |envelope: &Envelope| envelope.from() != NodeId(1) && envelope.to() != NodeId(1);
     while members[1..]
         .iter()
         .all(|member| member.node.status().role != Role::Leader)
     {
         members[1].node.tick();
         members[2].node.tick();
-        deliver(&mut members, cut);
+        deliver(&mut members, without_1);
     }
     members[2].node.transfer_leader(NodeId(2));
-    deliver(&mut members, cut);
+    deliver(&mut members, without_1);
     assert_eq!(members[1].node.status().role, Role::Leader);
     members[1]
         .node
         .propose(text("x=2"))
         .expect("the member leads");
-    deliver(&mut members, cut);
+    deliver(&mut members, without_1);
 
     // 3. The old leader requests a read of its own. Then it receives 2's old request again, and then the late response
     //    of 3.
     members[0]
         .node
-        .read(ReadContext(0xB))
+        .read_index(ReadContext(0xB))
         .expect("it still considers itself the leader");
-    let repeated = Envelope::decode(question(2, 1, again)).expect("a message");
+    let repeated = Envelope::decode(read_index_request(2, 1, again)).expect("a message");
     members[0]
         .node
         .step(repeated)
         .expect("the message is valid");
-    members[0].settle();
+    members[0].run_until_idle();
     for envelope in late {
         step(&mut members, &envelope);
     }
-    members[0].settle();
+    members[0].run_until_idle();
     assert!(members[0].reads.is_empty(), "{:?}", members[0].reads);
 }
 
 /// `MsgReadIndex` as bytes: type 15, to, from, term 0, one entry with the context as its data.
-fn question(from: u8, to: u8, context: ReadContext) -> bytes::Bytes {
+fn read_index_request(from: u8, to: u8, context: ReadContext) -> bytes::Bytes {
     let mut bytes = vec![0x08, 15, 0x10, to, 0x18, from, 0x20, 0, 0x3a, 10, 0x22, 8];
     bytes.extend(context.0.to_be_bytes());
     bytes.into()
 }
 
 #[test]
-fn who_is_far_behind_is_sent_the_state_and_goes_on_from_there() {
-    let mut members = company();
+fn lagging_follower_catches_up_from_snapshot() {
+    let mut members = three_members();
     for number in 0..20 {
         members[0]
             .node
@@ -178,7 +183,7 @@ fn who_is_far_behind_is_sent_the_state_and_goes_on_from_there() {
         deliver(&mut members, without_3);
     }
     let applied = members[0].node.status().applied;
-    lose_sight_of_3(&mut members);
+    time_out_member_3(&mut members);
     members[0].node.compact_log(applied);
 
     // The leader decides to send a snapshot, and the caller adds the current state.
@@ -197,7 +202,7 @@ fn who_is_far_behind_is_sent_the_state_and_goes_on_from_there() {
     let mut snapshots = 0;
     for _ in 0..40 {
         members[0].node.tick();
-        members.iter_mut().for_each(Member::settle);
+        members.iter_mut().for_each(Member::run_until_idle);
         let sent: Vec<Envelope> = members
             .iter_mut()
             .flat_map(|member| std::mem::take(&mut member.outbox))
@@ -231,8 +236,8 @@ fn who_is_far_behind_is_sent_the_state_and_goes_on_from_there() {
 
 /// Found by simulation: the raft crate searched entries that the snapshot had replaced.
 #[test]
-fn who_has_not_applied_a_state_yet_does_not_stand_for_election() {
-    let mut members = company();
+fn node_with_unapplied_snapshot_does_not_campaign() {
+    let mut members = three_members();
     for _ in 0..5 {
         members[0]
             .node
@@ -241,7 +246,7 @@ fn who_has_not_applied_a_state_yet_does_not_stand_for_election() {
         deliver(&mut members, without_3);
     }
     let status = members[0].node.status();
-    lose_sight_of_3(&mut members);
+    time_out_member_3(&mut members);
     members[0].node.compact_log(status.applied);
     let mark = SnapshotMark {
         index: status.applied,
@@ -254,7 +259,7 @@ fn who_has_not_applied_a_state_yet_does_not_stand_for_election() {
     let mut message = None;
     while message.is_none() {
         members[0].node.tick();
-        members.iter_mut().for_each(Member::settle);
+        members.iter_mut().for_each(Member::run_until_idle);
         let sent: Vec<Envelope> = members
             .iter_mut()
             .flat_map(|member| std::mem::take(&mut member.outbox))
@@ -271,7 +276,7 @@ fn who_has_not_applied_a_state_yet_does_not_stand_for_election() {
         .with_snapshot(&mark, text("state"));
     step(&mut members, &message);
     let laggard = &mut members[2];
-    let work = laggard.node.work().expect("a snapshot to save");
+    let work = laggard.node.next_work().expect("a snapshot to save");
     assert!(work.snapshot.is_some());
     laggard.node.persisted(work.number);
     laggard.node.campaign();
@@ -285,15 +290,15 @@ fn who_has_not_applied_a_state_yet_does_not_stand_for_election() {
 }
 
 #[test]
-fn entries_behind_a_snapshot_under_way_are_kept() {
-    let mut members = company();
+fn entries_after_in_flight_snapshot_are_kept() {
+    let mut members = three_members();
     members[0]
         .node
         .propose(text("a"))
         .expect("the member leads");
     deliver(&mut members, without_3);
     let applied = members[0].node.status().applied;
-    lose_sight_of_3(&mut members);
+    time_out_member_3(&mut members);
     members[0].node.compact_log(applied);
     // 3 still responds to heartbeats, so it is sent a snapshot, which takes a while.
     for _ in 0..5 {
@@ -318,8 +323,8 @@ fn entries_behind_a_snapshot_under_way_are_kept() {
 }
 
 #[test]
-fn entries_are_kept_for_a_member_that_lags_only_while_there_is_room() {
-    let mut members = company();
+fn log_retention_for_slow_follower_is_bounded() {
+    let mut members = three_members();
     let large = Bytes::from(vec![b'x'; 32 << 20]);
     let first = members[0].node.status().first_index;
     for _ in 0..20 {
@@ -327,19 +332,19 @@ fn entries_are_kept_for_a_member_that_lags_only_while_there_is_room() {
             .node
             .propose(large.clone())
             .expect("the member leads");
-        deliver_by(&mut members, without_3, share);
+        deliver_by(&mut members, without_3, step_without_copy);
     }
     assert!(members[0].node.status().first_index > first);
     let now = members[0].node.status().applied;
     members[0].node.compact_log(now);
     let held = members[0].node.status().log_bytes;
-    assert!(held <= LOG_BYTES_KEPT_FOR_LAGGARDS, "{held}");
+    assert!(held <= LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS, "{held}");
 }
 
 /// The disk of the database is slow, but that of the log is not.
 #[test]
-fn who_lags_in_applying_takes_no_more_entries_and_follows_all_the_same() {
-    let mut members = company();
+fn backlogged_follower_drops_appends_but_keeps_leader() {
+    let mut members = three_members();
     let term = members[0].node.status().term;
     members[2].is_stalled = true;
     let large = Bytes::from(vec![b'x'; 32 << 20]);
@@ -348,13 +353,13 @@ fn who_lags_in_applying_takes_no_more_entries_and_follows_all_the_same() {
             .node
             .propose(large.clone())
             .expect("the member leads");
-        deliver_by(&mut members, |_| true, share);
+        deliver_by(&mut members, |_| true, step_without_copy);
         members.iter_mut().for_each(|member| member.node.tick());
-        deliver_by(&mut members, |_| true, share);
+        deliver_by(&mut members, |_| true, step_without_copy);
     }
     for _ in 0..50 {
         members.iter_mut().for_each(|member| member.node.tick());
-        deliver_by(&mut members, |_| true, share);
+        deliver_by(&mut members, |_| true, step_without_copy);
     }
     let (leader, laggard) = (members[0].node.status(), members[2].node.status());
     assert!(laggard.log_bytes < UNAPPLIED_BYTES_MAX + 2 * large.len());
@@ -364,39 +369,39 @@ fn who_lags_in_applying_takes_no_more_entries_and_follows_all_the_same() {
     members[2].end_stall();
     for _ in 0..50 {
         members.iter_mut().for_each(|member| member.node.tick());
-        deliver_by(&mut members, |_| true, share);
+        deliver_by(&mut members, |_| true, step_without_copy);
     }
     assert_eq!(members[2].node.status().applied, leader.applied);
 }
 
 #[test]
-fn a_leader_that_lags_in_applying_takes_no_proposals_of_others_either() {
-    let mut members = company();
+fn backlogged_leader_drops_forwarded_proposals() {
+    let mut members = three_members();
     members[0].is_stalled = true;
     let large = Bytes::from(vec![b'x'; 32 << 20]);
     while members[0].node.propose(large.clone()).is_ok() {
-        deliver_by(&mut members, |_| true, share);
+        deliver_by(&mut members, |_| true, step_without_copy);
     }
     let last = members[0].node.status().last_index;
     members[1]
         .node
         .propose(text("a"))
         .expect("there is a leader");
-    deliver_by(&mut members, |_| true, share);
+    deliver_by(&mut members, |_| true, step_without_copy);
     assert_eq!(members[0].node.status().last_index, last);
     members[0].end_stall();
     members[1]
         .node
         .propose(text("b"))
         .expect("there is a leader");
-    deliver_by(&mut members, |_| true, share);
+    deliver_by(&mut members, |_| true, step_without_copy);
     assert_eq!(members[0].node.status().last_index.0, last.0 + 1);
 }
 
 /// [M8] Without pre-vote its term would have exceeded the leader's.
 #[test]
-fn who_was_cut_off_comes_back_without_an_election() {
-    let mut members = company();
+fn partitioned_member_rejoins_without_election() {
+    let mut members = three_members();
     let term = members[0].node.status().term;
     for _ in 0..200 {
         members.iter_mut().for_each(|member| member.node.tick());
@@ -415,17 +420,20 @@ fn who_was_cut_off_comes_back_without_an_election() {
 
 /// [L3] Its response arrives together with the first message of the next leader.
 #[test]
-fn the_answer_of_a_leader_that_was_deposed_confirms_nothing() {
-    let mut members = company();
-    let asked = ReadContext(9);
-    members[2].node.read(asked).expect("there is a leader");
-    let is_answer = |envelope: &Envelope| envelope.encode()[..2] == [0x08, 16];
+fn read_index_response_of_deposed_leader_is_ignored() {
+    let mut members = three_members();
+    let context = ReadContext(9);
+    members[2]
+        .node
+        .read_index(context)
+        .expect("there is a leader");
+    let is_response = |envelope: &Envelope| envelope.encode()[..2] == [0x08, 16];
     let late = std::cell::RefCell::new(Vec::new());
     deliver(&mut members, |envelope| {
-        if is_answer(envelope) {
+        if is_response(envelope) {
             late.borrow_mut().push(envelope.clone());
         }
-        !is_answer(envelope)
+        !is_response(envelope)
     });
     let late = late.into_inner();
     assert_eq!(late.len(), 1);
@@ -433,14 +441,14 @@ fn the_answer_of_a_leader_that_was_deposed_confirms_nothing() {
     deliver(&mut members, |_| true);
     assert_eq!(members[2].node.status().leader, Some(NodeId(2)));
     step(&mut members, &late[0]);
-    members[2].settle();
+    members[2].run_until_idle();
     assert!(members[2].reads.is_empty(), "{:?}", members[2].reads);
 }
 
 /// In this case raft 0.7 decreases the next index of a member to its match index or below.
 #[test]
-fn a_late_rejection_of_what_a_member_has_does_not_stop_its_entries() {
-    let mut members = company();
+fn stale_append_rejection_does_not_stall_replication() {
+    let mut members = three_members();
     for number in 0..5 {
         members[0]
             .node
@@ -492,8 +500,8 @@ fn a_late_rejection_of_what_a_member_has_does_not_stop_its_entries() {
 }
 
 #[test]
-fn leadership_is_handed_over_on_request() {
-    let mut members = company();
+fn leadership_transfers_on_request() {
+    let mut members = three_members();
     members[0].node.transfer_leader(NodeId(2));
     deliver(&mut members, |_| true);
     assert_eq!(members[1].node.status().role, Role::Leader);
@@ -506,12 +514,12 @@ fn leadership_is_handed_over_on_request() {
 
 /// A host may refuse connections although its member is the leader and still sends messages.
 #[test]
-fn a_leader_that_is_heard_is_not_given_up_for_gone_and_a_silent_one_soon_is() {
-    let mut members = company();
+fn leader_reported_dead_is_replaced_only_if_silent() {
+    let mut members = three_members();
     let led = members[0].node.status();
     for _ in 0..200 {
         for follower in &mut members[1..] {
-            follower.node.report_gone(NodeId(1));
+            follower.node.report_dead(NodeId(1));
         }
         members.iter_mut().for_each(|member| member.node.tick());
         deliver(&mut members, |_| true);
@@ -527,7 +535,7 @@ fn a_leader_that_is_heard_is_not_given_up_for_gone_and_a_silent_one_soon_is() {
         .all(|member| member.node.status().role != Role::Leader)
     {
         for follower in &mut members[1..] {
-            follower.node.report_gone(NodeId(1));
+            follower.node.report_dead(NodeId(1));
             follower.node.tick();
         }
         deliver(&mut members, without_1);
@@ -540,10 +548,10 @@ fn a_leader_that_is_heard_is_not_given_up_for_gone_and_a_silent_one_soon_is() {
 /// A follower that has applied a change may propose the next one at once, while the leader has not applied the first
 /// yet.
 #[test]
-fn a_change_of_the_members_waits_for_a_leader_that_applies_late() {
+fn conf_change_waits_until_leader_applies_previous() {
     // Member 4 does not exist.
     let without_4 = |envelope: &Envelope| envelope.to() != NodeId(4);
-    let mut members = company();
+    let mut members = three_members();
     members[0].is_stalled = true;
     for (kind, id) in [
         (ConfigurationChangeKind::AddLearnerNode, 4),

@@ -5,15 +5,15 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use consensus::{
     ConfState, ConfigurationChange, ConfigurationChangeKind, Entry, EntryKind, Envelope, HardState,
-    Index, Initial, Node, NodeId, Options, ReadReady, SnapshotMark, Term, Work, WorkNumber,
+    Index, InitialState, Node, NodeId, Options, ReadReady, SnapshotMark, Term, Work, WorkNumber,
 };
 
 /// Reproducible random numbers.
-pub(crate) struct Dice(u64);
+pub(crate) struct Rng(u64);
 
-impl Dice {
-    pub(crate) fn new(seed: u64) -> Dice {
-        Dice(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+impl Rng {
+    pub(crate) fn new(seed: u64) -> Rng {
+        Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
 
     pub(crate) fn below(&mut self, limit: u64) -> u64 {
@@ -67,7 +67,7 @@ impl Disk {
     }
 
     /// Loses all unsynced records except the first `kept`.
-    pub(crate) fn lose(&mut self, kept: usize) {
+    pub(crate) fn lose_unsynced(&mut self, kept: usize) {
         self.records.truncate(self.durable + kept);
         self.durable = self.records.len();
     }
@@ -76,8 +76,8 @@ impl Disk {
         self.records.len() - self.durable
     }
 
-    pub(crate) fn initial(&self) -> Initial {
-        let mut initial = Initial::default();
+    pub(crate) fn initial(&self) -> InitialState {
+        let mut initial = InitialState::default();
         for record in &self.records {
             match record {
                 Record::Entry(entry) => {
@@ -149,16 +149,16 @@ impl Member {
     }
 
     /// A single member that is the leader and has committed the first entry of its term.
-    pub(crate) fn alone() -> Member {
+    pub(crate) fn single_leader() -> Member {
         let mut member = Member::start(1, 7, Disk::bootstrapped(&[1]));
-        member.settle();
+        member.run_until_idle();
         member.node.campaign();
-        member.settle();
+        member.run_until_idle();
         member
     }
 
     /// Executes works and makes them durable until there are none left.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         loop {
             let took = self.take_work();
             let wrote = self.finish_write();
@@ -170,10 +170,10 @@ impl Member {
 
     /// Writes the next work without syncing it.
     pub(crate) fn take_work(&mut self) -> bool {
-        let Some(work) = self.node.work() else {
+        let Some(work) = self.node.next_work() else {
             return false;
         };
-        self.carry_out(work);
+        self.execute(work);
         true
     }
 
@@ -193,7 +193,7 @@ impl Member {
         true
     }
 
-    fn carry_out(&mut self, work: Work) {
+    fn execute(&mut self, work: Work) {
         self.outbox.extend(work.messages);
         self.reads.extend(work.reads);
         if let Some(received) = work.snapshot {

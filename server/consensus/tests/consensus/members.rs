@@ -53,7 +53,7 @@ fn an_unknown_type_is_an_error_and_an_unknown_field_is_not() {
 }
 
 #[test]
-fn every_cut_of_a_change_is_an_error_or_a_shorter_change() {
+fn truncated_change_fails_or_omits_fields() {
     let whole = ConfigurationChange {
         id: u64::MAX,
         kind: ConfigurationChangeKind::AddLearnerNode,
@@ -87,12 +87,12 @@ fn any_change() -> impl Strategy<Value = ConfigurationChange> {
 
 proptest! {
     #[test]
-    fn what_is_encoded_is_decoded(change in any_change()) {
+    fn conf_change_round_trips(change in any_change()) {
         prop_assert_eq!(ConfigurationChange::decode(&change.encode()), Ok(change));
     }
 
     #[test]
-    fn garbage_is_never_more_than_an_error(data in prop::collection::vec(any::<u8>(), 0..64)) {
+    fn decoding_arbitrary_bytes_never_panics(data in prop::collection::vec(any::<u8>(), 0..64)) {
         let _ = ConfigurationChange::decode(&Bytes::from(data));
     }
 }

@@ -10,39 +10,39 @@ use crate::member::{Disk, Member, change, options, text};
 
 #[test]
 fn nothing_is_delivered_before_it_is_durable() {
-    let mut member = Member::alone();
+    let mut member = Member::single_leader();
     member.node.propose(text("a")).unwrap();
     member.node.propose(text("b")).unwrap();
-    let work = member.node.work().unwrap();
+    let work = member.node.next_work().unwrap();
     assert!(work.must_sync);
     assert_eq!(work.entries.len(), 2, "a work has all pending entries");
     assert_eq!(work.committed, []);
     assert_eq!(
-        member.node.work(),
+        member.node.next_work(),
         None,
         "an unfinished write commits nothing"
     );
 
     member.node.persisted(work.number);
-    let next = member.node.work().unwrap();
+    let next = member.node.next_work().unwrap();
     assert_eq!(next.committed, work.entries);
     assert!(!next.must_sync, "a commit index alone need not be synced");
     assert_eq!(next.hard_state.unwrap().commit, work.entries[1].index);
 }
 
 #[test]
-fn works_may_overlap_and_are_delivered_in_order() {
-    let mut member = Member::alone();
+fn pipelined_writes_commit_in_order() {
+    let mut member = Member::single_leader();
     let mut works = Vec::new();
     for round in 0..3 {
         member.node.propose(text(format!("{round}"))).unwrap();
-        works.push(member.node.work().unwrap());
+        works.push(member.node.next_work().unwrap());
     }
     member.node.persisted(works[0].number);
-    assert_eq!(member.node.work().unwrap().committed, works[0].entries);
+    assert_eq!(member.node.next_work().unwrap().committed, works[0].entries);
     // If the third work is durable, so is the second.
     member.node.persisted(works[2].number);
-    let committed = member.node.work().unwrap().committed;
+    let committed = member.node.next_work().unwrap().committed;
     assert_eq!(
         committed,
         [works[1].entries.clone(), works[2].entries.clone()].concat()
@@ -51,24 +51,24 @@ fn works_may_overlap_and_are_delivered_in_order() {
 
 #[test]
 fn data_is_shared_and_never_copied() {
-    let mut member = Member::alone();
+    let mut member = Member::single_leader();
     let data = Bytes::from(vec![7u8; 1 << 20]);
     member.node.propose(data.clone()).unwrap();
-    let work = member.node.work().unwrap();
+    let work = member.node.next_work().unwrap();
     assert_eq!(work.entries[0].data.as_ptr(), data.as_ptr());
     member.node.persisted(work.number);
     assert_eq!(
-        member.node.work().unwrap().committed[0].data.as_ptr(),
+        member.node.next_work().unwrap().committed[0].data.as_ptr(),
         data.as_ptr()
     );
 }
 
 #[test]
-fn a_proposal_that_cannot_be_delivered_is_refused_at_once() {
+fn invalid_proposals_are_rejected_immediately() {
     let mut idle = Node::new(&options(1, 0), Disk::bootstrapped(&[1]).initial()).unwrap();
     assert_eq!(idle.propose(text("x")), Err(ProposeError::NoLeader));
 
-    let mut member = Member::alone();
+    let mut member = Member::single_leader();
     assert_eq!(member.node.propose(Bytes::new()), Err(ProposeError::Empty));
     let bytes = ENTRY_BYTES_MAX + 1;
     let large = Bytes::from(vec![0; bytes]);
@@ -76,22 +76,22 @@ fn a_proposal_that_cannot_be_delivered_is_refused_at_once() {
         member.node.propose(large),
         Err(ProposeError::TooLarge { bytes })
     );
-    let stranger = change(ConfigurationChangeKind::AddNode, u64::MAX);
-    let refused = member.node.propose_configuration(&stranger);
+    let reserved = change(ConfigurationChangeKind::AddNode, u64::MAX);
+    let refused = member.node.propose_configuration(&reserved);
     assert_eq!(refused, Err(ProposeError::ReservedId(NodeId(u64::MAX))));
 }
 
 #[test]
-fn proposals_wait_for_a_state_machine_that_lags() {
-    let mut member = Member::alone();
+fn apply_backlog_rejects_proposals() {
+    let mut member = Member::single_leader();
     let mut last = Index(0);
     for round in 0..=UNAPPLIED_ENTRIES_MAX {
         member.node.propose(text(format!("{round}"))).unwrap();
-        let work = member.node.work().unwrap();
+        let work = member.node.next_work().unwrap();
         member.node.persisted(work.number);
         last = work.entries[0].index;
     }
-    while let Some(work) = member.node.work() {
+    while let Some(work) = member.node.next_work() {
         member.node.persisted(work.number);
     }
     let entries = UNAPPLIED_ENTRIES_MAX + 1;
@@ -104,25 +104,25 @@ fn proposals_wait_for_a_state_machine_that_lags() {
 }
 
 #[test]
-fn memory_is_bounded_by_bytes_that_wait() {
-    let mut member = Member::alone();
+fn unapplied_bytes_are_bounded() {
+    let mut member = Member::single_leader();
     let data = Bytes::from(vec![0u8; ENTRY_BYTES_MAX]);
     let refused = (0..100).find_map(|_| member.node.propose(data.clone()).err());
     assert!(
-        matches!(refused, Some(ProposeError::TooMuchUnapplied { .. })),
+        matches!(refused, Some(ProposeError::TooManyUnappliedBytes { .. })),
         "{refused:?}"
     );
-    member.settle();
+    member.run_until_idle();
     assert_eq!(member.node.propose(text("x")), Ok(()));
 }
 
 #[test]
-fn a_member_alone_keeps_no_applied_entries_in_memory() {
-    let mut member = Member::alone();
+fn single_member_keeps_no_applied_entries() {
+    let mut member = Member::single_leader();
     for round in 0..1_000 {
         member.node.propose(text(format!("{round}"))).unwrap();
     }
-    member.settle();
+    member.run_until_idle();
     let status = member.node.status();
     assert_eq!(status.applied, status.last_index);
     assert_eq!(
@@ -130,14 +130,14 @@ fn a_member_alone_keeps_no_applied_entries_in_memory() {
         (0, status.last_index.0 + 1)
     );
     member.node.propose(text("after")).unwrap();
-    member.settle();
+    member.run_until_idle();
     assert_eq!(member.applied.last().unwrap().data, text("after"));
 }
 
 #[test]
 fn only_applied_entries_can_be_compacted() {
     let mut member = Member::start(1, 0, Disk::bootstrapped(&[1, 2]));
-    member.settle();
+    member.run_until_idle();
     assert_eq!(member.node.status().first_index, Index(1));
     assert_eq!(member.node.compact_log(Index(1)), Index(1));
     assert_eq!(member.node.status().first_index, Index(2));
@@ -146,13 +146,13 @@ fn only_applied_entries_can_be_compacted() {
 }
 
 #[test]
-fn a_read_names_the_commit_index_and_answers_with_its_own_context() {
-    let mut member = Member::alone();
+fn read_returns_commit_index_and_context() {
+    let mut member = Member::single_leader();
     member.node.propose(text("a")).unwrap();
-    member.settle();
+    member.run_until_idle();
     let commit = member.node.status().commit;
-    member.node.read(ReadContext(77)).unwrap();
-    let work = member.node.work().unwrap();
+    member.node.read_index(ReadContext(77)).unwrap();
+    let work = member.node.next_work().unwrap();
     assert_eq!(
         work.reads,
         [ReadReady {
@@ -163,32 +163,35 @@ fn a_read_names_the_commit_index_and_answers_with_its_own_context() {
 }
 
 #[test]
-fn a_new_leader_answers_no_read_before_it_committed_in_its_term() {
+fn new_leader_rejects_reads_until_first_commit() {
     let mut member = Member::start(1, 0, Disk::bootstrapped(&[1]));
-    member.settle();
-    assert_eq!(member.node.read(ReadContext(1)), Err(ReadError::NoLeader));
+    member.run_until_idle();
+    assert_eq!(
+        member.node.read_index(ReadContext(1)),
+        Err(ReadError::NoLeader)
+    );
     member.node.campaign();
     assert_eq!(member.node.status().role, Role::Leader);
     assert_eq!(
-        member.node.read(ReadContext(2)),
+        member.node.read_index(ReadContext(2)),
         Err(ReadError::NothingCommitted)
     );
-    member.settle();
-    assert_eq!(member.node.read(ReadContext(3)), Ok(()));
+    member.run_until_idle();
+    assert_eq!(member.node.read_index(ReadContext(3)), Ok(()));
 }
 
 #[test]
 fn one_configuration_change_at_a_time() {
-    let mut member = Member::alone();
+    let mut member = Member::single_leader();
     let learner = change(ConfigurationChangeKind::AddLearnerNode, 2);
     member.node.propose_configuration(&learner).unwrap();
     let second = member.node.propose_configuration(&learner);
     assert_eq!(second, Err(ProposeError::ConfigurationPending));
-    member.settle();
+    member.run_until_idle();
     assert_eq!(member.members.learners, [NodeId(2)]);
     let update = change(ConfigurationChangeKind::UpdateNode, 2);
     member.node.propose_configuration(&update).unwrap();
-    member.settle();
+    member.run_until_idle();
     assert_eq!(
         member.members.learners,
         [NodeId(2)],
@@ -199,14 +202,14 @@ fn one_configuration_change_at_a_time() {
 
 #[test]
 fn the_last_voter_cannot_be_removed_and_a_rejected_change_has_no_effect() {
-    let mut member = Member::alone();
+    let mut member = Member::single_leader();
     let removal = change(ConfigurationChangeKind::RemoveNode, 1);
     assert!(member.node.apply_configuration(Some(&removal)).is_err());
     let members = member.node.apply_configuration(None).unwrap();
     assert_eq!(members.voters, [NodeId(1)]);
-    let nobody = change(ConfigurationChangeKind::AddNode, 0);
+    let zero_id = change(ConfigurationChangeKind::AddNode, 0);
     assert_eq!(
-        member.node.apply_configuration(Some(&nobody)).unwrap(),
+        member.node.apply_configuration(Some(&zero_id)).unwrap(),
         members
     );
     assert_eq!(member.node.propose(text("x")), Ok(()));

@@ -3,27 +3,27 @@
 
 use consensus::{Entry, Role};
 
-use crate::member::{Dice, Disk, Member, text};
+use crate::member::{Disk, Member, Rng, text};
 
 const SEEDS: u64 = 300;
 const STEPS: u64 = 200;
 
 #[test]
-fn what_was_delivered_survives_every_crash() {
+fn delivered_entries_survive_crashes() {
     let mut crashes = 0;
     for seed in 0..SEEDS {
-        crashes += live_and_crash(seed);
+        crashes += run_with_crashes(seed);
     }
     assert!(crashes > SEEDS, "too few crashes: {crashes}");
 }
 
-fn live_and_crash(seed: u64) -> u64 {
-    let mut dice = Dice::new(seed);
+fn run_with_crashes(seed: u64) -> u64 {
+    let mut rng = Rng::new(seed);
     let mut member = Member::start(1, seed, Disk::bootstrapped(&[1]));
     let mut delivered: Vec<Entry> = Vec::new();
     let mut crashes = 0;
     for step in 0..STEPS {
-        match dice.below(8) {
+        match rng.below(8) {
             0 | 1 => {
                 // Refused while there is no leader.
                 let _ = member.node.propose(text(format!("{seed}/{step}")));
@@ -35,28 +35,28 @@ fn live_and_crash(seed: u64) -> u64 {
                 member.finish_write();
             }
             6 => member.node.tick(),
-            _ if dice.one_in(2) => member.node.campaign(),
+            _ if rng.one_in(2) => member.node.campaign(),
             _ => {
-                remember(&mut delivered, &member, seed);
+                check_and_record(&mut delivered, &member, seed);
                 let unsynced = member.disk.unsynced() as u64;
-                member.disk.lose(dice.below(unsynced + 1) as usize);
+                member.disk.lose_unsynced(rng.below(unsynced + 1) as usize);
                 member = Member::start(1, seed, member.disk);
                 crashes += 1;
             }
         }
     }
-    member.settle();
+    member.run_until_idle();
     member.node.campaign();
-    member.settle();
+    member.run_until_idle();
     assert_eq!(member.node.status().role, Role::Leader, "seed {seed}");
-    remember(&mut delivered, &member, seed);
+    check_and_record(&mut delivered, &member, seed);
     let status = member.node.status();
     assert_eq!(delivered.len() as u64, status.commit.0, "seed {seed}");
     crashes
 }
 
 /// After a restart all entries are delivered again. They must be the same as before.
-fn remember(delivered: &mut Vec<Entry>, member: &Member, seed: u64) {
+fn check_and_record(delivered: &mut Vec<Entry>, member: &Member, seed: u64) {
     let common = delivered.len().min(member.applied.len());
     assert_eq!(delivered[..common], member.applied[..common], "seed {seed}");
     if member.applied.len() > common {

@@ -1,17 +1,19 @@
 use std::time::Duration;
 
-use consensus::{ConfState, ConfigurationChangeKind, HardState, Initial, Options, SnapshotMark};
+use consensus::{
+    ConfState, ConfigurationChangeKind, HardState, InitialState, Options, SnapshotMark,
+};
 
 use super::*;
 
-const OWN: NodeId = NodeId(1);
+const LOCAL_ID: NodeId = NodeId(1);
 
 type Loop = RaftLoop<u32, &'static str>;
 
 /// A member that has applied everything of an empty log with these voters.
 fn member(voters: &[u64]) -> Loop {
     let options = Options {
-        id: OWN,
+        id: LOCAL_ID,
         election_ticks: 10,
         heartbeat_ticks: 1,
         commit_with_entries: true,
@@ -31,7 +33,7 @@ fn member(voters: &[u64]) -> Loop {
         vote: 0,
         commit: Index(1),
     };
-    let initial = Initial {
+    let initial = InitialState {
         hard_state,
         snapshot,
         entries: Vec::new(),
@@ -42,13 +44,13 @@ fn member(voters: &[u64]) -> Loop {
         context += 1;
         context
     };
-    RaftLoop::new(node, Reads::new(Box::new(contexts)), 2)
+    RaftLoop::new(node, ReadBatcher::new(Box::new(contexts)), 2)
 }
 
 /// Does all work; returns the effects.
-fn work(raft: &mut Loop) -> Effects<u32, &'static str> {
+fn drain_work(raft: &mut Loop) -> Effects<u32, &'static str> {
     let mut effects = Vec::new();
-    while let Some(work) = raft.work(Duration::ZERO, &|_| true, &mut effects) {
+    while let Some(work) = raft.next_work(Duration::ZERO, &|_| true, &mut effects) {
         raft.persisted(work, &mut effects);
     }
     effects
@@ -57,48 +59,49 @@ fn work(raft: &mut Loop) -> Effects<u32, &'static str> {
 fn proposal(id: u64) -> Proposal<&'static str> {
     Proposal {
         id: RequestId(id),
-        content: Content::Request(Bytes::from_static(b"x")),
-        as_leader_in: None,
+        content: ProposalContent::Request(Bytes::from_static(b"x")),
+        required_leader_term: None,
         trace: Some("taken"),
     }
 }
 
-fn refusals(effects: &Effects<u32, &'static str>) -> Vec<(u64, Refusal)> {
+fn rejections(effects: &Effects<u32, &'static str>) -> Vec<(u64, ProposalFailure)> {
     let refused = effects.iter().filter_map(|effect| match effect {
-        Effect::Refuse(id, refusal) => Some((id.0, *refusal)),
+        Effect::Reject(id, refusal) => Some((id.0, *refusal)),
         _ => None,
     });
     refused.collect()
 }
 
 #[test]
-fn without_a_leader_proposals_wait_and_no_more_than_allowed() {
+fn proposals_are_held_up_to_limit_without_leader() {
     let mut raft = member(&[1, 2, 3]);
-    let mut effects = work(&mut raft);
+    let mut effects = drain_work(&mut raft);
     for id in 1..=3 {
         raft.propose(proposal(id), &|_| true, &mut effects);
     }
-    assert_eq!(refusals(&effects), [(3, Refusal::NoLeader)]);
+    assert_eq!(rejections(&effects), [(3, ProposalFailure::NoLeader)]);
     let only_as_leader = Proposal {
-        as_leader_in: Some(Term(1)),
+        required_leader_term: Some(Term(1)),
         ..proposal(4)
     };
     effects.clear();
     raft.propose(only_as_leader, &|_| true, &mut effects);
-    assert_eq!(refusals(&effects), [(4, Refusal::NotLeading)]);
+    assert_eq!(rejections(&effects), [(4, ProposalFailure::NotLeader)]);
 }
 
 #[test]
-fn the_only_voter_leads_at_once_and_takes_what_waited() {
+fn sole_voter_leads_and_proposes_held_requests() {
     let mut raft = member(&[1]);
     let mut effects = Vec::new();
     raft.propose(proposal(7), &|_| true, &mut effects);
     assert!(effects.is_empty(), "there is no leader yet");
-    let effects = work(&mut raft);
-    let told = |wanted: fn(&Effect<u32, &'static str>) -> bool| effects.iter().any(wanted);
-    assert!(told(|it| matches!(it, Effect::Proposed("taken"))));
-    assert!(told(
-        |it| matches!(it, Effect::Status { now, before: None } if now.leader == Some(OWN))
+    let effects = drain_work(&mut raft);
+    let has_effect =
+        |predicate: fn(&Effect<u32, &'static str>) -> bool| effects.iter().any(predicate);
+    assert!(has_effect(|it| matches!(it, Effect::Proposed("taken"))));
+    assert!(has_effect(
+        |it| matches!(it, Effect::Status { now, before: None } if now.leader == Some(LOCAL_ID))
     ));
     let applied = effects.iter().filter_map(|effect| match effect {
         Effect::Apply(entries) => Some(
@@ -115,19 +118,19 @@ fn the_only_voter_leads_at_once_and_takes_what_waited() {
 /// The second read came while the request of the first one was in flight, so it needs a request of its own: at once, and
 /// not only with the next input.
 #[test]
-fn a_read_that_just_missed_a_request_gets_the_next_one_at_once() {
+fn late_read_triggers_next_read_index_immediately() {
     let mut raft = member(&[1]);
-    work(&mut raft);
+    drain_work(&mut raft);
     raft.read(1);
     let mut effects = Vec::new();
     let work_of_first = raft
-        .work(Duration::ZERO, &|_| true, &mut effects)
+        .next_work(Duration::ZERO, &|_| true, &mut effects)
         .expect("the answer to the read");
     raft.read(2);
     raft.persisted(work_of_first, &mut effects);
-    effects.extend(work(&mut raft));
+    effects.extend(drain_work(&mut raft));
     let readers = effects.iter().filter_map(|effect| match effect {
-        Effect::Readable(readers, _) => Some(readers.clone()),
+        Effect::ReadIndexReady(readers, _) => Some(readers.clone()),
         _ => None,
     });
     assert_eq!(readers.collect::<Vec<_>>(), [vec![1], vec![2]]);
@@ -145,7 +148,7 @@ fn local_reads(effects: &Effects<u32, &'static str>) -> Vec<Option<Index>> {
 #[test]
 fn local_reads_end_when_a_membership_change_enters_the_log() {
     let mut raft = member(&[1]);
-    assert_eq!(local_reads(&work(&mut raft)), [Some(Index(2))]);
+    assert_eq!(local_reads(&drain_work(&mut raft)), [Some(Index(2))]);
     let change = |kind| ConfigurationChange {
         id: 0,
         kind,
@@ -163,18 +166,18 @@ fn local_reads_end_when_a_membership_change_enters_the_log() {
     ] {
         let mut effects = Vec::new();
         let proposal = Proposal {
-            content: Content::Configuration(change(kind)),
+            content: ProposalContent::Configuration(change(kind)),
             ..proposal(index)
         };
         raft.propose(proposal, &|_| true, &mut effects);
-        let first = raft.work(Duration::ZERO, &|_| true, &mut effects);
+        let first = raft.next_work(Duration::ZERO, &|_| true, &mut effects);
         assert_eq!(local_reads(&effects), on_proposal, "before it is written");
         raft.persisted(first.expect("the entry"), &mut effects);
-        assert_eq!(local_reads(&work(&mut raft)), []);
+        assert_eq!(local_reads(&drain_work(&mut raft)), []);
         index += 1;
         let applied = raft.apply_configuration(Some(&change(kind)));
         applied.expect("a voter is left");
         raft.applied(Index(index), &mut effects);
-        assert_eq!(local_reads(&work(&mut raft)), on_apply);
+        assert_eq!(local_reads(&drain_work(&mut raft)), on_apply);
     }
 }

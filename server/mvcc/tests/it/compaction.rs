@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use mvcc::{
-    BATCH_OPERATIONS, CompactionState, KeyRange, LeaseId, Position, RangeQuery, ReadError,
-    RecordKey, Refusal, Revision,
+    BATCH_OPERATIONS, ChangePosition, CompactionState, KeyRange, LeaseId, RangeQuery, ReadError,
+    RecordKey, Revision, RevisionError,
 };
 
-use crate::setup::{Member, history_from, pairs_at, single};
+use crate::setup::{Fixture, history_from, pairs_at, single};
 
 #[test]
-fn compaction_keeps_the_newest_of_each_key_and_a_tombstone_at_its_revision() {
-    let mut member = Member::new();
+fn compaction_keeps_latest_values_and_boundary_tombstone() {
+    let mut member = Fixture::new();
     member.put("a", "1"); // 2
     member.put("a", "2"); // 3
     member.put("gone", "x"); // 4
@@ -20,23 +20,23 @@ fn compaction_keeps_the_newest_of_each_key_and_a_tombstone_at_its_revision() {
     member.put("a", "3"); // 8
     member.compact(Revision(7));
     member.commit();
-    assert_eq!(member.stored(), ["3_0", "7_0t", "8_0"]);
+    assert_eq!(member.stored_positions(), ["3_0", "7_0t", "8_0"]);
     let view = member.store.view();
     assert_eq!(pairs_at(&view, Revision(7)), ["a=2"]);
     assert_eq!(pairs_at(&view, Revision(8)), ["a=3"]);
     member.compact(Revision(8));
     member.commit();
-    assert_eq!(member.stored(), ["8_0"]);
+    assert_eq!(member.stored_positions(), ["8_0"]);
 }
 
 #[test]
-fn compactions_that_cannot_be_are_refused_and_change_nothing() {
-    let mut member = Member::new();
+fn invalid_compactions_are_rejected_without_effect() {
+    let mut member = Fixture::new();
     member.put("a", "1");
     let future = member.store.schedule_compaction(Revision(3));
     assert_eq!(
         future,
-        Err(Refusal::FutureRevision {
+        Err(RevisionError::FutureRevision {
             current: Revision(2)
         })
     );
@@ -46,7 +46,7 @@ fn compactions_that_cannot_be_are_refused_and_change_nothing() {
     let again = member.store.schedule_compaction(Revision(0));
     assert_eq!(
         again,
-        Err(Refusal::Compacted {
+        Err(RevisionError::Compacted {
             oldest: Revision(0)
         })
     );
@@ -54,7 +54,7 @@ fn compactions_that_cannot_be_are_refused_and_change_nothing() {
     let again = member.store.schedule_compaction(Revision(1));
     assert_eq!(
         again,
-        Err(Refusal::Compacted {
+        Err(RevisionError::Compacted {
             oldest: Revision(2)
         })
     );
@@ -63,23 +63,23 @@ fn compactions_that_cannot_be_are_refused_and_change_nothing() {
 
 #[test]
 fn nothing_is_deleted_before_the_mark_is_durable() {
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     member.put("a", "1");
     member.put("a", "2");
     member.commit();
     member.store.schedule_compaction(Revision(3)).unwrap();
     assert_eq!(
         member.store.compaction_state(),
-        CompactionState::WaitsForCommit
+        CompactionState::AwaitingCommit
     );
     for _ in 0..3 {
         assert_eq!(
             member.store.compact_step(100).unwrap(),
-            CompactionState::WaitsForCommit
+            CompactionState::AwaitingCommit
         );
     }
     // The commit of a batch taken before the mark was added does not make the mark durable.
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     member.put("a", "1");
     member.put("a", "2");
     let early = member.store.take_batch();
@@ -87,13 +87,13 @@ fn nothing_is_deleted_before_the_mark_is_durable() {
     drop(early);
     assert_eq!(
         member.store.compact_step(100).unwrap(),
-        CompactionState::WaitsForCommit
+        CompactionState::AwaitingCommit
     );
 }
 
 #[test]
-fn reads_below_the_compaction_are_refused_at_once_and_those_begun_before_go_on() {
-    let mut member = Member::new();
+fn compaction_rejects_old_reads_but_not_existing_views() {
+    let mut member = Fixture::new();
     for value in 1..6 {
         member.put("a", &value.to_string());
     }
@@ -108,14 +108,14 @@ fn reads_below_the_compaction_are_refused_at_once_and_those_begun_before_go_on()
     let refused = member.store.view().range(&query);
     assert!(matches!(
         refused,
-        Err(ReadError::Refused(Refusal::Compacted {
+        Err(ReadError::Rejected(RevisionError::Compacted {
             oldest: Revision(5)
         }))
     ));
     member.finish_compaction(1);
     member.commit();
     member.commit();
-    assert_eq!(member.stored(), ["5_0", "6_0"]);
+    assert_eq!(member.stored_positions(), ["5_0", "6_0"]);
     assert_eq!(reading.map(Result::unwrap).count(), 5);
     for (revision, value) in (2..7).zip(1..) {
         assert_eq!(
@@ -130,11 +130,11 @@ fn reads_below_the_compaction_are_refused_at_once_and_those_begun_before_go_on()
 #[test]
 fn d5_the_revision_never_falls_below_a_compaction() {
     for crash_after in 0..40 {
-        let mut member = Member::new();
+        let mut member = Fixture::new();
         for key in 0..12 {
             member.put(&format!("key-{key:02}"), "x");
         }
-        let mut change = member.store.change();
+        let mut change = member.store.write_txn();
         change.delete_range(&KeyRange::All);
         let deleted = change.finish().expect("keys were deleted").revision;
         member.commit();
@@ -147,7 +147,7 @@ fn d5_the_revision_never_falls_below_a_compaction() {
             }
             member.store.schedule_compaction(at).unwrap();
             for _ in 0..crash_after {
-                if member.store.compact_step(10).unwrap() != CompactionState::Runs {
+                if member.store.compact_step(10).unwrap() != CompactionState::Runnable {
                     member.commit();
                 }
             }
@@ -177,9 +177,9 @@ fn d5_the_revision_never_falls_below_a_compaction() {
 /// [D5] The same with a file from a release that also deleted tombstones of exactly the compacted revision: then only
 /// the marks contain the revision, and no record does.
 #[test]
-fn d5_the_marks_alone_hold_the_revision_up() {
+fn d5_compaction_marks_alone_preserve_revision() {
     for finished in [false, true] {
-        let mut member = Member::new();
+        let mut member = Fixture::new();
         member.put("a", "1"); // 2
         member.delete("a"); // 3
         member.commit();
@@ -188,8 +188,8 @@ fn d5_the_marks_alone_hold_the_revision_up() {
             member.finish_compaction(10);
         }
         for key in [
-            RecordKey::live(Position::first(Revision(2))),
-            RecordKey::tombstone(Position::first(Revision(3))),
+            RecordKey::live(ChangePosition::first(Revision(2))),
+            RecordKey::tombstone(ChangePosition::first(Revision(3))),
         ] {
             let (key, length) = key.encode();
             member
@@ -198,7 +198,7 @@ fn d5_the_marks_alone_hold_the_revision_up() {
                 .delete("key", Bytes::copy_from_slice(&key[..length]));
         }
         let mut member = member.restart();
-        assert!(member.stored().is_empty());
+        assert!(member.stored_positions().is_empty());
         assert_eq!(member.store.revision(), Revision(3));
         assert_eq!(member.store.compact_revision(), Some(Revision(3)));
         member.finish_compaction(10);
@@ -214,8 +214,8 @@ fn d5_the_marks_alone_hold_the_revision_up() {
 /// [D6] etcd #18667, #18799, #21432: a transaction with a read at a compacted or future revision must fail before it
 /// has any effect, regardless of how far the compaction has got.
 #[test]
-fn d6_reads_in_a_transaction_answer_the_same_however_far_the_compaction_got() {
-    let mut member = Member::new();
+fn d6_txn_reads_are_independent_of_compaction_progress() {
+    let mut member = Fixture::new();
     for value in 0..30 {
         member.put(&format!("key-{:02}", value % 7), &value.to_string());
     }
@@ -225,37 +225,37 @@ fn d6_reads_in_a_transaction_answer_the_same_however_far_the_compaction_got() {
         revision: Some(Revision(at)),
         ..RangeQuery::new(KeyRange::All)
     };
-    let ask = |member: &mut Member| {
-        let change = member.store.change();
-        let told: Vec<_> = (1..=33)
+    let read_all = |member: &mut Fixture| {
+        let change = member.store.write_txn();
+        let results: Vec<_> = (1..=33)
             .map(|at| match change.range(&query(at)) {
-                Ok(answer) => Ok((answer.pairs, answer.count)),
-                Err(ReadError::Refused(refusal)) => Err(refusal),
-                Err(ReadError::Fault(fault)) => panic!("{fault}"),
+                Ok(result) => Ok((result.pairs, result.count)),
+                Err(ReadError::Rejected(error)) => Err(error),
+                Err(ReadError::Fatal(error)) => panic!("{error}"),
             })
             .collect();
         assert!(change.finish().is_none());
-        told
+        results
     };
-    let expected = ask(&mut member);
-    assert_eq!(expected.iter().filter(|answer| answer.is_ok()).count(), 12);
+    let expected = read_all(&mut member);
+    assert_eq!(expected.iter().filter(|result| result.is_ok()).count(), 12);
     member.commit();
     let mut steps = 0;
-    while member.store.compact_step(3).unwrap() == CompactionState::Runs {
+    while member.store.compact_step(3).unwrap() == CompactionState::Runnable {
         if steps % 2 == 0 {
             member.commit();
         }
-        assert_eq!(ask(&mut member), expected);
+        assert_eq!(read_all(&mut member), expected);
         steps += 1;
     }
     let mut member = member.restart();
-    assert_eq!(ask(&mut member), expected);
+    assert_eq!(read_all(&mut member), expected);
 }
 
 /// [W4] etcd #18089: watchers did not receive a deletion of exactly the compacted revision.
 #[test]
-fn w4_a_watcher_from_the_compaction_gets_the_deletion_there() {
-    let mut member = Member::new();
+fn w4_watch_at_compacted_revision_gets_delete_event() {
+    let mut member = Fixture::new();
     for value in ["1", "2", "3"] {
         member.put("k", value);
     }
@@ -263,8 +263,8 @@ fn w4_a_watcher_from_the_compaction_gets_the_deletion_there() {
     member.put("k", "new"); // 6
     member.compact(Revision(5));
     for _ in 0..2 {
-        let told = history_from(&member.store.view(), Revision(5));
-        assert_eq!(told, ["delete k @5", "put k=new @6"]);
+        let results = history_from(&member.store.view(), Revision(5));
+        assert_eq!(results, ["delete k @5", "put k=new @6"]);
         let view = member.store.view();
         let event = view
             .history(Revision(5))
@@ -279,15 +279,15 @@ fn w4_a_watcher_from_the_compaction_gets_the_deletion_there() {
         );
         member = member.restart();
     }
-    assert_eq!(member.stored(), ["5_0t", "6_0"]);
+    assert_eq!(member.stored_positions(), ["5_0t", "6_0"]);
 }
 
 /// [W5] etcd #19179: the same, if the creation was deleted in an earlier batch and the process crashed before the end
 /// of the compaction.
 #[test]
-fn w5_a_deletion_at_the_compaction_survives_a_crash_between_its_batches() {
+fn w5_boundary_tombstone_survives_crash_mid_compaction() {
     for crash_after in 0..40 {
-        let mut member = Member::new();
+        let mut member = Fixture::new();
         for key in 0..60 {
             member.put(&format!("key-{key:02}"), "x"); // 2 to 61
         }
@@ -309,7 +309,7 @@ fn w5_a_deletion_at_the_compaction_survives_a_crash_between_its_batches() {
         );
         member.finish_compaction(5);
         let member = member.restart();
-        assert_eq!(member.stored(), ["121_0t"]);
+        assert_eq!(member.stored_positions(), ["121_0t"]);
         assert_eq!(
             history_from(&member.store.view(), Revision(121)),
             ["delete key-59 @121"]
@@ -318,8 +318,8 @@ fn w5_a_deletion_at_the_compaction_survives_a_crash_between_its_batches() {
 }
 
 #[test]
-fn a_compaction_scheduled_during_another_follows_it() {
-    let mut member = Member::new();
+fn compaction_queues_behind_running_one() {
+    let mut member = Fixture::new();
     for value in 0..50 {
         member.put(&format!("key-{}", value % 5), &value.to_string());
     }
@@ -332,12 +332,12 @@ fn a_compaction_scheduled_during_another_follows_it() {
     assert_eq!(member.store.compact_revision(), Some(Revision(40)));
     member.finish_compaction(3);
     assert_eq!(
-        member.store.compaction_finished(),
+        member.store.last_finished_compaction(),
         Some(Revision(20)),
         "40 is not durable yet"
     );
     member.commit();
-    assert_eq!(member.store.compaction_finished(), Some(Revision(40)));
+    assert_eq!(member.store.last_finished_compaction(), Some(Revision(40)));
     // 40 was scheduled while 20 ran, so it stored no hash. This one is computed now.
     let compacted = |at| {
         let hash = member.store.view().hash(Some(Revision(at)));
@@ -345,16 +345,16 @@ fn a_compaction_scheduled_during_another_follows_it() {
     };
     assert_eq!((compacted(20), compacted(40)), (None, Some(Revision(40))));
     let expected: Vec<_> = (36..=51).map(|revision| format!("{revision}_0")).collect();
-    assert_eq!(member.stored(), expected);
+    assert_eq!(member.stored_positions(), expected);
 }
 
 /// A transaction may delete a key as part of an open range and put it again. etcd loses the new value in a compaction
 /// at exactly this revision. Both the value and the deletion must remain.
 #[test]
-fn a_key_deleted_and_put_in_the_compacted_revision_lives_on() {
-    let mut member = Member::new();
+fn key_recreated_in_compacted_revision_survives() {
+    let mut member = Fixture::new();
     member.put("k", "old"); // 2
-    let mut change = member.store.change();
+    let mut change = member.store.write_txn();
     change.delete_range(&KeyRange::All);
     change.put(b"k", b"new", None);
     change.finish();
@@ -367,15 +367,15 @@ fn a_key_deleted_and_put_in_the_compacted_revision_lives_on() {
         );
         member = member.restart();
     }
-    assert_eq!(member.stored(), ["3_0t", "3_1"]);
+    assert_eq!(member.stored_positions(), ["3_0t", "3_1"]);
 }
 
 /// Keys attached to leases are copied to memory at startup. When they were slices of the file, they kept the whole
 /// initial state alive, its pages were not reused, and the file grew with every commit.
 #[test]
-fn leased_keys_do_not_keep_the_pages_of_the_start() {
-    let mut member = Member::new();
-    let mut change = member.store.change();
+fn leased_keys_do_not_pin_startup_pages() {
+    let mut member = Fixture::new();
+    let mut change = member.store.write_txn();
     change.put(b"leased", b"", Some(LeaseId(7)));
     change.finish();
     member = member.restart();
@@ -397,9 +397,9 @@ fn leased_keys_do_not_keep_the_pages_of_the_start() {
 
 /// Reading records may block on the disk. Applying must not.
 #[test]
-fn records_are_read_elsewhere_while_changes_and_commits_go_on() {
-    let begin = || {
-        let mut member = Member::new();
+fn compaction_scan_overlaps_writes_and_commits() {
+    let setup = || {
+        let mut member = Fixture::new();
         for value in 0..60 {
             member.put(&format!("key-{}", value % 7), &value.to_string());
         }
@@ -409,38 +409,38 @@ fn records_are_read_elsewhere_while_changes_and_commits_go_on() {
         member.commit();
         member
     };
-    let (mut at_once, mut apart) = (begin(), begin());
+    let (mut inline, mut split) = (setup(), setup());
     let mut steps = 0;
-    while apart.store.compaction_state() == CompactionState::Runs {
-        let step = apart.store.begin_compact_step(4).unwrap();
+    while split.store.compaction_state() == CompactionState::Runnable {
+        let step = split.store.begin_compact_step(4).unwrap();
         let later = format!("key-{}", steps % 9);
-        for member in [&mut at_once, &mut apart] {
+        for member in [&mut inline, &mut split] {
             member.put(&later, "later");
             member.commit();
         }
         if let Some(step) = step {
-            assert_eq!(apart.store.compaction_state(), CompactionState::Reads);
-            assert!(apart.store.begin_compact_step(4).unwrap().is_none());
-            apart.store.end_compact_step(step.read(4).unwrap());
+            assert_eq!(split.store.compaction_state(), CompactionState::Scanning);
+            assert!(split.store.begin_compact_step(4).unwrap().is_none());
+            split.store.end_compact_step(step.read(4).unwrap());
         }
         steps += 1;
     }
     assert!(steps > 10, "{steps}");
-    at_once.finish_compaction(4);
-    for member in [&mut at_once, &mut apart] {
+    inline.finish_compaction(4);
+    for member in [&mut inline, &mut split] {
         member.commit();
-        assert_eq!(member.store.compaction_finished(), Some(Revision(50)));
+        assert_eq!(member.store.last_finished_compaction(), Some(Revision(50)));
     }
-    assert_eq!(apart.stored(), at_once.stored());
-    let hashes = |member: &Member| member.store.view().compaction_hashes().to_vec();
-    assert_eq!(hashes(&apart), hashes(&at_once));
+    assert_eq!(split.stored_positions(), inline.stored_positions());
+    let hashes = |member: &Fixture| member.store.view().compaction_hashes().to_vec();
+    assert_eq!(hashes(&split), hashes(&inline));
 }
 
 /// On a slow disk, deletions would otherwise accumulate in memory.
 #[test]
 fn a_compaction_waits_when_its_deletions_fill_a_batch() {
     const STEP: usize = 500;
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     for value in 0..3 * BATCH_OPERATIONS {
         member.put("key", &value.to_string());
     }
@@ -448,12 +448,12 @@ fn a_compaction_waits_when_its_deletions_fill_a_batch() {
     let newest = member.store.revision();
     member.store.schedule_compaction(newest).unwrap();
     member.commit();
-    while member.store.compact_step(STEP).unwrap() == CompactionState::Runs {}
+    while member.store.compact_step(STEP).unwrap() == CompactionState::Runnable {}
     let state = member.store.compaction_state();
-    assert_eq!(state, CompactionState::WaitsForCommit);
-    let gathered = member.store.batch().operations();
-    assert!(gathered < BATCH_OPERATIONS + STEP, "{gathered}");
+    assert_eq!(state, CompactionState::AwaitingCommit);
+    let operations = member.store.batch().operations();
+    assert!(operations < BATCH_OPERATIONS + STEP, "{operations}");
     member.finish_compaction(STEP);
     member.commit();
-    assert_eq!(member.stored().len(), 1);
+    assert_eq!(member.stored_positions().len(), 1);
 }

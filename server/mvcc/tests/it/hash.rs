@@ -1,13 +1,13 @@
 //! Compares hashes of the records with values from etcd members.
 
 use bytes::BytesMut;
-use mvcc::{CompactionState, KeyHash, ReadError, RecordKey, Refusal, Revision};
+use mvcc::{CompactionState, KeyHash, ReadError, RecordKey, Revision, RevisionError};
 
-use crate::setup::Member;
+use crate::setup::Fixture;
 
-fn hash(member: &Member, revision: i64) -> KeyHash {
-    let asked = (revision != 0).then_some(Revision(revision));
-    member.store.view().hash(asked).unwrap()
+fn hash(member: &Fixture, revision: i64) -> KeyHash {
+    let requested = (revision != 0).then_some(Revision(revision));
+    member.store.view().hash(requested).unwrap()
 }
 
 fn expect(hash: u32, compact_revision: i64, revision: i64) -> KeyHash {
@@ -22,7 +22,7 @@ fn expect(hash: u32, compact_revision: i64, revision: i64) -> KeyHash {
 /// [MT-18], [MT-19], [MT-20]
 #[test]
 fn hashes_equal_those_of_etcd() {
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     assert_eq!(hash(&member, 1), expect(1_084_519_789, -1, 1));
     member.put("foo", "bar");
     assert_eq!(hash(&member, 2), expect(3_305_255_506, -1, 2));
@@ -38,8 +38,8 @@ fn hashes_equal_those_of_etcd() {
 }
 
 #[test]
-fn a_hash_does_not_depend_on_how_far_a_compaction_got() {
-    let mut member = Member::new();
+fn hash_is_independent_of_compaction_progress() {
+    let mut member = Fixture::new();
     for round in 0..20 {
         for key in 0..10 {
             member.put(&format!("key-{key}"), &round.to_string());
@@ -53,7 +53,7 @@ fn a_hash_does_not_depend_on_how_far_a_compaction_got() {
     let expected: Vec<_> = (150..=current.0).map(|at| hash(&member, at)).collect();
     member.commit();
     let mut steps = 0;
-    while member.store.compact_step(7).unwrap() == mvcc::CompactionState::Runs {
+    while member.store.compact_step(7).unwrap() == mvcc::CompactionState::Runnable {
         if steps % 3 == 0 {
             member.commit();
         }
@@ -72,25 +72,25 @@ fn a_hash_does_not_depend_on_how_far_a_compaction_got() {
 /// [MT-17]
 #[test]
 fn hashes_before_the_compaction_or_in_the_future_are_refused() {
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     for value in 0..5 {
         member.put("k", &value.to_string());
     }
     member.compact(Revision(4));
     let view = member.store.view();
     let refused = |revision| match view.hash(Some(Revision(revision))) {
-        Err(ReadError::Refused(refusal)) => refusal,
+        Err(ReadError::Rejected(error)) => error,
         other => panic!("{other:?}"),
     };
     assert_eq!(
         refused(3),
-        Refusal::Compacted {
+        RevisionError::Compacted {
             oldest: Revision(4)
         }
     );
     assert_eq!(
         refused(7),
-        Refusal::FutureRevision {
+        RevisionError::FutureRevision {
             current: Revision(6)
         }
     );
@@ -99,8 +99,8 @@ fn hashes_before_the_compaction_or_in_the_future_are_refused() {
 
 /// [MT-22]
 #[test]
-fn ten_hashes_of_compactions_are_remembered() {
-    let mut member = Member::new();
+fn last_ten_compaction_hashes_are_kept() {
+    let mut member = Fixture::new();
     member.put("k", "v");
     for round in 0..15 {
         let revision = member.put("k", &round.to_string());
@@ -114,9 +114,9 @@ fn ten_hashes_of_compactions_are_remembered() {
 }
 
 /// Random numbers from a seed (splitmix64).
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let word = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -126,7 +126,7 @@ impl Dice {
 }
 
 /// Compares all hashes that both members have for the same two revisions. Returns their number.
-fn compare(one: &Member, other: &Member, revisions: &[i64], when: &str) -> u64 {
+fn compare(one: &Fixture, other: &Fixture, revisions: &[i64], when: &str) -> u64 {
     let mut compared = 0;
     for at in revisions {
         let at = Some(Revision(*at));
@@ -144,15 +144,15 @@ fn compare(one: &Member, other: &Member, revisions: &[i64], when: &str) -> u64 {
 /// [D20] Members with equal content always have equal hashes, regardless of their progress in a compaction, their
 /// commits and their restarts.
 #[test]
-fn alike_members_have_the_same_hashes_through_ten_thousand_compactions() {
+fn replica_hashes_match_across_many_compactions() {
     const COMPACTIONS: u64 = 10_000;
-    let mut dice = Dice(20);
-    let mut members = [Member::new(), Member::new()];
+    let mut rng = Rng(20);
+    let mut members = [Fixture::new(), Fixture::new()];
     let (mut compacted, mut revision, mut compared, mut while_running) = (0, 1, 0, 0);
     for round in 0..COMPACTIONS {
-        for _ in 0..=dice.below(4) {
-            let key = format!("key-{}", dice.below(8));
-            let is_delete = dice.below(4) == 0;
+        for _ in 0..=rng.below(4) {
+            let key = format!("key-{}", rng.below(8));
+            let is_delete = rng.below(4) == 0;
             for member in &mut members {
                 match is_delete {
                     true => drop(member.delete(&key)),
@@ -161,7 +161,7 @@ fn alike_members_have_the_same_hashes_through_ten_thousand_compactions() {
             }
             revision = members[0].store.revision().0;
         }
-        let at = revision - dice.below(2) as i64;
+        let at = revision - rng.below(2) as i64;
         if at <= compacted {
             continue;
         }
@@ -171,18 +171,18 @@ fn alike_members_have_the_same_hashes_through_ten_thousand_compactions() {
         let revisions = [compacted, at, revision];
         compacted = at;
         // The members continue in turn, and sometimes neither finishes.
-        let steps = dice.below(12);
+        let steps = rng.below(12);
         for _ in 0..steps {
-            let member = &mut members[dice.below(2) as usize];
-            let entries = 1 + dice.below(6) as usize;
-            if member.store.compact_step(entries).unwrap() == CompactionState::WaitsForCommit
-                || dice.below(8) == 0
+            let member = &mut members[rng.below(2) as usize];
+            let entries = 1 + rng.below(6) as usize;
+            if member.store.compact_step(entries).unwrap() == CompactionState::AwaitingCommit
+                || rng.below(8) == 0
             {
                 member.commit();
             }
             let running = members.iter().map(|member| member.store.compaction_state());
             let is_running = running
-                .filter(|state| *state == CompactionState::Runs)
+                .filter(|state| *state == CompactionState::Runnable)
                 .count()
                 == 1;
             while_running += u64::from(is_running);
@@ -190,12 +190,12 @@ fn alike_members_have_the_same_hashes_through_ten_thousand_compactions() {
         let when = format!("compaction {round} at {at}");
         let [one, other] = &members;
         compared += compare(one, other, &revisions, &when);
-        if dice.below(4) == 0 {
-            members[dice.below(2) as usize].finish_compaction(10);
+        if rng.below(4) == 0 {
+            members[rng.below(2) as usize].finish_compaction(10);
         }
-        if dice.below(100) == 0 {
+        if rng.below(100) == 0 {
             let [one, other] = members;
-            members = match dice.below(2) {
+            members = match rng.below(2) {
                 0 => [one.restart(), other],
                 _ => [one, other.restart()],
             };
@@ -208,9 +208,9 @@ fn alike_members_have_the_same_hashes_through_ten_thousand_compactions() {
 /// [D20] A single different bit in any included record changes the hash, and comparing three members identifies the
 /// damaged one.
 #[test]
-fn a_flipped_bit_on_one_member_shows_in_its_hash_alone() {
+fn bit_flip_changes_only_that_members_hash() {
     let make = || {
-        let mut member = Member::new();
+        let mut member = Fixture::new();
         member.put("old", "and still there");
         for round in 0..3 {
             for key in 0..4 {
@@ -221,16 +221,16 @@ fn a_flipped_bit_on_one_member_shows_in_its_hash_alone() {
         member.commit();
         member
     };
-    let (sound, another) = (make(), make());
-    let revision = sound.store.revision().0;
-    assert_eq!(hash(&sound, revision), hash(&another, revision));
+    let (intact, another) = (make(), make());
+    let revision = intact.store.revision().0;
+    assert_eq!(hash(&intact, revision), hash(&another, revision));
     // Records that the last compaction kept but the next one would delete are not included.
-    let counts = |key: &[u8]| {
+    let is_hashed = |key: &[u8]| {
         let at = RecordKey::decode(key).expect("a record's key").position;
         at.revision == Revision(2) || at.revision > Revision(6)
     };
     let mut flipped = 0;
-    for (key, record) in sound.entries().iter().filter(|(key, _)| counts(key)) {
+    for (key, record) in intact.entries().iter().filter(|(key, _)| is_hashed(key)) {
         for bit in 0..record.len() * 8 {
             let mut changed = BytesMut::from(&record[..]);
             changed[bit / 8] ^= 1 << (bit % 8);
@@ -240,7 +240,7 @@ fn a_flipped_bit_on_one_member_shows_in_its_hash_alone() {
             member.commit();
             // A record that can no longer be decoded is detected, too.
             if let Ok(found) = member.store.view().hash(Some(Revision(revision))) {
-                let expected = hash(&sound, revision);
+                let expected = hash(&intact, revision);
                 assert_ne!(found.hash, expected.hash, "bit {bit} of {key:?}");
             }
             flipped += 1;

@@ -5,12 +5,13 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use mvcc::{
-    CompactionState, Content, Event, EventKind, Filters, KeyRange, KeyValue, LeaseId, Order,
-    Position, RangeQuery, ReadError, RecordKey, Refusal, Revision, SortBy, View,
+    ChangePosition, CompactionState, Event, EventKind, KeyRange, KeyValue, LeaseId, RangeContent,
+    RangeOrder, RangeQuery, ReadError, RecordKey, Revision, RevisionError, RevisionFilters, SortBy,
+    View,
 };
 use proptest::prelude::*;
 
-use crate::setup::Member;
+use crate::setup::Fixture;
 
 /// A pair in the model.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +26,7 @@ struct Pair {
 type Map = BTreeMap<Vec<u8>, Pair>;
 
 /// The pairs, the count, and whether there are more pairs.
-type Answer = (Vec<(Vec<u8>, Pair)>, u64, bool);
+type ModelResult = (Vec<(Vec<u8>, Pair)>, u64, bool);
 
 /// The expected content of the store.
 #[derive(Debug, Clone)]
@@ -110,16 +111,16 @@ impl Model {
         }
     }
 
-    fn answer(&self, query: &RangeQuery) -> Result<Answer, Refusal> {
+    fn range(&self, query: &RangeQuery) -> Result<ModelResult, RevisionError> {
         let current = self.revision();
         let at = query.revision.map_or(current, |revision| revision.0);
         if at > current {
-            return Err(Refusal::FutureRevision {
+            return Err(RevisionError::FutureRevision {
                 current: Revision(current),
             });
         }
         if let Some(compacted) = self.compacted.filter(|compacted| at < *compacted) {
-            return Err(Refusal::Compacted {
+            return Err(RevisionError::Compacted {
                 oldest: Revision(compacted),
             });
         }
@@ -128,12 +129,12 @@ impl Model {
             .filter(|(key, _)| query.keys.contains(key));
         let mut pairs: Vec<_> = all.map(|(key, pair)| (key.clone(), pair.clone())).collect();
         let count = pairs.len() as u64;
-        if query.content == Content::CountOnly {
+        if query.content == RangeContent::CountOnly {
             return Ok((vec![], count, false));
         }
         let limit = query.limit.map_or(usize::MAX, |limit| limit.get());
         let filters = &query.filters;
-        if query.order == Order::Unspecified && !filters.is_set() {
+        if query.order == RangeOrder::Unspecified && !filters.is_set() {
             pairs.truncate(limit.saturating_add(1));
         }
         pairs.retain(|(_, pair)| {
@@ -157,27 +158,27 @@ impl Model {
             SortBy::ModRevision => left.1.modified.cmp(&right.1.modified),
             SortBy::Value => left.1.value.cmp(&right.1.value),
         });
-        if query.order == Order::Descending {
+        if query.order == RangeOrder::Descending {
             pairs.reverse();
         }
         let more = pairs.len() > limit;
         pairs.truncate(limit);
-        if query.content == Content::KeysOnly {
+        if query.content == RangeContent::KeysOnly {
             pairs.iter_mut().for_each(|(_, pair)| pair.value.clear());
         }
         Ok((pairs, count, more))
     }
 }
 
-fn told(pair: &KeyValue) -> (Vec<u8>, Pair) {
-    let told = Pair {
+fn to_model(pair: &KeyValue) -> (Vec<u8>, Pair) {
+    let model_pair = Pair {
         value: pair.value().to_vec(),
         create: pair.create_revision.0,
         modified: pair.mod_revision.0,
         version: pair.version,
         lease: pair.lease.map_or(0, |lease| lease.0),
     };
-    (pair.key().to_vec(), told)
+    (pair.key().to_vec(), model_pair)
 }
 
 fn sort_value(query: &RangeQuery, pair: &(Vec<u8>, Pair)) -> (Vec<u8>, i64) {
@@ -191,26 +192,26 @@ fn sort_value(query: &RangeQuery, pair: &(Vec<u8>, Pair)) -> (Vec<u8>, i64) {
 }
 
 fn check_query(view: &View, model: &Model, query: &RangeQuery) {
-    let answer = match (view.range(query), model.answer(query)) {
-        (Err(ReadError::Refused(refusal)), expected) => {
-            assert_eq!(Err(refusal), expected);
+    let result = match (view.range(query), model.range(query)) {
+        (Err(ReadError::Rejected(error)), expected) => {
+            assert_eq!(Err(error), expected);
             return;
         }
-        (answer, expected) => (answer.unwrap(), expected.unwrap()),
+        (result, expected) => (result.unwrap(), expected.unwrap()),
     };
-    let (answer, (pairs, count, more)) = answer;
+    let (result, (pairs, count, more)) = result;
     if query.is_list() {
         let list = view.records(query).expect("readable");
-        let records = answer.pairs.iter().map(|pair| &pair.record()[..]);
+        let records = result.pairs.iter().map(|pair| &pair.record()[..]);
         assert!(list.records.iter().copied().eq(records), "{query:?}");
         assert_eq!(
             (list.count, list.more, list.revision),
-            (answer.count, answer.more, answer.revision)
+            (result.count, result.more, result.revision)
         );
     }
-    assert_eq!((answer.count, answer.more), (count, more), "{query:?}");
-    assert_eq!(answer.revision.0, model.revision());
-    let found: Vec<_> = answer.pairs.iter().map(told).collect();
+    assert_eq!((result.count, result.more), (count, more), "{query:?}");
+    assert_eq!(result.revision.0, model.revision());
+    let found: Vec<_> = result.pairs.iter().map(to_model).collect();
     // Pairs with equal sort keys may be in any order, and any of them may be cut off by the limit.
     let keys = |list: &[_]| {
         list.iter()
@@ -242,19 +243,19 @@ fn check_view(view: &View, model: &Model) {
         };
         check_query(view, model, &query);
     }
-    let mut told_history = Vec::new();
+    let mut actual_history = Vec::new();
     for event in view.history(Revision(oldest)).unwrap() {
         let event = event.unwrap();
         let at = event.position.revision.0;
         assert_eq!(event.pair.mod_revision.0, at);
-        let (key, pair) = told(&event.pair);
+        let (key, pair) = to_model(&event.pair);
         let before = model.maps[at as usize - 1].get(&key);
         if at > oldest {
             let creation = event.is_creation();
-            let previous = view.previous(&event).unwrap().map(|pair| told(&pair).1);
+            let previous = view.previous(&event).unwrap().map(|pair| to_model(&pair).1);
             assert_eq!(previous.as_ref(), before.filter(|_| !creation));
         }
-        told_history.push((at, key, (event.kind == EventKind::Put).then_some(pair)));
+        actual_history.push((at, key, (event.kind == EventKind::Put).then_some(pair)));
     }
     let expected = (oldest..=model.revision()).flat_map(|at| {
         model.changes[at as usize]
@@ -267,7 +268,7 @@ fn check_view(view: &View, model: &Model) {
             .filter(|change| Some(change.0) != model.compacted)
             .collect::<Vec<_>>()
     };
-    assert_eq!(above(told_history), above(expected.collect()));
+    assert_eq!(above(actual_history), above(expected.collect()));
     check_versions(view, model, oldest);
 }
 
@@ -275,19 +276,21 @@ fn check_view(view: &View, model: &Model) {
 /// single-key path, which uses the index, returns the same.
 fn check_versions(view: &View, model: &Model, oldest: i64) {
     let versions = |keys: &KeyRange| -> Vec<_> {
-        let events = view.versions(keys, Position::first(Revision(0))).unwrap();
+        let events = view
+            .versions(keys, ChangePosition::first(Revision(0)))
+            .unwrap();
         let events = events.map(|event| event.unwrap());
         // The index need not have a deletion at the compacted revision.
-        let stays = |event: &Event| {
+        let survives = |event: &Event| {
             event.kind == EventKind::Put || Some(event.position.revision.0) != model.compacted
         };
-        let events = events.filter(stays);
+        let events = events.filter(survives);
         events
             .map(|event| {
                 (
                     event.position,
                     event.kind == EventKind::Put,
-                    told(&event.pair),
+                    to_model(&event.pair),
                 )
             })
             .collect()
@@ -312,8 +315,8 @@ fn check_versions(view: &View, model: &Model, oldest: i64) {
 }
 
 /// Applies the operations to the store and checks each result.
-fn transact(member: &mut Member, model: &mut Model, operations: &[Operation]) {
-    let mut change = member.store.change();
+fn transact(member: &mut Fixture, model: &mut Model, operations: &[Operation]) {
+    let mut change = member.store.write_txn();
     for (done, operation) in operations.iter().enumerate() {
         let mut inside = model.clone();
         inside.apply(&operations[..done]);
@@ -323,7 +326,7 @@ fn transact(member: &mut Member, model: &mut Model, operations: &[Operation]) {
             Operation::Put { key, value, lease } => {
                 let lease = Some(*lease).filter(|id| *id != 0).map(LeaseId);
                 let put = change.put(key, value, lease);
-                let previous = put.previous.map(|at| told(&change.pair(at).unwrap()).1);
+                let previous = put.previous.map(|at| to_model(&change.pair(at).unwrap()).1);
                 assert_eq!(previous.as_ref(), map.get(key));
                 assert_eq!(
                     change.get(key).unwrap().map(|pair| pair.version),
@@ -334,7 +337,7 @@ fn transact(member: &mut Member, model: &mut Model, operations: &[Operation]) {
                 let removed: Vec<_> = change
                     .delete_range(range)
                     .into_iter()
-                    .map(|removed| told(&change.pair(removed.previous).unwrap()))
+                    .map(|removed| to_model(&change.pair(removed.previous).unwrap()))
                     .collect();
                 let expected: Vec<_> = map
                     .iter()
@@ -360,7 +363,7 @@ fn transact(member: &mut Member, model: &mut Model, operations: &[Operation]) {
 }
 
 fn run(steps: Vec<Step>) {
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     let mut model = Model::new();
     let mut durable = model.clone();
     let mut kept: Vec<(View, Model)> = Vec::new();
@@ -399,7 +402,7 @@ fn run(steps: Vec<Step>) {
             Step::CompactSteps { count, entries } => {
                 for _ in 0..count {
                     if member.store.compact_step(entries).unwrap()
-                        == CompactionState::WaitsForCommit
+                        == CompactionState::AwaitingCommit
                     {
                         member.commit();
                         durable = model.clone();
@@ -429,8 +432,8 @@ fn run(steps: Vec<Step>) {
 }
 
 /// After a compaction the file has exactly the expected records, and a restart does not change the hashes.
-fn check_hashes_and_restart(member: Member, model: &Model) {
-    let hashes = |member: &Member| -> Vec<_> {
+fn check_hashes_and_restart(member: Fixture, model: &Model) {
+    let hashes = |member: &Fixture| -> Vec<_> {
         let oldest = model.compacted.unwrap_or(0) + 1;
         (oldest..=model.revision())
             .map(|at| member.store.view().hash(Some(Revision(at))).unwrap())
@@ -447,7 +450,7 @@ fn check_hashes_and_restart(member: Member, model: &Model) {
     }
     assert_eq!(hashes(&member), before);
     check_view(&member.store.view(), model);
-    assert_eq!(member.stored(), expected_records(model));
+    assert_eq!(member.stored_positions(), expected_records(model));
     let leases: Vec<_> = model.maps[model.revision() as usize]
         .iter()
         .filter(|(_, pair)| pair.lease != 0)
@@ -457,7 +460,7 @@ fn check_hashes_and_restart(member: Member, model: &Model) {
 }
 
 /// The hash according to its definition, over the records that remain after a finished compaction.
-fn expected_hash(member: &Member, model: &Model, at: i64) -> u32 {
+fn expected_hash(member: &Fixture, model: &Model, at: i64) -> u32 {
     let compacted = model.compacted.unwrap_or(-1);
     let mut newest: BTreeMap<&[u8], (i64, u32, bool)> = BTreeMap::new();
     for (revision, changes) in (0..).zip(&model.changes).take(at as usize + 1) {
@@ -500,11 +503,11 @@ fn expected_records(model: &Model) -> Vec<String> {
         let at = at as i64;
         for (sub, (key, pair)) in changes.iter().enumerate() {
             let last = newest.get(&key[..]) == Some(&(at, sub));
-            let stays = match pair {
+            let survives = match pair {
                 None => at >= compacted,
                 Some(_) => at > compacted || last,
             };
-            if stays {
+            if survives {
                 records.push(format!(
                     "{at}_{sub}{}",
                     if pair.is_none() { "t" } else { "" }
@@ -548,7 +551,7 @@ fn query() -> impl Strategy<Value = RangeQuery> {
     let bound = || prop::option::weighted(0.15, (-1..30_i64).prop_map(Revision));
     let filters =
         (bound(), bound(), bound(), bound()).prop_map(|(min, max, create_min, create_max)| {
-            Filters {
+            RevisionFilters {
                 mod_revision_min: min,
                 mod_revision_max: max,
                 create_revision_min: create_min,
@@ -563,14 +566,14 @@ fn query() -> impl Strategy<Value = RangeQuery> {
         1 => Just(SortBy::Value),
     ];
     let order = prop_oneof![
-        Just(Order::Unspecified),
-        Just(Order::Ascending),
-        Just(Order::Descending)
+        Just(RangeOrder::Unspecified),
+        Just(RangeOrder::Ascending),
+        Just(RangeOrder::Descending)
     ];
     let content = prop_oneof![
-        3 => Just(Content::Pairs),
-        1 => Just(Content::KeysOnly),
-        1 => Just(Content::CountOnly)
+        3 => Just(RangeContent::Pairs),
+        1 => Just(RangeContent::KeysOnly),
+        1 => Just(RangeContent::CountOnly)
     ];
     let keys = prop_oneof![1 => range(), 1 => Just(KeyRange::All)];
     let limit = prop::option::of(1..6_usize);
@@ -605,7 +608,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn the_store_answers_like_one_map_per_revision(
+    fn store_matches_map_per_revision_model(
         steps in prop::collection::vec(step(), 1..80)
     ) {
         run(steps);

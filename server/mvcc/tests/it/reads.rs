@@ -4,30 +4,30 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use mvcc::{
-    Content, EventKind, KeyRange, LeaseId, Order, RangeQuery, ReadError, Refusal, Revision, SortBy,
-    Store, View,
+    EventKind, KeyRange, LeaseId, RangeContent, RangeOrder, RangeQuery, ReadError, Revision,
+    RevisionError, SortBy, Store, View,
 };
 use storage::Batch;
 
-use crate::setup::{Member, history_from, pairs_at, single};
+use crate::setup::{Fixture, history_from, pairs_at, single};
 
 #[test]
-fn a_fresh_store_is_at_revision_one_and_stays_there_until_something_changes() {
-    let mut member = Member::new();
+fn new_store_stays_at_revision_1_until_changed() {
+    let mut member = Fixture::new();
     assert_eq!(member.store.revision(), Revision(1));
     assert_eq!(member.delete("nothing"), None);
     assert_eq!(member.store.revision(), Revision(1));
     assert_eq!(member.put("a", "1"), Revision(2));
     let member = member.restart();
     assert_eq!(member.store.revision(), Revision(2));
-    assert_eq!(member.stored(), ["2_0"]);
+    assert_eq!(member.stored_positions(), ["2_0"]);
 }
 
 #[test]
 fn a_transaction_is_one_revision_and_sees_its_own_changes() {
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     member.put("a", "1");
-    let mut change = member.store.change();
+    let mut change = member.store.write_txn();
     assert_eq!(change.revision(), Revision(2));
     let put = change.put(b"b", b"1", Some(LeaseId(7)));
     assert_eq!(
@@ -38,8 +38,8 @@ fn a_transaction_is_one_revision_and_sees_its_own_changes() {
     assert_eq!((put.create_revision, put.version), (Revision(2), 2));
     let previous = change.pair(put.previous.expect("a existed")).unwrap();
     assert_eq!(previous.value(), b"1");
-    let answer = change.range(&RangeQuery::new(KeyRange::All)).unwrap();
-    assert_eq!((answer.count, answer.revision), (2, Revision(3)));
+    let result = change.range(&RangeQuery::new(KeyRange::All)).unwrap();
+    assert_eq!((result.count, result.revision), (2, Revision(3)));
     let removed = change.delete_range(&KeyRange::From("b".into()));
     assert_eq!(removed.len(), 1);
     assert_eq!(
@@ -82,11 +82,11 @@ fn a_transaction_is_one_revision_and_sees_its_own_changes() {
 
 #[test]
 fn a_limit_without_an_order_sorts_only_the_first_keys() {
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     for (key, value) in [("a", "9"), ("b", "8"), ("c", "7"), ("d", "0")] {
         member.put(key, value);
     }
-    let ask = |order, content| {
+    let run_query = |order, content| {
         let query = RangeQuery {
             limit: NonZeroUsize::new(2),
             sort_by: SortBy::Value,
@@ -94,36 +94,48 @@ fn a_limit_without_an_order_sorts_only_the_first_keys() {
             content,
             ..RangeQuery::new(KeyRange::All)
         };
-        let answer = member.store.range(&query).unwrap();
-        assert_eq!((answer.count, answer.more), (4, true));
+        let result = member.store.range(&query).unwrap();
+        assert_eq!((result.count, result.more), (4, true));
         let key = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        answer
+        result
             .pairs
             .iter()
             .map(|pair| format!("{}{}", key(pair.key()), key(pair.value())))
             .collect::<Vec<_>>()
     };
-    assert_eq!(ask(Order::Unspecified, Content::Pairs), ["c7", "b8"]);
-    assert_eq!(ask(Order::Ascending, Content::Pairs), ["d0", "c7"]);
-    assert_eq!(ask(Order::Descending, Content::Pairs), ["a9", "b8"]);
-    assert_eq!(ask(Order::Descending, Content::KeysOnly), ["a", "b"]);
+    assert_eq!(
+        run_query(RangeOrder::Unspecified, RangeContent::Pairs),
+        ["c7", "b8"]
+    );
+    assert_eq!(
+        run_query(RangeOrder::Ascending, RangeContent::Pairs),
+        ["d0", "c7"]
+    );
+    assert_eq!(
+        run_query(RangeOrder::Descending, RangeContent::Pairs),
+        ["a9", "b8"]
+    );
+    assert_eq!(
+        run_query(RangeOrder::Descending, RangeContent::KeysOnly),
+        ["a", "b"]
+    );
 }
 
 #[test]
 fn an_inverted_range_selects_nothing() {
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     member.put("m", "1");
     for (from, to) in [("z", "a"), ("m", "m"), ("n", "")] {
         let keys = KeyRange::Range {
             from: from.into(),
             to: to.into(),
         };
-        let answer = member.store.range(&RangeQuery::new(keys.clone())).unwrap();
+        let result = member.store.range(&RangeQuery::new(keys.clone())).unwrap();
         assert_eq!(
-            (answer.count, answer.pairs.len(), answer.more),
+            (result.count, result.pairs.len(), result.more),
             (0, 0, false)
         );
-        let mut change = member.store.change();
+        let mut change = member.store.write_txn();
         assert!(change.delete_range(&keys).is_empty());
         assert!(change.finish().is_none());
     }
@@ -132,9 +144,9 @@ fn an_inverted_range_selects_nothing() {
 /// [D21] etcd #17230, #17247: reads returned a deleted key from the write buffer, or an event twice. Reads and history
 /// must be the same at any point between commits.
 #[test]
-fn d21_reads_and_history_are_the_same_at_every_point_between_commits() {
+fn d21_reads_are_independent_of_commit_timing() {
     for commit_at in 0..=12 {
-        let mut member = Member::new();
+        let mut member = Fixture::new();
         let mut views: Vec<View> = Vec::new();
         for step in 0..12 {
             if step == commit_at {
@@ -156,9 +168,9 @@ fn d21_reads_and_history_are_the_same_at_every_point_between_commits() {
                 let step = revision - 2;
                 let expected = (step % 3 != 2).then(|| format!("k={step}"));
                 assert_eq!(pairs_at(view, Revision(revision)), Vec::from_iter(expected));
-                let told = history_from(view, Revision(revision));
-                assert_eq!(told.len() as i64, last - revision + 1);
-                assert!(told[0].ends_with(&format!("@{revision}")), "{told:?}");
+                let events = history_from(view, Revision(revision));
+                assert_eq!(events.len() as i64, last - revision + 1);
+                assert!(events[0].ends_with(&format!("@{revision}")), "{events:?}");
             }
         }
     }
@@ -166,7 +178,7 @@ fn d21_reads_and_history_are_the_same_at_every_point_between_commits() {
 
 #[test]
 fn a_view_taken_while_a_batch_is_committed_sees_one_state() {
-    let mut member = Member::new();
+    let mut member = Fixture::new();
     member.put("a", "1");
     let batch = member.store.take_batch();
     member.put("a", "2");
@@ -181,8 +193,8 @@ fn a_view_taken_while_a_batch_is_committed_sees_one_state() {
 }
 
 #[test]
-fn views_are_read_on_many_threads_while_the_owner_writes_commits_and_compacts() {
-    let mut member = Member::new();
+fn views_are_consistent_under_concurrent_writes() {
+    let mut member = Fixture::new();
     for key in 0..100 {
         member.put(&format!("key-{key:03}"), "0");
     }
@@ -192,11 +204,11 @@ fn views_are_read_on_many_threads_while_the_owner_writes_commits_and_compacts() 
             let reader = std::thread::spawn(move || {
                 let mut read = 0;
                 for view in views {
-                    let answer = view.range(&RangeQuery::new(KeyRange::All)).unwrap();
-                    assert_eq!((answer.count, answer.pairs.len()), (100, 100));
-                    let newest = answer.pairs.iter().map(|pair| pair.mod_revision).max();
+                    let result = view.range(&RangeQuery::new(KeyRange::All)).unwrap();
+                    assert_eq!((result.count, result.pairs.len()), (100, 100));
+                    let newest = result.pairs.iter().map(|pair| pair.mod_revision).max();
                     assert_eq!(newest, Some(view.revision()));
-                    let sum: i64 = answer.pairs.iter().map(|pair| pair.version).sum();
+                    let sum: i64 = result.pairs.iter().map(|pair| pair.version).sum();
                     assert_eq!(sum, view.revision().0 - 1);
                     read += 1;
                 }
@@ -213,7 +225,7 @@ fn views_are_read_on_many_threads_while_the_owner_writes_commits_and_compacts() 
         if step % 100 == 60 {
             member.store.schedule_compaction(revision).unwrap();
         }
-        if member.store.compact_step(20).unwrap() == mvcc::CompactionState::WaitsForCommit {
+        if member.store.compact_step(20).unwrap() == mvcc::CompactionState::AwaitingCommit {
             member.commit();
         }
         for sender in &senders {
@@ -230,8 +242,8 @@ fn views_are_read_on_many_threads_while_the_owner_writes_commits_and_compacts() 
 
 /// `etcdutl snapshot restore --bump-revision` writes an empty record.
 #[test]
-fn a_record_without_bytes_counts_for_the_revision_and_hides_from_clients() {
-    let mut member = Member::new();
+fn empty_record_bumps_revision_and_is_hidden() {
+    let mut member = Fixture::new();
     member.put("a", "1");
     let key = b"\0\0\0\0\0\0\x03\xe8_\0\0\0\0\0\0\0\0";
     member
@@ -245,7 +257,7 @@ fn a_record_without_bytes_counts_for_the_revision_and_hides_from_clients() {
     assert_eq!(member.put("b", "1"), Revision(1001));
     member.compact(Revision(1001));
     member.commit();
-    assert_eq!(member.stored(), ["2_0", "1000_0", "1001_0"]);
+    assert_eq!(member.stored_positions(), ["2_0", "1000_0", "1001_0"]);
     assert_eq!(
         pairs_at(&member.restart().store.view(), Revision(1001)),
         ["a=1", "b=1"]
@@ -253,10 +265,10 @@ fn a_record_without_bytes_counts_for_the_revision_and_hides_from_clients() {
 }
 
 #[test]
-fn the_leases_of_keys_come_back_with_the_store() {
-    let mut member = Member::new();
-    let put = |member: &mut Member, key: &str, lease: i64| {
-        let mut change = member.store.change();
+fn lease_attachments_are_restored_on_open() {
+    let mut member = Fixture::new();
+    let put = |member: &mut Fixture, key: &str, lease: i64| {
+        let mut change = member.store.write_txn();
         change.put(
             key.as_bytes(),
             b"v",
@@ -282,7 +294,7 @@ fn the_leases_of_keys_come_back_with_the_store() {
 }
 
 #[test]
-fn entries_that_no_correct_writer_leaves_are_refused_by_name() {
+fn open_fails_and_names_the_corrupt_entry() {
     let long = b"\0\0\0\0\0\0\0\x02_\0\0\0\0\0\0\0\0";
     let cases: [(&'static str, &'static [u8], &'static [u8], &str); 5] = [
         (
@@ -317,44 +329,44 @@ fn entries_that_no_correct_writer_leaves_are_refused_by_name() {
         ),
     ];
     for (bucket, key, value, expected) in cases {
-        let mut member = Member::new();
+        let mut member = Fixture::new();
         let mut batch = Batch::new();
         batch.put(bucket, Bytes::from_static(key), Bytes::from_static(value));
         *member.store.batch_mut() = batch;
         member.commit();
         match Store::open(member.store.committed().clone()) {
-            Err(fault) => assert!(fault.to_string().contains(expected), "{fault}"),
+            Err(error) => assert!(error.to_string().contains(expected), "{error}"),
             Ok(_) => panic!("{expected}: was accepted"),
         }
     }
 }
 
 #[test]
-fn refusals_have_the_texts_that_clients_know() {
-    let mut member = Member::new();
+fn revision_errors_use_etcd_messages() {
+    let mut member = Fixture::new();
     for value in 0..5 {
         member.put("a", &value.to_string());
     }
     member.compact(Revision(4));
     let view = member.store.view();
-    let ask = |revision| {
+    let run_query = |revision| {
         let query = RangeQuery {
             revision: Some(Revision(revision)),
             ..RangeQuery::new(single("a"))
         };
-        view.range(&query).map(|answer| answer.count)
+        view.range(&query).map(|result| result.count)
     };
-    assert_eq!(ask(4).unwrap(), 1);
-    let refused = ask(3).unwrap_err();
+    assert_eq!(run_query(4).unwrap(), 1);
+    let refused = run_query(3).unwrap_err();
     assert!(matches!(
         refused,
-        ReadError::Refused(Refusal::Compacted { .. })
+        ReadError::Rejected(RevisionError::Compacted { .. })
     ));
     assert_eq!(
         refused.to_string(),
         "mvcc: required revision has been compacted"
     );
-    let refused = ask(7).unwrap_err();
+    let refused = run_query(7).unwrap_err();
     assert_eq!(
         refused.to_string(),
         "mvcc: required revision is a future revision"
@@ -366,22 +378,22 @@ fn refusals_have_the_texts_that_clients_know() {
 #[test]
 #[should_panic(expected = "dropped before it was finished")]
 fn a_transaction_with_changes_must_be_finished() {
-    let mut member = Member::new();
-    member.store.change().put(b"k", b"v", None);
+    let mut member = Fixture::new();
+    member.store.write_txn().put(b"k", b"v", None);
 }
 
 /// The index is built in chunks, so the history of a key must be merged across chunks.
 #[test]
-fn a_store_with_more_records_than_one_chunk_comes_back_as_it_was() {
-    let mut member = Member::new();
+fn multi_chunk_store_is_restored_exactly() {
+    let mut member = Fixture::new();
     for revision in 0..3_000_usize {
-        let mut change = member.store.change();
-        for place in 0..50 {
+        let mut change = member.store.write_txn();
+        for sub in 0..50 {
             let key = format!(
                 "/registry/{:05}",
-                (revision * 7919 + place * 104_729) % 20_011
+                (revision * 7919 + sub * 104_729) % 20_011
             );
-            match (revision + place) % 5 {
+            match (revision + sub) % 5 {
                 0 => drop(change.delete_range(&single(&key))),
                 _ => drop(change.put(key.as_bytes(), b"", None)),
             }

@@ -9,7 +9,7 @@ use mvcc::{
 };
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 
-pub(crate) struct Member {
+pub(crate) struct Fixture {
     disk: Arc<SimulatedDisk>,
     file: storage::Store,
     pub(crate) store: Store,
@@ -18,18 +18,18 @@ pub(crate) struct Member {
 
 const FILE: &str = "/db";
 
-impl Member {
-    pub(crate) fn new() -> Member {
+impl Fixture {
+    pub(crate) fn new() -> Fixture {
         let disk = Arc::new(SimulatedDisk::new());
         let file = storage::Store::create(disk.clone(), Path::new(FILE)).unwrap();
-        Member::open(disk, file)
+        Fixture::open(disk, file)
     }
 
-    fn open(disk: Arc<SimulatedDisk>, file: storage::Store) -> Member {
+    fn open(disk: Arc<SimulatedDisk>, file: storage::Store) -> Fixture {
         let opened = Store::open(file.committed().clone()).unwrap();
         let mut attached = opened.attached;
         attached.sort();
-        Member {
+        Fixture {
             disk,
             file,
             store: opened.store,
@@ -45,7 +45,7 @@ impl Member {
     }
 
     /// Commits the current batch and calls `meanwhile` before the commit ends.
-    pub(crate) fn commit_around(&mut self, meanwhile: impl FnOnce(&mut Member)) {
+    pub(crate) fn commit_around(&mut self, meanwhile: impl FnOnce(&mut Fixture)) {
         let batch = self.store.take_batch();
         meanwhile(self);
         let committed = self.file.commit(batch).unwrap();
@@ -53,27 +53,27 @@ impl Member {
     }
 
     /// Simulates a power loss and restarts. Uncommitted changes are lost.
-    pub(crate) fn crash(self) -> Member {
+    pub(crate) fn crash(self) -> Fixture {
         let disk = Arc::new(self.disk.crash(PowerLoss::NothingKept));
         let file = storage::Store::open(disk.clone(), Path::new(FILE)).unwrap();
         storage::check(file.committed()).unwrap();
-        Member::open(disk, file)
+        Fixture::open(disk, file)
     }
 
     /// Commits and restarts.
-    pub(crate) fn restart(mut self) -> Member {
+    pub(crate) fn restart(mut self) -> Fixture {
         self.commit();
         self.crash()
     }
 
     pub(crate) fn put(&mut self, key: &str, value: &str) -> Revision {
-        let mut change = self.store.change();
+        let mut change = self.store.write_txn();
         change.put(key.as_bytes(), value.as_bytes(), None);
         change.finish().expect("a put changes something").revision
     }
 
     pub(crate) fn delete(&mut self, key: &str) -> Option<Revision> {
-        let mut change = self.store.change();
+        let mut change = self.store.write_txn();
         change.delete_range(&single(key));
         change.finish().map(|changed| changed.revision)
     }
@@ -83,9 +83,9 @@ impl Member {
         loop {
             match self.store.compact_step(step).unwrap() {
                 CompactionState::Idle => break,
-                CompactionState::WaitsForCommit => self.commit(),
-                CompactionState::Runs => {}
-                CompactionState::Reads => unreachable!("no step is in progress"),
+                CompactionState::AwaitingCommit => self.commit(),
+                CompactionState::Runnable => {}
+                CompactionState::Scanning => unreachable!("no step is in progress"),
             }
         }
     }
@@ -96,7 +96,7 @@ impl Member {
     }
 
     /// The positions of all records in the file.
-    pub(crate) fn stored(&self) -> Vec<String> {
+    pub(crate) fn stored_positions(&self) -> Vec<String> {
         let entries = self.entries();
         let list = entries.iter().map(|(key, _)| {
             let key = mvcc::RecordKey::decode(key).expect("a record's key");
@@ -137,10 +137,10 @@ pub(crate) fn pairs_at(view: &View, revision: Revision) -> Vec<String> {
         revision: Some(revision),
         ..RangeQuery::new(KeyRange::All)
     };
-    let answer = view.range(&query).unwrap();
-    assert_eq!(answer.count, answer.pairs.len() as u64);
+    let result = view.range(&query).unwrap();
+    assert_eq!(result.count, result.pairs.len() as u64);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    answer
+    result
         .pairs
         .iter()
         .map(|pair| format!("{}={}", text(pair.key()), text(pair.value())))
@@ -151,11 +151,11 @@ pub(crate) fn pairs_at(view: &View, revision: Revision) -> Vec<String> {
 pub(crate) fn history_from(view: &View, revision: Revision) -> Vec<String> {
     view.history(revision)
         .unwrap()
-        .map(|event| told(&event.unwrap()))
+        .map(|event| format_event(&event.unwrap()))
         .collect()
 }
 
-fn told(event: &Event) -> String {
+fn format_event(event: &Event) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (key, at) = (text(event.pair.key()), event.pair.mod_revision);
     match event.kind {

@@ -17,9 +17,9 @@ use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use tokio::sync::Notify;
-use watchers::Encoded;
+use watchers::EncodedEvents;
 
-use crate::http::Answers;
+use crate::http::ResponseSink;
 
 const HEADER: u8 = 1 << 3 | 2;
 /// Fields 3 and 4 of the header.
@@ -33,20 +33,20 @@ pub(super) const PREFIX_BYTES: usize = 5;
 /// flag.
 const HEAD_BYTES_MAX: usize = PREFIX_BYTES + 2 + 4 * 11 + 11 + 2;
 /// The buffer is emitted as a chunk at this size: two HTTP/2 frames.
-pub(super) const PIECE_BYTES: usize = 32 << 10;
+pub(super) const CHUNK_BYTES: usize = 32 << 10;
 /// Events of this size or more are passed on without a copy; copying less is cheaper.
-const SHARED_FROM_BYTES: usize = 16 << 10;
+const ZERO_COPY_BYTES_MIN: usize = 16 << 10;
 /// The messages that are compressed for a client that sends gzip. Smaller ones gain too little, and larger ones would
 /// occupy a thread of the runtime for too long. gRPC has a flag for each message.
 const COMPRESSED_BYTES: RangeInclusive<usize> = 1 << 10..=4 << 20;
 
 /// Sends a response without events.
-pub(super) fn send(response: &WatchResponse, to: &mut dyn Answers) {
+pub(super) fn send(response: &WatchResponse, sink: &mut dyn ResponseSink) {
     let length = response.encoded_len();
     let mut message = Vec::with_capacity(PREFIX_BYTES + length);
     put_prefix(length, &mut message);
     response.encode_raw(&mut message);
-    to.send(&message, &[]);
+    sink.send(&message, &[]);
 }
 
 fn put_prefix(length: usize, into: &mut impl BufMut) {
@@ -55,7 +55,7 @@ fn put_prefix(length: usize, into: &mut impl BufMut) {
 }
 
 /// The header of all responses of a member. Most of it never changes, and is encoded once.
-pub(super) struct Header<'a> {
+pub(super) struct WatchHeader<'a> {
     /// The encoded cluster and member id fields.
     pub(super) ids: &'a [u8],
     /// The revision of the store.
@@ -64,21 +64,23 @@ pub(super) struct Header<'a> {
     pub(super) term: u64,
 }
 
-impl Header<'_> {
+impl WatchHeader<'_> {
     /// The fields that change between responses.
-    fn rest(&self) -> impl Iterator<Item = (u8, u64)> {
+    fn varying_fields(&self) -> impl Iterator<Item = (u8, u64)> {
         let fields = [(REVISION, self.revision.cast_unsigned()), (TERM, self.term)];
         fields.into_iter().filter(|(_, value)| *value != 0)
     }
 
     fn encoded_len(&self) -> usize {
-        let lengths = self.rest().map(|(_, value)| 1 + encoded_len_varint(value));
+        let lengths = self
+            .varying_fields()
+            .map(|(_, value)| 1 + encoded_len_varint(value));
         self.ids.len() + lengths.sum::<usize>()
     }
 
     fn encode(&self, into: &mut impl BufMut) {
         into.put_slice(self.ids);
-        for (tag, value) in self.rest() {
+        for (tag, value) in self.varying_fields() {
             into.put_u8(tag);
             encode_varint(value, into);
         }
@@ -86,7 +88,7 @@ impl Header<'_> {
 }
 
 /// Encodes the cluster and member id fields of a response header.
-pub(super) fn ids(cluster_id: u64, member_id: u64) -> Vec<u8> {
+pub(super) fn encode_ids(cluster_id: u64, member_id: u64) -> Vec<u8> {
     let header = ResponseHeader {
         cluster_id,
         member_id,
@@ -96,41 +98,48 @@ pub(super) fn ids(cluster_id: u64, member_id: u64) -> Vec<u8> {
 }
 
 /// The events of one revision, or of several from history, on their way to the watchers of a stream.
-pub(super) struct Events<'a> {
+pub(super) struct EventBatch<'a> {
     /// The header of the responses.
-    pub(super) header: Header<'a>,
+    pub(super) header: WatchHeader<'a>,
     /// The events.
-    pub(super) encoded: &'a Encoded,
+    pub(super) encoded: &'a EncodedEvents,
     /// A response of this size or more is fragmented between events.
-    pub(super) part_bytes_max: Option<usize>,
+    pub(super) fragment_bytes_max: Option<usize>,
 }
 
-impl Events<'_> {
+impl EventBatch<'_> {
     /// Sends them to the watcher with this id.
-    pub(super) fn send(&self, id: i64, to: &mut dyn Answers) {
+    pub(super) fn send(&self, id: i64, sink: &mut dyn ResponseSink) {
         let encoded = self.encoded;
         // The fragment flag takes two bytes, the id at most eleven.
         let head_bytes = 2 + self.header.encoded_len() + 13;
         let is_exceeded = |max: &usize| head_bytes + encoded.bytes >= *max;
-        let Some(bytes_max) = self.part_bytes_max.filter(is_exceeded) else {
-            self.response(id, &encoded.pieces, encoded.bytes, false, to);
+        let Some(bytes_max) = self.fragment_bytes_max.filter(is_exceeded) else {
+            self.send_response(id, &encoded.chunks, encoded.bytes, false, sink);
             return;
         };
         let fragments = encoded.fragments(bytes_max.saturating_sub(head_bytes));
-        for (number, pieces) in fragments.iter().enumerate() {
-            let bytes = pieces.iter().map(Bytes::len).sum();
-            self.response(id, pieces, bytes, number + 1 < fragments.len(), to);
+        for (number, chunks) in fragments.iter().enumerate() {
+            let bytes = chunks.iter().map(Bytes::len).sum();
+            self.send_response(id, chunks, bytes, number + 1 < fragments.len(), sink);
         }
     }
 
-    fn response(&self, id: i64, events: &[Bytes], bytes: usize, cut: bool, to: &mut dyn Answers) {
+    fn send_response(
+        &self,
+        id: i64,
+        events: &[Bytes],
+        bytes: usize,
+        is_fragment: bool,
+        sink: &mut dyn ResponseSink,
+    ) {
         let id = id.cast_unsigned();
         let id_bytes = match id {
             0 => 0,
             id => 1 + encoded_len_varint(id),
         };
         let header_bytes = self.header.encoded_len();
-        let length = 2 + header_bytes + id_bytes + if cut { 2 } else { 0 } + bytes;
+        let length = 2 + header_bytes + id_bytes + if is_fragment { 2 } else { 0 } + bytes;
         let mut head = [0; HEAD_BYTES_MAX];
         let mut rest = &mut head[..];
         put_prefix(length, &mut rest);
@@ -142,26 +151,26 @@ impl Events<'_> {
             rest.put_u8(WATCH_ID);
             encode_varint(id, &mut rest);
         }
-        if cut {
+        if is_fragment {
             rest.put_slice(&[FRAGMENT, 1]);
         }
         let used = HEAD_BYTES_MAX - rest.len();
-        to.send(&head[..used], events);
+        sink.send(&head[..used], events);
     }
 }
 
 /// Collects messages into chunks.
 #[derive(Default)]
-pub(super) struct Frames {
+pub(super) struct FrameBuffer {
     buffer: BytesMut,
-    pieces: Vec<Bytes>,
+    chunks: Vec<Bytes>,
     /// Bytes in `chunks`.
     bytes: usize,
     late: Arc<Notify>,
     is_gzip: bool,
 }
 
-impl Answers for Frames {
+impl ResponseSink for FrameBuffer {
     fn send(&mut self, first: &[u8], rest: &[Bytes]) {
         let bytes = first.len() + rest.iter().map(Bytes::len).sum::<usize>();
         if self.is_gzip && COMPRESSED_BYTES.contains(&bytes) {
@@ -174,24 +183,24 @@ impl Answers for Frames {
         }
         self.buffer.put_slice(first);
         for event in rest {
-            if event.len() < SHARED_FROM_BYTES {
+            if event.len() < ZERO_COPY_BYTES_MIN {
                 self.buffer.put_slice(event);
             } else {
-                self.cut_piece();
+                self.finish_chunk();
                 self.bytes += event.len();
-                self.pieces.push(event.clone());
+                self.chunks.push(event.clone());
             }
-            if self.buffer.len() >= PIECE_BYTES {
-                self.cut_piece();
+            if self.buffer.len() >= CHUNK_BYTES {
+                self.finish_chunk();
             }
         }
     }
 
-    fn are_full(&self) -> bool {
-        self.bytes + self.buffer.len() >= PIECE_BYTES
+    fn is_full(&self) -> bool {
+        self.bytes + self.buffer.len() >= CHUNK_BYTES
     }
 
-    fn late(&self) -> &Arc<Notify> {
+    fn disconnect(&self) -> &Arc<Notify> {
         &self.late
     }
 }
@@ -199,36 +208,36 @@ impl Answers for Frames {
 fn gzip(first: &[u8], rest: &[Bytes]) -> std::io::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(first)?;
-    rest.iter().try_for_each(|piece| encoder.write_all(piece))?;
+    rest.iter().try_for_each(|chunk| encoder.write_all(chunk))?;
     encoder.finish()
 }
 
-impl Frames {
+impl FrameBuffer {
     /// A buffer that compresses its messages if `is_gzip`.
-    pub(super) fn new(is_gzip: bool) -> Frames {
-        Frames {
+    pub(super) fn new(is_gzip: bool) -> FrameBuffer {
+        FrameBuffer {
             is_gzip,
-            ..Frames::default()
+            ..FrameBuffer::default()
         }
     }
 
-    fn cut_piece(&mut self) {
+    fn finish_chunk(&mut self) {
         if !self.buffer.is_empty() {
-            let piece = self.buffer.split().freeze();
-            self.bytes += piece.len();
-            self.pieces.push(piece);
+            let chunk = self.buffer.split().freeze();
+            self.bytes += chunk.len();
+            self.chunks.push(chunk);
         }
     }
 
-    pub(super) fn are_empty(&self) -> bool {
-        self.pieces.is_empty() && self.buffer.is_empty()
+    pub(super) fn is_empty(&self) -> bool {
+        self.chunks.is_empty() && self.buffer.is_empty()
     }
 
     /// Returns the collected chunks.
     pub(super) fn take(&mut self) -> Vec<Bytes> {
-        self.cut_piece();
+        self.finish_chunk();
         self.bytes = 0;
-        std::mem::take(&mut self.pieces)
+        std::mem::take(&mut self.chunks)
     }
 }
 
@@ -241,7 +250,7 @@ mod tests {
     use proptest::prelude::*;
     use proptest::{array, option};
     use proto::mvccpb::{Event, KeyValue};
-    use watchers::{Interest, Limits, NewWatcher, Stream, Watchers};
+    use watchers::{Limits, NewWatcher, WatchFilter, WatcherStream, Watchers};
 
     use super::*;
 
@@ -258,7 +267,7 @@ mod tests {
         }
     }
 
-    fn encoded(events: &[Event]) -> Encoded {
+    fn encoded(events: &[Event]) -> EncodedEvents {
         let field = |event: &Event| {
             let response = WatchResponse {
                 events: vec![event.clone()],
@@ -266,15 +275,15 @@ mod tests {
             };
             Bytes::from(response.encode_to_vec())
         };
-        let pieces: Arc<[Bytes]> = events.iter().map(field).collect();
-        Encoded {
+        let chunks: Arc<[Bytes]> = events.iter().map(field).collect();
+        EncodedEvents {
             events: events.len(),
-            bytes: pieces.iter().map(Bytes::len).sum(),
-            pieces,
+            bytes: chunks.iter().map(Bytes::len).sum(),
+            chunks,
         }
     }
 
-    fn read(frames: &mut Frames) -> Vec<WatchResponse> {
+    fn read(frames: &mut FrameBuffer) -> Vec<WatchResponse> {
         let all = frames.take().concat();
         let mut rest = &all[..];
         let mut responses = Vec::new();
@@ -298,17 +307,24 @@ mod tests {
 
     /// Applies one revision for each operation: a put with a value of this size and a lease, or else a deletion. Returns
     /// the events as the server encodes them, and as generated messages.
-    fn history(operations: &[(u8, Option<(usize, u64)>)], previous: bool) -> (Encoded, Vec<Event>) {
-        struct Captured(Encoded);
-        impl watchers::Client for Captured {
-            fn events(&mut self, events: watchers::Events<'_>, _: impl Iterator<Item = i64>) {
+    fn history(
+        operations: &[(u8, Option<(usize, u64)>)],
+        previous: bool,
+    ) -> (EncodedEvents, Vec<Event>) {
+        struct Captured(EncodedEvents);
+        impl watchers::WatchSink for Captured {
+            fn send_events(
+                &mut self,
+                events: watchers::OutgoingEvents<'_>,
+                _: impl Iterator<Item = i64>,
+            ) {
                 self.0 = events.encoded.clone();
             }
             fn is_full(&self) -> bool {
                 false
             }
-            fn progress(&mut self, _: Option<i64>, _: Revision) {}
-            fn compacted(&mut self, _: i64, _: Revision) {}
+            fn send_progress(&mut self, _: Option<i64>, _: Revision) {}
+            fn send_compacted(&mut self, _: i64, _: Revision) {}
         }
 
         let disk = Arc::new(storage::disk::simulated::SimulatedDisk::new());
@@ -317,7 +333,7 @@ mod tests {
         let mut store = store.expect("open").store;
         let (mut pairs, mut events) = (BTreeMap::<u8, KeyValue>::new(), Vec::new());
         for &(name, put) in operations {
-            let mut change = store.change();
+            let mut change = store.write_txn();
             let mut kv = KeyValue {
                 key: vec![name].into(),
                 mod_revision: events.len() as i64 + 2,
@@ -349,13 +365,13 @@ mod tests {
         }
         let view = store.view();
         let all = Watchers::new(view.revision(), Limits::default());
-        let mut stream = Stream::open(Arc::new(all));
+        let mut stream = WatcherStream::open(Arc::new(all));
         let watcher = NewWatcher {
-            interest: Interest {
+            interest: WatchFilter {
                 keys: KeyRange::All,
                 puts: true,
                 deletes: true,
-                previous,
+                prev_kv: previous,
                 fragment: true,
             },
             start: Revision(1),
@@ -363,27 +379,27 @@ mod tests {
         };
         stream.add(0, watcher, view.revision());
         let plan = stream.catch_up().plan(&view, usize::MAX).expect("history");
-        let mut captured = Captured(Encoded::default());
-        stream.caught_up(plan.read(|bytes| bytes).expect("history"), &mut captured);
+        let mut captured = Captured(EncodedEvents::default());
+        stream.apply_catch_up(plan.read(|bytes| bytes).expect("history"), &mut captured);
         (captured.0, events)
     }
 
     proptest! {
         #[test]
-        fn responses_equal_the_encoding_of_prost(
+        fn response_encoding_matches_prost(
             operations in vec((0..3u8, option::weighted(0.7, (value_bytes(), number()))), 0..20),
             previous: bool,
             [cluster_id, member_id, revision, raft_term, id] in array::uniform5(number()),
-            part_bytes_max in option::of(prop_oneof![0..500usize, 0..100_000usize]),
+            fragment_bytes_max in option::of(prop_oneof![0..500usize, 0..100_000usize]),
         ) {
             let (encoded, events) = history(&operations, previous);
             prop_assume!(!events.is_empty());
             let (revision, watch_id) = (revision.cast_signed(), id.cast_signed());
-            let ids = ids(cluster_id, member_id);
-            let header = Header { ids: &ids, revision, term: raft_term };
-            let mut frames = Frames::default();
-            Events { header, encoded: &encoded, part_bytes_max }.send(watch_id, &mut frames);
-            let sent = frames.pieces.concat().into_iter().chain(frames.buffer.to_vec());
+            let ids = encode_ids(cluster_id, member_id);
+            let header = WatchHeader { ids: &ids, revision, term: raft_term };
+            let mut frames = FrameBuffer::default();
+            EventBatch { header, encoded: &encoded, fragment_bytes_max }.send(watch_id, &mut frames);
+            let sent = frames.chunks.concat().into_iter().chain(frames.buffer.to_vec());
             let sent: Vec<u8> = sent.collect();
 
             // Only the number of events in each fragment is taken from the result.
@@ -398,7 +414,7 @@ mod tests {
                     ..Default::default()
                 };
                 let length = response.encoded_len();
-                let fits = part_bytes_max.is_none_or(|max| length < max);
+                let fits = fragment_bytes_max.is_none_or(|max| length < max);
                 prop_assert!(part.len() == 1 || part.len() > 1 && fits);
                 expected.push(0);
                 expected.extend((length as u32).to_be_bytes());
@@ -411,28 +427,28 @@ mod tests {
 
     /// [WA-21]
     #[test]
-    fn a_response_that_is_too_large_is_cut_between_events() {
-        let send = |events: &[Event], part_bytes_max, frames: &mut Frames| {
+    fn oversized_response_is_fragmented_between_events() {
+        let send = |events: &[Event], fragment_bytes_max, frames: &mut FrameBuffer| {
             let encoded = encoded(events);
-            let events = Events {
-                header: Header {
+            let events = EventBatch {
+                header: WatchHeader {
                     ids: &[],
                     revision: 0,
                     term: 0,
                 },
                 encoded: &encoded,
-                part_bytes_max: Some(part_bytes_max),
+                fragment_bytes_max: Some(fragment_bytes_max),
             };
             events.send(-3, frames);
         };
         let events: Vec<Event> = (0..5).map(|_| event(1000)).collect();
-        let mut frames = Frames::default();
+        let mut frames = FrameBuffer::default();
         send(&events, 2500, &mut frames);
         let responses = read(&mut frames);
         let counts: Vec<usize> = responses.iter().map(|part| part.events.len()).collect();
         assert_eq!(counts, [2, 2, 1]);
-        let cut: Vec<bool> = responses.iter().map(|part| part.fragment).collect();
-        assert_eq!(cut, [true, true, false]);
+        let is_fragment: Vec<bool> = responses.iter().map(|part| part.fragment).collect();
+        assert_eq!(is_fragment, [true, true, false]);
         assert!(responses.iter().all(|part| part.watch_id == -3));
         send(&events[..1], 500, &mut frames);
         assert_eq!(read(&mut frames).len(), 1);

@@ -8,39 +8,39 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 use tonic::Status;
-use watchers::{CatchUp, Step};
+use watchers::{CatchUp, CatchUpStep};
 
 use crate::response_memory::{MemoryPermit, UNCOUNTED_BYTES_MAX};
-use crate::status::{of_lost_task, of_too_large};
-use crate::this_member::Member;
+use crate::status::{from_join_error, from_memory_error};
+use crate::this_member::LocalMember;
 
 /// A step, and the memory that its events hold.
-pub(super) type Read = (Step, MemoryPermit);
+pub(super) type HistoryStep = (CatchUpStep, MemoryPermit);
 
 /// Reads the next step. `late` is notified if the client then holds the memory for too long while others wait.
-pub(super) async fn read(
-    member: Arc<Member>,
+pub(super) async fn read_step(
+    member: Arc<LocalMember>,
     missed: CatchUp,
     late: Arc<Notify>,
-) -> Result<Read, Status> {
+) -> Result<HistoryStep, Status> {
     let missed = Arc::new(missed);
     let mut permit = MemoryPermit::default();
     loop {
-        let turn = member.watches.history_permit().await;
+        let read_permit = member.watches.history_permit().await;
         let (reader, missed) = (member.clone(), missed.clone());
         let attempt = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _read_permit = read_permit;
             try_read(&reader, &missed, permit)
         });
-        match attempt.await.map_err(|lost| of_lost_task(&lost))?? {
+        match attempt.await.map_err(|lost| from_join_error(&lost))?? {
             Break((step, permit)) => {
-                permit.sent_by(&late);
+                permit.mark_sending(&late);
                 return Ok((step, permit));
             }
             // No state is held during the wait: it would keep the database file from shrinking.
             Continue(bytes) => {
-                let taken = member.response_memory.take_eventually(bytes).await;
-                permit = taken.map_err(of_too_large)?;
+                let acquired = member.response_memory.acquire_with_retry(bytes).await;
+                permit = acquired.map_err(from_memory_error)?;
             }
         }
     }
@@ -48,10 +48,10 @@ pub(super) async fn read(
 
 /// Reads a step under `held` or under free memory; or returns the bytes to wait for.
 fn try_read(
-    member: &Member,
+    member: &LocalMember,
     missed: &CatchUp,
     held: MemoryPermit,
-) -> Result<ControlFlow<Read, u64>, Status> {
+) -> Result<ControlFlow<HistoryStep, u64>, Status> {
     let (state, memory) = (member.state(), &member.response_memory);
     let mut bytes_max = memory.spare_bytes();
     loop {
@@ -59,11 +59,11 @@ fn try_read(
             &state.view,
             usize::try_from(bytes_max).unwrap_or(usize::MAX),
         );
-        let plan = plan.map_err(|fault| member.cannot_read(fault))?;
+        let plan = plan.map_err(|fault| member.handle_read_error(fault))?;
         let bytes = plan.bytes() as u64;
-        let permit = if held.holds(bytes, memory) {
+        let permit = if held.covers(bytes, memory) {
             held
-        } else if let Some(permit) = memory.try_take(bytes).map_err(of_too_large)? {
+        } else if let Some(permit) = memory.try_acquire(bytes).map_err(from_memory_error)? {
             permit
         } else if bytes <= bytes_max {
             // Other responses have taken the spare memory meanwhile.
@@ -72,8 +72,8 @@ fn try_read(
         } else {
             return Ok(Continue(bytes));
         };
-        let step = plan.read(|buffer| permit.kept_by(buffer));
-        let step = step.map_err(|fault| member.cannot_read(fault))?;
+        let step = plan.read(|buffer| permit.attach_to(buffer));
+        let step = step.map_err(|fault| member.handle_read_error(fault))?;
         return Ok(Break((step, permit)));
     }
 }

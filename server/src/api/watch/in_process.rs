@@ -10,34 +10,34 @@ use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tonic::{Request, Status};
 
-use super::frames::{Frames, PREFIX_BYTES};
-use super::session::Session;
-use super::{PIECES_WAITING_MAX, Piece, run};
-use crate::this_member::Member;
+use super::frames::{FrameBuffer, PREFIX_BYTES};
+use super::session::WatchSession;
+use super::{CHUNK_QUEUE_MAX, ResponseChunk, run};
+use crate::this_member::LocalMember;
 
 /// One watcher, which ends when this is dropped.
-pub(in crate::api) struct InProcess {
-    pieces: mpsc::Receiver<Piece>,
+pub(in crate::api) struct InProcessWatch {
+    chunks: mpsc::Receiver<ResponseChunk>,
     buffer: BytesMut,
 }
 
-impl InProcess {
+impl InProcessWatch {
     /// Starts a watch on behalf of a call.
     pub(in crate::api) fn open(
-        member: Arc<Member>,
+        member: Arc<LocalMember>,
         call: Request<()>,
         create: WatchCreateRequest,
-    ) -> InProcess {
-        let (sender, pieces) = mpsc::channel(PIECES_WAITING_MAX);
+    ) -> InProcessWatch {
+        let (sender, chunks) = mpsc::channel(CHUNK_QUEUE_MAX);
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let requests = tokio_stream::once(Ok(request));
         let requests = requests.chain(tokio_stream::empty());
-        let session = Session::new(member, call);
-        tokio::spawn(run(session, requests, Frames::default(), sender));
-        InProcess {
-            pieces,
+        let session = WatchSession::new(member, call);
+        tokio::spawn(run(session, requests, FrameBuffer::default(), sender));
+        InProcessWatch {
+            chunks,
             buffer: BytesMut::new(),
         }
     }
@@ -48,21 +48,21 @@ impl InProcess {
     /// The status that ended the stream.
     pub(in crate::api) async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
-            if let Some(message) = self.message() {
+            if let Some(message) = self.take_message() {
                 let response = WatchResponse::decode(message);
                 return response
                     .map(Some)
                     .map_err(|error| Status::internal(error.to_string()));
             }
-            match self.pieces.recv().await {
-                Some(Piece::Data(data)) => self.buffer.extend_from_slice(&data),
-                Some(Piece::End(status)) => return Err(status),
+            match self.chunks.recv().await {
+                Some(ResponseChunk::Data(data)) => self.buffer.extend_from_slice(&data),
+                Some(ResponseChunk::End(status)) => return Err(status),
                 None => return Ok(None),
             }
         }
     }
 
-    fn message(&mut self) -> Option<Bytes> {
+    fn take_message(&mut self) -> Option<Bytes> {
         let prefix = self.buffer.get(1..PREFIX_BYTES)?;
         let length = u32::from_be_bytes(prefix.try_into().expect("four bytes")) as usize;
         if self.buffer.len() < PREFIX_BYTES + length {

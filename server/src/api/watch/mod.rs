@@ -33,35 +33,35 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
-use crate::http::{Answers, CallBody, Dialogue};
-use crate::this_member::{MESSAGE_OVERHEAD, Member};
-use frames::{Frames, PIECE_BYTES};
-pub(super) use in_process::InProcess;
-use session::Session;
+use crate::http::{CallBody, ResponseSink, StreamHandler};
+use crate::this_member::{LocalMember, MESSAGE_OVERHEAD};
+use frames::{CHUNK_BYTES, FrameBuffer};
+pub(super) use in_process::InProcessWatch;
+use session::WatchSession;
 
 /// Response chunks queued for the connection; each has tens of kilobytes.
-const PIECES_WAITING_MAX: usize = 8;
+const CHUNK_QUEUE_MAX: usize = 8;
 /// Maximum queued requests per stream.
-const REQUESTS_WAITING_MAX: usize = 64;
+const REQUEST_QUEUE_MAX: usize = 64;
 
 /// A stream that the task of its connection runs.
-pub(super) struct Watching {
-    session: Session,
+pub(super) struct InlineWatch {
+    session: WatchSession,
     requests: VecDeque<Result<WatchRequest, Status>>,
 }
 
-impl Watching {
-    pub(super) fn new(member: Arc<Member>, head: tonic::Request<()>) -> Watching {
-        Watching {
-            session: Session::new(member, head),
+impl InlineWatch {
+    pub(super) fn new(member: Arc<LocalMember>, head: tonic::Request<()>) -> InlineWatch {
+        InlineWatch {
+            session: WatchSession::new(member, head),
             requests: VecDeque::new(),
         }
     }
 }
 
-impl Dialogue for Watching {
-    fn has_room(&self) -> bool {
-        self.requests.len() < REQUESTS_WAITING_MAX
+impl StreamHandler for InlineWatch {
+    fn has_capacity(&self) -> bool {
+        self.requests.len() < REQUEST_QUEUE_MAX
     }
 
     fn receive(&mut self, message: Result<Bytes, Status>) {
@@ -73,23 +73,23 @@ impl Dialogue for Watching {
     }
 
     /// A client that has closed its request stream still receives events.
-    fn all_received(&mut self) {}
+    fn end_of_input(&mut self) {}
 
-    fn poll(&mut self, context: &mut Context<'_>, answers: &mut dyn Answers) -> Poll<Status> {
-        while !answers.are_full()
+    fn poll(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Poll<Status> {
+        while !sink.is_full()
             && let Some(request) = self.requests.pop_front()
         {
             match request {
-                Ok(request) => self.session.handle(request, answers),
-                Err(status) => return Poll::Ready(self.session.cannot_receive(status)),
+                Ok(request) => self.session.handle(request, sink),
+                Err(status) => return Poll::Ready(self.session.record_receive_error(status)),
             }
         }
-        self.session.poll(context, answers)
+        self.session.poll(context, sink)
     }
 }
 
 /// A chunk of the response.
-enum Piece {
+enum ResponseChunk {
     /// Complete or partial messages, with gRPC's prefixes.
     Data(Bytes),
     /// The final status of the call.
@@ -98,31 +98,31 @@ enum Piece {
 
 /// Runs a stream until the client is gone or an error ends it.
 async fn run(
-    mut session: Session,
+    mut session: WatchSession,
     requests: impl Stream<Item = Result<WatchRequest, Status>>,
-    mut frames: Frames,
-    client: mpsc::Sender<Piece>,
+    mut frames: FrameBuffer,
+    client: mpsc::Sender<ResponseChunk>,
 ) {
     let mut requests = pin!(requests);
-    let mut has_all = false;
-    let late = frames.late().clone();
+    let mut is_input_closed = false;
+    let late = frames.disconnect().clone();
     let status = loop {
         let more = poll_fn(|context| match session.poll(context, &mut frames) {
-            Poll::Pending if frames.are_empty() => Poll::Pending,
+            Poll::Pending if frames.is_empty() => Poll::Pending,
             Poll::Pending => Poll::Ready(None),
             Poll::Ready(status) => Poll::Ready(Some(status)),
         });
         let end = tokio::select! {
             () = client.closed() => return,
             end = more => end,
-            request = requests.next(), if !has_all => match request {
+            request = requests.next(), if !is_input_closed => match request {
                 Some(Ok(request)) => {
                     session.handle(request, &mut frames);
                     None
                 }
-                Some(Err(status)) => Some(session.cannot_receive(status)),
+                Some(Err(status)) => Some(session.record_receive_error(status)),
                 None => {
-                    has_all = true;
+                    is_input_closed = true;
                     None
                 }
             },
@@ -143,23 +143,23 @@ async fn run(
     };
     drop(session);
     // The client may have disconnected.
-    let _ = client.send(Piece::End(status)).await;
+    let _ = client.send(ResponseChunk::End(status)).await;
 }
 
 /// Sends small copies, so that only this task holds response memory, and can release it if the client stalls.
-async fn send_copies(pieces: Vec<Bytes>, client: &mpsc::Sender<Piece>) {
-    for piece in pieces {
-        for chunk in piece.chunks(PIECE_BYTES) {
+async fn send_copies(chunks: Vec<Bytes>, client: &mpsc::Sender<ResponseChunk>) {
+    for item in chunks {
+        for chunk in item.chunks(CHUNK_BYTES) {
             let Ok(slot) = client.reserve().await else {
                 return;
             };
-            slot.send(Piece::Data(Bytes::copy_from_slice(chunk)));
+            slot.send(ResponseChunk::Data(Bytes::copy_from_slice(chunk)));
         }
     }
 }
 
 /// Serves one call of `etcdserverpb.Watch/Watch`.
-pub(super) fn serve(member: Arc<Member>, request: Request<CallBody>) -> Response<Body> {
+pub(super) fn serve(member: Arc<LocalMember>, request: Request<CallBody>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let is_gzip = head
         .headers
@@ -171,17 +171,17 @@ pub(super) fn serve(member: Arc<Member>, request: Request<CallBody>) -> Response
     let received_max = member.limits().request_bytes + MESSAGE_OVERHEAD;
     let decoder = ProstCodec::<(), WatchRequest>::default().decoder();
     let requests = Streaming::new_request(decoder, body, encoding, Some(received_max));
-    let (sender, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-    let session = Session::new(member, caller);
+    let (sender, receiver) = mpsc::channel(CHUNK_QUEUE_MAX);
+    let session = WatchSession::new(member, caller);
     // The task starts on the runtime that reads the body: this may be the thread of a connection.
-    let pieces = async move {
-        tokio::spawn(run(session, requests, Frames::new(is_gzip), sender));
+    let chunks = async move {
+        tokio::spawn(run(session, requests, FrameBuffer::new(is_gzip), sender));
         ReceiverStream::new(receiver)
     };
-    let frames = pieces.flatten_stream().map(|piece| {
-        Ok::<_, Infallible>(match piece {
-            Piece::Data(data) => Frame::data(data),
-            Piece::End(status) => Frame::trailers(trailers(&status)),
+    let frames = chunks.flatten_stream().map(|item| {
+        Ok::<_, Infallible>(match item {
+            ResponseChunk::Data(data) => Frame::data(data),
+            ResponseChunk::End(status) => Frame::trailers(trailers(&status)),
         })
     });
     let mut response = Response::new(Body::new(StreamBody::new(frames)));

@@ -2,53 +2,61 @@
 
 use mvcc::Revision;
 use proto::etcdserverpb::WatchResponse;
-use watchers::Client;
+use watchers::WatchSink;
 
-use super::frames::{self, Header};
-use crate::http::Answers;
-use crate::this_member::{MESSAGE_OVERHEAD, Member};
+use super::frames::{self, WatchHeader};
+use crate::http::ResponseSink;
+use crate::this_member::{LocalMember, MESSAGE_OVERHEAD};
 
 /// The watch id in responses about the stream as a whole, or about a watcher that was not created.
 pub(super) const NO_WATCHER: i64 = -1;
 
 /// Writes the responses of one stream.
-pub(super) struct Responses<'a> {
-    member: &'a Member,
+pub(super) struct ResponseWriter<'a> {
+    member: &'a LocalMember,
     /// The encoded cluster and member ids for the headers.
     ids: &'a [u8],
-    to: &'a mut dyn Answers,
+    sink: &'a mut dyn ResponseSink,
     /// The events sent, counted once per watcher.
     pub(super) events: usize,
 }
 
-impl<'a> Responses<'a> {
-    pub(super) fn new(member: &'a Member, ids: &'a [u8], to: &'a mut dyn Answers) -> Responses<'a> {
-        Responses {
+impl<'a> ResponseWriter<'a> {
+    pub(super) fn new(
+        member: &'a LocalMember,
+        ids: &'a [u8],
+        sink: &'a mut dyn ResponseSink,
+    ) -> ResponseWriter<'a> {
+        ResponseWriter {
             member,
             ids,
-            to,
+            sink,
             events: 0,
         }
     }
 }
 
-impl Client for Responses<'_> {
-    fn events(&mut self, events: watchers::Events<'_>, ids: impl Iterator<Item = i64>) {
+impl WatchSink for ResponseWriter<'_> {
+    fn send_events(
+        &mut self,
+        events: watchers::OutgoingEvents<'_>,
+        ids: impl Iterator<Item = i64>,
+    ) {
         let part_bytes_max = self.member.limits().request_bytes + MESSAGE_OVERHEAD;
-        let response = frames::Events {
-            header: Header {
+        let response = frames::EventBatch {
+            header: WatchHeader {
                 ids: self.ids,
                 revision: events.revision.0,
                 term: self.member.consensus.term(),
             },
             encoded: events.encoded,
-            part_bytes_max: events.fragment.then_some(part_bytes_max),
+            fragment_bytes_max: events.fragment.then_some(part_bytes_max),
         };
         let mut watchers = 0;
         for id in ids {
-            response.send(id, self.to);
+            response.send(id, self.sink);
             watchers += 1;
-            if self.to.are_full() {
+            if self.sink.is_full() {
                 break;
             }
         }
@@ -56,19 +64,19 @@ impl Client for Responses<'_> {
     }
 
     fn is_full(&self) -> bool {
-        self.to.are_full()
+        self.sink.is_full()
     }
 
-    fn progress(&mut self, id: Option<i64>, revision: Revision) {
+    fn send_progress(&mut self, id: Option<i64>, revision: Revision) {
         let response = WatchResponse {
             header: self.member.header(revision),
             watch_id: id.unwrap_or(NO_WATCHER),
             ..Default::default()
         };
-        frames::send(&response, self.to);
+        frames::send(&response, self.sink);
     }
 
-    fn compacted(&mut self, id: i64, oldest: Revision) {
+    fn send_compacted(&mut self, id: i64, oldest: Revision) {
         let response = WatchResponse {
             header: self.member.header(Revision(0)),
             watch_id: id,
@@ -76,6 +84,6 @@ impl Client for Responses<'_> {
             compact_revision: oldest.0,
             ..Default::default()
         };
-        frames::send(&response, self.to);
+        frames::send(&response, self.sink);
     }
 }

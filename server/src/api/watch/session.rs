@@ -1,6 +1,6 @@
 //! One watch stream: handles its client's requests and sends the responses.
 //!
-//! [`watchers::Stream`] decides which events each watcher gets. A session never blocks: the owner of the connection
+//! [`watchers::WatcherStream`] decides which events each watcher gets. A session never blocks: the owner of the connection
 //! polls it (see [`super`]).
 
 use std::pin::Pin;
@@ -16,44 +16,46 @@ use state_machine::key_range;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Request, Status};
-use watchers::{Client, Delivery, Interest, Mark, NewWatcher, Stream, is_empty_range};
+use watchers::{
+    Delivery, NewWatcher, ProgressMark, WatchFilter, WatchSink, WatcherStream, is_empty_range,
+};
 
-use super::responses::{NO_WATCHER, Responses};
+use super::responses::{NO_WATCHER, ResponseWriter};
 use super::{frames, history};
 use crate::clock;
-use crate::http::Answers;
+use crate::http::ResponseSink;
 use crate::random;
-use crate::requests::NoAnswer;
+use crate::requests::SubmitError;
 use crate::response_memory::MemoryPermit;
-use crate::status::{of_lost_task, of_refusal};
-use crate::this_member::Member;
+use crate::status::{from_join_error, from_request_error};
+use crate::this_member::LocalMember;
 
 /// A watch stream.
-pub(super) struct Session {
-    member: Arc<Member>,
+pub(super) struct WatchSession {
+    member: Arc<LocalMember>,
     /// Metadata and certificate of the call.
     head: Request<()>,
     /// The encoded cluster and member ids for response headers.
     ids: Vec<u8>,
-    stream: Stream,
+    stream: WatcherStream,
     /// Its contribution to the metric of slow (unsynced) watchers.
     slow: usize,
     /// The task that reads history for unsynced watchers.
-    step: Option<AbortOnDropHandle<Result<history::Read, Status>>>,
+    step: Option<AbortOnDropHandle<Result<history::HistoryStep, Status>>>,
     /// The memory of the last step, until all its responses are sent and the stream is no longer full.
     permit: MemoryPermit,
     /// When idle watchers are due for a progress notification.
     ticks: Interval,
 }
 
-impl Session {
-    pub(super) fn new(member: Arc<Member>, head: Request<()>) -> Session {
+impl WatchSession {
+    pub(super) fn new(member: Arc<LocalMember>, head: Request<()>) -> WatchSession {
         let stream = member.watches.open();
         member.metrics().watch.streams.inc();
-        let ticks = ticks(member.limits().progress_interval);
+        let ticks = jittered_interval(member.limits().progress_interval);
         let identity = member.identity();
-        Session {
-            ids: frames::ids(identity.cluster.0, identity.member.0),
+        WatchSession {
+            ids: frames::encode_ids(identity.cluster.0, identity.member.0),
             member,
             head,
             stream,
@@ -65,27 +67,35 @@ impl Session {
     }
 
     /// Sends pending responses until there are none left or `sink` is full. Ready with the error that ends the stream.
-    pub(super) fn poll(&mut self, context: &mut Context<'_>, to: &mut dyn Answers) -> Poll<Status> {
-        if let Err(status) = self.go_on(context, to) {
+    pub(super) fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        sink: &mut dyn ResponseSink,
+    ) -> Poll<Status> {
+        if let Err(status) = self.drive(context, sink) {
             return Poll::Ready(status);
         }
         Poll::Pending
     }
 
-    fn go_on(&mut self, context: &mut Context<'_>, to: &mut dyn Answers) -> Result<(), Status> {
-        while !to.are_full() {
+    fn drive(
+        &mut self,
+        context: &mut Context<'_>,
+        sink: &mut dyn ResponseSink,
+    ) -> Result<(), Status> {
+        while !sink.is_full() {
             if self.stream.has_unsent() {
                 // The client has read the earlier responses, so restart its read deadline.
-                self.permit.sent_by(to.late());
-                let mut responses = Responses::new(&self.member, &self.ids, to);
+                self.permit.mark_sending(sink.disconnect());
+                let mut responses = ResponseWriter::new(&self.member, &self.ids, sink);
                 self.stream.send_unsent(&mut responses);
-                self.count_slow();
+                self.update_slow_metric();
                 continue;
             }
             self.permit = MemoryPermit::default();
-            let has_more = self.catch_up(context, to)?
+            let has_more = self.catch_up(context, sink)?
                 || self.tick(context)
-                || self.deliver_waiting(context, to)?;
+                || self.deliver_queued(context, sink)?;
             if !has_more {
                 break;
             }
@@ -94,22 +104,22 @@ impl Session {
     }
 
     /// Delivers queued events; returns whether there were any.
-    fn deliver_waiting(
+    fn deliver_queued(
         &mut self,
         context: &mut Context<'_>,
-        to: &mut dyn Answers,
+        sink: &mut dyn ResponseSink,
     ) -> Result<bool, Status> {
         let Poll::Ready(mut delivery) = self.stream.poll_next(context) else {
             return Ok(false);
         };
         let started = clock::monotonic();
-        let mut responses = Responses::new(&self.member, &self.ids, to);
+        let mut responses = ResponseWriter::new(&self.member, &self.ids, sink);
         loop {
             if let Delivery::Lost(from) = delivery {
                 tracing::debug!(from = from.0, "a watch stream is slow");
             }
             let delivered = self.stream.deliver(delivery, &mut responses);
-            delivered.map_err(|_stopped| NoAnswer::Stopped)?;
+            delivered.map_err(|_stopped| SubmitError::Stopped)?;
             if responses.is_full() || self.stream.has_unsent() {
                 break;
             }
@@ -127,7 +137,7 @@ impl Session {
                 metrics.send_per_event.observe(seconds / events as f64);
             }
         }
-        self.count_slow();
+        self.update_slow_metric();
         Ok(true)
     }
 
@@ -135,11 +145,11 @@ impl Session {
     fn catch_up(
         &mut self,
         context: &mut Context<'_>,
-        to: &mut dyn Answers,
+        sink: &mut dyn ResponseSink,
     ) -> Result<bool, Status> {
-        if self.step.is_none() && self.stream.behind() > 0 {
+        if self.step.is_none() && self.stream.unsynced_count() > 0 {
             let missed = self.stream.catch_up();
-            let read = history::read(self.member.clone(), missed, to.late().clone());
+            let read = history::read_step(self.member.clone(), missed, sink.disconnect().clone());
             self.step = Some(AbortOnDropHandle::new(tokio::spawn(read)));
         }
         let Some(step) = &mut self.step else {
@@ -149,53 +159,54 @@ impl Session {
             return Ok(false);
         };
         self.step = None;
-        let (step, permit) = found.map_err(|lost| of_lost_task(&lost))??;
+        let (step, permit) = found.map_err(|lost| from_join_error(&lost))??;
         self.permit = permit;
         let events = step.events() as u64;
         self.member.metrics().watch.events.inc_by(events);
-        let mut responses = Responses::new(&self.member, &self.ids, to);
-        self.stream.caught_up(step, &mut responses);
-        self.count_slow();
+        let mut responses = ResponseWriter::new(&self.member, &self.ids, sink);
+        self.stream.apply_catch_up(step, &mut responses);
+        self.update_slow_metric();
         Ok(true)
     }
 
     /// Requests progress notifications when they are due; returns whether they were.
     fn tick(&mut self, context: &mut Context<'_>) -> bool {
-        let is_due = self.stream.is_notified() && self.ticks.poll_tick(context).is_ready();
+        let is_due =
+            self.stream.wants_progress_notify() && self.ticks.poll_tick(context).is_ready();
         if is_due {
-            self.mark(Mark::Tick);
+            self.mark(ProgressMark::Periodic);
         }
         is_due
     }
 
-    fn mark(&self, mark: Mark) {
+    fn mark(&self, mark: ProgressMark) {
         let revision = self.member.state().view.revision();
         self.stream.mark(revision, mark);
     }
 
     /// Executes a request of the client.
-    pub(super) fn handle(&mut self, request: WatchRequest, to: &mut dyn Answers) {
+    pub(super) fn handle(&mut self, request: WatchRequest, sink: &mut dyn ResponseSink) {
         let started = clock::monotonic();
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => self.create(&request, to),
-            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, to),
-            Some(RequestUnion::ProgressRequest(_)) => self.mark(Mark::Asked),
+            Some(RequestUnion::CreateRequest(request)) => self.create(&request, sink),
+            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, sink),
+            Some(RequestUnion::ProgressRequest(_)) => self.mark(ProgressMark::Requested),
             None => {}
         }
-        self.count_slow();
+        self.update_slow_metric();
         let took = clock::monotonic() - started;
         let metrics = &self.member.metrics().watch;
         metrics.send_control.observe(took.as_secs_f64());
     }
 
     /// Counts a failure to read the stream's next request, and returns the status.
-    pub(super) fn cannot_receive(&self, status: Status) -> Status {
+    pub(super) fn record_receive_error(&self, status: Status) -> Status {
         let network = &self.member.metrics().network;
         network.count_stream_failure("receive", "watch");
         status
     }
 
-    fn create(&mut self, request: &WatchCreateRequest, to: &mut dyn Answers) {
+    fn create(&mut self, request: &WatchCreateRequest, sink: &mut dyn ResponseSink) {
         let state = self.member.state();
         let revision = state.view.revision();
         let checked = self.check(request, &state);
@@ -208,7 +219,7 @@ impl Session {
         match checked {
             Ok((id, interest)) => {
                 response.watch_id = id;
-                frames::send(&response, to);
+                frames::send(&response, sink);
                 let new = NewWatcher {
                     interest,
                     start: Revision(request.start_revision),
@@ -220,7 +231,7 @@ impl Session {
             Err(reason) => {
                 response.canceled = true;
                 response.cancel_reason = reason;
-                frames::send(&response, to);
+                frames::send(&response, sink);
             }
         }
     }
@@ -229,10 +240,10 @@ impl Session {
     fn check(
         &mut self,
         request: &WatchCreateRequest,
-        state: &crate::views::State,
-    ) -> Result<(i64, Interest), String> {
+        state: &crate::views::AppliedState,
+    ) -> Result<(i64, WatchFilter), String> {
         if request.start_revision < 0 {
-            let status = of_refusal(state_machine::Refusal::Compacted);
+            let status = from_request_error(state_machine::RequestError::Compacted);
             return Err(status.message().to_owned());
         }
         let key = match request.key.is_empty() {
@@ -257,21 +268,21 @@ impl Session {
                  a member allows {limit}; cancel some, or watch through another member"
             ));
         }
-        let Some(id) = self.stream.free_id(request.watch_id) else {
+        let Some(id) = self.stream.allocate_id(request.watch_id) else {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         };
         let filtered = |kind: FilterType| request.filters.contains(&kind.into());
-        let interest = Interest {
+        let interest = WatchFilter {
             keys,
             puts: !filtered(FilterType::Noput),
             deletes: !filtered(FilterType::Nodelete),
-            previous: request.prev_kv,
+            prev_kv: request.prev_kv,
             fragment: request.fragment,
         };
         Ok((id, interest))
     }
 
-    fn cancel(&mut self, id: i64, to: &mut dyn Answers) {
+    fn cancel(&mut self, id: i64, sink: &mut dyn ResponseSink) {
         if !self.stream.cancel(id) {
             return;
         }
@@ -283,12 +294,12 @@ impl Session {
             canceled: true,
             ..Default::default()
         };
-        frames::send(&response, to);
+        frames::send(&response, sink);
     }
 
     /// Updates the metric of slow watchers.
-    fn count_slow(&mut self) {
-        let now = self.stream.behind();
+    fn update_slow_metric(&mut self) {
+        let now = self.stream.unsynced_count();
         let before = std::mem::replace(&mut self.slow, now);
         if now != before {
             let slow = &self.member.metrics().watch.slow;
@@ -297,11 +308,13 @@ impl Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for WatchSession {
     fn drop(&mut self) {
         let metrics = &self.member.metrics().watch;
         metrics.streams.dec();
-        metrics.watchers.dec_by(to_gauge(self.stream.watchers()));
+        metrics
+            .watchers
+            .dec_by(to_gauge(self.stream.watcher_count()));
         metrics.slow.dec_by(to_gauge(self.slow));
     }
 }
@@ -311,9 +324,9 @@ fn to_gauge(count: usize) -> i64 {
 }
 
 /// An interval with up to 10 % of random jitter per stream, so that streams do not all tick at once.
-fn ticks(interval: Duration) -> Interval {
-    let tenths = random::seed() % 1000;
-    let period = interval + interval / 10 * u32::try_from(tenths).unwrap_or(0) / 1000;
+fn jittered_interval(interval: Duration) -> Interval {
+    let jitter = random::seed() % 1000;
+    let period = interval + interval / 10 * u32::try_from(jitter).unwrap_or(0) / 1000;
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks

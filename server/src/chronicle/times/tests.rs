@@ -1,4 +1,4 @@
-use storage::disk::Open;
+use storage::disk::OpenMode;
 use storage::disk::simulated::SimulatedDisk;
 
 use super::RevisionAt::{AtLeast, Exact};
@@ -7,16 +7,16 @@ use super::*;
 const NOW: u64 = 1_000;
 
 /// Each entry makes a revision, so both have the same number.
-fn open(disk: &SimulatedDisk, applied: u64) -> Times {
+fn open(disk: &SimulatedDisk, applied: u64) -> RevisionTimes {
     let disk = Arc::new(disk.clone());
-    Times::open(disk, Path::new("/"), applied, applied.cast_signed())
+    RevisionTimes::open(disk, Path::new("/"), applied, applied.cast_signed())
 }
 
-fn note(times: &Times, entries: &[(u64, u64)]) {
+fn record(times: &RevisionTimes, entries: &[(u64, u64)]) {
     for &(index, second) in entries {
-        times.note(Batch {
-            time: Reading {
-                clock: ClockId::of_leader(2, 0),
+        times.record(TimeRecord {
+            time: ClockReading {
+                clock: ClockId::for_leader(2, 0),
                 second,
             },
             last_index: index,
@@ -24,34 +24,40 @@ fn note(times: &Times, entries: &[(u64, u64)]) {
             last_revision: index.cast_signed(),
         });
     }
-    times.write();
+    times.flush();
 }
 
 /// The seconds of the revisions from 2 on; 0 if unknown.
-fn seconds(times: &Times, last: i64) -> Vec<u64> {
-    let second = |revision| times.of(revision).unwrap().value.map_or(0, |it| it.second);
+fn seconds(times: &RevisionTimes, last: i64) -> Vec<u64> {
+    let second = |revision| {
+        times
+            .time_of(revision)
+            .unwrap()
+            .value
+            .map_or(0, |it| it.second)
+    };
     (2..=last).map(second).collect()
 }
 
-fn at(times: &Times, second: u64, newest: i64) -> RevisionAt {
+fn at(times: &RevisionTimes, second: u64, newest: i64) -> RevisionAt {
     times.revision_at(second, NOW, newest).unwrap()
 }
 
 #[test]
-fn entries_that_are_applied_again_keep_their_time() {
+fn replayed_entries_keep_their_time() {
     let disk = SimulatedDisk::new();
     let entries = [(2, 10), (3, 10), (4, 12), (5, 12), (6, 15)];
-    note(&open(&disk, 1), &entries);
+    record(&open(&disk, 1), &entries);
     let times = open(&disk, 4);
     assert_eq!(seconds(&times, 6), [10, 10, 12, 0, 0]);
-    note(&times, &entries[3..]);
+    record(&times, &entries[3..]);
     assert_eq!(seconds(&times, 6), [10, 10, 12, 12, 15]);
     let found = [3, 10, 11, 12, 13, 16].map(|second| at(&times, second, 6));
     assert_eq!(found, [1, 1, 3, 3, 5, 6].map(Exact));
 }
 
 #[test]
-fn revisions_without_a_record_have_no_time_until_another_member_supplies_it() {
+fn import_fills_gap_left_by_snapshot() {
     let entries = [
         (2, 10),
         (3, 12),
@@ -65,11 +71,11 @@ fn revisions_without_a_record_have_no_time_until_another_member_supplies_it() {
         open(&SimulatedDisk::new(), 1),
         open(&SimulatedDisk::new(), 1),
     );
-    note(&leader, &entries[..3]);
-    note(&times, &entries[..2]);
-    let gap = RevisionAt::Unknown(Unknown::Gap);
+    record(&leader, &entries[..3]);
+    record(&times, &entries[..2]);
+    let gap = RevisionAt::Unknown(LocateError::Gap);
     assert_eq!(at(&times, 15, 6), gap, "after a snapshot of entry 6");
-    note(&times, &entries[5..]);
+    record(&times, &entries[5..]);
     assert_eq!(
         [11, 15, 17].map(|it| at(&times, it, 8)),
         [Exact(2), gap, Exact(7)]
@@ -77,7 +83,7 @@ fn revisions_without_a_record_have_no_time_until_another_member_supplies_it() {
 
     let import = || times.import(&leader.export(6, 100).unwrap(), 6, 6).unwrap();
     assert!(!import(), "that member is behind");
-    note(&leader, &entries[3..]);
+    record(&leader, &entries[3..]);
     assert!(import());
     assert_eq!(seconds(&times, 8), seconds(&leader, 8));
     assert_eq!(at(&times, 15, 8), Exact(5));
@@ -86,11 +92,11 @@ fn revisions_without_a_record_have_no_time_until_another_member_supplies_it() {
 #[test]
 fn a_damaged_record_is_a_gap() {
     let disk = SimulatedDisk::new();
-    note(
+    record(
         &open(&disk, 1),
         &[(2, 10), (3, 12), (4, 14), (5, 16), (6, 18)],
     );
-    let file = disk.open(Path::new("/times"), Open::Write).unwrap();
+    let file = disk.open(Path::new("/times"), OpenMode::Write).unwrap();
     file.write_at(&[13], 2 * 48).unwrap();
     let times = open(&disk, 6);
     assert_eq!(at(&times, 11, 6), Exact(2));
@@ -103,24 +109,24 @@ fn a_damaged_record_is_a_gap() {
 #[test]
 fn old_records_are_dropped() {
     let disk = Arc::new(SimulatedDisk::new());
-    let times = Times::of_table(Table::open(disk, Path::new("/"), NAME, 4));
+    let times = RevisionTimes::from_table(RecordTable::open(disk, Path::new("/"), FILE_NAME, 4));
     for index in 2..=11 {
-        note(&times, &[(index, index * 10)]);
+        record(&times, &[(index, index * 10)]);
         let revision = index.cast_signed();
         assert_eq!(at(&times, index * 10, revision), Exact(revision - 1));
     }
-    assert_eq!(at(&times, 55, 11), RevisionAt::Unknown(Unknown::Before));
+    assert_eq!(at(&times, 55, 11), RevisionAt::Unknown(LocateError::Before));
     assert_eq!(at(&times, 65, 11), Exact(6));
 }
 
 #[test]
 fn times_of_version_2_are_upper_bounds() {
     let disk = SimulatedDisk::new();
-    let mut old = Table::open(Arc::new(disk.clone()), Path::new("/"), NAME_V2, 100);
+    let mut old = RecordTable::open(Arc::new(disk.clone()), Path::new("/"), FILE_NAME_V2, 100);
     for (second, index) in [(10, 1), (12, 3)] {
         let revision = index;
         let index = revision as u64;
-        old.push(&MomentV2 {
+        old.push(&TimeRecordV2 {
             second,
             index,
             revision,
@@ -129,9 +135,9 @@ fn times_of_version_2_are_upper_bounds() {
     }
     drop(open(&disk, 4));
     let times = open(&disk, 4);
-    note(&times, &[(5, 20)]);
+    record(&times, &[(5, 20)]);
     assert_eq!(seconds(&times, 5), [10, 10, 12, 20]);
     let found = [9, 11, 15].map(|second| at(&times, second, 5));
-    let before = RevisionAt::Unknown(Unknown::Before);
+    let before = RevisionAt::Unknown(LocateError::Before);
     assert_eq!(found, [before, AtLeast(3), Exact(4)]);
 }

@@ -6,24 +6,24 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
 use bytes::Bytes;
-use mvcc::{KeyValue, LeaseId, Position, RecordKey, Revision};
+use mvcc::{ChangePosition, KeyValue, LeaseId, RecordKey, Revision};
 use prost::Message;
 use proto::leasepb;
-use state_machine::{Settings, StateMachine, schema};
-use storage::{Bucket, Committed, Summary};
+use state_machine::{StateMachine, StateMachineSettings, schema};
+use storage::{Bucket, CheckSummary, Committed};
 
-use crate::commands::Failure;
+use crate::commands::CommandError;
 
 /// Maximum bytes of a key in a message.
-const SHOWN_BYTES: usize = 64;
+const DISPLAY_BYTES_MAX: usize = 64;
 /// Records whose keys are kept in memory at a time, which takes up to 400 MiB. A file with more is read several times.
-const RECORDS_IN_A_PASS: u64 = 2_000_000;
+const RECORDS_PER_PASS: u64 = 2_000_000;
 
 /// Summary of an undamaged database.
 #[derive(Debug)]
-pub(super) struct Contents {
+pub(super) struct DatabaseSummary {
     /// Its pages.
-    pages: Summary,
+    pages: CheckSummary,
     page_size: u32,
     /// Records in bucket `key`.
     records: u64,
@@ -38,7 +38,7 @@ pub(super) struct Contents {
     pub(super) applied: u64,
 }
 
-impl fmt::Display for Contents {
+impl fmt::Display for DatabaseSummary {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (used, free) = (self.pages.reachable_pages, self.pages.free_pages);
         writeln!(
@@ -64,45 +64,48 @@ impl fmt::Display for Contents {
 }
 
 /// Checks all pages and records of the database in the file `path`. Reports the first damage with file, page and key.
-pub(super) fn check_contents(committed: &Committed, path: &Path) -> Result<Contents, Failure> {
+pub(super) fn check_contents(
+    committed: &Committed,
+    path: &Path,
+) -> Result<DatabaseSummary, CommandError> {
     // 1. Pages: each is either reachable or free, and keys are in ascending order.
     let pages = storage::check(committed)?;
 
     // 2. Records: each is consistent with the previous record of its key.
-    let place = |name: &'static str, bucket: Bucket| Place { path, name, bucket };
+    let location = |name: &'static str, bucket: Bucket| BucketLocation { path, name, bucket };
     let leases = match committed.bucket(schema::LEASE)? {
-        Some(bucket) => leases(&place(schema::LEASE, bucket))?,
+        Some(bucket) => leases(&location(schema::LEASE, bucket))?,
         None => HashSet::new(),
     };
     let counts = match committed.bucket(schema::KEY)? {
         Some(bucket) => {
-            let passes = pages.pairs.div_ceil(RECORDS_IN_A_PASS).max(1);
-            check_history(&place(schema::KEY, bucket), &leases, passes)?
+            let passes = pages.pairs.div_ceil(RECORDS_PER_PASS).max(1);
+            check_history(&location(schema::KEY, bucket), &leases, passes)?
         }
-        None => Counts::default(),
+        None => RecordCounts::default(),
     };
-    let nameless = u64::from(counts.was_raised);
+    let bump_records = u64::from(counts.was_bumped);
 
     // 3. Everything else that is read at startup: the index, members, users, alarms, marks.
-    let settings = Settings {
+    let settings = StateMachineSettings {
         lease_ttl_min: 1,
         persist_lease_checkpoints: false,
         learners_max: 1,
     };
     let machine = StateMachine::open(committed.clone(), settings).map_err(|fault| {
-        let failure = Failure::from(fault);
-        Failure::of_data(format!("{} is damaged: {failure}", path.display()))
+        let failure = CommandError::from(fault);
+        CommandError::data(format!("{} is damaged: {failure}", path.display()))
     })?;
     let view = machine.view();
-    if view.live_keys() != counts.live_keys + nameless {
-        return Err(Failure::of_data(format!(
+    if view.live_keys() != counts.live_keys + bump_records {
+        return Err(CommandError::data(format!(
             "{}: the records contain {} live keys, but the index built from them at startup has {}",
             path.display(),
             counts.live_keys,
-            view.live_keys().saturating_sub(nameless)
+            view.live_keys().saturating_sub(bump_records)
         )));
     }
-    Ok(Contents {
+    Ok(DatabaseSummary {
         pages,
         page_size: committed.meta().page_size,
         records: counts.records,
@@ -116,19 +119,19 @@ pub(super) fn check_contents(committed: &Committed, path: &Path) -> Result<Conte
 }
 
 /// The location of a record, for messages.
-struct Place<'a> {
+struct BucketLocation<'a> {
     path: &'a Path,
     name: &'static str,
     bucket: Bucket,
 }
 
-impl Place<'_> {
-    fn damaged(&self, stored_key: &[u8], shown_key: &str, what: &str) -> Failure {
+impl BucketLocation<'_> {
+    fn damaged(&self, stored_key: &[u8], shown_key: &str, what: &str) -> CommandError {
         let page = match self.bucket.page_of(stored_key) {
             Ok(page) => page.to_string(),
             Err(fault) => fault.to_string(),
         };
-        Failure::of_data(format!(
+        CommandError::data(format!(
             "{} is damaged: {page}: bucket {}, {shown_key}: {what}",
             self.path.display(),
             self.name
@@ -136,13 +139,13 @@ impl Place<'_> {
     }
 }
 
-fn leases(place: &Place<'_>) -> Result<HashSet<LeaseId>, Failure> {
+fn leases(location: &BucketLocation<'_>) -> Result<HashSet<LeaseId>, CommandError> {
     let mut leases = HashSet::new();
-    for pair in place.bucket.range(&[])? {
+    for pair in location.bucket.range(&[])? {
         let (key, value) = pair?;
         let damaged = |what: &str| {
             let shown = format!("lease {}", key.escape_ascii());
-            Err(place.damaged(&key, &shown, what))
+            Err(location.damaged(&key, &shown, what))
         };
         let Some(id) = schema::decode_u64(&key) else {
             return damaged("its id is not eight bytes long");
@@ -162,7 +165,7 @@ fn leases(place: &Place<'_>) -> Result<HashSet<LeaseId>, Failure> {
 
 /// Totals of all records in a file.
 #[derive(Default)]
-struct Counts {
+struct RecordCounts {
     records: u64,
     /// Keys that exist.
     live_keys: u64,
@@ -170,22 +173,22 @@ struct Counts {
     leased_keys: u64,
     /// Whether this is a restored backup whose revision was bumped. The bump record has no key; the index counts it as
     /// one more key, like etcd's.
-    was_raised: bool,
+    was_bumped: bool,
 }
 
 /// Checks all records in `passes` passes. Reports the damage that comes first in the file.
 fn check_history(
-    place: &Place<'_>,
+    location: &BucketLocation<'_>,
     leases: &HashSet<LeaseId>,
     passes: u64,
-) -> Result<Counts, Failure> {
-    let mut counts = Counts::default();
-    let mut first: Option<(Position, Failure)> = None;
+) -> Result<RecordCounts, CommandError> {
+    let mut counts = RecordCounts::default();
+    let mut first: Option<(ChangePosition, CommandError)> = None;
     for number in 0..passes {
-        let mut history = History::of_part(number, passes);
+        let mut history = HistoryChecker::for_partition(number, passes);
         let checked = history
-            .read(place)
-            .and_then(|()| history.check_leases(place, leases));
+            .read(location)
+            .and_then(|()| history.check_leases(location, leases));
         match checked {
             Ok(()) => history.add_to(&mut counts),
             Err(failure) => {
@@ -203,59 +206,59 @@ fn check_history(
 }
 
 /// The state of one hash partition of the keys, after the records read so far.
-struct History {
+struct HistoryChecker {
     /// The index of the partition, and the number of partitions.
-    part: (u64, u64),
-    keys: HashMap<Box<[u8]>, Life>,
+    partition: (u64, u64),
+    keys: HashMap<Box<[u8]>, KeyMetadata>,
     /// Records of all keys.
     records: u64,
-    was_raised: bool,
+    was_bumped: bool,
     /// The record that was read last.
-    reached: Position,
+    reached: ChangePosition,
 }
 
 /// The newest record of a key.
-struct Life {
+struct KeyMetadata {
     at: RecordKey,
     created: Revision,
     version: i64,
     lease: Option<LeaseId>,
 }
 
-impl History {
-    fn of_part(number: u64, parts: u64) -> History {
-        History {
-            part: (number, parts),
+impl HistoryChecker {
+    fn for_partition(number: u64, parts: u64) -> HistoryChecker {
+        HistoryChecker {
+            partition: (number, parts),
             keys: HashMap::new(),
             records: 0,
-            was_raised: false,
-            reached: Position::first(Revision(0)),
+            was_bumped: false,
+            reached: ChangePosition::first(Revision(0)),
         }
     }
 
-    fn read(&mut self, place: &Place<'_>) -> Result<(), Failure> {
-        for pair in place.bucket.range(&[])? {
+    fn read(&mut self, location: &BucketLocation<'_>) -> Result<(), CommandError> {
+        for pair in location.bucket.range(&[])? {
             let (key, record) = pair?;
             let Some(at) = RecordKey::decode(&key) else {
                 let shown = format!("key {}", key.escape_ascii());
-                return Err(place.damaged(&key, &shown, "it is not a revision"));
+                return Err(location.damaged(&key, &shown, "it is not a revision"));
             };
             self.reached = at.position;
-            self.take(at, record).map_err(|wrong| {
-                let shown = format!("revision {}{}", at.position, wrong.key);
-                place.damaged(&key, &shown, &wrong.what)
+            self.check_next(at, record).map_err(|error| {
+                let shown = format!("revision {}{}", at.position, error.key);
+                location.damaged(&key, &shown, &error.what)
             })?;
         }
         Ok(())
     }
 
-    fn take(&mut self, at: RecordKey, record: Bytes) -> Result<(), Wrong> {
+    fn check_next(&mut self, at: RecordKey, record: Bytes) -> Result<(), RecordError> {
         self.records += 1;
         if record.is_empty() && !at.tombstone {
-            self.was_raised = true;
+            self.was_bumped = true;
             return Ok(());
         }
-        let pair = KeyValue::decode(record).map_err(|malformed| Wrong {
+        let pair = KeyValue::decode(record).map_err(|malformed| RecordError {
             key: String::new(),
             what: malformed.to_string(),
         })?;
@@ -263,22 +266,22 @@ impl History {
             return Ok(());
         }
         let before = self.keys.get(pair.key());
-        check_record(at, &pair, before).map_err(|what| Wrong {
-            key: format!(" of key {}", shown(pair.key())),
+        check_record(at, &pair, before).map_err(|what| RecordError {
+            key: format!(" of key {}", display_key(pair.key())),
             what,
         })?;
-        let life = Life {
+        let metadata = KeyMetadata {
             at,
             created: pair.create_revision,
             version: pair.version,
             lease: pair.lease,
         };
-        self.keys.insert(pair.key().into(), life);
+        self.keys.insert(pair.key().into(), metadata);
         Ok(())
     }
 
     fn covers(&self, key: &[u8]) -> bool {
-        let (number, parts) = self.part;
+        let (number, parts) = self.partition;
         let hash = || {
             let mut hasher = DefaultHasher::new();
             key.hash(&mut hasher);
@@ -289,51 +292,70 @@ impl History {
 
     fn check_leases(
         &mut self,
-        place: &Place<'_>,
+        location: &BucketLocation<'_>,
         leases: &HashSet<LeaseId>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         // Report the first one in the file, so that the result is deterministic.
-        let lost = self
+        let orphan = self
             .keys
             .iter()
-            .filter(|(_, life)| life.holds().is_some_and(|lease| !leases.contains(&lease)))
-            .min_by_key(|(_, life)| life.at);
-        let Some((key, life)) = lost else {
+            .filter(|(_, metadata)| {
+                metadata
+                    .active_lease()
+                    .is_some_and(|lease| !leases.contains(&lease))
+            })
+            .min_by_key(|(_, metadata)| metadata.at);
+        let Some((key, metadata)) = orphan else {
             return Ok(());
         };
-        self.reached = life.at.position;
-        let (stored, length) = life.at.encode();
-        let shown = format!("revision {} of key {}", life.at.position, shown(key));
-        let lease = life.lease.map_or(0, |lease| lease.0);
+        self.reached = metadata.at.position;
+        let (stored, length) = metadata.at.encode();
+        let shown = format!(
+            "revision {} of key {}",
+            metadata.at.position,
+            display_key(key)
+        );
+        let lease = metadata.lease.map_or(0, |lease| lease.0);
         let what = format!("it is attached to lease {lease:x}, which does not exist");
-        Err(place.damaged(&stored[..length], &shown, &what))
+        Err(location.damaged(&stored[..length], &shown, &what))
     }
 
-    fn add_to(&self, counts: &mut Counts) {
-        let live = self.keys.values().filter(|life| !life.at.tombstone).count();
-        let leased = self.keys.values().filter(|life| life.holds().is_some());
+    fn add_to(&self, counts: &mut RecordCounts) {
+        let live = self
+            .keys
+            .values()
+            .filter(|metadata| !metadata.at.tombstone)
+            .count();
+        let leased = self
+            .keys
+            .values()
+            .filter(|metadata| metadata.active_lease().is_some());
         counts.records = self.records;
         counts.live_keys += live as u64;
         counts.leased_keys += leased.count() as u64;
-        counts.was_raised |= self.was_raised;
+        counts.was_bumped |= self.was_bumped;
     }
 }
 
-impl Life {
-    fn holds(&self) -> Option<LeaseId> {
+impl KeyMetadata {
+    fn active_lease(&self) -> Option<LeaseId> {
         self.lease.filter(|_| !self.at.tombstone)
     }
 }
 
-struct Wrong {
+struct RecordError {
     key: String,
     what: String,
 }
 
 /// Checks a record against its revision and against the previous record of the key. If that was compacted away, every
 /// possible value is accepted.
-fn check_record(at: RecordKey, pair: &KeyValue, before: Option<&Life>) -> Result<(), String> {
-    let Position { revision, .. } = at.position;
+fn check_record(
+    at: RecordKey,
+    pair: &KeyValue,
+    before: Option<&KeyMetadata>,
+) -> Result<(), String> {
+    let ChangePosition { revision, .. } = at.position;
     if pair.key().is_empty() {
         return Err("it has no key".to_owned());
     }
@@ -372,8 +394,8 @@ fn check_record(at: RecordKey, pair: &KeyValue, before: Option<&Life>) -> Result
 }
 
 /// The first [`DISPLAY_BYTES_MAX`] of a key, escaped.
-fn shown(key: &[u8]) -> String {
-    let start = key.get(..SHOWN_BYTES).unwrap_or(key);
+fn display_key(key: &[u8]) -> String {
+    let start = key.get(..DISPLAY_BYTES_MAX).unwrap_or(key);
     let more = if start.len() < key.len() { "..." } else { "" };
     format!("{:?}{more}", start.escape_ascii().to_string())
 }
@@ -383,11 +405,11 @@ mod tests {
     use super::*;
 
     fn live(revision: i64) -> RecordKey {
-        RecordKey::live(Position::first(Revision(revision)))
+        RecordKey::live(ChangePosition::first(Revision(revision)))
     }
 
     fn tombstone(revision: i64) -> RecordKey {
-        RecordKey::tombstone(Position::first(Revision(revision)))
+        RecordKey::tombstone(ChangePosition::first(Revision(revision)))
     }
 
     fn record(created: i64, modified: i64, version: i64) -> Bytes {
@@ -402,25 +424,29 @@ mod tests {
     }
 
     fn check(records: &[(RecordKey, Bytes)]) -> Result<(), String> {
-        let halves = [0, 1].map(|number| check_part(records, History::of_part(number, 2)));
-        let whole = check_part(records, History::of_part(0, 1));
+        let halves =
+            [0, 1].map(|number| check_part(records, HistoryChecker::for_partition(number, 2)));
+        let whole = check_part(records, HistoryChecker::for_partition(0, 1));
         // Each key is checked in exactly one pass.
         let [first, second] = halves;
         assert_eq!(first.and(second), whole);
         whole
     }
 
-    fn check_part(records: &[(RecordKey, Bytes)], mut history: History) -> Result<(), String> {
+    fn check_part(
+        records: &[(RecordKey, Bytes)],
+        mut history: HistoryChecker,
+    ) -> Result<(), String> {
         for (at, record) in records {
             history
-                .take(*at, record.clone())
-                .map_err(|wrong| format!("{}{}: {}", at.position, wrong.key, wrong.what))?;
+                .check_next(*at, record.clone())
+                .map_err(|error| format!("{}{}: {}", at.position, error.key, error.what))?;
         }
         Ok(())
     }
 
     #[test]
-    fn histories_that_a_store_writes_pass() {
+    fn valid_histories_pass() {
         let gone = || Bytes::from_static(&[0x0a, 1, b'k']);
         let histories: [&[(RecordKey, Bytes)]; 5] = [
             &[(live(2), record(2, 2, 1)), (live(3), record(2, 3, 2))],
@@ -446,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn histories_that_no_store_writes_are_told_apart() {
+    fn invalid_histories_report_specific_errors() {
         let gone = || Bytes::from_static(&[0x0a, 1, b'k']);
         let cases: [(&[(RecordKey, Bytes)], &str); 6] = [
             (

@@ -7,11 +7,11 @@ use state_machine::{Command, MemberId};
 use storage::Committed;
 use storage::disk::Disk;
 use storage::raft_snapshot::{self, RaftSnapshot};
-use storage::wal::{self, EntryKind, Found, Records, SnapshotMark, SnapshotPoint};
+use storage::wal::{self, EntryKind, LogItem, Records, SnapshotMark, SnapshotPoint};
 
-use super::{ADVICE, advised};
-use crate::commands::Failure;
-use crate::data_dir::Paths;
+use super::{ADVICE, advise_if_damaged};
+use crate::commands::CommandError;
+use crate::data_dir::DataDirPaths;
 
 /// Summary of an undamaged log.
 #[derive(Default)]
@@ -53,40 +53,44 @@ impl fmt::Display for LogSummary {
 /// Checks every record of the log and every raft snapshot, then that they match the applied index of the database.
 pub(super) fn check_log(
     disk: &dyn Disk,
-    paths: &Paths,
+    paths: &DataDirPaths,
     committed: &Committed,
     applied: u64,
-) -> Result<LogSummary, Failure> {
+) -> Result<LogSummary, CommandError> {
     let mut summary = LogSummary {
         applied,
         ..LogSummary::default()
     };
     check_records(disk, paths, &mut summary)?;
-    let marks = wal::valid_snapshots(disk, &paths.wal).map_err(advised)?;
+    let marks = wal::valid_snapshots(disk, &paths.wal).map_err(advise_if_damaged)?;
     let newest = check_snapshots(disk, paths, &marks, &mut summary)?;
     let start = newest.as_ref();
     let start = start.map_or_else(SnapshotPoint::default, |snapshot| SnapshotPoint {
         index: snapshot.index,
         term: snapshot.term,
     });
-    let recovered = wal::read(disk, &paths.wal, start).map_err(advised)?;
+    let recovered = wal::read(disk, &paths.wal, start).map_err(advise_if_damaged)?;
     summary.commit = recovered.hard_state.commit.0;
     let last = recovered.entries.last();
     summary.last = last.map_or(start.index, |entry| entry.index).0;
     check_entries(paths, &recovered.entries, applied)?;
-    check_meeting(paths, committed, &recovered, newest.as_ref(), &summary)?;
+    check_log_matches_database(paths, committed, &recovered, newest.as_ref(), &summary)?;
     Ok(summary)
 }
 
 /// Verifies the running checksum through all segments.
-fn check_records(disk: &dyn Disk, paths: &Paths, summary: &mut LogSummary) -> Result<(), Failure> {
+fn check_records(
+    disk: &dyn Disk,
+    paths: &DataDirPaths,
+    summary: &mut LogSummary,
+) -> Result<(), CommandError> {
     let mut files = BTreeSet::new();
-    for located in Records::open(disk, &paths.wal).map_err(advised)? {
-        let located = located.map_err(advised)?;
+    for located in Records::open(disk, &paths.wal).map_err(advise_if_damaged)? {
+        let located = located.map_err(advise_if_damaged)?;
         files.insert(located.file);
-        match located.found {
-            Found::Record { .. } => summary.records += 1,
-            Found::Torn(how) => summary.torn = Some(how),
+        match located.item {
+            LogItem::Record { .. } => summary.records += 1,
+            LogItem::Torn(how) => summary.torn = Some(how),
         }
     }
     summary.segments = files.len();
@@ -97,20 +101,20 @@ fn check_records(disk: &dyn Disk, paths: &Paths, summary: &mut LogSummary) -> Re
 /// startup begins with it.
 fn check_snapshots(
     disk: &dyn Disk,
-    paths: &Paths,
+    paths: &DataDirPaths,
     marks: &[SnapshotMark],
     summary: &mut LogSummary,
-) -> Result<Option<RaftSnapshot>, Failure> {
-    let names = raft_snapshot::list(disk, &paths.snap).map_err(advised)?;
+) -> Result<Option<RaftSnapshot>, CommandError> {
+    let names = raft_snapshot::list(disk, &paths.snap).map_err(advise_if_damaged)?;
     if names.is_empty() {
-        return Ok(RaftSnapshot::of_marks(marks));
+        return Ok(RaftSnapshot::from_marks(marks));
     }
     let mut newest = None;
     for name in names {
-        let snapshot = raft_snapshot::load(disk, &paths.snap, name).map_err(advised)?;
+        let snapshot = raft_snapshot::load(disk, &paths.snap, name).map_err(advise_if_damaged)?;
         let damaged = |what: &str| {
             let path = paths.snap.join(name.file_name());
-            Failure::of_data(format!("{} is damaged: {what}; {ADVICE}", path.display()))
+            CommandError::data(format!("{} is damaged: {what}; {ADVICE}", path.display()))
         };
         let tree = serde_json::from_slice::<serde::de::IgnoredAny>(&snapshot.data);
         if !snapshot.data.is_empty() && tree.is_err() {
@@ -134,9 +138,13 @@ fn check_snapshots(
 }
 
 /// Checks that every entry that startup would apply can be decoded.
-fn check_entries(paths: &Paths, entries: &[wal::Entry], applied: u64) -> Result<(), Failure> {
+fn check_entries(
+    paths: &DataDirPaths,
+    entries: &[wal::Entry],
+    applied: u64,
+) -> Result<(), CommandError> {
     for entry in entries.iter().filter(|entry| entry.index.0 > applied) {
-        let wrong = match entry.kind {
+        let decode_error = match entry.kind {
             EntryKind::Normal => Command::decode(&entry.data)
                 .err()
                 .map(|error| error.to_string()),
@@ -145,8 +153,8 @@ fn check_entries(paths: &Paths, entries: &[wal::Entry], applied: u64) -> Result<
                 .map(|error| error.to_string()),
             EntryKind::ConfChangeV2 => None,
         };
-        if let Some(what) = wrong {
-            return Err(Failure::of_data(format!(
+        if let Some(what) = decode_error {
+            return Err(CommandError::data(format!(
                 "{} is damaged: entry {} cannot be applied: {what}; {ADVICE}",
                 paths.wal.display(),
                 entry.index.0
@@ -157,15 +165,15 @@ fn check_entries(paths: &Paths, entries: &[wal::Entry], applied: u64) -> Result<
 }
 
 /// Checks that database and log belong to the same member and have no gap between them.
-fn check_meeting(
-    paths: &Paths,
+fn check_log_matches_database(
+    paths: &DataDirPaths,
     committed: &Committed,
     recovered: &wal::Recovered,
     snapshot: Option<&RaftSnapshot>,
     summary: &LogSummary,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let (db, wal) = (paths.db.display(), paths.wal.display());
-    let refused = |what: String| Err(Failure::of_data(format!("{what}; {ADVICE}")));
+    let refused = |what: String| Err(CommandError::data(format!("{what}; {ADVICE}")));
     let LogSummary { applied, last, .. } = *summary;
     let begins = snapshot.map_or(0, |snapshot| snapshot.index.0);
     if applied < begins {
@@ -183,12 +191,12 @@ fn check_meeting(
     let own = MemberId(recovered.metadata.node_id.0);
     let name = own.to_string();
     // Accept a member that is only in the raft snapshot: a database restored by etcd 3.4 has the old cluster's members.
-    let is_counted = snapshot.is_some_and(|snapshot| {
+    let is_in_snapshot = snapshot.is_some_and(|snapshot| {
         let members = &snapshot.conf_state;
         let mut ids = members.voters.iter().chain(&members.learners);
         ids.any(|id| id.0 == own.0)
     });
-    if !is_counted
+    if !is_in_snapshot
         && let Some(members) = committed.bucket(state_machine::schema::MEMBERS)?
         && members.range(&[])?.next().is_some()
         && members.get(name.as_bytes())?.is_none()

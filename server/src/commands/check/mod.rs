@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use clap::Parser;
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
-use storage::{Fault, read_only};
+use storage::{StorageError, open_read_only};
 
-use super::{Ended, Failure, parse};
-use crate::data_dir::Paths;
+use super::{CommandError, ToolExit, parse};
+use crate::data_dir::DataDirPaths;
 
 /// The next step after damage of one member.
 const ADVICE: &str =
@@ -36,21 +36,24 @@ struct Arguments {
     wal_dir: Option<PathBuf>,
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast check", arguments)?;
-    let paths = Paths::in_dir(&arguments.data_dir, arguments.wal_dir.as_deref());
+    let paths = DataDirPaths::in_dir(&arguments.data_dir, arguments.wal_dir.as_deref());
     Ok(check(&RealDisk, &paths)?)
 }
 
 /// Checks database, log and raft snapshots, first separately and then against each other.
-pub(super) fn check(disk: &dyn Disk, paths: &Paths) -> Result<String, Failure> {
-    let exists = |path| disk.exists(path).map_err(Fault::io("look for", path));
+pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<String, CommandError> {
+    let exists = |path| {
+        disk.exists(path)
+            .map_err(StorageError::io("look for", path))
+    };
     if !exists(&paths.db)? {
         let wal = &paths.wal;
         return Err(
             match exists(wal)? && storage::wal::Log::exists(disk, wal)? {
-                true => Failure::of_data(format!("{} is missing; {ADVICE}", paths.db.display())),
-                false => Failure::of_surroundings(format!(
+                true => CommandError::data(format!("{} is missing; {ADVICE}", paths.db.display())),
+                false => CommandError::environment(format!(
                     "{} contains no member data; set --data-dir to a member's data directory",
                     paths.data.display()
                 )),
@@ -58,8 +61,8 @@ pub(super) fn check(disk: &dyn Disk, paths: &Paths) -> Result<String, Failure> {
         );
     }
     // Hold the lock to the end, so that no server can start meanwhile.
-    let (committed, _lock) = read_only(disk, &paths.db)?;
-    storage::check_unread(&committed).map_err(advised)?;
+    let (committed, _lock) = open_read_only(disk, &paths.db)?;
+    storage::check_meta_and_free_list(&committed).map_err(advise_if_damaged)?;
     let contents =
         check_contents(&committed, &paths.db).map_err(|failure| failure.with_advice(ADVICE))?;
     let log = log::check_log(disk, paths, &committed, contents.applied)?;
@@ -70,9 +73,9 @@ pub(super) fn check(disk: &dyn Disk, paths: &Paths) -> Result<String, Failure> {
 }
 
 /// Appends [`ADVICE`] to damage; other errors include the next step themselves.
-fn advised(fault: Fault) -> Failure {
-    let damaged = matches!(fault, Fault::Damaged { .. });
-    let failure = Failure::from(fault);
+fn advise_if_damaged(fault: StorageError) -> CommandError {
+    let damaged = matches!(fault, StorageError::Damaged { .. });
+    let failure = CommandError::from(fault);
     match damaged {
         true => failure.with_advice(ADVICE),
         false => failure,

@@ -10,12 +10,12 @@ use proto::holdfastpb::{PastChange, PastChangesRequest, PastPlace};
 use proto::mvccpb::KeyValue;
 use tonic::Code;
 
-use super::Keys;
+use super::KeySelector;
 use crate::commands::client::Connection;
-use crate::commands::{Failure, moment};
+use crate::commands::{CommandError, moment};
 
 /// The history of some keys, as returned by a member.
-pub(super) struct Found {
+pub(super) struct KeyHistory {
     /// The oldest first.
     pub(super) changes: Vec<PastChange>,
     /// Versions that were replaced before this revision were compacted; 0 if there was no compaction.
@@ -26,9 +26,9 @@ pub(super) struct Found {
 /// All changes from a revision on that can still be read; `None` if the server lacks this API, like etcd.
 pub(super) async fn find(
     connection: &Connection,
-    keys: &Keys,
+    keys: &KeySelector,
     from: i64,
-) -> Result<Option<Found>, Failure> {
+) -> Result<Option<KeyHistory>, CommandError> {
     let client = PastClient::new(connection.channel.clone());
     let mut client = client.max_decoding_message_size(usize::MAX);
     let mut changes = Vec::new();
@@ -44,17 +44,17 @@ pub(super) async fn find(
             from: next,
             newest: 0,
         };
-        let answer = match client.changes(connection.request(request)).await {
-            Ok(answer) => answer.into_inner(),
+        let response = match client.changes(connection.request(request)).await {
+            Ok(response) => response.into_inner(),
             Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-            Err(status) => return Err(connection.refused("return the changes", &status)),
+            Err(status) => return Err(connection.call_error("return the changes", &status)),
         };
-        changes.extend(answer.changes);
-        compacted = answer.compact_revision;
-        newest = answer.header.map_or(0, |header| header.revision);
-        next = answer.next;
+        changes.extend(response.changes);
+        compacted = response.compact_revision;
+        newest = response.header.map_or(0, |header| header.revision);
+        next = response.next;
     }
-    Ok(Some(Found {
+    Ok(Some(KeyHistory {
         changes,
         compacted,
         newest,
@@ -62,11 +62,11 @@ pub(super) async fn find(
 }
 
 /// The last change of each key within these revisions, without its event. Empty with etcd.
-pub(in crate::commands) async fn last_in(
+pub(in crate::commands) async fn last_changes_in(
     connection: &Connection,
-    keys: &Keys,
+    keys: &KeySelector,
     revisions: RangeInclusive<i64>,
-) -> Result<HashMap<Bytes, PastChange>, Failure> {
+) -> Result<HashMap<Bytes, PastChange>, CommandError> {
     if revisions.is_empty() {
         return Ok(HashMap::new());
     }
@@ -81,7 +81,7 @@ pub(in crate::commands) async fn last_in(
 }
 
 /// Whether the history has any of these keys; false if the request fails.
-pub(super) async fn exist(connection: &Connection, keys: &Keys) -> bool {
+pub(super) async fn any_exist(connection: &Connection, keys: &KeySelector) -> bool {
     let request = PastChangesRequest {
         key: keys.key.clone().into(),
         range_end: keys.end.clone().into(),
@@ -98,7 +98,7 @@ pub(super) fn pair(change: &PastChange) -> Option<&KeyValue> {
 }
 
 /// The time and author of a change, where known, each preceded by `separator`.
-pub(in crate::commands) fn about(change: &PastChange, gap: &str) -> String {
+pub(in crate::commands) fn format_time_and_author(change: &PastChange, separator: &str) -> String {
     let mut text = String::new();
     // Writing to a String cannot fail.
     if change.second != 0 {
@@ -107,12 +107,16 @@ pub(in crate::commands) fn about(change: &PastChange, gap: &str) -> String {
         } else {
             ""
         };
-        let _ = write!(text, "{gap}{}{bound}", moment::shown(change.second));
+        let _ = write!(
+            text,
+            "{separator}{}{bound}",
+            moment::format_utc(change.second)
+        );
     }
     if !change.user.is_empty() {
         let _ = write!(
             text,
-            "{gap}by {}",
+            "{separator}by {}",
             super::display::key(change.user.as_bytes())
         );
     }

@@ -12,10 +12,10 @@ use proto::holdfastpb::PastChange;
 use proto::mvccpb::KeyValue;
 use serde_json::json;
 
-use super::{Keys, changes, display, paired, read, refused_past, resolve};
+use super::{KeySelector, changes, display, join_by_key, past_read_error, read, resolve_revision};
 use crate::commands::client::{ClientArguments, block_on};
-use crate::commands::written::{TextOrJson, counted};
-use crate::commands::{Ended, Failure, moment, parse};
+use crate::commands::written::{TextOrJson, pluralize};
+use crate::commands::{CommandError, ToolExit, moment, parse};
 
 /// Show which keys were created, changed and deleted since a time or revision.
 #[derive(Parser)]
@@ -46,20 +46,20 @@ struct Diff {
     second: Option<i64>,
     revision: i64,
     /// In the order of the keys.
-    changes: Vec<Change>,
+    changes: Vec<KeyDiff>,
     /// The number of keys that were written, but have their old value and lease again.
     rewritten: usize,
     last: HashMap<Bytes, PastChange>,
 }
 
 /// A key before and after.
-struct Change {
+struct KeyDiff {
     key: Bytes,
     then: Option<KeyValue>,
     now: Option<KeyValue>,
 }
 
-impl Change {
+impl KeyDiff {
     fn kind(&self) -> &'static str {
         match (&self.then, &self.now) {
             (None, _) => "created",
@@ -69,33 +69,33 @@ impl Change {
     }
 }
 
-pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast diff", arguments)?;
     let diff = block_on(diff(&arguments))?;
     Ok(match arguments.write_out {
-        TextOrJson::Simple => simple(&diff),
-        TextOrJson::Json => in_json(&diff),
+        TextOrJson::Simple => format_text(&diff),
+        TextOrJson::Json => format_json(&diff),
     })
 }
 
-async fn diff(arguments: &Arguments) -> Result<Diff, Failure> {
+async fn diff(arguments: &Arguments) -> Result<Diff, CommandError> {
     let (time, revision) = (arguments.since.as_deref(), arguments.since_revision);
-    let (since, second) = resolve(&arguments.client, "since", time, revision).await?;
+    let (since, second) = resolve_revision(&arguments.client, "since", time, revision).await?;
     let connection = arguments.client.connect_any().await?;
-    let keys = Keys::new(&arguments.name, true);
+    let keys = KeySelector::new(&arguments.name, true);
     let advice = "`holdfast history` shows what is left, and `provision backup history` reads the log archive";
     let then = read(&connection, &keys, since).await;
-    let (then, _) = then.map_err(|status| refused_past(&connection, since, &status, advice))?;
+    let (then, _) = then.map_err(|status| past_read_error(&connection, since, &status, advice))?;
     let (now, revision) = read(&connection, &keys, 0)
         .await
-        .map_err(|status| connection.refused("read the keys", &status))?;
+        .map_err(|status| connection.call_error("read the keys", &status))?;
     let (mut changes, mut rewritten) = (Vec::new(), 0);
-    for (key, versions) in paired(then, now) {
+    for (key, versions) in join_by_key(then, now) {
         match versions {
             (Some(then), Some(now)) if (&then.value, then.lease) == (&now.value, now.lease) => {
                 rewritten += usize::from(then.mod_revision != now.mod_revision);
             }
-            (then, now) => changes.push(Change { key, then, now }),
+            (then, now) => changes.push(KeyDiff { key, then, now }),
         }
     }
     Ok(Diff {
@@ -104,15 +104,15 @@ async fn diff(arguments: &Arguments) -> Result<Diff, Failure> {
         revision,
         changes,
         rewritten,
-        last: changes::last_in(&connection, &keys, since + 1..=revision).await?,
+        last: changes::last_changes_in(&connection, &keys, since + 1..=revision).await?,
     })
 }
 
-fn simple(diff: &Diff) -> String {
+fn format_text(diff: &Diff) -> String {
     let mut text = String::new();
     // Writing to a String cannot fail.
     if let Some(second) = diff.second {
-        let time = moment::shown_with_age(second);
+        let time = moment::format_with_age(second);
         let _ = writeln!(text, "Since {time}, revision {}", diff.since);
     }
     for change in &diff.changes {
@@ -127,7 +127,11 @@ fn simple(diff: &Diff) -> String {
             }
         };
         let last = diff.last.get(&change.key);
-        let about = last.map(|last| changes::about(last, " ").trim_start().to_owned());
+        let about = last.map(|last| {
+            changes::format_time_and_author(last, " ")
+                .trim_start()
+                .to_owned()
+        });
         let about = about.filter(|about| !about.is_empty());
         let _ = write!(text, "{}  {}", change.kind(), display::key(&change.key));
         let cells = [new, about, old.map(|old| format!("(was {old})"))];
@@ -140,20 +144,20 @@ fn simple(diff: &Diff) -> String {
     let _ = write!(
         text,
         "{} {} between revisions {} and {}",
-        counted(count, "key"),
+        pluralize(count, "key"),
         if count == 1 { "differs" } else { "differ" },
         diff.since,
         diff.revision
     );
     if diff.rewritten > 0 {
-        let keys = counted(diff.rewritten, "key");
+        let keys = pluralize(diff.rewritten, "key");
         let _ = write!(text, "; {keys} rewritten with the same value");
     }
     text + "\n"
 }
 
 /// Keys and values are in Base64, as in etcd's JSON.
-fn in_json(diff: &Diff) -> String {
+fn format_json(diff: &Diff) -> String {
     let version = |pair: &KeyValue| {
         let value = BASE64_STANDARD.encode(&pair.value);
         json!({"value": value, "revision": pair.mod_revision, "lease": pair.lease})
@@ -165,12 +169,12 @@ fn in_json(diff: &Diff) -> String {
             "change": change.kind(),
             "old": change.then.as_ref().map(version),
             "new": change.now.as_ref().map(version),
-            "time": last.filter(|last| last.second > 0).map(|last| moment::shown(last.second)),
+            "time": last.filter(|last| last.second > 0).map(|last| moment::format_utc(last.second)),
             "user": last.map(|last| &last.user).filter(|user| !user.is_empty()),
         })
     });
     let object = json!({
-        "time": diff.second.map(moment::shown),
+        "time": diff.second.map(moment::format_utc),
         "since_revision": diff.since,
         "revision": diff.revision,
         "changes": changes.collect::<Vec<_>>(),

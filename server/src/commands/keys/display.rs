@@ -22,7 +22,7 @@ pub(in crate::commands) fn key(bytes: &[u8]) -> String {
 
 /// A value, shortened if it is long.
 pub(in crate::commands) fn value(bytes: &[u8]) -> String {
-    value_from(bytes, 0)
+    format_value_from(bytes, 0)
 }
 
 /// Two versions of a value. Long texts start shortly before their first difference.
@@ -32,10 +32,10 @@ pub(super) fn versions(old: &[u8], new: &[u8]) -> (String, String) {
         common if common + CONTEXT_BYTES > TEXT_CHARS_MAX => common - CONTEXT_BYTES,
         _ => 0,
     };
-    (value_from(old, start), value_from(new, start))
+    (format_value_from(old, start), format_value_from(new, start))
 }
 
-fn value_from(bytes: &[u8], start: usize) -> String {
+fn format_value_from(bytes: &[u8], start: usize) -> String {
     let size = bytes.len();
     if let Some(object) = kubernetes_object(bytes) {
         return format!("{object} ({size} bytes)");

@@ -13,12 +13,12 @@ use proto::holdfastpb::PastChange;
 use proto::mvccpb::event::EventType;
 use serde_json::json;
 
-use super::changes::{self, Found};
-use super::{Keys, display, resolve, watched};
+use super::changes::{self, KeyHistory};
+use super::{KeySelector, display, resolve_revision, watched};
 use crate::commands::client::{ClientArguments, Connection, block_on};
-use crate::commands::written::{TextOrJson, counted};
-use crate::commands::{Ended, Failure, moment, parse};
-use crate::console::complain;
+use crate::commands::written::{TextOrJson, pluralize};
+use crate::commands::{CommandError, ToolExit, moment, parse};
+use crate::console::print_error;
 
 /// Show the versions of a key that have not been compacted, newest first. Works with etcd, too.
 #[derive(Parser)]
@@ -46,7 +46,7 @@ struct Arguments {
     write_out: TextOrJson,
 }
 
-pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast history", arguments)?;
     let (mut found, since) = block_on(find(&arguments))?;
     let limit = arguments.limit.map_or(usize::MAX, NonZeroUsize::get);
@@ -54,30 +54,34 @@ pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, Ended> 
     found.changes.drain(..left_out);
     Ok(match arguments.write_out {
         TextOrJson::Simple => {
-            lines(&found.changes, arguments.prefix) + &end(&found, since, left_out)
+            format_lines(&found.changes, arguments.prefix) + &footer(&found, since, left_out)
         }
-        TextOrJson::Json => in_json(&found, left_out),
+        TextOrJson::Json => format_json(&found, left_out),
     })
 }
 
 /// The changes, and the revision after which they start: 0 for all.
-async fn find(arguments: &Arguments) -> Result<(Found, i64), Failure> {
+async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> {
     let since = match (arguments.since.as_deref(), arguments.since_revision) {
         (None, None) => 0,
-        (time, revision) => resolve(&arguments.client, "since", time, revision).await?.0,
+        (time, revision) => {
+            resolve_revision(&arguments.client, "since", time, revision)
+                .await?
+                .0
+        }
     };
     let connection = arguments.client.connect_any().await?;
-    let keys = Keys::new(&arguments.name, arguments.prefix);
+    let keys = KeySelector::new(&arguments.name, arguments.prefix);
     let mut found = match changes::find(&connection, &keys, since.saturating_add(1)).await? {
         Some(found) => found,
         None => watched::find(&connection, &keys).await?,
     };
     let is_wanted = |change: &_| changes::pair(change).is_some_and(|it| it.mod_revision > since);
     found.changes.retain(is_wanted);
-    let is_doubtful = found.changes.is_empty() || arguments.name.ends_with('/');
-    if !arguments.prefix && is_doubtful && is_prefix(&connection, &arguments.name).await {
+    let may_be_prefix = found.changes.is_empty() || arguments.name.ends_with('/');
+    if !arguments.prefix && may_be_prefix && is_prefix(&connection, &arguments.name).await {
         let key = display::key(arguments.name.as_bytes());
-        complain(&format!(
+        print_error(&format!(
             "note: other keys begin with {key}; add --prefix to see them"
         ));
     }
@@ -86,7 +90,7 @@ async fn find(arguments: &Arguments) -> Result<(Found, i64), Failure> {
 
 /// Whether longer keys begin with `key`, or did; false if the user may not read them.
 async fn is_prefix(connection: &Connection, key: &str) -> bool {
-    let mut longer = Keys::new(key, true);
+    let mut longer = KeySelector::new(key, true);
     longer.key.push(0);
     let request = connection.request(RangeRequest {
         key: longer.key.clone().into(),
@@ -98,18 +102,18 @@ async fn is_prefix(connection: &Connection, key: &str) -> bool {
         .range(request)
         .await;
     response.is_ok_and(|response| response.get_ref().count > 0)
-        || changes::exist(connection, &longer).await
+        || changes::any_exist(connection, &longer).await
 }
 
 /// The last line: why the list ends here.
-fn end(found: &Found, since: i64, left_out: usize) -> String {
+fn footer(found: &KeyHistory, since: i64, left_out: usize) -> String {
     let compacted = found.compacted;
     if left_out > 0 {
-        format!("{} not shown\n", counted(left_out, "older change"))
+        format!("{} not shown\n", pluralize(left_out, "older change"))
     } else if compacted > since {
         format!("versions replaced before revision {compacted} were compacted\n")
     } else if since > 0 {
-        let count = counted(found.changes.len(), "change");
+        let count = pluralize(found.changes.len(), "change");
         format!("{count} after revision {since}\n")
     } else if found.changes.is_empty() {
         "no such key, and nothing was compacted\n".to_owned()
@@ -119,13 +123,13 @@ fn end(found: &Found, since: i64, left_out: usize) -> String {
 }
 
 /// The changes in lines, the newest first.
-pub(in crate::commands) fn lines(changes: &[PastChange], names_keys: bool) -> String {
+pub(in crate::commands) fn format_lines(changes: &[PastChange], show_keys: bool) -> String {
     let mut text = String::new();
     for change in changes.iter().rev() {
         let Some(pair) = changes::pair(change) else {
             continue;
         };
-        let key = match names_keys {
+        let key = match show_keys {
             true => format!("  {}", display::key(&pair.key)),
             false => String::new(),
         };
@@ -133,7 +137,10 @@ pub(in crate::commands) fn lines(changes: &[PastChange], names_keys: bool) -> St
             true => "deleted".to_owned(),
             false => format!("version {}  {}", pair.version, display::value(&pair.value)),
         };
-        let (revision, about) = (pair.mod_revision, changes::about(change, "  "));
+        let (revision, about) = (
+            pair.mod_revision,
+            changes::format_time_and_author(change, "  "),
+        );
         // Writing to a String cannot fail.
         let _ = writeln!(text, "revision {revision}{about}{key}  {what}");
     }
@@ -145,19 +152,19 @@ fn is_deletion(change: &PastChange) -> bool {
     event.is_some_and(|event| event.r#type() == EventType::Delete)
 }
 
-fn in_json(found: &Found, left_out: usize) -> String {
-    let answer = json!({
+fn format_json(found: &KeyHistory, left_out: usize) -> String {
+    let output = json!({
         "oldest_revision": found.compacted.max(1),
         "revision": found.newest,
-        "changes": objects(&found.changes),
+        "changes": json_objects(&found.changes),
         "left_out": left_out,
     });
-    format!("{answer}\n")
+    format!("{output}\n")
 }
 
 /// The changes as JSON objects, the newest first.
-pub(in crate::commands) fn objects(changes: &[PastChange]) -> Vec<serde_json::Value> {
-    let objects = changes.iter().rev().filter_map(|change| {
+pub(in crate::commands) fn json_objects(changes: &[PastChange]) -> Vec<serde_json::Value> {
+    let json_objects = changes.iter().rev().filter_map(|change| {
         let pair = changes::pair(change)?;
         Some(json!({
             "key": BASE64_STANDARD.encode(&pair.key),
@@ -167,10 +174,10 @@ pub(in crate::commands) fn objects(changes: &[PastChange]) -> Vec<serde_json::Va
             "version": pair.version,
             "lease": pair.lease,
             "deleted": is_deletion(change),
-            "time": (change.second > 0).then(|| moment::shown(change.second)),
+            "time": (change.second > 0).then(|| moment::format_utc(change.second)),
             "time_is_upper_bound": change.is_upper_bound,
             "user": (!change.user.is_empty()).then_some(&change.user),
         }))
     });
-    objects.collect()
+    json_objects.collect()
 }

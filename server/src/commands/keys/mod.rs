@@ -19,8 +19,8 @@ use state_machine::key_range;
 use tonic::Status;
 
 use super::client::{ClientArguments, Connection};
-use super::{Failure, moment};
-use crate::prefix::keys_with;
+use super::{CommandError, moment};
+use crate::prefix::prefix_range;
 
 /// Keys that are read at first, and at most, with one request. The member holds a whole response in memory, so large
 /// values are read in smaller groups.
@@ -32,27 +32,27 @@ const COMPACTED: &str = "required revision has been compacted";
 
 /// The key or key range given on the command line.
 #[derive(Debug, Clone)]
-pub(super) struct Keys {
+pub(super) struct KeySelector {
     key: Vec<u8>,
     /// The end of the range; empty for one key.
     end: Vec<u8>,
 }
 
-impl Keys {
-    pub(super) fn new(key: &str, is_prefix: bool) -> Keys {
+impl KeySelector {
+    pub(super) fn new(key: &str, is_prefix: bool) -> KeySelector {
         let (key, end) = match is_prefix {
-            true => keys_with(key.as_bytes()),
+            true => prefix_range(key.as_bytes()),
             false => (key.as_bytes().to_vec(), Vec::new()),
         };
-        Keys { key, end }
+        KeySelector { key, end }
     }
 
     pub(super) fn range(&self) -> KeyRange {
         key_range(self.key.clone().into(), self.end.clone().into())
     }
 
-    pub(super) fn single(key: &[u8]) -> Keys {
-        Keys {
+    pub(super) fn single(key: &[u8]) -> KeySelector {
+        KeySelector {
             key: key.to_vec(),
             end: Vec::new(),
         }
@@ -60,26 +60,26 @@ impl Keys {
 }
 
 /// The revision that `--FLAG` names as a time or `--FLAG-revision` as a number, and that time in seconds since 1970.
-pub(super) async fn resolve(
+pub(super) async fn resolve_revision(
     client: &ClientArguments,
     flag: &str,
     time: Option<&str>,
     revision: Option<i64>,
-) -> Result<(i64, Option<i64>), Failure> {
+) -> Result<(i64, Option<i64>), CommandError> {
     match (time, revision) {
         (Some(time), _) => {
             let second = moment::parse(flag, time)?;
             Ok((times::revision_at(client, second).await?, Some(second)))
         }
         (None, Some(revision @ 1..)) => Ok((revision, None)),
-        (None, _) => Err(Failure::of_request(format!(
+        (None, _) => Err(CommandError::usage(format!(
             "--{flag}-revision: the first revision is 1"
         ))),
     }
 }
 
 /// Each key of two states, with its pair in the first and in the second.
-pub(super) fn paired(
+pub(super) fn join_by_key(
     first: Vec<KeyValue>,
     second: Vec<KeyValue>,
 ) -> BTreeMap<Bytes, (Option<KeyValue>, Option<KeyValue>)> {
@@ -97,7 +97,7 @@ pub(super) fn paired(
 /// All pairs at a revision, 0 for the newest, in the order of their keys; and that revision.
 pub(super) async fn read(
     connection: &Connection,
-    keys: &Keys,
+    keys: &KeySelector,
     revision: i64,
 ) -> Result<(Vec<KeyValue>, i64), Status> {
     let mut pairs = Vec::new();
@@ -108,9 +108,9 @@ pub(super) async fn read(
 /// Visits each pair at a revision, 0 for the newest, in key order. Returns that revision.
 async fn for_each(
     connection: &Connection,
-    keys: &Keys,
+    keys: &KeySelector,
     mut revision: i64,
-    mut take: impl FnMut(KeyValue),
+    mut visit: impl FnMut(KeyValue),
 ) -> Result<i64, Status> {
     let mut client =
         KvClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
@@ -124,38 +124,38 @@ async fn for_each(
             revision,
             ..Default::default()
         };
-        let answer = client
+        let response = client
             .range(connection.request(request))
             .await?
             .into_inner();
         if revision == 0 {
-            revision = answer.header.map_or(0, |header| header.revision);
+            revision = response.header.map_or(0, |header| header.revision);
         }
-        let Some(last) = answer.kvs.last().filter(|_| answer.more) else {
-            answer.kvs.into_iter().for_each(&mut take);
+        let Some(last) = response.kvs.last().filter(|_| response.more) else {
+            response.kvs.into_iter().for_each(&mut visit);
             return Ok(revision);
         };
         // The next possible key.
         key = [&last.key[..], &[0]].concat();
-        let bytes: usize = answer.kvs.iter().map(|pair| pair.value.len()).sum();
-        let fitting = PAGE_BYTES * answer.kvs.len() / bytes.max(1);
+        let bytes: usize = response.kvs.iter().map(|pair| pair.value.len()).sum();
+        let fitting = PAGE_BYTES * response.kvs.len() / bytes.max(1);
         limit = i64::try_from(fitting).map_or(PAGE_KEYS_MAX, |keys| keys.clamp(1, PAGE_KEYS_MAX));
-        answer.kvs.into_iter().for_each(&mut take);
+        response.kvs.into_iter().for_each(&mut visit);
     }
 }
 
 /// The error for a revision that cannot be read; `advice` is the next step if it was compacted.
-pub(super) fn refused_past(
+pub(super) fn past_read_error(
     connection: &Connection,
     revision: i64,
     status: &Status,
     advice: &str,
-) -> Failure {
+) -> CommandError {
     if status.message().contains(COMPACTED) {
-        Failure::of_surroundings(format!("revision {revision} was compacted; {advice}"))
+        CommandError::environment(format!("revision {revision} was compacted; {advice}"))
     } else if revision == 0 {
-        connection.refused("read the keys", status)
+        connection.call_error("read the keys", status)
     } else {
-        connection.refused(&format!("read revision {revision}"), status)
+        connection.call_error(&format!("read revision {revision}"), status)
     }
 }

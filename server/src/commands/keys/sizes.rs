@@ -12,11 +12,11 @@ use proto::mvccpb::KeyValue;
 use serde_json::json;
 use tonic::Code;
 
-use super::{Keys, display, for_each};
+use super::{KeySelector, display, for_each};
 use crate::commands::client::{ClientArguments, Connection, block_on};
 use crate::commands::written::{TextOrJson, binary_size};
-use crate::commands::{Ended, Failure, parse};
-use crate::usage::{Folders, Sum, total};
+use crate::commands::{CommandError, ToolExit, parse};
+use crate::usage::{KeyUsage, UsageByDir, total};
 
 /// Maximum number of users to show.
 const WRITERS_MAX: usize = 10;
@@ -41,46 +41,46 @@ struct Arguments {
 }
 
 /// The space usage reported by a member.
-struct Usage {
+struct UsageReport {
     /// The largest first.
-    rows: Vec<(Vec<u8>, Sum)>,
+    rows: Vec<(Vec<u8>, KeyUsage)>,
     /// Number of further rows.
     more: u64,
-    all: Sum,
+    all: KeyUsage,
     /// Writes per user in the last minute, where known.
     writers: Vec<SpaceWriter>,
     /// Whether past versions and the last minute are known.
-    is_full: bool,
+    has_history: bool,
 }
 
 /// The database size of the queried member, past versions included.
-struct Database {
+struct DatabaseSize {
     used: i64,
     /// 0 if the member does not report it.
     quota: i64,
 }
 
-pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(in crate::commands) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast du", arguments)?;
-    let (usage, database) = block_on(ask(&arguments))?;
+    let (usage, database) = block_on(fetch_usage(&arguments))?;
     Ok(match arguments.write_out {
-        TextOrJson::Simple => simple(&usage, &database),
-        TextOrJson::Json => in_json(&usage, &database),
+        TextOrJson::Simple => format_text(&usage, &database),
+        TextOrJson::Json => format_json(&usage, &database),
     })
 }
 
-async fn ask(arguments: &Arguments) -> Result<(Usage, Database), Failure> {
+async fn fetch_usage(arguments: &Arguments) -> Result<(UsageReport, DatabaseSize), CommandError> {
     let connection = arguments.client.connect_any().await?;
-    let usage = match ask_holdfast(&connection, arguments).await? {
+    let usage = match query_space_service(&connection, arguments).await? {
         Some(usage) => usage,
-        None => count(&connection, arguments).await?,
+        None => scan_keys(&connection, arguments).await?,
     };
     let status = MaintenanceClient::new(connection.channel.clone())
         .status(connection.request(StatusRequest {}))
         .await
-        .map_err(|status| connection.refused("report the size of its database", &status))?
+        .map_err(|status| connection.call_error("report the size of its database", &status))?
         .into_inner();
-    let database = Database {
+    let database = DatabaseSize {
         used: status.db_size_in_use,
         quota: status.db_size_quota,
     };
@@ -88,54 +88,57 @@ async fn ask(arguments: &Arguments) -> Result<(Usage, Database), Failure> {
 }
 
 /// Queries Holdfast's `Space` service; `None` if the member runs etcd.
-async fn ask_holdfast(
+async fn query_space_service(
     connection: &Connection,
     arguments: &Arguments,
-) -> Result<Option<Usage>, Failure> {
+) -> Result<Option<UsageReport>, CommandError> {
     let request = SpaceUsageRequest {
         prefix: arguments.prefix.clone().into(),
         top: arguments.top,
     };
     let mut client =
         SpaceClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
-    let answer = match client.usage(connection.request(request)).await {
-        Ok(answer) => answer.into_inner(),
+    let response = match client.usage(connection.request(request)).await {
+        Ok(response) => response.into_inner(),
         Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-        Err(status) => return Err(connection.refused("report the sizes of its keys", &status)),
+        Err(status) => return Err(connection.call_error("report the sizes of its keys", &status)),
     };
-    let sum = |row: &SpaceUsage| Sum {
+    let sum = |row: &SpaceUsage| KeyUsage {
         keys: row.keys,
         bytes: row.bytes,
         past_bytes: row.past_bytes,
         writes: row.writes,
         writes_last_minute: row.writes_last_minute,
     };
-    let rows = answer.prefixes.iter();
-    Ok(Some(Usage {
+    let rows = response.prefixes.iter();
+    Ok(Some(UsageReport {
         rows: rows.map(|row| (row.prefix.to_vec(), sum(row))).collect(),
-        more: answer.more,
-        all: answer.all.as_ref().map(sum).unwrap_or_default(),
-        writers: answer.writers,
-        is_full: true,
+        more: response.more,
+        all: response.all.as_ref().map(sum).unwrap_or_default(),
+        writers: response.writers,
+        has_history: true,
     }))
 }
 
 /// Reads all keys.
-async fn count(connection: &Connection, arguments: &Arguments) -> Result<Usage, Failure> {
-    let keys = Keys::new(&arguments.prefix, true);
-    let mut folders = Folders::default();
+async fn scan_keys(
+    connection: &Connection,
+    arguments: &Arguments,
+) -> Result<UsageReport, CommandError> {
+    let keys = KeySelector::new(&arguments.prefix, true);
+    let mut dirs = UsageByDir::default();
     let add = |pair: KeyValue| {
-        let sum = Sum {
+        let sum = KeyUsage {
             keys: 1,
             bytes: (pair.key.len() + pair.value.len()) as u64,
             writes: u64::try_from(pair.version).unwrap_or_default(),
-            ..Sum::default()
+            ..KeyUsage::default()
         };
-        folders.add(&pair.key, sum);
+        dirs.add(&pair.key, sum);
     };
     let read = for_each(connection, &keys, 0, add).await;
-    read.map_err(|status| connection.refused("read the keys", &status))?;
-    let mut rows = folders.rows();
+    read.map_err(|status| connection.call_error("read the keys", &status))?;
+    let mut rows = dirs.rows();
     let all = total(&rows);
     let listed = match arguments.top {
         0 => rows.len(),
@@ -143,20 +146,20 @@ async fn count(connection: &Connection, arguments: &Arguments) -> Result<Usage, 
     };
     let more = (rows.len() - listed) as u64;
     rows.truncate(listed);
-    Ok(Usage {
+    Ok(UsageReport {
         rows,
         more,
         all,
         writers: Vec::new(),
-        is_full: false,
+        has_history: false,
     })
 }
 
-impl Usage {
+impl UsageReport {
     /// The combined usage of the rows that are not listed.
-    fn rest(&self) -> Sum {
+    fn rest(&self) -> KeyUsage {
         let listed = total(&self.rows);
-        Sum {
+        KeyUsage {
             keys: self.all.keys - listed.keys,
             bytes: self.all.bytes - listed.bytes,
             past_bytes: self.all.past_bytes - listed.past_bytes,
@@ -166,12 +169,12 @@ impl Usage {
     }
 }
 
-fn simple(usage: &Usage, database: &Database) -> String {
+fn format_text(usage: &UsageReport, database: &DatabaseSize) -> String {
     let mut text = String::new();
     let mut line = |cells: [&str; 5], what: &str| {
         let [size, past, keys, writes, minute] = cells;
         // Writing to a String cannot fail.
-        let _ = match usage.is_full {
+        let _ = match usage.has_history {
             true => writeln!(
                 text,
                 "{size:>10}  {past:>10}  {keys:>10}  {writes:>12}  {minute:>11}  {what}"
@@ -180,7 +183,7 @@ fn simple(usage: &Usage, database: &Database) -> String {
         };
     };
     line(["size", "past", "keys", "writes", "last minute"], "prefix");
-    let mut row = |sum: Sum, what: &str| {
+    let mut row = |sum: KeyUsage, what: &str| {
         let numbers = [sum.keys, sum.writes, sum.writes_last_minute];
         let [keys, writes, minute] = numbers.map(|number| number.to_string());
         let (size, past) = (binary_size(sum.bytes), binary_size(sum.past_bytes));
@@ -221,10 +224,10 @@ fn simple(usage: &Usage, database: &Database) -> String {
     text
 }
 
-fn in_json(usage: &Usage, database: &Database) -> String {
-    let object = |sum: Sum| {
+fn format_json(usage: &UsageReport, database: &DatabaseSize) -> String {
+    let object = |sum: KeyUsage| {
         let mut object = json!({"keys": sum.keys, "bytes": sum.bytes, "writes": sum.writes});
-        if usage.is_full {
+        if usage.has_history {
             object["past_bytes"] = sum.past_bytes.into();
             object["writes_last_minute"] = sum.writes_last_minute.into();
         }

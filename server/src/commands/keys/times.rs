@@ -6,14 +6,17 @@ use tonic::Code;
 
 use crate::clock;
 use crate::commands::client::{ClientArguments, Connection};
-use crate::commands::{Failure, moment};
+use crate::commands::{CommandError, moment};
 
 /// Seconds by which the clocks of this host and of the cluster may differ.
 const CLOCK_DIFFERENCE_MAX: i64 = 2;
 
 /// The revision that the store had at a time. A member that does not know it queries the others.
-pub(super) async fn revision_at(client: &ClientArguments, second: i64) -> Result<i64, Failure> {
-    let mut last = Failure::of_request("--endpoints is empty");
+pub(super) async fn revision_at(
+    client: &ClientArguments,
+    second: i64,
+) -> Result<i64, CommandError> {
+    let mut last = CommandError::usage("--endpoints is empty");
     for endpoint in client.endpoints() {
         let found = async { request(&client.connect(endpoint).await?, second).await };
         match found.await {
@@ -24,7 +27,7 @@ pub(super) async fn revision_at(client: &ClientArguments, second: i64) -> Result
     Err(last)
 }
 
-async fn request(connection: &Connection, second: i64) -> Result<i64, Failure> {
+async fn request(connection: &Connection, second: i64) -> Result<i64, CommandError> {
     let endpoint = &connection.endpoint;
     let own_clock = || clock::since_unix_epoch().as_secs().cast_signed();
     let mut past = PastClient::new(connection.channel.clone());
@@ -38,31 +41,33 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, Failure> {
             }
             Ok(response) => break (response, sent),
             Err(status) if status.code() == Code::Unimplemented => {
-                return Err(Failure::of_surroundings(format!(
+                return Err(CommandError::environment(format!(
                     "{endpoint} is an etcd, which stores no times, or a proxy that forwards only etcd's API; \
                      connect to a Holdfast member, or give a revision instead"
                 )));
             }
-            Err(status) => return Err(connection.refused("find the revision of a time", &status)),
+            Err(status) => {
+                return Err(connection.call_error("find the revision of a time", &status));
+            }
         }
     };
-    let agreeing = sent - CLOCK_DIFFERENCE_MAX..=own_clock() + CLOCK_DIFFERENCE_MAX;
+    let tolerated = sent - CLOCK_DIFFERENCE_MAX..=own_clock() + CLOCK_DIFFERENCE_MAX;
     let why = if response.now == 0 {
         format!("{endpoint} runs an earlier release, whose times can be wrong")
-    } else if !agreeing.contains(&response.now) {
+    } else if !tolerated.contains(&response.now) {
         format!(
             "the clock of the cluster shows {}, but that of this host {}",
-            moment::shown(response.now),
-            moment::shown(sent)
+            moment::format_utc(response.now),
+            moment::format_utc(sent)
         )
     } else if response.revision > 0 {
         return Ok(response.revision);
     } else {
         cause(&response)
     };
-    Err(Failure::of_surroundings(format!(
+    Err(CommandError::environment(format!(
         "the revision at {} is unknown: {why}; give a revision instead, as `holdfast history` shows them",
-        moment::shown(second)
+        moment::format_utc(second)
     )))
 }
 
@@ -70,7 +75,7 @@ fn cause(response: &PastRevisionResponse) -> String {
     match response.unknown() {
         PastUnknown::BeforeRecords if response.known_since > 0 => format!(
             "the recorded times begin after {}",
-            moment::shown(response.known_since)
+            moment::format_utc(response.known_since)
         ),
         PastUnknown::Future => "it is in the future for the cluster".to_owned(),
         PastUnknown::ClockStep => {

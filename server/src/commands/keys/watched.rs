@@ -1,4 +1,4 @@
-//! The history of keys from a watch, for servers without Holdfast's `Past` service: etcd, and etcd's gRPC proxy.
+//! The history of keys from a watch, for servers without Holdfast's `PastService` service: etcd, and etcd's gRPC proxy.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use proto::mvccpb::event::EventType;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::changes::Found;
-use super::{Keys, read};
+use super::changes::KeyHistory;
+use super::{KeySelector, read};
 use crate::clock;
-use crate::commands::Failure;
+use crate::commands::CommandError;
 use crate::commands::client::Connection;
 
 /// A watcher reports its progress only when it has all events, so the request is repeated.
@@ -25,7 +25,7 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How a watch ended.
-enum Watched {
+enum WatchOutcome {
     Complete(Vec<Event>),
     /// With the oldest revision that can be read.
     Compacted(i64),
@@ -35,22 +35,25 @@ enum Watched {
 }
 
 /// The changes since the last compaction, and the versions that were current then.
-pub(super) async fn find(connection: &Connection, keys: &Keys) -> Result<Found, Failure> {
-    let refused = |status| connection.refused("read the key", &status);
-    let first = Keys::single(&keys.key);
+pub(super) async fn find(
+    connection: &Connection,
+    keys: &KeySelector,
+) -> Result<KeyHistory, CommandError> {
+    let refused = |status| connection.call_error("read the key", &status);
+    let first = KeySelector::single(&keys.key);
     let (_, newest) = read(connection, &first, 0).await.map_err(refused)?;
     let endpoint = &connection.endpoint;
     let mut compacted = 0;
     let events = loop {
         match events(connection, keys, compacted.max(1), newest).await? {
-            Watched::Complete(events) => break events,
-            Watched::Compacted(oldest) => compacted = oldest,
-            Watched::Canceled(reason) => {
+            WatchOutcome::Complete(events) => break events,
+            WatchOutcome::Compacted(oldest) => compacted = oldest,
+            WatchOutcome::Canceled(reason) => {
                 let text = format!("{endpoint} did not return the changes: {reason}");
-                return Err(Failure::of_surroundings(text));
+                return Err(CommandError::environment(text));
             }
-            Watched::TimedOut => {
-                return Err(Failure::of_surroundings(format!(
+            WatchOutcome::TimedOut => {
+                return Err(CommandError::environment(format!(
                     "{endpoint} does not report the progress of a watch; if it is a proxy, set --endpoints to a member"
                 )));
             }
@@ -71,7 +74,7 @@ pub(super) async fn find(connection: &Connection, keys: &Keys) -> Result<Found, 
         event: Some(event),
         ..PastChange::default()
     });
-    Ok(Found {
+    Ok(KeyHistory {
         changes: changes.collect(),
         compacted,
         newest,
@@ -81,25 +84,25 @@ pub(super) async fn find(connection: &Connection, keys: &Keys) -> Result<Found, 
 /// The events of `keys` from one revision to another.
 async fn events(
     connection: &Connection,
-    keys: &Keys,
+    keys: &KeySelector,
     from: i64,
     to: i64,
-) -> Result<Watched, Failure> {
+) -> Result<WatchOutcome, CommandError> {
     // Revision 1 is the empty store.
     if to <= 1 {
-        return Ok(Watched::Complete(Vec::new()));
+        return Ok(WatchOutcome::Complete(Vec::new()));
     }
     let watch =
         async |watched, timeout| watch(connection, watched, keys, (from, to), timeout).await;
     match watch(keys, PROGRESS_TIMEOUT).await? {
-        Watched::TimedOut => {}
+        WatchOutcome::TimedOut => {}
         watched => return Ok(watched),
     }
     // etcd's gRPC proxy ignores progress requests. A watch of all keys needs none: it has an event in every revision.
-    let all = Keys::new("", true);
+    let all = KeySelector::new("", true);
     match watch(&all, RESPONSE_TIMEOUT).await {
         // The user may not read all keys, and the server may only have been slow.
-        Ok(Watched::Canceled(_)) | Err(_) => watch(keys, RESPONSE_TIMEOUT).await,
+        Ok(WatchOutcome::Canceled(_)) | Err(_) => watch(keys, RESPONSE_TIMEOUT).await,
         watched => watched,
     }
 }
@@ -107,11 +110,11 @@ async fn events(
 /// Watches the keys `watched`, and keeps the events of `wanted`.
 async fn watch(
     connection: &Connection,
-    watched: &Keys,
-    wanted: &Keys,
+    watched: &KeySelector,
+    wanted: &KeySelector,
     (from, to): (i64, i64),
     timeout: Duration,
-) -> Result<Watched, Failure> {
+) -> Result<WatchOutcome, CommandError> {
     let (requests, receiver) = mpsc::unbounded_channel();
     let send = |request| {
         let request_union = Some(request);
@@ -128,7 +131,7 @@ async fn watch(
     let mut client =
         WatchClient::new(connection.channel.clone()).max_decoding_message_size(usize::MAX);
     let responses = client.watch(connection.request(stream)).await;
-    let refused = |status| connection.refused("return the changes", &status);
+    let refused = |status| connection.call_error("return the changes", &status);
     let mut responses = responses.map_err(refused)?.into_inner();
     let wanted = wanted.range();
     let mut events = Vec::new();
@@ -140,14 +143,14 @@ async fn watch(
             continue;
         };
         let Some(response) = response.map_err(refused)? else {
-            return Ok(Watched::Canceled("the stream has ended".to_owned()));
+            return Ok(WatchOutcome::Canceled("the stream has ended".to_owned()));
         };
         last_response = clock::monotonic();
         if response.compact_revision > 0 {
-            return Ok(Watched::Compacted(response.compact_revision));
+            return Ok(WatchOutcome::Compacted(response.compact_revision));
         }
         if response.canceled {
-            return Ok(Watched::Canceled(response.cancel_reason));
+            return Ok(WatchOutcome::Canceled(response.cancel_reason));
         }
         let reached = match response.events.last() {
             Some(event) => event.kv.as_ref().map_or(0, |pair| pair.mod_revision),
@@ -159,8 +162,8 @@ async fn watch(
             pair.is_some_and(|pair| pair.mod_revision <= to && wanted.contains(&pair.key))
         }));
         if reached >= to {
-            return Ok(Watched::Complete(events));
+            return Ok(WatchOutcome::Complete(events));
         }
     }
-    Ok(Watched::TimedOut)
+    Ok(WatchOutcome::TimedOut)
 }

@@ -7,27 +7,27 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
-use moment::timeline::{ClockId, Reading, Timeline, Unknown};
+use moment::timeline::{ClockId, ClockReading, LocateError, Timeline};
 use prost::Message;
 use proto::holdfastpb::{PastEntry, PastLogResponse, PastMoment};
-use state_machine::Position;
-use storage::Fault;
+use state_machine::LogPosition;
+use storage::StorageError;
 
-use crate::commands::Failure;
+use crate::commands::CommandError;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// `raftpb.EntryNormal`
 const NORMAL: u32 = 0;
 
 /// The entries that follow a backup without a gap.
-pub(super) struct Archive {
+pub(super) struct LogArchive {
     files: Vec<PathBuf>,
-    backup: Position,
+    backup: LogPosition,
     /// The checksum of each entry after the backup. Segments may overlap, but never differ.
     checksums: Vec<u32>,
     timeline: Timeline,
     /// The readings of the timeline, each with the entry before it.
-    readings: Vec<(Reading, u64)>,
+    readings: Vec<(ClockReading, u64)>,
     complete_until: u64,
     /// The first entry after a gap.
     after_gap: Option<u64>,
@@ -35,24 +35,24 @@ pub(super) struct Archive {
 
 /// The last entry to apply.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Cut {
+pub(super) struct ReplayEnd {
     pub(super) index: u64,
     /// The time of the first entry that is left out.
     pub(super) next: Option<u64>,
 }
 
-impl Archive {
+impl LogArchive {
     /// Reads all segments. The backup ends with the entry `backup`, and was complete in the second `backup_time`.
     pub(super) fn scan(
         directory: &Path,
-        backup: Position,
+        backup: LogPosition,
         backup_time: u64,
-    ) -> Result<Archive, Failure> {
-        let listed = fs::read_dir(directory).map_err(Fault::io("list", directory))?;
+    ) -> Result<LogArchive, CommandError> {
+        let listed = fs::read_dir(directory).map_err(StorageError::io("list", directory))?;
         let files: Result<Vec<PathBuf>, _> = listed.map(|entry| Ok(entry?.path())).collect();
-        let mut files = files.map_err(Fault::io("list", directory))?;
+        let mut files = files.map_err(StorageError::io("list", directory))?;
         files.sort();
-        let mut archive = Archive {
+        let mut archive = LogArchive {
             files: files.clone(),
             backup,
             checksums: Vec::new(),
@@ -62,13 +62,13 @@ impl Archive {
             after_gap: None,
         };
         let mut incarnation = None;
-        let taken = Reading {
+        let backup_reading = ClockReading {
             clock: ClockId::LOCAL,
             second: backup_time,
         };
         for_each_message(&files, |path, message| {
             if *incarnation.get_or_insert(message.incarnation) != message.incarnation {
-                return Err(Failure::of_data(format!(
+                return Err(CommandError::data(format!(
                     "{} is from another incarnation of the cluster than the segments before it",
                     path.display()
                 )));
@@ -78,15 +78,15 @@ impl Archive {
                     archive.after_gap = Some(entry.index);
                     return Ok(ControlFlow::Break(()));
                 }
-                archive.add(path, entry, time, taken)?;
+                archive.add(path, entry, time, backup_reading)?;
             }
             if message.complete_until != 0 && message.last_index == archive.last_index() {
-                archive.begin_with(taken);
+                archive.set_backup_time(backup_reading);
                 archive.complete_until = message.complete_until;
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        archive.begin_with(taken);
+        archive.set_backup_time(backup_reading);
         Ok(archive)
     }
 
@@ -95,13 +95,13 @@ impl Archive {
     }
 
     /// Sets the backup's time, unless the archive already supplied the time of its last entry.
-    fn begin_with(&mut self, time: Reading) {
+    fn set_backup_time(&mut self, time: ClockReading) {
         if self.readings.is_empty() {
             self.push(time, self.backup.index);
         }
     }
 
-    fn push(&mut self, time: Reading, after_index: u64) {
+    fn push(&mut self, time: ClockReading, after_index: u64) {
         self.timeline.push(time);
         self.readings.push((time, after_index));
     }
@@ -110,27 +110,27 @@ impl Archive {
         &mut self,
         path: &Path,
         entry: &PastEntry,
-        time: Option<Reading>,
-        taken: Reading,
-    ) -> Result<(), Failure> {
+        time: Option<ClockReading>,
+        backup_reading: ClockReading,
+    ) -> Result<(), CommandError> {
         let differs = |other: &str| {
-            Failure::of_data(format!(
+            CommandError::data(format!(
                 "entry {} in {} differs from that in {other}: they are from different incarnations of the cluster",
                 entry.index,
                 path.display()
             ))
         };
-        let Some(place) = entry.index.checked_sub(self.backup.index + 1) else {
+        let Some(offset) = entry.index.checked_sub(self.backup.index + 1) else {
             if entry.index == self.backup.index {
                 if entry.term != self.backup.term {
                     return Err(differs("the backup"));
                 }
-                time.into_iter().for_each(|time| self.begin_with(time));
+                time.into_iter().for_each(|time| self.set_backup_time(time));
             }
             return Ok(());
         };
         let checksum = crc32c::crc32c_append(entry.term as u32, &entry.data);
-        match self.checksums.get(place as usize) {
+        match self.checksums.get(offset as usize) {
             Some(known) if *known == checksum => return Ok(()),
             Some(_) => return Err(differs("an earlier segment")),
             None => self.checksums.push(checksum),
@@ -140,8 +140,8 @@ impl Archive {
         }
         self.complete_until = 0;
         // A copied backup file has a later modification time than the backup itself.
-        if time.is_none_or(|time| taken.second <= time.second) {
-            self.begin_with(taken);
+        if time.is_none_or(|time| backup_reading.second <= time.second) {
+            self.set_backup_time(backup_reading);
         }
         match time {
             Some(time) if self.readings.last().is_some_and(|last| last.0 == time) => {}
@@ -152,10 +152,10 @@ impl Archive {
     }
 
     /// The end of the archive.
-    pub(super) fn end(&self) -> Result<Cut, Failure> {
+    pub(super) fn end(&self) -> Result<ReplayEnd, CommandError> {
         match self.after_gap {
             Some(next) => Err(self.gap(next)),
-            None => Ok(Cut {
+            None => Ok(ReplayEnd {
                 index: self.last_index(),
                 next: None,
             }),
@@ -163,12 +163,12 @@ impl Archive {
     }
 
     /// The last entry that was committed when a second began.
-    pub(super) fn cut_at(&self, second: u64) -> Result<Cut, Failure> {
+    pub(super) fn end_at(&self, second: u64) -> Result<ReplayEnd, CommandError> {
         let why = match self.timeline.locate(second, self.complete_until) {
             Ok(period) => {
                 let mut readings = self.readings[period].iter();
                 let next = readings.find(|(time, _)| time.second >= second);
-                return Ok(Cut {
+                return Ok(ReplayEnd {
                     index: next.map_or(self.last_index(), |next| next.1),
                     next: next.map(|next| next.0.second),
                 });
@@ -176,27 +176,27 @@ impl Archive {
             Err(why) => why,
         };
         let spans = self.timeline.spans(self.complete_until);
-        let nearest = moment::timeline::nearest(&spans, second);
+        let nearest = moment::timeline::describe_nearest(&spans, second);
         Err(match (why, self.after_gap) {
-            (Unknown::After, Some(next)) => self.gap(next).with_advice(&nearest),
-            (Unknown::Before, _) => {
-                Failure::of_request("the backup is from after that time; use an older one")
+            (LocateError::After, Some(next)) => self.gap(next).with_advice(&nearest),
+            (LocateError::Before, _) => {
+                CommandError::usage("the backup is from after that time; use an older one")
             }
-            (Unknown::After, None) => Failure::of_request(format!(
+            (LocateError::After, None) => CommandError::usage(format!(
                 "the log ends before that time; {nearest}; --until latest applies all of it"
             )),
-            (Unknown::Gap, _) => Failure::of_request(format!(
+            (LocateError::Gap, _) => CommandError::usage(format!(
                 "the entries around that time have no time, because their leader ran etcd or an earlier release; \
                  {nearest}"
             )),
-            (Unknown::ClockStep, _) => Failure::of_request(format!(
+            (LocateError::ClockStep, _) => CommandError::usage(format!(
                 "the clock of the leader skipped that second or showed it twice; {nearest}"
             )),
         })
     }
 
-    fn gap(&self, next: u64) -> Failure {
-        Failure::of_data(format!(
+    fn gap(&self, next: u64) -> CommandError {
+        CommandError::data(format!(
             "the log has no entries between {} and {next}; use a time before that, or a later backup",
             self.last_index()
         ))
@@ -205,38 +205,40 @@ impl Archive {
     /// Visits each entry after the backup once, up to `end`, with its time.
     pub(super) fn for_each_entry(
         &self,
-        cut: Cut,
-        mut take: impl FnMut(&PastEntry, Option<Reading>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
+        end: ReplayEnd,
+        mut visit: impl FnMut(&PastEntry, Option<ClockReading>) -> Result<(), CommandError>,
+    ) -> Result<(), CommandError> {
         let mut next = self.backup.index + 1;
         for_each_message(&self.files, |_, message| {
             for (entry, time) in timed_entries(message) {
-                if entry.index == next && next <= cut.index {
-                    take(entry, time)?;
+                if entry.index == next && next <= end.index {
+                    visit(entry, time)?;
                     next += 1;
                 }
             }
-            Ok(if next > cut.index {
+            Ok(if next > end.index {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())
             })
         })?;
-        if next <= cut.index {
-            return Err(Failure::of_data("the log has changed while it was read"));
+        if next <= end.index {
+            return Err(CommandError::data("the log has changed while it was read"));
         }
         Ok(())
     }
 }
 
 /// The entries of a message, each with the time of the last request up to it.
-fn timed_entries(message: &PastLogResponse) -> impl Iterator<Item = (&PastEntry, Option<Reading>)> {
+fn timed_entries(
+    message: &PastLogResponse,
+) -> impl Iterator<Item = (&PastEntry, Option<ClockReading>)> {
     let mut moments = message.moments.iter().peekable();
     let mut time = None;
     message.entries.iter().map(move |entry| {
         let is_before = |moment: &&PastMoment| moment.after_index < entry.index;
         while let Some(moment) = moments.next_if(is_before) {
-            time = (moment.second > 0).then_some(Reading {
+            time = (moment.second > 0).then_some(ClockReading {
                 clock: ClockId(moment.clock),
                 second: moment.second.cast_unsigned(),
             });
@@ -247,17 +249,17 @@ fn timed_entries(message: &PastLogResponse) -> impl Iterator<Item = (&PastEntry,
 
 fn for_each_message(
     files: &[PathBuf],
-    mut take: impl FnMut(&Path, &PastLogResponse) -> Result<ControlFlow<()>, Failure>,
-) -> Result<(), Failure> {
+    mut visit: impl FnMut(&Path, &PastLogResponse) -> Result<ControlFlow<()>, CommandError>,
+) -> Result<(), CommandError> {
     for path in files {
         let damaged = |error: &dyn std::fmt::Display| {
-            Failure::of_data(format!("{} is damaged: {error}", path.display()))
+            CommandError::data(format!("{} is damaged: {error}", path.display()))
         };
         if path.extension().is_some_and(|extension| extension == "age") {
             let text = format!("{} is encrypted; use `age --decrypt`", path.display());
-            return Err(Failure::of_request(text));
+            return Err(CommandError::usage(text));
         }
-        let mut content = fs::read(path).map_err(Fault::io("read", path))?;
+        let mut content = fs::read(path).map_err(StorageError::io("read", path))?;
         if content.starts_with(&GZIP_MAGIC) {
             let mut plain = Vec::new();
             let read = MultiGzDecoder::new(&content[..]).read_to_end(&mut plain);
@@ -267,7 +269,7 @@ fn for_each_message(
         let mut content = Bytes::from(content);
         while !content.is_empty() {
             let message = PastLogResponse::decode_length_delimited(&mut content);
-            if take(path, &message.map_err(|error| damaged(&error))?)?.is_break() {
+            if visit(path, &message.map_err(|error| damaged(&error))?)?.is_break() {
                 return Ok(());
             }
         }

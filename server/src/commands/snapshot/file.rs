@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
-use storage::Fault;
-use storage::disk::{Disk, File, Open};
+use storage::StorageError;
+use storage::disk::{Disk, File, OpenMode};
 
-use crate::commands::Failure;
+use crate::commands::CommandError;
 
 /// The standard output of this process.
 const STANDARD_OUTPUT: &str = "/proc/self/fd/1";
@@ -43,11 +43,11 @@ pub(super) struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<SnapshotFile, Failure> {
+    pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<SnapshotFile, CommandError> {
         let file = disk
-            .open(path, Open::Read)
-            .map_err(Fault::io("open", path))?;
-        let size = file.size().map_err(Fault::io("measure", path))?;
+            .open(path, OpenMode::Read)
+            .map_err(StorageError::io("open", path))?;
+        let size = file.size().map_err(StorageError::io("measure", path))?;
         Ok(SnapshotFile {
             path: path.to_owned(),
             file,
@@ -68,28 +68,28 @@ impl SnapshotFile {
     }
 
     /// Verifies the database with the hash at the end of the file.
-    pub(super) fn check_hash(&self) -> Result<(), Failure> {
+    pub(super) fn check_hash(&self) -> Result<(), CommandError> {
         let path = self.path.display();
         if !self.has_hash() {
-            return Err(Failure::of_data(format!(
+            return Err(CommandError::data(format!(
                 "{path} has no hash at its end: it is truncated, or a database copied from a data \
                  directory; for such a copy, add --skip-hash-check; otherwise {ADVICE}"
             )));
         }
         let mut hash = Sha256::new();
-        self.read(|_, piece| {
-            hash.update(piece);
+        self.read(|_, chunk| {
+            hash.update(chunk);
             Ok(())
         })?;
         let mut expected = [0; HASH_BYTES];
         let offset = self.database_bytes();
         self.file
             .read_at(&mut expected, offset)
-            .map_err(Fault::io("read", &self.path))?;
+            .map_err(StorageError::io("read", &self.path))?;
         let found = hash.finalize();
         match found[..] == expected {
             true => Ok(()),
-            false => Err(Failure::of_data(format!(
+            false => Err(CommandError::data(format!(
                 "{path} is damaged or truncated: its SHA-256 is {}, but the hash at offset \
                  {offset} is {}; {ADVICE}",
                 hex(&found),
@@ -101,24 +101,24 @@ impl SnapshotFile {
     /// Passes the bytes before the hash to `visit`, in chunks with their offsets.
     pub(super) fn read(
         &self,
-        mut take: impl FnMut(u64, &[u8]) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+        mut visit: impl FnMut(u64, &[u8]) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
         let (mut offset, end) = (0, self.database_bytes());
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         while offset < end {
-            piece.resize(READ_BYTES.min(end - offset) as usize, 0);
+            chunk.resize(READ_BYTES.min(end - offset) as usize, 0);
             self.file
-                .read_at(&mut piece, offset)
-                .map_err(Fault::io("read", &self.path))?;
-            take(offset, &piece)?;
-            offset += piece.len() as u64;
+                .read_at(&mut chunk, offset)
+                .map_err(StorageError::io("read", &self.path))?;
+            visit(offset, &chunk)?;
+            offset += chunk.len() as u64;
         }
         Ok(())
     }
 }
 
 /// A backup that is being written.
-pub(super) struct NewSnapshot {
+pub(super) struct SnapshotWriter {
     target: PathBuf,
     file: fs::File,
     /// The temporary name until the file is complete; `None` for pipes and devices.
@@ -129,15 +129,15 @@ pub(super) struct NewSnapshot {
     size: u64,
 }
 
-impl NewSnapshot {
-    pub(super) fn create(target: &Path) -> Result<NewSnapshot, Failure> {
+impl SnapshotWriter {
+    pub(super) fn create(target: &Path) -> Result<SnapshotWriter, CommandError> {
         let (file, part) = match open_stream(target)? {
             Some(file) => (file, None),
             None => {
-                let part = part_of(target);
-                let file = open_part(&part).map_err(Fault::io("create", &part))?;
+                let part = part_path(target);
+                let file = open_part(&part).map_err(StorageError::io("create", &part))?;
                 let file = file.ok_or_else(|| {
-                    Failure::of_surroundings(format!(
+                    CommandError::environment(format!(
                         "{} is being written by another process; wait for it to finish, or save to \
                          another file",
                         part.display()
@@ -146,7 +146,7 @@ impl NewSnapshot {
                 (file, Some(part))
             }
         };
-        Ok(NewSnapshot {
+        Ok(SnapshotWriter {
             target: target.to_owned(),
             file,
             part,
@@ -161,9 +161,9 @@ impl NewSnapshot {
         self.part.as_ref().unwrap_or(&self.target)
     }
 
-    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         let written = self.file.write_all(bytes);
-        written.map_err(Fault::io("write", self.path()))?;
+        written.map_err(StorageError::io("write", self.path()))?;
         self.size += bytes.len() as u64;
         self.tail.extend_from_slice(bytes);
         let known = self.tail.len().saturating_sub(HASH_BYTES);
@@ -173,14 +173,14 @@ impl NewSnapshot {
     }
 
     /// Verifies the file, syncs it and gives it its final name. Returns its size.
-    pub(super) fn finish(mut self) -> Result<u64, Failure> {
+    pub(super) fn finish(mut self) -> Result<u64, CommandError> {
         let hash = std::mem::take(&mut self.hash).finalize();
         if self.size % SECTOR_BYTES != HASH_BYTES as u64 || hash[..] != self.tail {
             let left = match self.part {
                 Some(_) => "was not written",
                 None => "contains unusable data",
             };
-            return Err(Failure::of_surroundings(format!(
+            return Err(CommandError::environment(format!(
                 "the snapshot was truncated or corrupted in transit: received {} bytes with \
                  SHA-256 {}, but the last {} bytes are {}; {} {left}; try again",
                 self.size,
@@ -193,21 +193,21 @@ impl NewSnapshot {
         match self.file.sync_all() {
             // A pipe or terminal cannot be synced.
             Err(error) if self.part.is_none() && error.kind() == io::ErrorKind::InvalidInput => {}
-            synced => synced.map_err(Fault::io("sync", self.path()))?,
+            synced => synced.map_err(StorageError::io("sync", self.path()))?,
         }
         if let Some(part) = &self.part {
-            fs::rename(part, &self.target).map_err(Fault::io("rename", part))?;
+            fs::rename(part, &self.target).map_err(StorageError::io("rename", part))?;
             self.part = None;
-            let folder = folder_of(&self.target);
-            fs::File::open(&folder)
-                .and_then(|folder| folder.sync_all())
-                .map_err(Fault::io("sync", &folder))?;
+            let dir = parent_dir(&self.target);
+            fs::File::open(&dir)
+                .and_then(|dir| dir.sync_all())
+                .map_err(StorageError::io("sync", &dir))?;
         }
         Ok(self.size)
     }
 }
 
-impl Drop for NewSnapshot {
+impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if let Some(part) = &self.part {
             // If this fails, the next attempt overwrites the file.
@@ -230,11 +230,11 @@ pub(super) fn is_standard_output(path: &Path) -> bool {
 
 /// Opens a target that must be written directly, without a temporary name: a pipe, a device, an open file of this
 /// process.
-fn open_stream(path: &Path) -> Result<Option<fs::File>, Failure> {
+fn open_stream(path: &Path) -> Result<Option<fs::File>, CommandError> {
     if is_standard_output(path) {
         // Do not open it by name: for a file, that would restart at offset 0.
         let inherited = io::stdout().as_fd().try_clone_to_owned();
-        let inherited = inherited.map_err(Fault::io("write", path))?;
+        let inherited = inherited.map_err(StorageError::io("write", path))?;
         return Ok(Some(fs::File::from(inherited)));
     }
     let Ok(found) = fs::metadata(path) else {
@@ -242,22 +242,20 @@ fn open_stream(path: &Path) -> Result<Option<fs::File>, Failure> {
     };
     if found.is_dir() {
         let text = format!("{} is a directory; specify a file in it", path.display());
-        return Err(Failure::of_request(text));
+        return Err(CommandError::usage(text));
     }
-    let is_open_file = ["/dev", "/proc"]
-        .iter()
-        .any(|folder| path.starts_with(folder));
+    let is_open_file = ["/dev", "/proc"].iter().any(|dir| path.starts_with(dir));
     match found.is_file() && !is_open_file {
         true => Ok(None),
         false => {
             let file = OpenOptions::new().write(true).open(path);
-            Ok(Some(file.map_err(Fault::io("open", path))?))
+            Ok(Some(file.map_err(StorageError::io("open", path))?))
         }
     }
 }
 
 /// The temporary name of an incomplete file.
-fn part_of(target: &Path) -> PathBuf {
+fn part_path(target: &Path) -> PathBuf {
     let mut part = target.as_os_str().to_owned();
     part.push(".part");
     PathBuf::from(part)
@@ -285,7 +283,7 @@ fn open_part(path: &Path) -> io::Result<Option<fs::File>> {
 }
 
 /// The directory of a file.
-pub(super) fn folder_of(path: &Path) -> PathBuf {
+pub(super) fn parent_dir(path: &Path) -> PathBuf {
     storage::disk::parent_dir(path).to_owned()
 }
 
@@ -297,22 +295,22 @@ fn hex(bytes: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn save(target: &Path, pieces: &[&[u8]]) -> Result<u64, Failure> {
-        let mut new = NewSnapshot::create(target)?;
-        for piece in pieces {
-            new.write(piece)?;
+    fn save(target: &Path, chunks: &[&[u8]]) -> Result<u64, CommandError> {
+        let mut new = SnapshotWriter::create(target)?;
+        for chunk in chunks {
+            new.write(chunk)?;
         }
         new.finish()
     }
 
     #[test]
-    fn only_a_whole_snapshot_gets_the_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let target = folder.path().join("backup");
+    fn only_complete_snapshot_is_renamed_into_place() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join("backup");
         fs::write(&target, "the one before").unwrap();
         let database = vec![7; 4096];
         let hash = Sha256::digest(&database);
-        let names = || fs::read_dir(folder.path()).unwrap().count();
+        let names = || fs::read_dir(dir.path()).unwrap().count();
 
         assert!(save(&target, &[]).is_err());
         assert!(save(&target, &[&database]).is_err());
@@ -336,12 +334,12 @@ mod tests {
     }
 
     #[test]
-    fn two_do_not_write_one_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let target = folder.path().join("backup");
-        let first = NewSnapshot::create(&target).unwrap();
-        assert!(NewSnapshot::create(&target).is_err());
+    fn concurrent_writers_are_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let target = dir.path().join("backup");
+        let first = SnapshotWriter::create(&target).unwrap();
+        assert!(SnapshotWriter::create(&target).is_err());
         drop(first);
-        drop(NewSnapshot::create(&target).unwrap());
+        drop(SnapshotWriter::create(&target).unwrap());
     }
 }

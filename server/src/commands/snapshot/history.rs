@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use member::Changes;
+use member::AppliedChanges;
 use mvcc::KeyRange;
 use proto::holdfastpb::PastChange;
 use serde_json::json;
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 
-use super::log::{Replay, Sources, Working};
-use crate::commands::keys::{Keys, history};
+use super::log::{Replay, ReplaySources, ScratchDatabase};
+use crate::commands::keys::{KeySelector, history};
 use crate::commands::written::TextOrJson;
-use crate::commands::{Failure, moment};
+use crate::commands::{CommandError, moment};
 use crate::wire;
 
 /// Show the changes of a key since a backup, newest first, including those that were compacted later.
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
-    sources: Sources,
+    sources: ReplaySources,
     /// The key.
     #[arg(value_name = "KEY")]
     name: String,
@@ -37,44 +37,48 @@ pub(super) struct Arguments {
     write_out: TextOrJson,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let parse = |flag, time: &Option<String>, default| match time {
         Some(time) => moment::parse(flag, time),
         None => Ok(default),
     };
     let since = parse("since", &arguments.since, 0)?;
     let until = parse("until", &arguments.until, i64::MAX)?;
-    let keys = Keys::new(&arguments.name, arguments.prefix).range();
+    let keys = KeySelector::new(&arguments.name, arguments.prefix).range();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let working = Working::beside(&arguments.sources.beside_log()?)?;
+    let scratch = ScratchDatabase::beside(&arguments.sources.beside_log()?)?;
     let mut found = Vec::new();
-    let follow = |changes, second: Option<i64>| {
+    let collect_changes = |changes, second: Option<i64>| {
         if second.is_none_or(|second| (since..until).contains(&second)) {
-            found.extend(wanted(changes, second, &keys));
+            found.extend(matching_changes(changes, second, &keys));
         }
     };
-    let (mut replay, archive) = Replay::open(&disk, &arguments.sources, &working)?;
-    let cut = archive.cut_at(until.cast_unsigned());
-    replay.run(&archive, cut.or_else(|_| archive.end())?, follow)?;
+    let (mut replay, archive) = Replay::open(&disk, &arguments.sources, &scratch)?;
+    let cut = archive.end_at(until.cast_unsigned());
+    replay.run(&archive, cut.or_else(|_| archive.end())?, collect_changes)?;
     Ok(match arguments.write_out {
         TextOrJson::Simple => {
-            let last = replay.second.map(moment::shown);
+            let last = replay.second.map(moment::format_utc);
             let end = last.map_or_else(String::new, |last| format!(", up to {last}"));
-            let lines = history::lines(&found, arguments.prefix);
+            let lines = history::format_lines(&found, arguments.prefix);
             format!(
                 "{lines}{} changes in the log after the backup{end}\n",
                 found.len()
             )
         }
         TextOrJson::Json => {
-            let told = json!({ "last": replay.second, "changes": history::objects(&found) });
-            format!("{told}\n")
+            let output = json!({ "last": replay.second, "changes": history::json_objects(&found) });
+            format!("{output}\n")
         }
     })
 }
 
 /// The changes that an entry made to these keys.
-fn wanted(changes: Changes, second: Option<i64>, keys: &KeyRange) -> Vec<PastChange> {
+fn matching_changes(
+    changes: AppliedChanges,
+    second: Option<i64>,
+    keys: &KeyRange,
+) -> Vec<PastChange> {
     let user = changes
         .authors
         .into_iter()

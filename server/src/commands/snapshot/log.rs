@@ -6,16 +6,18 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use consensus::{Entry, EntryKind, Index, Term};
-use member::{ApplyLoop, Beginning, Changes, Pace, Step, configuration};
+use member::{
+    AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState, to_conf_state,
+};
 use proto::holdfastpb::PastEntry;
-use state_machine::{Settings, StateMachine};
+use state_machine::{StateMachine, StateMachineSettings};
 use storage::disk::Disk;
-use storage::{Fault, Store};
+use storage::{StorageError, Store};
 
-use super::archive::{Archive, Cut};
+use super::archive::{LogArchive, ReplayEnd};
 use super::file::SnapshotFile;
 use super::rebuild::copy_database;
-use crate::commands::{Failure, moment};
+use crate::commands::{CommandError, moment};
 
 /// Operations per commit.
 const COMMIT_OPERATIONS: u64 = 100_000;
@@ -24,7 +26,7 @@ const LEASE_TTL_MIN: i64 = 2;
 
 /// A backup, and the log after it.
 #[derive(clap::Args)]
-pub(super) struct Sources {
+pub(super) struct ReplaySources {
     /// Backup from before that time.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -36,13 +38,13 @@ pub(super) struct Sources {
     backup_time: Option<String>,
 }
 
-impl Sources {
+impl ReplaySources {
     /// A path beside the directory of the log, never in it.
-    pub(super) fn beside_log(&self) -> Result<PathBuf, Failure> {
-        Ok(fs::canonicalize(&self.log).map_err(Fault::io("list", &self.log))?)
+    pub(super) fn beside_log(&self) -> Result<PathBuf, CommandError> {
+        Ok(fs::canonicalize(&self.log).map_err(StorageError::io("list", &self.log))?)
     }
 
-    fn backup_time(&self) -> Result<u64, Failure> {
+    fn backup_time(&self) -> Result<u64, CommandError> {
         if let Some(time) = &self.backup_time {
             // A backup has the time of the cluster, which may be ahead of this host's clock.
             return match time.strip_prefix('@').and_then(|it| it.parse().ok()) {
@@ -51,7 +53,7 @@ impl Sources {
             };
         }
         let modified = fs::metadata(&self.file).and_then(|metadata| metadata.modified());
-        let modified = modified.map_err(Fault::io("examine", &self.file))?;
+        let modified = modified.map_err(StorageError::io("examine", &self.file))?;
         Ok(modified
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
@@ -60,23 +62,23 @@ impl Sources {
 }
 
 /// A database that exists only while the command runs.
-pub(super) struct Working(PathBuf);
+pub(super) struct ScratchDatabase(PathBuf);
 
-impl Working {
-    pub(super) fn beside(output: &Path) -> Result<Working, Failure> {
+impl ScratchDatabase {
+    pub(super) fn beside(output: &Path) -> Result<ScratchDatabase, CommandError> {
         let mut path = output.as_os_str().to_owned();
         path.push(".replaying");
         let path = PathBuf::from(path);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(Fault::io("remove", &path)(error).into())
+                Err(StorageError::io("remove", &path)(error).into())
             }
-            _ => Ok(Working(path)),
+            _ => Ok(ScratchDatabase(path)),
         }
     }
 }
 
-impl Drop for Working {
+impl Drop for ScratchDatabase {
     fn drop(&mut self) {
         // If this fails, the next run removes it.
         let _ = fs::remove_file(&self.0);
@@ -84,7 +86,7 @@ impl Drop for Working {
 }
 
 pub(super) struct Replay {
-    pub(super) applying: ApplyLoop<()>,
+    pub(super) apply_loop: ApplyLoop<()>,
     pub(super) store: Store,
     /// Entries applied.
     pub(super) entries: u64,
@@ -96,55 +98,55 @@ impl Replay {
     /// Copies the backup to `scratch`, and reads the log after it.
     pub(super) fn open(
         disk: &Arc<dyn Disk>,
-        sources: &Sources,
-        working: &Working,
-    ) -> Result<(Replay, Archive), Failure> {
+        sources: &ReplaySources,
+        scratch: &ScratchDatabase,
+    ) -> Result<(Replay, LogArchive), CommandError> {
         let snapshot = SnapshotFile::open(&**disk, &sources.file)?;
         snapshot.check_hash()?;
-        copy_database(&**disk, &snapshot, &working.0)?;
-        let replay = Replay::begin(disk, &working.0)?;
-        let backup = replay.applying.applied();
-        let archive = Archive::scan(&sources.log, backup, sources.backup_time()?)?;
+        copy_database(&**disk, &snapshot, &scratch.0)?;
+        let replay = Replay::start(disk, &scratch.0)?;
+        let backup = replay.apply_loop.applied();
+        let archive = LogArchive::scan(&sources.log, backup, sources.backup_time()?)?;
         Ok((replay, archive))
     }
 
     /// Applies the entries up to `cut`. `on_applied` receives the changes and the time of each.
     pub(super) fn run(
         &mut self,
-        archive: &Archive,
-        cut: Cut,
-        mut follow: impl FnMut(Changes, Option<i64>),
-    ) -> Result<(), Failure> {
+        archive: &LogArchive,
+        cut: ReplayEnd,
+        mut on_applied: impl FnMut(AppliedChanges, Option<i64>),
+    ) -> Result<(), CommandError> {
         archive.for_each_entry(cut, |entry, time| {
             self.apply(entry)?;
             let second = time.map(|time| time.second.cast_signed());
             self.second = second.or(self.second);
-            follow(self.applying.take_changes(), second);
+            on_applied(self.apply_loop.take_changes(), second);
             Ok(())
         })?;
-        if self.applying.machine().has_batch() {
+        if self.apply_loop.machine().has_batch() {
             self.commit()?;
         }
         Ok(())
     }
 
-    fn begin(disk: &Arc<dyn Disk>, database: &Path) -> Result<Replay, Failure> {
+    fn start(disk: &Arc<dyn Disk>, database: &Path) -> Result<Replay, CommandError> {
         let store = Store::open(disk.clone(), database)?;
         // Only the members depend on the limit of learners, and a restore replaces them.
-        let settings = Settings {
+        let settings = StateMachineSettings {
             lease_ttl_min: LEASE_TTL_MIN,
             persist_lease_checkpoints: false,
             learners_max: usize::MAX,
         };
         let machine = StateMachine::open(store.committed().clone(), settings)?;
-        let beginning = Beginning {
-            configuration: configuration(&machine.members()),
+        let init = ApplyStartState {
+            configuration: to_conf_state(&machine.members()),
             snapshot_index: machine.applied().index,
             machine,
             settings,
-            has_old_requests: false,
+            has_v2_requests: false,
         };
-        let pace = Pace {
+        let pace = ApplyOptions {
             commit_interval: Duration::MAX,
             commit_operations: COMMIT_OPERATIONS,
             snapshot_count: u64::MAX,
@@ -152,14 +154,14 @@ impl Replay {
             compaction_pause: Duration::ZERO,
         };
         Ok(Replay {
-            applying: ApplyLoop::new(beginning, pace),
+            apply_loop: ApplyLoop::new(init, pace),
             store,
             entries: 0,
             second: None,
         })
     }
 
-    fn apply(&mut self, entry: &PastEntry) -> Result<(), Failure> {
+    fn apply(&mut self, entry: &PastEntry) -> Result<(), CommandError> {
         let entry = Entry {
             index: Index(entry.index),
             term: Term(entry.term),
@@ -170,20 +172,20 @@ impl Replay {
             },
             data: entry.data.clone(),
         };
-        if let Step::Configure(pending) = self.applying.apply(&entry)? {
-            let members = configuration(&self.applying.machine().members());
-            self.applying.configured(pending, members);
+        if let ApplyOutcome::Configure(pending) = self.apply_loop.apply(&entry)? {
+            let members = to_conf_state(&self.apply_loop.machine().members());
+            self.apply_loop.finish_member_change(pending, members);
         }
         self.entries += 1;
-        if self.applying.is_full() || self.applying.machine_mut().store().wants_commit() {
+        if self.apply_loop.is_full() || self.apply_loop.machine_mut().store().wants_commit() {
             self.commit()?;
         }
         Ok(())
     }
 
-    fn commit(&mut self) -> Result<(), Failure> {
-        let commit = self.applying.commit();
+    fn commit(&mut self) -> Result<(), CommandError> {
+        let commit = self.apply_loop.commit();
         let committed = self.store.commit(commit.batch)?.clone();
-        Ok(self.applying.committed(committed)?)
+        Ok(self.apply_loop.committed(committed)?)
     }
 }

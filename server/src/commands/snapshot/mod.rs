@@ -16,7 +16,7 @@ use std::ffi::OsString;
 
 use clap::{Parser, Subcommand};
 
-use super::{Ended, parse};
+use super::{ToolExit, parse};
 
 pub(super) use pairs::SnapshotKeys;
 pub use rebuild::{HashCheck, check_backup};
@@ -27,11 +27,11 @@ pub use rebuild::{HashCheck, check_backup};
 #[command(name = "holdfast snapshot", disable_version_flag = true)]
 struct Arguments {
     #[command(subcommand)]
-    what: What,
+    what: SnapshotCommand,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum SnapshotCommand {
     Save(save::Arguments),
     Status(status::Arguments),
     Restore(restore::Arguments),
@@ -39,13 +39,13 @@ enum What {
     History(history::Arguments),
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast snapshot", arguments)?;
     Ok(match arguments.what {
-        What::Save(arguments) => save::run(&arguments)?,
-        What::Status(arguments) => status::run(&arguments)?,
-        What::Restore(arguments) => restore::run(&arguments)?,
-        What::Replay(arguments) => replay::run(&arguments)?,
-        What::History(arguments) => history::run(&arguments)?,
+        SnapshotCommand::Save(arguments) => save::run(&arguments)?,
+        SnapshotCommand::Status(arguments) => status::run(&arguments)?,
+        SnapshotCommand::Restore(arguments) => restore::run(&arguments)?,
+        SnapshotCommand::Replay(arguments) => replay::run(&arguments)?,
+        SnapshotCommand::History(arguments) => history::run(&arguments)?,
     })
 }

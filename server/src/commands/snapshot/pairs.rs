@@ -6,10 +6,10 @@ use std::path::Path;
 use mvcc::{KeyRange, RangeQuery, View};
 use proto::mvccpb::KeyValue;
 use storage::disk::real::RealDisk;
-use storage::read_only;
+use storage::open_read_only;
 
 use super::file::{ADVICE, SnapshotFile};
-use crate::commands::Failure;
+use crate::commands::CommandError;
 use crate::wire;
 
 /// A verified backup, open for reading.
@@ -19,16 +19,16 @@ pub(in crate::commands) struct SnapshotKeys {
 }
 
 impl SnapshotKeys {
-    pub(in crate::commands) fn open(path: &Path) -> Result<SnapshotKeys, Failure> {
+    pub(in crate::commands) fn open(path: &Path) -> Result<SnapshotKeys, CommandError> {
         let file = SnapshotFile::open(&RealDisk, path)?;
         if !file.has_hash() {
-            return Err(Failure::of_data(format!(
+            return Err(CommandError::data(format!(
                 "{} has no hash at its end: it is truncated or not a snapshot; {ADVICE}",
                 path.display()
             )));
         }
         file.check_hash()?;
-        let (committed, lock) = read_only(&RealDisk, path)?;
+        let (committed, lock) = open_read_only(&RealDisk, path)?;
         storage::check(&committed)?;
         Ok(SnapshotKeys {
             view: mvcc::Store::open(committed)?.store.view(),
@@ -40,9 +40,9 @@ impl SnapshotKeys {
         self.view.revision().0
     }
 
-    pub(in crate::commands) fn read(&self, keys: KeyRange) -> Result<Vec<KeyValue>, Failure> {
+    pub(in crate::commands) fn read(&self, keys: KeyRange) -> Result<Vec<KeyValue>, CommandError> {
         let range = self.view.range(&RangeQuery::new(keys));
-        let range = range.map_err(|error| Failure::of_data(format!("{error}; {ADVICE}")))?;
-        Ok(range.pairs.iter().map(wire::pair).collect())
+        let range = range.map_err(|error| CommandError::data(format!("{error}; {ADVICE}")))?;
+        Ok(range.pairs.iter().map(wire::key_value).collect())
     }
 }

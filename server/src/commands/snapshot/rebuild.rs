@@ -12,36 +12,36 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use member::{make_folder, to_log_entry};
+use member::{create_dir_durably, to_wal_entry};
 use mvcc::Revision;
-use state_machine::{NewCluster, Settings, StateMachine};
-use storage::disk::{Disk, Open};
+use state_machine::{NewCluster, StateMachine, StateMachineSettings};
+use storage::disk::{Disk, OpenMode};
 use storage::raft_snapshot::RaftSnapshot;
 use storage::wal::{self, HardState, Index, NodeId, Record, Term};
-use storage::{Committed, Fault, Store, read_only};
+use storage::{Committed, StorageError, Store, open_read_only};
 
-use super::file::{ADVICE, SnapshotFile, folder_of};
+use super::file::{ADVICE, SnapshotFile, parent_dir};
 use crate::bootstrap::bootstrap_entries;
-use crate::commands::Failure;
-use crate::data_dir::Paths;
-use crate::identity::Identity;
+use crate::commands::CommandError;
+use crate::data_dir::DataDirPaths;
+use crate::identity::NodeIdentity;
 
 /// Suffix of the directory until it is complete.
 const SUFFIX: &str = ".restoring";
 /// Name of the temporary directory inside an existing target.
-const WITHIN: &str = "restoring";
+const INNER_STAGING_NAME: &str = "restoring";
 /// Leaves room for writes above the restored revision.
 const REVISION_MAX: i64 = i64::MAX / 2;
 
 /// What to restore, and where.
-pub(super) struct Plan {
+pub(super) struct RestorePlan {
     pub(super) snapshot: PathBuf,
     pub(super) hash_check: HashCheck,
     pub(super) data_dir: PathBuf,
     pub(super) wal_dir: Option<PathBuf>,
-    pub(super) identity: Identity,
+    pub(super) identity: NodeIdentity,
     pub(super) cluster: NewCluster,
-    pub(super) bump: Option<Bump>,
+    pub(super) bump: Option<RevisionBump>,
 }
 
 /// Whether a backup must end with a hash.
@@ -55,7 +55,7 @@ pub enum HashCheck {
 
 /// Raises the revision and marks the history below as compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Bump {
+pub(super) struct RevisionBump {
     /// By how much.
     pub(super) amount: u64,
 }
@@ -65,18 +65,18 @@ pub(super) struct Bump {
 /// # Errors
 /// No directory has its final name then, and temporary files are removed. If that fails or the machine stops, the next
 /// attempt removes them.
-pub(super) fn rebuild(disk: &Arc<dyn Disk>, plan: &Plan) -> Result<Revision, Failure> {
+pub(super) fn rebuild(disk: &Arc<dyn Disk>, plan: &RestorePlan) -> Result<Revision, CommandError> {
     // 1. Validate everything before the first write.
-    let targets = Targets::of(&**disk, plan)?;
-    targets.check_free(&**disk)?;
+    let targets = TargetDirs::new(&**disk, plan)?;
+    targets.check_empty(&**disk)?;
     let snapshot = SnapshotFile::open(&**disk, &plan.snapshot)?;
     let revision = check_snapshot(&**disk, plan, &snapshot)?;
 
     // 2. Restore everything under temporary names.
     let made = targets
         .clear(&**disk)
-        .map_err(Failure::from)
-        .and_then(|()| make(disk, plan, &targets, &snapshot, revision));
+        .map_err(CommandError::from)
+        .and_then(|()| restore_to_staging(disk, plan, &targets, &snapshot, revision));
     let store = match made {
         Ok(store) => store,
         Err(failure) => {
@@ -88,15 +88,15 @@ pub(super) fn rebuild(disk: &Arc<dyn Disk>, plan: &Plan) -> Result<Revision, Fai
 
     // 3. Rename. The data directory comes first: no server starts with it while the log is missing, but one would start
     //    empty with only the log.
-    if let Err(fault) = targets.data.give_names(&**disk) {
+    if let Err(fault) = targets.data.rename_into_place(&**disk) {
         let _ = targets.clear(&**disk);
         return Err(fault.into());
     }
     if let Some(wal) = &targets.wal {
-        wal.give_names(&**disk).map_err(|fault| {
-            Failure::from(fault).with_advice(&format!(
+        wal.rename_into_place(&**disk).map_err(|fault| {
+            CommandError::from(fault).with_advice(&format!(
                 "{} was created without its log; remove it before the next attempt",
-                targets.data.folder.display()
+                targets.data.dir.display()
             ))
         })?;
     }
@@ -105,91 +105,96 @@ pub(super) fn rebuild(disk: &Arc<dyn Disk>, plan: &Plan) -> Result<Revision, Fai
 }
 
 /// A directory to create.
-struct Target {
-    folder: PathBuf,
+struct TargetDir {
+    dir: PathBuf,
     /// The temporary directory for the content.
-    aside: PathBuf,
+    staging: PathBuf,
     /// The directory exists and is empty. It may be a mount point, which cannot be replaced by a rename, so the content
     /// is created inside it.
-    is_there: bool,
+    exists: bool,
 }
 
-impl Target {
-    fn of(disk: &dyn Disk, flag: &str, path: &Path) -> Result<Target, Failure> {
+impl TargetDir {
+    fn new(disk: &dyn Disk, flag: &str, path: &Path) -> Result<TargetDir, CommandError> {
         // Drop a trailing slash.
-        let folder: PathBuf = path.components().collect();
-        if folder.file_name().is_none() {
-            return Err(Failure::of_request(format!(
+        let dir: PathBuf = path.components().collect();
+        if dir.file_name().is_none() {
+            return Err(CommandError::usage(format!(
                 "--{flag}={}: expected a path that ends in a directory name",
-                folder.display()
+                dir.display()
             )));
         }
-        let is_there = disk
-            .exists(&folder)
-            .map_err(Fault::io("look for", &folder))?;
-        Ok(Target {
-            aside: match is_there {
-                true => folder.join(WITHIN),
-                false => with_suffix(&folder, SUFFIX),
+        let exists = disk
+            .exists(&dir)
+            .map_err(StorageError::io("look for", &dir))?;
+        Ok(TargetDir {
+            staging: match exists {
+                true => dir.join(INNER_STAGING_NAME),
+                false => with_suffix(&dir, SUFFIX),
             },
-            folder,
-            is_there,
+            dir,
+            exists,
         })
     }
 
     /// Moves the complete content to its final place.
-    fn give_names(&self, disk: &dyn Disk) -> Result<(), Fault> {
-        let rename =
-            |from: &Path, to: &Path| disk.rename(from, to).map_err(Fault::io("rename", from));
-        if !self.is_there {
-            rename(&self.aside, &self.folder)?;
-            let parent = folder_of(&self.folder);
-            return disk.sync_dir(&parent).map_err(Fault::io("sync", &parent));
+    fn rename_into_place(&self, disk: &dyn Disk) -> Result<(), StorageError> {
+        let rename = |from: &Path, to: &Path| {
+            disk.rename(from, to)
+                .map_err(StorageError::io("rename", from))
+        };
+        if !self.exists {
+            rename(&self.staging, &self.dir)?;
+            let parent = parent_dir(&self.dir);
+            return disk
+                .sync_dir(&parent)
+                .map_err(StorageError::io("sync", &parent));
         }
         let names = disk
-            .list(&self.aside)
-            .map_err(Fault::io("list", &self.aside))?;
+            .list(&self.staging)
+            .map_err(StorageError::io("list", &self.staging))?;
         for name in names {
-            rename(&self.aside.join(&name), &self.folder.join(&name))?;
+            rename(&self.staging.join(&name), &self.dir.join(&name))?;
         }
-        let folder = &self.folder;
-        disk.sync_dir(folder).map_err(Fault::io("sync", folder))?;
-        disk.remove_dir(&self.aside)
-            .map_err(Fault::io("remove", &self.aside))?;
-        disk.sync_dir(folder).map_err(Fault::io("sync", folder))
+        let dir = &self.dir;
+        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
+        disk.remove_dir(&self.staging)
+            .map_err(StorageError::io("remove", &self.staging))?;
+        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))
     }
 }
 
-struct Targets {
-    data: Target,
+struct TargetDirs {
+    data: TargetDir,
     /// The directory of the log, if it is separate.
-    wal: Option<Target>,
+    wal: Option<TargetDir>,
 }
 
-impl Targets {
-    fn of(disk: &dyn Disk, plan: &Plan) -> Result<Targets, Failure> {
+impl TargetDirs {
+    fn new(disk: &dyn Disk, plan: &RestorePlan) -> Result<TargetDirs, CommandError> {
         let wal = plan.wal_dir.as_deref();
-        Ok(Targets {
-            data: Target::of(disk, "data-dir", &plan.data_dir)?,
+        Ok(TargetDirs {
+            data: TargetDir::new(disk, "data-dir", &plan.data_dir)?,
             wal: wal
-                .map(|wal| Target::of(disk, "wal-dir", wal))
+                .map(|wal| TargetDir::new(disk, "wal-dir", wal))
                 .transpose()?,
         })
     }
 
-    fn all(&self) -> impl Iterator<Item = &Target> {
+    fn all(&self) -> impl Iterator<Item = &TargetDir> {
         [&self.data].into_iter().chain(&self.wal)
     }
 
     /// Rejects targets that are not empty.
-    fn check_free(&self, disk: &dyn Disk) -> Result<(), Failure> {
-        for target in self.all().filter(|target| target.is_there) {
-            let path = &target.folder;
-            let listed = disk.list(path).map_err(Fault::io("list", path))?;
+    fn check_empty(&self, disk: &dyn Disk) -> Result<(), CommandError> {
+        for target in self.all().filter(|target| target.exists) {
+            let path = &target.dir;
+            let listed = disk.list(path).map_err(StorageError::io("list", path))?;
             // Ignore the remains of an earlier attempt and the content of a new file system.
-            let is_nothing = |name: &str| name.starts_with(WITHIN) || name == "lost+found";
-            if let Some(first) = listed.iter().find(|name| !is_nothing(name)) {
-                return Err(Failure::of_surroundings(format!(
+            let is_ignored =
+                |name: &str| name.starts_with(INNER_STAGING_NAME) || name == "lost+found";
+            if let Some(first) = listed.iter().find(|name| !is_ignored(name)) {
+                return Err(CommandError::environment(format!(
                     "{} is not empty: it contains {first}; nothing was changed; move it away, or \
                      restore into another directory",
                     path.display()
@@ -200,12 +205,16 @@ impl Targets {
     }
 
     /// Removes the temporary files of this or an earlier attempt.
-    fn clear(&self, disk: &dyn Disk) -> Result<(), Fault> {
-        for Target { aside, .. } in self.all() {
+    fn clear(&self, disk: &dyn Disk) -> Result<(), StorageError> {
+        for TargetDir { staging, .. } in self.all() {
             // The log uses another temporary name while it is created.
-            for path in [aside.to_owned(), with_suffix(aside, ".tmp")] {
-                if disk.exists(&path).map_err(Fault::io("look for", &path))? {
-                    disk.remove_dir(&path).map_err(Fault::io("remove", &path))?;
+            for path in [staging.to_owned(), with_suffix(staging, ".tmp")] {
+                if disk
+                    .exists(&path)
+                    .map_err(StorageError::io("look for", &path))?
+                {
+                    disk.remove_dir(&path)
+                        .map_err(StorageError::io("remove", &path))?;
                 }
             }
         }
@@ -213,9 +222,9 @@ impl Targets {
     }
 
     /// The temporary paths.
-    fn paths(&self) -> Paths {
-        let wal = self.wal.as_ref().map(|wal| wal.aside.as_path());
-        Paths::in_dir(&self.data.aside, wal)
+    fn paths(&self) -> DataDirPaths {
+        let wal = self.wal.as_ref().map(|wal| wal.staging.as_path());
+        DataDirPaths::in_dir(&self.data.staging, wal)
     }
 }
 
@@ -229,19 +238,19 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 /// of the new cluster.
 fn check_snapshot(
     disk: &dyn Disk,
-    plan: &Plan,
+    plan: &RestorePlan,
     snapshot: &SnapshotFile,
-) -> Result<Revision, Failure> {
+) -> Result<Revision, CommandError> {
     let backup = Backup::read(disk, &plan.snapshot, snapshot, plan.hash_check)?;
-    let Some(Bump { amount }) = plan.bump else {
+    let Some(RevisionBump { amount }) = plan.bump else {
         return Ok(backup.revision);
     };
-    let last = mvcc::last_recorded(&backup.committed)?.0;
+    let last = mvcc::last_record_revision(&backup.committed)?.0;
     let bumped = i64::try_from(amount).ok();
     let bumped = bumped.and_then(|amount| last.checked_add(amount));
     match bumped.filter(|bumped| *bumped <= REVISION_MAX) {
         Some(bumped) => Ok(Revision(bumped)),
-        None => Err(Failure::of_request(format!(
+        None => Err(CommandError::usage(format!(
             "--bump-revision={amount}: the backup ends at revision {last}, and the maximum is \
              {REVISION_MAX}; use a smaller number"
         ))),
@@ -261,30 +270,30 @@ impl Backup {
         path: &Path,
         snapshot: &SnapshotFile,
         hash_check: HashCheck,
-    ) -> Result<Backup, Failure> {
+    ) -> Result<Backup, CommandError> {
         match hash_check {
             HashCheck::Required => snapshot.check_hash()?,
             HashCheck::Skipped => {}
         }
-        let unusable = |fault: Fault| Failure::from(fault).with_advice(ADVICE);
-        let (committed, _lock) = read_only(disk, path).map_err(unusable)?;
+        let unusable = |fault: StorageError| CommandError::from(fault).with_advice(ADVICE);
+        let (committed, _lock) = open_read_only(disk, path).map_err(unusable)?;
         if committed.size() > snapshot.database_bytes() {
             let what = format!(
                 "it has only {} bytes of {}",
                 snapshot.database_bytes(),
                 committed.size()
             );
-            return Err(unusable(Fault::damaged(path, what)));
+            return Err(unusable(StorageError::damaged(path, what)));
         }
         storage::check(&committed).map_err(unusable)?;
-        let settings = Settings {
+        let settings = StateMachineSettings {
             lease_ttl_min: 1,
             persist_lease_checkpoints: false,
             learners_max: 1,
         };
         let machine = StateMachine::open(committed.clone(), settings).map_err(|fault| {
             let path = path.display();
-            Failure::of_data(format!("{path} is damaged: {fault}"))
+            CommandError::data(format!("{path} is damaged: {fault}"))
         })?;
         let revision = machine.view().revision();
         Ok(Backup {
@@ -302,33 +311,33 @@ pub fn check_backup(
     disk: &dyn Disk,
     path: &Path,
     hash_check: HashCheck,
-) -> Result<Revision, Failure> {
+) -> Result<Revision, CommandError> {
     let snapshot = SnapshotFile::open(disk, path)?;
     Backup::read(disk, path, &snapshot, hash_check).map(|backup| backup.revision)
 }
 
 /// Restores and syncs everything under the temporary names. The database stays locked until the returned store is
 /// dropped.
-fn make(
+fn restore_to_staging(
     disk: &Arc<dyn Disk>,
-    plan: &Plan,
-    targets: &Targets,
+    plan: &RestorePlan,
+    targets: &TargetDirs,
     snapshot: &SnapshotFile,
     revision: Revision,
-) -> Result<Store, Failure> {
+) -> Result<Store, CommandError> {
     let paths = targets.paths();
     let cluster = &plan.cluster;
-    let member_folder = paths.data.join("member");
+    let member_dir = paths.data.join("member");
 
     // 1. The database.
-    for folder in [&paths.data, &member_folder, &paths.snap] {
-        make_folder(&**disk, folder)?;
+    for dir in [&paths.data, &member_dir, &paths.snap] {
+        create_dir_durably(&**disk, dir)?;
     }
     copy_database(&**disk, snapshot, &paths.db)?;
     let mut store = Store::open(disk.clone(), &paths.db)?;
     let mut batch = cluster.changes(store.committed())?;
     if plan.bump.is_some() {
-        mvcc::bump(revision, &mut batch);
+        mvcc::bump_revision(revision, &mut batch);
     }
     store.commit(batch)?;
 
@@ -347,9 +356,9 @@ fn make(
     raft.save(&**disk, &paths.snap)?;
 
     // 3. The log.
-    make_log(&**disk, plan, &raft, &paths.wal)?;
-    for folder in [&paths.snap, &member_folder, &paths.data] {
-        disk.sync_dir(folder).map_err(Fault::io("sync", folder))?;
+    create_log(&**disk, plan, &raft, &paths.wal)?;
+    for dir in [&paths.snap, &member_dir, &paths.data] {
+        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
     }
     Ok(store)
 }
@@ -358,20 +367,25 @@ pub(super) fn copy_database(
     disk: &dyn Disk,
     snapshot: &SnapshotFile,
     path: &Path,
-) -> Result<(), Fault> {
+) -> Result<(), StorageError> {
     let file = disk
-        .open(path, Open::Create)
-        .map_err(Fault::io("create", path))?;
-    snapshot.read(|offset, piece| {
-        file.write_at(piece, offset)
-            .map_err(Fault::io("write", path))
+        .open(path, OpenMode::Create)
+        .map_err(StorageError::io("create", path))?;
+    snapshot.read(|offset, chunk| {
+        file.write_at(chunk, offset)
+            .map_err(StorageError::io("write", path))
     })?;
-    file.sync().map_err(Fault::io("sync", path))
+    file.sync().map_err(StorageError::io("sync", path))
 }
 
 /// Creates the log. It starts with one entry for each member, all covered by the raft snapshot.
-fn make_log(disk: &dyn Disk, plan: &Plan, raft: &RaftSnapshot, path: &Path) -> Result<(), Fault> {
-    make_folder(disk, &folder_of(path))?;
+fn create_log(
+    disk: &dyn Disk,
+    plan: &RestorePlan,
+    raft: &RaftSnapshot,
+    path: &Path,
+) -> Result<(), StorageError> {
+    create_dir_durably(disk, &parent_dir(path))?;
     let members = plan.cluster.members();
     let entries = bootstrap_entries(members.to_vec());
     let state = HardState {
@@ -383,14 +397,14 @@ fn make_log(disk: &dyn Disk, plan: &Plan, raft: &RaftSnapshot, path: &Path) -> R
     };
     let records: Vec<Record> = entries
         .iter()
-        .map(|entry| Record::Entry(to_log_entry(entry)))
+        .map(|entry| Record::Entry(to_wal_entry(entry)))
         .chain([Record::State(state), Record::Snapshot(raft.mark())])
         .collect();
     let metadata = wal::Metadata {
         node_id: NodeId(plan.identity.member.0),
         cluster_id: wal::ClusterId(plan.identity.cluster.0),
     };
-    wal::Log::make(disk, path, metadata, &records, wal::Options::default())
+    wal::Log::create_files(disk, path, metadata, &records, wal::Options::default())
 }
 
 #[cfg(test)]
@@ -414,27 +428,27 @@ mod tests {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let path = Path::new("/db");
         let mut store = Store::create(shared.clone(), path).unwrap();
-        let settings = Settings {
+        let settings = StateMachineSettings {
             lease_ttl_min: 1,
             persist_lease_checkpoints: false,
             learners_max: 1,
         };
         let mut machine = StateMachine::open(store.committed().clone(), settings).unwrap();
         for number in 0..20_u8 {
-            let mut change = machine.store().change();
+            let mut change = machine.store().write_txn();
             change.put(&[b'k', number], &vec![number; 700], None);
             change.finish();
         }
         store.commit(machine.take_batch()).unwrap();
-        let mut copy = storage::Copy::of(store.committed()).unwrap();
+        let mut copy = storage::BackupReader::new(store.committed()).unwrap();
         let mut backup = Vec::new();
-        while let piece = copy.read(1 << 20).unwrap()
-            && !piece.is_empty()
+        while let chunk = copy.read(1 << 20).unwrap()
+            && !chunk.is_empty()
         {
-            backup.extend_from_slice(&piece);
+            backup.extend_from_slice(&chunk);
         }
         backup.extend_from_slice(&Sha256::digest(&backup));
-        let file = disk.open(Path::new(BACKUP), Open::Create).unwrap();
+        let file = disk.open(Path::new(BACKUP), OpenMode::Create).unwrap();
         file.write_at(&backup, 0).unwrap();
         file.sync().unwrap();
         disk.create_dir(Path::new("/logs")).unwrap();
@@ -442,7 +456,7 @@ mod tests {
         disk
     }
 
-    fn plan(wal_dir: Option<&str>) -> Plan {
+    fn plan(wal_dir: Option<&str>) -> RestorePlan {
         let member = Member {
             id: MemberId(7),
             peer_urls: vec!["http://a:1".to_owned()],
@@ -450,32 +464,32 @@ mod tests {
             name: "a".to_owned(),
             client_urls: Vec::new(),
         };
-        Plan {
+        RestorePlan {
             snapshot: BACKUP.into(),
             hash_check: HashCheck::Required,
             data_dir: DATA.into(),
             wal_dir: wal_dir.map(PathBuf::from),
-            identity: Identity {
+            identity: NodeIdentity {
                 cluster: ClusterId(9),
                 member: member.id,
             },
             cluster: NewCluster::new(vec![member]),
-            bump: Some(Bump { amount: 1_000 }),
+            bump: Some(RevisionBump { amount: 1_000 }),
         }
     }
 
-    fn rebuild_on(disk: &SimulatedDisk, plan: &Plan) -> Result<Revision, Failure> {
+    fn rebuild_on(disk: &SimulatedDisk, plan: &RestorePlan) -> Result<Revision, CommandError> {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         rebuild(&disk, plan)
     }
 
-    fn check_whole(disk: &SimulatedDisk, wal_dir: Option<&str>) {
-        let paths = Paths::in_dir(Path::new(DATA), wal_dir.map(Path::new));
+    fn check_complete(disk: &SimulatedDisk, wal_dir: Option<&str>) {
+        let paths = DataDirPaths::in_dir(Path::new(DATA), wal_dir.map(Path::new));
         check::check(disk, &paths).unwrap();
     }
 
     #[test]
-    fn a_stop_at_any_call_leaves_a_whole_directory_or_none_and_the_next_attempt_succeeds() {
+    fn restore_is_atomic_and_retryable_after_any_crash() {
         let plan = plan(None);
         let mut call = 0;
         loop {
@@ -491,7 +505,7 @@ mod tests {
                     let revision = rebuild_on(&found, &plan).unwrap();
                     assert_eq!(revision, Revision(1_021));
                 }
-                check_whole(&found, None);
+                check_complete(&found, None);
                 let names = found.list(Path::new("/")).unwrap();
                 assert_eq!(names, ["backup", "data", "db", "logs"], "call {call}");
             }
@@ -504,18 +518,18 @@ mod tests {
 
     /// For example, a mounted volume.
     #[test]
-    fn a_folder_that_is_there_is_filled_and_keeps_its_place() {
+    fn existing_empty_dir_is_filled_in_place() {
         for wal_dir in [None, Some(WAL)] {
             let plan = plan(wal_dir);
             let mut call = 0;
             loop {
                 call += 1;
                 let disk = disk_with_backup();
-                for folder in [DATA, "/data/lost+found", WAL] {
-                    disk.create_dir(Path::new(folder)).unwrap();
+                for dir in [DATA, "/data/lost+found", WAL] {
+                    disk.create_dir(Path::new(dir)).unwrap();
                 }
-                for folder in ["/", DATA, "/logs"] {
-                    disk.sync_dir(Path::new(folder)).unwrap();
+                for dir in ["/", DATA, "/logs"] {
+                    disk.sync_dir(Path::new(dir)).unwrap();
                 }
                 disk.stop_at(disk.calls() + call);
                 let done = rebuild_on(&disk, &plan).is_ok();
@@ -529,12 +543,12 @@ mod tests {
                             .iter()
                             .any(|name| name.ends_with(".wal"));
                     match (has("/data/member"), has_log) {
-                        (true, true) => check_whole(&found, wal_dir),
+                        (true, true) => check_complete(&found, wal_dir),
                         (true, false) => assert!(!done, "call {call}, {loss:?}"),
                         (false, _) => {
                             assert!(!done, "call {call}, {loss:?}");
                             rebuild_on(&found, &plan).unwrap();
-                            check_whole(&found, wal_dir);
+                            check_complete(&found, wal_dir);
                         }
                     }
                     if has("/data/member") && has_log && done {
@@ -552,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn with_its_log_elsewhere_both_are_whole_or_missing() {
+    fn separate_wal_dir_never_appears_before_data_dir() {
         let plan = plan(Some(WAL));
         let mut call = 0;
         loop {
@@ -564,7 +578,7 @@ mod tests {
                 let found = disk.crash(loss);
                 let exists = |path: &str| found.exists(Path::new(path)).unwrap();
                 match (exists(DATA), exists(WAL)) {
-                    (true, true) => check_whole(&found, Some(WAL)),
+                    (true, true) => check_complete(&found, Some(WAL)),
                     (false, false) => drop(rebuild_on(&found, &plan).unwrap()),
                     // The log never comes first: a server would start empty with it.
                     (data, _) => assert!(data && !done, "call {call}, {loss:?}"),
@@ -577,10 +591,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_leaves_nothing() {
+    fn damaged_backup_is_rejected_without_writes() {
         let check = |damage: &dyn Fn(&dyn File, u64), expected: &str| {
             let disk = disk_with_backup();
-            let file = disk.open(Path::new(BACKUP), Open::Write).unwrap();
+            let file = disk.open(Path::new(BACKUP), OpenMode::Write).unwrap();
             damage(&*file, file.size().unwrap());
             drop(file);
             let calls = disk.calls();
@@ -602,18 +616,18 @@ mod tests {
     }
 
     #[test]
-    fn without_the_hash_the_pages_must_do() {
+    fn skip_hash_check_still_verifies_pages() {
         let check = |size: u64, expected: Option<&str>| {
             let disk = disk_with_backup();
-            let file = disk.open(Path::new(BACKUP), Open::Write).unwrap();
+            let file = disk.open(Path::new(BACKUP), OpenMode::Write).unwrap();
             let whole = file.size().unwrap();
             file.set_size(whole.min(size)).unwrap();
-            let plan = Plan {
+            let plan = RestorePlan {
                 hash_check: HashCheck::Skipped,
                 ..plan(None)
             };
             match (rebuild_on(&disk, &plan), expected) {
-                (Ok(_), None) => check_whole(&disk, None),
+                (Ok(_), None) => check_complete(&disk, None),
                 (Err(failure), Some(expected)) => {
                     let text = failure.to_string();
                     assert!(text.starts_with(expected), "{text}");
@@ -631,7 +645,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_over() {
+    fn non_empty_data_dir_is_not_overwritten() {
         let disk = disk_with_backup();
         disk.create_dir(Path::new(DATA)).unwrap();
         rebuild_on(&disk, &plan(None)).unwrap();

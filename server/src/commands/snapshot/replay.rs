@@ -7,17 +7,17 @@ use serde_json::json;
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 
-use super::file::NewSnapshot;
-use super::log::{Replay, Sources, Working};
+use super::file::SnapshotWriter;
+use super::log::{Replay, ReplaySources, ScratchDatabase};
 use super::save;
 use crate::commands::written::TextOrJson;
-use crate::commands::{Failure, moment};
+use crate::commands::{CommandError, moment};
 
 /// Apply the entries of a log archive to a backup, up to a time, and save the result as another backup.
 #[derive(clap::Args)]
 pub(super) struct Arguments {
     #[command(flatten)]
-    sources: Sources,
+    sources: ReplaySources,
     /// Target time, such as "2 hours ago" or "2026-12-20 14:03:10 UTC"; changes made before this second are included.
     /// Use "latest" for the whole log.
     #[arg(long, value_name = "TIME")]
@@ -30,19 +30,19 @@ pub(super) struct Arguments {
     write_out: TextOrJson,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let until = match arguments.until.as_str() {
         "latest" => None,
         time => Some(moment::parse("until", time)?.cast_unsigned()),
     };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let new = NewSnapshot::create(&arguments.output)?;
-    let working = Working::beside(&arguments.output)?;
+    let new = SnapshotWriter::create(&arguments.output)?;
+    let working = ScratchDatabase::beside(&arguments.output)?;
     let (mut replay, archive) = Replay::open(&disk, &arguments.sources, &working)?;
-    let cut = until.map_or_else(|| archive.end(), |second| archive.cut_at(second))?;
+    let cut = until.map_or_else(|| archive.end(), |second| archive.end_at(second))?;
     replay.run(&archive, cut, |_, _| ())?;
     let Replay {
-        applying,
+        apply_loop: applying,
         store,
         entries,
         second,
@@ -59,19 +59,19 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
             "{} is as of revision {revision}, after {entries} entries of the log{}\n",
             arguments.output.display(),
             match (second, next) {
-                (Some(second), None) => format!(", which ends at {}", moment::shown(second)),
+                (Some(second), None) => format!(", which ends at {}", moment::format_utc(second)),
                 _ => String::new(),
             }
         ),
         TextOrJson::Json => {
-            let told = json!({
+            let summary = json!({
                 "revision": revision,
                 "index": index,
                 "entries": entries,
                 "last": second,
                 "next": next,
             });
-            format!("{told}\n")
+            format!("{summary}\n")
         }
     })
 }

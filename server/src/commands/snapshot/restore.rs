@@ -8,11 +8,11 @@ use state_machine::{MemberId, NewCluster};
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 
-use super::rebuild::{Bump, HashCheck, Plan, rebuild};
-use crate::bootstrap::{AskError, first_members, own_member};
-use crate::commands::Failure;
+use super::rebuild::{HashCheck, RestorePlan, RevisionBump, rebuild};
+use crate::bootstrap::{QueryError, first_members, own_member};
+use crate::commands::CommandError;
 use crate::config::{InitialMember, PeerUrl};
-use crate::identity::{Identity, cluster_id};
+use crate::identity::{NodeIdentity, cluster_id};
 
 /// Restore a backup to the data directory of a member of a new cluster. Run it once for each member, with the same
 /// backup, --initial-cluster and --initial-cluster-token. If it fails, no partial directory remains.
@@ -57,7 +57,7 @@ pub(super) struct Arguments {
     initial_memory_map_size: Option<u64>,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let plan = plan(arguments)?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let revision = rebuild(&disk, &plan)?;
@@ -69,47 +69,47 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
     ))
 }
 
-fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, AskError> {
+fn resolve_host(host: &str, port: u16) -> Result<Vec<SocketAddr>, QueryError> {
     let found = (host, port).to_socket_addrs();
-    found.map(Iterator::collect).map_err(|error| AskError {
-        asked: host.to_owned(),
-        what: error.to_string(),
+    found.map(Iterator::collect).map_err(|error| QueryError {
+        target: host.to_owned(),
+        reason: error.to_string(),
     })
 }
 
 /// Validates the arguments.
-fn plan(arguments: &Arguments) -> Result<Plan, Failure> {
+fn plan(arguments: &Arguments) -> Result<RestorePlan, CommandError> {
     let flag = |name: &str, text: &str, reason: &dyn std::fmt::Display| {
-        Failure::of_request(format!("--{name}={text}: {reason}"))
+        CommandError::usage(format!("--{name}={text}: {reason}"))
     };
     let text = &arguments.initial_cluster;
-    let listed = InitialMember::list(text);
+    let listed = InitialMember::parse_list(text);
     let listed = listed.map_err(|reason| flag("initial-cluster", text, &reason))?;
     let text = &arguments.initial_advertise_peer_urls;
     let advertised: Result<Vec<PeerUrl>, _> = text.split(',').map(PeerUrl::to_advertise).collect();
     let advertised =
         advertised.map_err(|reason| flag("initial-advertise-peer-urls", text, &reason))?;
-    let own = own_member(&arguments.name, &advertised, &listed, &addresses);
-    let own = own.map_err(Failure::of_request)?;
+    let own = own_member(&arguments.name, &advertised, &listed, &resolve_host);
+    let own = own.map_err(CommandError::usage)?;
 
     let members = first_members(&listed, &arguments.initial_cluster_token);
     let ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();
-    let identity = Identity {
+    let identity = NodeIdentity {
         cluster: cluster_id(&ids),
         member: ids[own],
     };
     let bump = match (arguments.bump_revision, arguments.mark_compacted) {
         (0, false) => None,
-        (amount, true) if amount > 0 => Some(Bump { amount }),
+        (amount, true) if amount > 0 => Some(RevisionBump { amount }),
         _ => {
             let text = "--bump-revision and --mark-compacted must be used together: the history \
                         below a raised revision has a gap that clients must not read across; set \
                         both or neither";
-            return Err(Failure::of_request(text));
+            return Err(CommandError::usage(text));
         }
     };
     let default_dir = || PathBuf::from(format!("{}.etcd", arguments.name));
-    Ok(Plan {
+    Ok(RestorePlan {
         snapshot: arguments.file.clone(),
         hash_check: match arguments.skip_hash_check {
             true => HashCheck::Skipped,

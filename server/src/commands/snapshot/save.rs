@@ -4,16 +4,16 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 use storage::disk::real::RealDisk;
-use storage::{Committed, Copy, read_only};
+use storage::{BackupReader, Committed, open_read_only};
 
 use super::fetch;
-use super::file::{NewSnapshot, is_standard_output};
-use crate::commands::Failure;
+use super::file::{SnapshotWriter, is_standard_output};
+use crate::commands::CommandError;
 use crate::commands::client::ClientArguments;
-use crate::data_dir::Paths;
+use crate::data_dir::DataDirPaths;
 
 /// Bytes per read from a database.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Save a backup of one member. It is written to FILE.part (mode 0600), verified with its SHA-256, synced and renamed,
 /// so that FILE is never incomplete. A pipe or device, such as /dev/stdout, is written directly.
@@ -30,10 +30,10 @@ pub(super) struct Arguments {
     data_dir: Option<PathBuf>,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let target = &arguments.file;
-    let is_printed = is_standard_output(target);
-    let new = NewSnapshot::create(target)?;
+    let is_stdout = is_standard_output(target);
+    let new = SnapshotWriter::create(target)?;
     let version = match &arguments.data_dir {
         Some(data_dir) => {
             copy(data_dir, new)?;
@@ -41,7 +41,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
         }
         None => fetch::fetch(&arguments.client, new)?,
     };
-    if is_printed {
+    if is_stdout {
         return Ok(String::new());
     }
     let mut text = format!("Snapshot saved at {}\n", target.display());
@@ -52,24 +52,24 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
 }
 
 /// Copies the newest state of a stopped member's database.
-fn copy(data_dir: &Path, new: NewSnapshot) -> Result<(), Failure> {
-    let path = Paths::in_dir(data_dir, None).db;
-    let (committed, _lock) = read_only(&RealDisk, &path)?;
+fn copy(data_dir: &Path, new: SnapshotWriter) -> Result<(), CommandError> {
+    let path = DataDirPaths::in_dir(data_dir, None).db;
+    let (committed, _lock) = open_read_only(&RealDisk, &path)?;
     storage::check(&committed)?;
     write(&committed, new)
 }
 
 /// Writes a database as a backup.
-pub(super) fn write(committed: &Committed, mut new: NewSnapshot) -> Result<(), Failure> {
+pub(super) fn write(committed: &Committed, mut new: SnapshotWriter) -> Result<(), CommandError> {
     let mut hash = Sha256::new();
-    let mut copy = Copy::of(committed)?;
+    let mut copy = BackupReader::new(committed)?;
     loop {
-        let piece = copy.read(PIECE_BYTES)?;
-        if piece.is_empty() {
+        let chunk = copy.read(CHUNK_BYTES)?;
+        if chunk.is_empty() {
             break;
         }
-        hash.update(&piece);
-        new.write(&piece)?;
+        hash.update(&chunk);
+        new.write(&chunk)?;
     }
     new.write(&hash.finalize())?;
     new.finish().map(drop)

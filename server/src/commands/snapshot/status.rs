@@ -6,11 +6,11 @@ use mvcc::Revision;
 use state_machine::schema;
 use storage::disk::Disk;
 use storage::disk::real::RealDisk;
-use storage::{Committed, read_only};
+use storage::{Committed, open_read_only};
 
 use super::file::{ADVICE, SnapshotFile};
-use crate::commands::Failure;
-use crate::commands::written::{self, Column, Form, Value};
+use crate::commands::CommandError;
+use crate::commands::written::{self, Column, ColumnValue, OutputFormat};
 
 /// Show the hash, revision, number of keys and size of a backup or database file. As in etcdutl 3.5, all buckets are
 /// hashed and counted. The storage version follows if the file has one, which is from level 3.6 on. A truncated or
@@ -21,17 +21,20 @@ pub(super) struct Arguments {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Form::Simple, value_name = "FORM")]
-    write_out: Form,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Simple, value_name = "FORM")]
+    write_out: OutputFormat,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<String, Failure> {
-    let status = Status::of(&RealDisk, &arguments.file)?;
-    Ok(written::write(arguments.write_out, &status.columns()))
+pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
+    let status = SnapshotStatus::from_file(&RealDisk, &arguments.file)?;
+    Ok(written::format_columns(
+        arguments.write_out,
+        &status.columns(),
+    ))
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Status {
+struct SnapshotStatus {
     hash: u32,
     revision: Revision,
     keys: i64,
@@ -39,19 +42,20 @@ struct Status {
     version: Option<String>,
 }
 
-impl Status {
-    fn of(disk: &dyn Disk, path: &Path) -> Result<Status, Failure> {
+impl SnapshotStatus {
+    fn from_file(disk: &dyn Disk, path: &Path) -> Result<SnapshotStatus, CommandError> {
         let file = SnapshotFile::open(disk, path)?;
         if file.has_hash() {
             file.check_hash()?;
         }
-        let (committed, _lock) =
-            read_only(disk, path).map_err(|fault| Failure::from(fault).with_advice(ADVICE))?;
-        storage::check(&committed).map_err(|fault| Failure::from(fault).with_advice(ADVICE))?;
-        Status::read(&committed)
+        let (committed, _lock) = open_read_only(disk, path)
+            .map_err(|error| CommandError::from(error).with_advice(ADVICE))?;
+        storage::check(&committed)
+            .map_err(|error| CommandError::from(error).with_advice(ADVICE))?;
+        SnapshotStatus::read(&committed)
     }
 
-    fn read(committed: &Committed) -> Result<Status, Failure> {
+    fn read(committed: &Committed) -> Result<SnapshotStatus, CommandError> {
         let (mut hash, mut keys) = (0, 0);
         for name in committed.bucket_names()? {
             hash = crc32c::crc32c_append(hash, &name);
@@ -72,9 +76,9 @@ impl Status {
             Some(meta) => meta.get(schema::STORAGE_VERSION)?,
             None => None,
         };
-        Ok(Status {
+        Ok(SnapshotStatus {
             hash,
-            revision: mvcc::last_recorded(committed)?,
+            revision: mvcc::last_record_revision(committed)?,
             keys,
             bytes: committed.size(),
             version: version.map(|text| String::from_utf8_lossy(&text).into_owned()),
@@ -89,18 +93,28 @@ impl Status {
             value,
         };
         let mut columns = vec![
-            column("hash", "hash", "Hash", Value::Hash(self.hash)),
+            column("hash", "hash", "Hash", ColumnValue::Hash(self.hash)),
             column(
                 "revision",
                 "revision",
                 "Revision",
-                Value::Number(self.revision.0),
+                ColumnValue::Number(self.revision.0),
             ),
-            column("total keys", "totalKey", "Keys", Value::Number(self.keys)),
-            column("total size", "totalSize", "Size", Value::Bytes(self.bytes)),
+            column(
+                "total keys",
+                "totalKey",
+                "Keys",
+                ColumnValue::Number(self.keys),
+            ),
+            column(
+                "total size",
+                "totalSize",
+                "Size",
+                ColumnValue::Bytes(self.bytes),
+            ),
         ];
         if let Some(version) = &self.version {
-            let version = Value::Text(version.clone());
+            let version = ColumnValue::Text(version.clone());
             columns.push(column("version", "version", "Version", version));
         }
         columns

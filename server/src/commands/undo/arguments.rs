@@ -3,7 +3,7 @@
 use clap::{ArgGroup, Parser, value_parser};
 
 use crate::commands::client::ClientArguments;
-use crate::commands::keys::Keys;
+use crate::commands::keys::KeySelector;
 use crate::commands::moment;
 use crate::commands::written::TextOrJson;
 
@@ -56,8 +56,8 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
-    pub(super) fn keys(&self) -> Keys {
-        Keys::new(&self.name, self.prefix)
+    pub(super) fn keys(&self) -> KeySelector {
+        KeySelector::new(&self.name, self.prefix)
     }
 
     pub(super) fn excludes(&self, key: &[u8]) -> bool {
@@ -88,7 +88,7 @@ impl Arguments {
         if self.write_out == TextOrJson::Json {
             words.push("-w json".to_owned());
         }
-        let (key, flags) = (quoted(&self.name), words.join(" "));
+        let (key, flags) = (shell_quote(&self.name), words.join(" "));
         if self.name.starts_with('-') {
             format!("holdfast undo {flags} {pin} -- {key}")
         } else {
@@ -99,11 +99,11 @@ impl Arguments {
 
 fn flag(name: &str, value: &str) -> String {
     let separator = if value.starts_with('-') { '=' } else { ' ' };
-    format!("--{name}{separator}{}", quoted(value))
+    format!("--{name}{separator}{}", shell_quote(value))
 }
 
 /// Quotes `word` for a POSIX shell.
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/.,:_-@+".contains(letter);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()

@@ -13,10 +13,10 @@ use tonic::Status;
 
 use super::plan::{Plan, State, Step};
 use super::session::Session;
-use crate::commands::Failure;
+use crate::commands::CommandError;
 use crate::commands::client::Connection;
-use crate::commands::keys::{self, Keys, display};
-use crate::console::complain;
+use crate::commands::keys::{self, KeySelector, display};
+use crate::console::print_error;
 
 /// Keys and bytes per transaction, below etcd's default limits. The quota must have capacity for one extra batch.
 pub(super) const BATCH_KEYS_MAX: usize = 100;
@@ -25,7 +25,7 @@ pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
 const PROGRESS_KEYS_MIN: usize = 1_000;
 
 /// Executes the pending steps and records their states, also if it fails half way.
-pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<(), CommandError> {
     let steps = plan.steps.iter_mut();
     let mut steps: Vec<&mut Step> = steps.filter(|step| step.state == State::Pending).collect();
     let total = steps.len();
@@ -34,10 +34,10 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<()
     let mut window = keys_max;
     let (mut finished, mut reported) = (0, 0);
     while finished < total {
-        let count = fitting(&steps[finished..], window.min(keys_max), bytes_max);
+        let count = batch_len(&steps[finished..], window.min(keys_max), bytes_max);
         let batch = &mut steps[finished..finished + count];
         let outcome = commit(session, txn(batch)).await;
-        let outcome = outcome.map_err(|status| session.refused("write the keys", &status))?;
+        let outcome = outcome.map_err(|status| session.call_failure("write the keys", &status))?;
         let state = match (outcome, &*batch) {
             (Outcome::Applied, _) => State::Done,
             (Outcome::Conflict, [step]) => {
@@ -47,7 +47,7 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<()
             (Outcome::TooLarge, [step]) => put_large(session, step).await?,
             (Outcome::TooManyOperations, [_]) => {
                 let text = "the server allows no transactions; raise its --max-txn-ops";
-                return Err(Failure::of_surroundings(text));
+                return Err(CommandError::environment(text));
             }
             (outcome, batch) => {
                 match outcome {
@@ -66,7 +66,7 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<()
         window = keys_max.min(window * 2);
         finished += count;
         if finished - reported >= PROGRESS_KEYS_MIN.max(total / 20) {
-            complain(&format!("progress: {finished} of {total} keys"));
+            print_error(&format!("progress: {finished} of {total} keys"));
             reported = finished;
         }
     }
@@ -74,7 +74,7 @@ pub(super) async fn run(session: &mut Session<'_>, plan: &mut Plan) -> Result<()
 }
 
 /// How many of the first steps fit into a batch; at least one.
-fn fitting(steps: &[&mut Step], keys_max: usize, bytes_max: usize) -> usize {
+fn batch_len(steps: &[&mut Step], keys_max: usize, bytes_max: usize) -> usize {
     let mut bytes = 0;
     let fitting = steps.iter().take(keys_max).take_while(|step| {
         bytes += step.bytes();
@@ -121,23 +121,23 @@ async fn commit(session: &mut Session<'_>, txn: TxnRequest) -> Result<Outcome, S
 
 /// Writes a value that fits into a put, but not into a transaction. A put is unconditional, so the key is read before
 /// and after; a concurrent write by another client is restored.
-async fn put_large(session: &mut Session<'_>, step: &Step) -> Result<State, Failure> {
-    let Some(wanted) = &step.wanted else {
+async fn put_large(session: &mut Session<'_>, step: &Step) -> Result<State, CommandError> {
+    let Some(desired) = &step.desired else {
         return Ok(State::TooLarge);
     };
     let written = session.call(async |connection| {
-        let (current, _) = keys::read(connection, &Keys::single(&step.key), 0).await?;
+        let (current, _) = keys::read(connection, &KeySelector::single(&step.key), 0).await?;
         if !step.is_unchanged(current.first()) {
             return Ok(Err(step.state_after_write(current.first())));
         }
-        put(connection, wanted).await.map(Ok)
+        put(connection, desired).await.map(Ok)
     });
     let revision = match written.await.map_err(outcome_of) {
         Ok(Ok(revision)) => revision,
         Ok(Err(state)) => return Ok(state),
         Err(Ok(Outcome::LeaseNotFound)) => return Ok(State::LeaseLost),
         Err(Ok(_)) => return Ok(State::TooLarge),
-        Err(Err(status)) => return Err(session.refused("write the keys", &status)),
+        Err(Err(status)) => return Err(session.call_failure("write the keys", &status)),
     };
     let replaced = get(session, &step.key, revision - 1).await?;
     if step.is_unchanged(replaced.as_ref()) {
@@ -145,13 +145,13 @@ async fn put_large(session: &mut Session<'_>, step: &Step) -> Result<State, Fail
     }
     let mut rollback = Step {
         key: step.key.clone(),
-        seen: revision,
-        wanted: replaced,
+        observed_revision: revision,
+        desired: replaced,
         state: State::Pending,
     };
     match commit(session, txn(&[&mut rollback])).await {
-        Ok(Outcome::Applied | Outcome::Conflict) => Ok(State::Busy),
-        _ => Err(Failure::of_surroundings(format!(
+        Ok(Outcome::Applied | Outcome::Conflict) => Ok(State::Conflict),
+        _ => Err(CommandError::environment(format!(
             "{} is too large for a transaction, and undo has overwritten a concurrent write; that value is in \
              revision {}",
             display::key(&step.key),
@@ -172,9 +172,9 @@ async fn get(
     session: &mut Session<'_>,
     key: &[u8],
     revision: i64,
-) -> Result<Option<KeyValue>, Failure> {
-    let read = session.read(&Keys::single(key), revision).await;
-    let (mut pairs, _) = read.map_err(|status| session.refused("read a key", &status))?;
+) -> Result<Option<KeyValue>, CommandError> {
+    let read = session.read(&KeySelector::single(key), revision).await;
+    let (mut pairs, _) = read.map_err(|status| session.call_failure("read a key", &status))?;
     Ok(pairs.pop())
 }
 
@@ -192,11 +192,11 @@ fn txn(steps: &[&mut Step]) -> TxnRequest {
         key: step.key.clone(),
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(step.seen)),
+        target_union: Some(TargetUnion::ModRevision(step.observed_revision)),
         range_end: Bytes::new(),
     });
     let operations = steps.iter().map(|step| RequestOp {
-        request: Some(match &step.wanted {
+        request: Some(match &step.desired {
             Some(pair) => Operation::RequestPut(put_request(pair)),
             None => Operation::RequestDeleteRange(DeleteRangeRequest {
                 key: step.key.clone(),

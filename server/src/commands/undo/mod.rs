@@ -20,11 +20,11 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::mvccpb::KeyValue;
 
 use super::client::block_on;
-use super::keys::{self, Keys, changes, display};
+use super::keys::{self, KeySelector, changes, display};
 use super::snapshot::SnapshotKeys;
-use super::written::{TextOrJson, counted};
-use super::{Ended, Failure, parse};
-use crate::console::{complain, print};
+use super::written::{TextOrJson, pluralize};
+use super::{CommandError, ToolExit, parse};
+use crate::console::{print, print_error};
 use arguments::Arguments;
 use plan::{Plan, State};
 use report::Report;
@@ -40,7 +40,7 @@ struct Target {
 }
 
 impl Target {
-    async fn resolve(arguments: &Arguments) -> Result<Target, Failure> {
+    async fn resolve(arguments: &Arguments) -> Result<Target, CommandError> {
         if let Some(path) = &arguments.from_snapshot {
             let snapshot = SnapshotKeys::open(path.as_ref())?;
             return Ok(Target {
@@ -50,7 +50,8 @@ impl Target {
             });
         }
         let (time, revision) = (arguments.to.as_deref(), arguments.to_revision);
-        let (revision, second) = keys::resolve(&arguments.client, "to", time, revision).await?;
+        let (revision, second) =
+            keys::resolve_revision(&arguments.client, "to", time, revision).await?;
         Ok(Target {
             revision,
             second,
@@ -58,7 +59,11 @@ impl Target {
         })
     }
 
-    async fn read(&self, session: &mut Session<'_>, keys: &Keys) -> Result<Vec<KeyValue>, Failure> {
+    async fn read(
+        &self,
+        session: &mut Session<'_>,
+        keys: &KeySelector,
+    ) -> Result<Vec<KeyValue>, CommandError> {
         if let Some(snapshot) = &self.snapshot {
             return snapshot.read(keys.range());
         }
@@ -66,25 +71,25 @@ impl Target {
         let advice =
             "with a log archive, use `provision backup undo`; with a backup, use --from-snapshot";
         read.map(|(pairs, _)| pairs).map_err(|status| {
-            keys::refused_past(&session.connection, self.revision, &status, advice)
+            keys::past_read_error(&session.connection, self.revision, &status, advice)
         })
     }
 }
 
-pub(super) fn run(arguments: &[OsString]) -> Result<String, Ended> {
+pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
     let arguments: Arguments = parse("holdfast undo", arguments)?;
     block_on(undo(&arguments))?;
     Ok(String::new())
 }
 
-async fn undo(arguments: &Arguments) -> Result<(), Failure> {
+async fn undo(arguments: &Arguments) -> Result<(), CommandError> {
     let target = Target::resolve(arguments).await?;
     let mut session = Session::connect(&arguments.client).await?;
     let mut plan = make_plan(&mut session, arguments, &target).await?;
     let report = Report::new(arguments, &target, plan.revision);
     let is_text = arguments.write_out == TextOrJson::Simple;
     if is_text {
-        show(&report.plan(&plan))?;
+        print_now(&report.plan(&plan))?;
     }
     let mut is_executed = false;
     let result = async {
@@ -99,21 +104,21 @@ async fn undo(arguments: &Arguments) -> Result<(), Failure> {
         }
         is_executed = true;
         let result = execute::run(&mut session, &mut plan).await;
-        result.map_err(|failure| failure.with_advice(&report.how_to_resume()))
+        result.map_err(|failure| failure.with_advice(&report.resume_hint()))
     };
     let result = result.await;
     if !is_text {
-        show(&report.json(&plan, is_executed, result.as_ref().err()))?;
+        print_now(&report.json(&plan, is_executed, result.as_ref().err()))?;
     } else if is_executed {
-        show(&report.result(&plan))?;
+        print_now(&report.result(&plan))?;
     } else if result.is_ok() && plan.count(State::Pending) > 0 {
-        show(&report.how_to_execute())?;
+        print_now(&report.execute_hint())?;
     }
     result?;
     match plan.failed().count() {
-        failed @ 1.. if is_executed => Err(Failure::of_surroundings(format!(
+        failed @ 1.. if is_executed => Err(CommandError::environment(format!(
             "{} could not be undone; make a new plan to see what still differs",
-            counted(failed, "key")
+            pluralize(failed, "key")
         ))),
         _ => Ok(()),
     }
@@ -123,43 +128,43 @@ async fn make_plan(
     session: &mut Session<'_>,
     arguments: &Arguments,
     target: &Target,
-) -> Result<Plan, Failure> {
+) -> Result<Plan, CommandError> {
     let keys = arguments.keys();
     let pinned = arguments.plan_revision.unwrap_or(0);
     if target.snapshot.is_none() && (1..target.revision).contains(&pinned) {
-        return Err(Failure::of_request(format!(
+        return Err(CommandError::usage(format!(
             "--plan-revision {pinned} is before revision {}, to which undo would go back",
             target.revision
         )));
     }
-    let wanted = target.read(session, &keys).await?;
-    let (seen, revision) = session.read(&keys, pinned).await.map_err(|status| {
+    let desired = target.read(session, &keys).await?;
+    let (observed, revision) = session.read(&keys, pinned).await.map_err(|status| {
         let advice = "make a new plan, without --plan-revision";
-        keys::refused_past(&session.connection, pinned, &status, advice)
+        keys::past_read_error(&session.connection, pinned, &status, advice)
     })?;
-    let is_unknown = wanted.is_empty() && seen.is_empty();
-    let mut plan = Plan::new(wanted, seen, revision, arguments);
+    let is_unknown = desired.is_empty() && observed.is_empty();
+    let mut plan = Plan::new(desired, observed, revision, arguments);
     if plan.steps.is_empty() && !arguments.prefix {
-        let below = count_below(session, arguments, target, revision).await;
+        let below = count_under_prefix(session, arguments, target, revision).await;
         let text = format!(
             "{} with the prefix {} changed; add --prefix to undo that",
-            counted(below, "key"),
+            pluralize(below, "key"),
             display::key(arguments.name.as_bytes())
         );
         match below {
             0 => {}
-            _ if is_unknown => return Err(Failure::of_request(text)),
-            _ => complain(&format!("note: {text}")),
+            _ if is_unknown => return Err(CommandError::usage(text)),
+            _ => print_error(&format!("note: {text}")),
         }
     }
     for lease in plan.leases() {
-        if !is_alive(session, lease).await? {
+        if !is_lease_alive(session, lease).await? {
             plan.skip_lease(lease);
         }
     }
     if !plan.steps.is_empty() {
         let revisions = target.revision + 1..=revision;
-        plan.last_changes = changes::last_in(&session.connection, &keys, revisions).await?;
+        plan.last_changes = changes::last_changes_in(&session.connection, &keys, revisions).await?;
     }
     if pinned != 0 {
         recheck(session, arguments, &mut plan).await?;
@@ -168,28 +173,30 @@ async fn make_plan(
 }
 
 /// The number of keys that --prefix would add to the plan; 0 if the user may not read them.
-async fn count_below(
+async fn count_under_prefix(
     session: &mut Session<'_>,
     arguments: &Arguments,
     target: &Target,
     revision: i64,
 ) -> usize {
-    let keys = Keys::new(&arguments.name, true);
-    let wanted = target.read(session, &keys).await;
-    match (wanted, session.read(&keys, revision).await) {
-        (Ok(wanted), Ok((seen, _))) => Plan::new(wanted, seen, revision, arguments).steps.len(),
+    let keys = KeySelector::new(&arguments.name, true);
+    let desired = target.read(session, &keys).await;
+    match (desired, session.read(&keys, revision).await) {
+        (Ok(desired), Ok((observed, _))) => Plan::new(desired, observed, revision, arguments)
+            .steps
+            .len(),
         _ => 0,
     }
 }
 
-async fn is_alive(session: &mut Session<'_>, id: i64) -> Result<bool, Failure> {
+async fn is_lease_alive(session: &mut Session<'_>, id: i64) -> Result<bool, CommandError> {
     let response = session.call(async |connection| {
         let request = connection.request(LeaseTimeToLiveRequest { id, keys: false });
         let mut client = LeaseClient::new(connection.channel.clone());
         client.lease_time_to_live(request).await
     });
     let response = response.await;
-    let response = response.map_err(|status| session.refused("look up a lease", &status))?;
+    let response = response.map_err(|status| session.call_failure("look up a lease", &status))?;
     Ok(response.into_inner().ttl > 0)
 }
 
@@ -198,34 +205,36 @@ async fn recheck(
     session: &mut Session<'_>,
     arguments: &Arguments,
     plan: &mut Plan,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     let keys = arguments.keys();
     let read = session.read(&keys, 0).await;
-    let (current, revision) = read.map_err(|status| session.refused("read the keys", &status))?;
+    let (current, revision) =
+        read.map_err(|status| session.call_failure("read the keys", &status))?;
     // Only the history shows a key that was created and deleted again.
-    let written = changes::last_in(&session.connection, &keys, plan.revision + 1..=revision);
+    let written =
+        changes::last_changes_in(&session.connection, &keys, plan.revision + 1..=revision);
     let written: HashSet<_> = written.await?.into_keys().collect();
     plan.recheck(current, &written, arguments);
     Ok(())
 }
 
 /// Asks the user, if there is a terminal.
-fn confirm() -> Result<bool, Failure> {
+fn confirm() -> Result<bool, CommandError> {
     if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
         return Ok(false);
     }
-    show("Execute this plan? [y/N] ")?;
+    print_now("Execute this plan? [y/N] ")?;
     let mut line = String::new();
     let is_read = io::stdin().read_line(&mut line).is_ok();
     Ok(is_read && matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Prints at once: the plan must be visible before it is executed.
-fn show(text: &str) -> Result<(), Failure> {
+fn print_now(text: &str) -> Result<(), CommandError> {
     if print(text) == ExitCode::SUCCESS {
         Ok(())
     } else {
-        Err(Failure::of_surroundings(
+        Err(CommandError::environment(
             "stopped, because the output is lost",
         ))
     }

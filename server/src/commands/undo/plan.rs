@@ -7,7 +7,7 @@ use proto::holdfastpb::PastChange;
 use proto::mvccpb::KeyValue;
 
 use super::arguments::Arguments;
-use crate::commands::keys::paired;
+use crate::commands::keys::join_by_key;
 
 pub(super) struct Plan {
     /// The revision at which the keys were compared with the target.
@@ -26,9 +26,9 @@ pub(super) struct Plan {
 pub(super) struct Step {
     pub(super) key: Bytes,
     /// Its `mod_revision` at the plan revision; 0 if it did not exist.
-    pub(super) seen: i64,
+    pub(super) observed_revision: i64,
     /// `None` if the target does not have the key.
-    pub(super) wanted: Option<KeyValue>,
+    pub(super) desired: Option<KeyValue>,
     pub(super) state: State,
 }
 
@@ -42,7 +42,7 @@ pub(super) enum State {
     /// Skipped by the plan: without its lease the key would never expire.
     LeaseEnded,
     /// Not undone: the key was written after the plan revision.
-    Busy,
+    Conflict,
     /// Not undone: the lease ended after the plan was made.
     LeaseLost,
     /// Not undone: the value exceeds the server's request limit.
@@ -52,23 +52,23 @@ pub(super) enum State {
 impl Step {
     /// The size of the key and the value that the step writes.
     pub(super) fn bytes(&self) -> usize {
-        self.key.len() + self.wanted.as_ref().map_or(0, |pair| pair.value.len())
+        self.key.len() + self.desired.as_ref().map_or(0, |pair| pair.value.len())
     }
 
     pub(super) fn lease(&self) -> i64 {
-        self.wanted.as_ref().map_or(0, |pair| pair.lease)
+        self.desired.as_ref().map_or(0, |pair| pair.lease)
     }
 
     pub(super) fn is_unchanged(&self, current: Option<&KeyValue>) -> bool {
-        current.map_or(0, |pair| pair.mod_revision) == self.seen
+        current.map_or(0, |pair| pair.mod_revision) == self.observed_revision
     }
 
     /// The state of the step if the key was written after the plan revision, perhaps by an earlier attempt.
     pub(super) fn state_after_write(&self, current: Option<&KeyValue>) -> State {
-        if is_same(self.wanted.as_ref(), current) {
+        if is_same(self.desired.as_ref(), current) {
             State::Done
         } else {
-            State::Busy
+            State::Conflict
         }
     }
 }
@@ -80,25 +80,25 @@ fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
 impl Plan {
     /// Computes the steps from the keys `observed` at `revision` to the `desired` ones.
     pub(super) fn new(
-        wanted: Vec<KeyValue>,
-        seen: Vec<KeyValue>,
+        desired: Vec<KeyValue>,
+        observed: Vec<KeyValue>,
         revision: i64,
         arguments: &Arguments,
     ) -> Plan {
         let (mut steps, mut excluded) = (Vec::new(), 0);
-        for (key, (wanted, seen)) in paired(wanted, seen) {
-            if is_same(wanted.as_ref(), seen.as_ref()) {
+        for (key, (desired, seen)) in join_by_key(desired, observed) {
+            if is_same(desired.as_ref(), seen.as_ref()) {
                 continue;
             }
             if arguments.excludes(&key) {
                 excluded += 1;
                 continue;
             }
-            let is_leased = wanted.iter().chain(&seen).any(|pair| pair.lease != 0);
+            let is_leased = desired.iter().chain(&seen).any(|pair| pair.lease != 0);
             steps.push(Step {
                 key,
-                seen: seen.map_or(0, |pair| pair.mod_revision),
-                wanted,
+                observed_revision: seen.map_or(0, |pair| pair.mod_revision),
+                desired,
                 state: if is_leased && !arguments.include_leased {
                     State::Leased
                 } else {
@@ -123,7 +123,7 @@ impl Plan {
 
     /// The steps that were planned but could not be executed.
     pub(super) fn failed(&self) -> impl Iterator<Item = &Step> {
-        let states = [State::Busy, State::LeaseLost, State::TooLarge];
+        let states = [State::Conflict, State::LeaseLost, State::TooLarge];
         let steps = self.steps.iter();
         steps.filter(move |step| states.contains(&step.state))
     }

@@ -12,10 +12,10 @@ use proto::etcdserverpb::{MemberListRequest, StatusRequest, StatusResponse};
 use super::execute::{BATCH_BYTES_MAX, BATCH_KEYS_MAX};
 use super::plan::{Plan, Step};
 use super::session::Session;
-use crate::commands::Failure;
+use crate::commands::CommandError;
 use crate::commands::client::ClientArguments;
 use crate::commands::written::binary_size;
-use crate::console::complain;
+use crate::console::print_error;
 
 /// A member that is down must not block the undo.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,16 +27,16 @@ const RECORD_OVERHEAD: usize = 72;
 /// What the server adds to each put when it checks a request against the quota.
 const PUT_OVERHEAD: usize = 256;
 
-pub(super) async fn check(session: &mut Session<'_>, plan: &Plan) -> Result<(), Failure> {
+pub(super) async fn check(session: &mut Session<'_>, plan: &Plan) -> Result<(), CommandError> {
     // Like the server, never refuse deletions.
-    if plan.pending().all(|step| step.wanted.is_none()) {
+    if plan.pending().all(|step| step.desired.is_none()) {
         return Ok(());
     }
     let (growth, batch) = needed_bytes(&plan.pending().collect::<Vec<_>>());
     let needed = growth + batch;
     for (name, status) in statuses(session).await? {
         let Some(status) = status.filter(|status| status.db_size_quota != 0) else {
-            complain(&format!(
+            print_error(&format!(
                 "warning: member {name} did not report its quota; the undo needs about {} there",
                 binary_size(needed)
             ));
@@ -50,7 +50,7 @@ pub(super) async fn check(session: &mut Session<'_>, plan: &Plan) -> Result<(), 
         let [in_use, file] = [status.db_size_in_use, status.db_size].map(i64::cast_unsigned);
         let used = in_use.max(file.saturating_sub(growth));
         if used + needed >= quota {
-            return Err(Failure::of_surroundings(format!(
+            return Err(CommandError::environment(format!(
                 "the undo needs about {}, but member {name} already uses {} of its quota of {}; nothing was written; \
                  raise --quota-backend-bytes or undo fewer keys; do not compact, which removes the old values",
                 binary_size(needed),
@@ -86,14 +86,14 @@ fn stored_bytes(bytes: usize) -> usize {
 /// The name of each member, with its status if it responds at one of the endpoints or at its client URLs.
 async fn statuses(
     session: &mut Session<'_>,
-) -> Result<Vec<(String, Option<StatusResponse>)>, Failure> {
+) -> Result<Vec<(String, Option<StatusResponse>)>, CommandError> {
     let list = session.call(async |connection| {
         let request = connection.request(MemberListRequest::default());
         let mut client = ClusterClient::new(connection.channel.clone());
         client.member_list(request).await
     });
     let list = list.await;
-    let list = list.map_err(|status| session.refused("list the members", &status))?;
+    let list = list.map_err(|status| session.call_failure("list the members", &status))?;
     let members = list.into_inner().members;
     let client = session.client;
     let mut found = query(client, client.endpoints()).await;

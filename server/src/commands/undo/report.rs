@@ -10,8 +10,8 @@ use super::Target;
 use super::arguments::Arguments;
 use super::plan::{Plan, State, Step};
 use crate::commands::keys::{changes, display};
-use crate::commands::written::counted;
-use crate::commands::{Failure, moment};
+use crate::commands::written::pluralize;
+use crate::commands::{CommandError, moment};
 
 const WRITTEN_LATER: &str = "written after the plan";
 
@@ -41,7 +41,7 @@ impl<'a> Report<'a> {
 
     /// The target, one line for each key, and the totals.
     pub(super) fn plan(&self, plan: &Plan) -> String {
-        let time = self.target.second.map(moment::shown_with_age);
+        let time = self.target.second.map(moment::format_with_age);
         let mut text = format!(
             "Back to {}revision {}{}; planned at revision {}\n",
             time.map_or_else(String::new, |time| format!("{time}, ")),
@@ -82,14 +82,14 @@ impl<'a> Report<'a> {
         text + "\n"
     }
 
-    pub(super) fn how_to_execute(&self) -> String {
+    pub(super) fn execute_hint(&self) -> String {
         format!(
             "Nothing was written. To execute this plan, run:\n{}\n",
             self.command
         )
     }
 
-    pub(super) fn how_to_resume(&self) -> String {
+    pub(super) fn resume_hint(&self) -> String {
         format!("to continue, run:\n{}", self.command)
     }
 
@@ -107,19 +107,24 @@ impl<'a> Report<'a> {
             text,
             "Undone: {} of {}, back to revision {}",
             plan.count(State::Done),
-            counted(plan.steps.len(), "key"),
+            pluralize(plan.steps.len(), "key"),
             self.target.revision
         );
         text
     }
 
     /// Keys and values are in Base64, as in etcd's JSON.
-    pub(super) fn json(&self, plan: &Plan, is_executed: bool, error: Option<&Failure>) -> String {
+    pub(super) fn json(
+        &self,
+        plan: &Plan,
+        is_executed: bool,
+        error: Option<&CommandError>,
+    ) -> String {
         let keys = plan.steps.iter().map(|step| {
             json!({
                 "key": BASE64_STANDARD.encode(&step.key),
                 "action": action(step),
-                "value": step.wanted.as_ref().map(|pair| BASE64_STANDARD.encode(&pair.value)),
+                "value": step.desired.as_ref().map(|pair| BASE64_STANDARD.encode(&pair.value)),
                 "lease": step.lease(),
                 "state": describe(step.state).0,
             })
@@ -130,7 +135,7 @@ impl<'a> Report<'a> {
         };
         let later = plan.written_later.iter();
         let report = json!({
-            "time": self.target.second.map(moment::shown),
+            "time": self.target.second.map(moment::format_utc),
             "to_revision": self.target.revision,
             "plan_revision": plan.revision,
             "command": self.command,
@@ -159,23 +164,27 @@ fn line(plan: &Plan, step: &Step) -> String {
         state => return format!("skip     {key}  ({})\n", describe(state).1),
     }
     let mut text = format!("{:7}  {key}", action(step));
-    if let Some(pair) = &step.wanted {
+    if let Some(pair) = &step.desired {
         let _ = write!(text, "  {}", display::value(&pair.value));
     }
     if step.lease() != 0 {
         let _ = write!(text, "  (lease {:x})", step.lease());
     }
     let last = plan.last_changes.get(&step.key);
-    let about = last.map(|change| changes::about(change, " "));
+    let about = last.map(|change| changes::format_time_and_author(change, " "));
     if let Some(about) = about.filter(|about| !about.is_empty()) {
-        let verb = if step.seen == 0 { "deleted" } else { "written" };
+        let verb = if step.observed_revision == 0 {
+            "deleted"
+        } else {
+            "written"
+        };
         let _ = write!(text, "  ({verb}{about})");
     }
     text + "\n"
 }
 
 fn action(step: &Step) -> &'static str {
-    match (&step.wanted, step.seen) {
+    match (&step.desired, step.observed_revision) {
         (None, _) => "delete",
         (Some(_), 0) => "restore",
         (Some(_), _) => "change",
@@ -197,7 +206,7 @@ fn describe(state: State) -> (&'static str, &'static str) {
         State::Done => ("done", "done"),
         State::Leased => ("leased", "it had or has a lease"),
         State::LeaseEnded | State::LeaseLost => ("lease_ended", "its lease has ended"),
-        State::Busy => ("busy", WRITTEN_LATER),
+        State::Conflict => ("busy", WRITTEN_LATER),
         State::TooLarge => ("too_large", "larger than the server's --max-request-bytes"),
     }
 }

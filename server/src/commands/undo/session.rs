@@ -7,9 +7,9 @@ use proto::mvccpb::KeyValue;
 use tonic::{Code, Status};
 
 use crate::clock;
-use crate::commands::Failure;
+use crate::commands::CommandError;
 use crate::commands::client::{ClientArguments, Connection};
-use crate::commands::keys::{self, Keys};
+use crate::commands::keys::{self, KeySelector};
 
 /// How long a call is retried: enough for several elections.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) async fn connect(client: &'a ClientArguments) -> Result<Session<'a>, Failure> {
+    pub(super) async fn connect(client: &'a ClientArguments) -> Result<Session<'a>, CommandError> {
         Ok(Session {
             client,
             connection: client.connect_any().await?,
@@ -91,14 +91,14 @@ impl<'a> Session<'a> {
     /// All pairs at a revision, 0 for the newest; and that revision.
     pub(super) async fn read(
         &mut self,
-        keys: &Keys,
+        keys: &KeySelector,
         revision: i64,
     ) -> Result<(Vec<KeyValue>, i64), Status> {
         self.call(async |connection| keys::read(connection, keys, revision).await)
             .await
     }
 
-    pub(super) fn refused(&self, action: &str, status: &Status) -> Failure {
-        self.connection.refused(action, status)
+    pub(super) fn call_failure(&self, action: &str, status: &Status) -> CommandError {
+        self.connection.call_error(action, status)
     }
 }

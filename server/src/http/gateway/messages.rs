@@ -19,36 +19,36 @@ const VALUES_MAX: usize = 200_000;
 pub(super) fn method(service: &str, method: &str) -> MethodDescriptor {
     let call = calls::find(&format!("/{service}/{method}"));
     let call = call.expect("the caller knows the service");
-    call.description().clone()
+    call.descriptor().clone()
 }
 
 /// Converts the first JSON value in `json` to a framed message; also returns the number of bytes consumed. Returns
 /// `None` if the value is incomplete. If `is_eof` is set, no more data follows, and empty input is an empty message.
 pub(super) fn to_frame(
     json: &[u8],
-    is_all: bool,
-    kind: &MessageDescriptor,
+    is_eof: bool,
+    descriptor: &MessageDescriptor,
 ) -> Result<Option<(Bytes, usize)>, String> {
     let mut values =
         serde_json::Deserializer::from_slice(json).into_iter::<&serde_json::value::RawValue>();
     let value = match values.next() {
         Some(Ok(value)) => value.get(),
-        Some(Err(error)) if error.is_eof() && !is_all => return Ok(None),
+        Some(Err(error)) if error.is_eof() && !is_eof => return Ok(None),
         Some(Err(error)) => return Err(error.to_string()),
-        None if is_all => "{}",
+        None if is_eof => "{}",
         None => return Ok(None),
     };
     // A number may continue in the next bytes.
-    let taken = values.byte_offset();
-    if taken == json.len() && !is_all && !value.ends_with(['}', ']', '"']) {
+    let consumed = values.byte_offset();
+    if consumed == json.len() && !is_eof && !value.ends_with(['}', ']', '"']) {
         return Ok(None);
     }
-    if !has_few_values(value.as_bytes()) {
+    if !is_within_value_limit(value.as_bytes()) {
         return Err(format!("the request has more than {VALUES_MAX} values"));
     }
     let message = match value.trim() {
-        "null" => DynamicMessage::new(kind.clone()),
-        _ => parse(value, kind).map_err(|error| error.to_string())?,
+        "null" => DynamicMessage::new(descriptor.clone()),
+        _ => parse(value, descriptor).map_err(|error| error.to_string())?,
     };
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
@@ -57,20 +57,19 @@ pub(super) fn to_frame(
     message
         .encode(&mut frame)
         .expect("a BytesMut grows as needed");
-    Ok(Some((frame.freeze(), taken)))
+    Ok(Some((frame.freeze(), consumed)))
 }
 
 /// Parses a message. The rare notations of integers that only Go's parser accepts take a second attempt.
-fn parse(json: &str, kind: &MessageDescriptor) -> serde_json::Result<DynamicMessage> {
+fn parse(json: &str, descriptor: &MessageDescriptor) -> serde_json::Result<DynamicMessage> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut deserializer = serde_json::Deserializer::from_str(json);
-    DynamicMessage::deserialize_with_options(kind.clone(), &mut deserializer, &options).or_else(
-        |_| {
+    DynamicMessage::deserialize_with_options(descriptor.clone(), &mut deserializer, &options)
+        .or_else(|_| {
             let mut value = serde_json::from_str(json)?;
-            normalize_integers(&mut value, &Kind::Message(kind.clone()));
-            DynamicMessage::deserialize_with_options(kind.clone(), value, &options)
-        },
-    )
+            normalize_integers(&mut value, &Kind::Message(descriptor.clone()));
+            DynamicMessage::deserialize_with_options(descriptor.clone(), value, &options)
+        })
 }
 
 /// Rewrites integers such as `"6e1"`, and enum values such as `1.0`, without fraction and exponent.
@@ -91,9 +90,9 @@ fn normalize_integers(value: &mut Value, kind: &Kind) {
             }
             None
         }
-        (Value::Number(number), Kind::Enum(_)) => whole_number(&number.to_string()),
+        (Value::Number(number), Kind::Enum(_)) => exact_integer(&number.to_string()),
         (Value::String(text), Kind::Int32 | Kind::Int64 | Kind::Uint32 | Kind::Uint64) => {
-            whole_number(text)
+            exact_integer(text)
         }
         _ => None,
     };
@@ -103,7 +102,7 @@ fn normalize_integers(value: &mut Value, kind: &Kind) {
 }
 
 /// The value of a JSON number if it is an integer. It is exact: lease and member IDs do not fit an `f64`.
-fn whole_number(text: &str) -> Option<i128> {
+fn exact_integer(text: &str) -> Option<i128> {
     text.parse::<serde_json::Number>().ok()?;
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -120,14 +119,14 @@ fn whole_number(text: &str) -> Option<i128> {
 }
 
 /// Whether valid JSON has at most [`VALUES_MAX`] values, counted by the commas and brackets outside of strings.
-fn has_few_values(json: &[u8]) -> bool {
-    let (mut values, mut is_text, mut is_escaped) = (0, false, false);
+fn is_within_value_limit(json: &[u8]) -> bool {
+    let (mut values, mut in_string, mut is_escaped) = (0, false, false);
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = is_text,
-            b'"' => is_text = !is_text,
-            b',' | b'[' | b'{' if !is_text => values += 1,
+            b'\\' => is_escaped = in_string,
+            b'"' => in_string = !in_string,
+            b',' | b'[' | b'{' if !in_string => values += 1,
             _ => {}
         }
     }
@@ -136,9 +135,9 @@ fn has_few_values(json: &[u8]) -> bool {
 
 /// Splits a gRPC byte stream into messages.
 #[derive(Default)]
-pub(super) struct Frames(BytesMut);
+pub(super) struct FrameDecoder(BytesMut);
 
-impl Frames {
+impl FrameDecoder {
     pub(super) fn push(&mut self, data: &[u8]) {
         self.0.extend_from_slice(data);
     }
@@ -155,9 +154,9 @@ impl Frames {
 }
 
 /// Converts a message to JSON in the format of etcd's gateway.
-pub(super) fn to_json(message: Bytes, kind: &MessageDescriptor) -> Result<Vec<u8>, String> {
+pub(super) fn to_json(message: Bytes, descriptor: &MessageDescriptor) -> Result<Vec<u8>, String> {
     let message =
-        DynamicMessage::decode(kind.clone(), message).map_err(|error| error.to_string())?;
+        DynamicMessage::decode(descriptor.clone(), message).map_err(|error| error.to_string())?;
     let options = SerializeOptions::new()
         .use_proto_field_name(true)
         .stringify_64_bit_integers(true)
@@ -184,7 +183,7 @@ mod tests {
 
     /// [HT-2]
     #[test]
-    fn json_is_read_as_generously_as_etcd_reads_it() {
+    fn json_parsing_is_as_lenient_as_etcd() {
         let read = frame(r#"{"key":"Zm9v","value":"_-8","lease":"7","prev_kv":true,"x":[1]} {"#);
         let read = read.expect("good");
         assert_eq!(
@@ -210,13 +209,13 @@ mod tests {
 
     /// [X5]
     #[test]
-    fn a_request_of_very_many_values_is_refused_before_they_are_made() {
+    fn too_many_values_are_rejected_before_allocation() {
         let txn = method("etcdserverpb.KV", "Txn").input();
         let of = |count: usize| format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(count));
         to_frame(of(VALUES_MAX / 2 - 3).as_bytes(), true, &txn).expect("few enough");
         for many in [of(VALUES_MAX / 2), of(VALUES_MAX * 4)] {
-            let refused = to_frame(many.as_bytes(), true, &txn).expect_err("too many");
-            assert_eq!(refused, "the request has more than 200000 values");
+            let error = to_frame(many.as_bytes(), true, &txn).expect_err("too many");
+            assert_eq!(error, "the request has more than 200000 values");
         }
         let text = format!(r#"{{"name":"\"{}"}}"#, ",[{".repeat(VALUES_MAX));
         let lock = method("etcdserverpb.Auth", "UserGet").input();
@@ -224,12 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn values_are_cut_out_of_a_stream() {
+    fn stream_is_split_into_json_values() {
         let stream = br#"{"key":"YQ=="}{"key":"Yg=="}"#;
-        let (_, taken) = to_frame(stream, false, &put())
+        let (_, consumed) = to_frame(stream, false, &put())
             .expect("good")
             .expect("complete");
-        assert_eq!(taken, 14);
+        assert_eq!(consumed, 14);
         assert!(
             to_frame(&stream[..10], false, &put())
                 .expect("so far")
@@ -240,7 +239,7 @@ mod tests {
 
     /// [HT-1]
     #[test]
-    fn messages_are_written_as_etcd_writes_them() {
+    fn json_output_matches_etcd() {
         let response = proto::etcdserverpb::PutResponse {
             header: Some(proto::etcdserverpb::ResponseHeader {
                 cluster_id: 1 << 60,

@@ -25,21 +25,21 @@ use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::BoxError;
-use super::call::{self, CallBody, Source};
+use super::call::{self, BodySource, CallBody};
 use super::client_certificate::ClientCertificate;
-use super::pages::Pages;
+use super::pages::StatusProvider;
 use super::request_body::RequestBody;
 use crate::calls;
-use messages::Frames;
+use messages::FrameDecoder;
 
 /// Maximum size of JSON relative to the limit for its message: base64 adds a third, and field names a little.
 const JSON_BYTES_PER_BYTE: usize = 2;
 /// Maximum number of buffered requests of a stream.
-const MESSAGES_WAITING_MAX: usize = 16;
+const BUFFERED_REQUESTS_MAX: usize = 16;
 /// Maximum number of buffered responses of a stream; each may be megabytes large and holds no memory permit.
-const LINES_WAITING_MAX: usize = 1;
+const BUFFERED_RESPONSES_MAX: usize = 1;
 /// Standard HTTP headers, which are passed to the service with the prefix `grpcgateway-`.
-const STANDARD: [&str; 30] = [
+const STANDARD_HEADERS: [&str; 30] = [
     "accept",
     "accept-charset",
     "accept-language",
@@ -73,33 +73,33 @@ const STANDARD: [&str; 30] = [
 ];
 /// Limits for draining the body of a request that was rejected before it was read.
 const DRAINED_BYTES_MAX: usize = 64 << 10;
-const DRAINING_MAX: Duration = Duration::from_secs(1);
-const TOO_SLOW: &str = "timed out while receiving the request";
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT_MESSAGE: &str = "timed out while receiving the request";
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
 /// The body of a response.
 pub(super) type GatewayBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// Whether a path belongs to the gateway.
-pub(super) fn is_ours(path: &str) -> bool {
+pub(super) fn is_gateway_path(path: &str) -> bool {
     path.starts_with("/v3/") || path.starts_with("/v3beta/")
 }
 
 /// Whether a request may wait without a time limit, so that it must end when its client disconnects.
 pub(super) fn waits_indefinitely(request: &Request<RequestBody>) -> bool {
     const WAITING: [&str; 4] = ["Watch", "Observe", "Lock", "Campaign"];
-    let waits = |call: &calls::Call| WAITING.contains(&call.method.as_str());
-    websocket::is_asked_for(request.headers()) || call_of(request).is_some_and(waits)
+    let waits = |call: &calls::RpcMethod| WAITING.contains(&call.method.as_str());
+    websocket::is_upgrade_request(request.headers()) || call_of(request).is_some_and(waits)
 }
 
-fn call_of(request: &Request<RequestBody>) -> Option<&'static calls::Call> {
-    let path = Some(request.uri().path()).filter(|path| is_ours(path))?;
-    calls::at_gateway(&path.replacen("/v3beta/", "/v3/", 1))
+fn call_of(request: &Request<RequestBody>) -> Option<&'static calls::RpcMethod> {
+    let path = Some(request.uri().path()).filter(|path| is_gateway_path(path))?;
+    calls::find_by_gateway_path(&path.replacen("/v3beta/", "/v3/", 1))
 }
 
 pub(super) async fn serve<G, B>(
     grpc: G,
-    pages: &dyn Pages,
+    provider: &dyn StatusProvider,
     mut request: Request<RequestBody>,
 ) -> Response<GatewayBody>
 where
@@ -108,63 +108,63 @@ where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
     B::Error: Into<BoxError> + Send + Sync,
 {
-    let method = match permitted(&request, pages) {
+    let method = match resolve_method(&request, provider) {
         Ok(found) => found,
         Err(response) => {
             drain(request.into_body()).await;
             return *response;
         }
     };
-    let upgrades = websocket::is_asked_for(request.headers());
+    let upgrades = websocket::is_upgrade_request(request.headers());
     if upgrades {
         let upgrade = hyper::upgrade::on(&mut request);
         let (head, _) = request.into_parts();
-        let call = Call::new(&head, method);
-        return websocket::serve(grpc, pages, call, &head, upgrade).await;
+        let call = GatewayCall::new(&head, method);
+        return websocket::serve(grpc, provider, call, &head, upgrade).await;
     }
     let (head, body) = request.into_parts();
-    let call = Call::new(&head, method);
-    let bytes_max = JSON_BYTES_PER_BYTE * pages.call_limits().message_bytes;
+    let call = GatewayCall::new(&head, method);
+    let bytes_max = JSON_BYTES_PER_BYTE * provider.call_limits().message_bytes;
     if call.method.is_client_streaming() {
-        let (sender, frames) = mpsc::channel(MESSAGES_WAITING_MAX);
+        let (sender, frames) = mpsc::channel(BUFFERED_REQUESTS_MAX);
         let kind = call.method.input();
         tokio::spawn(translate_all(body, bytes_max, kind, sender));
-        return call.answer(grpc, pages, requests_of(frames)).await;
+        return call.execute(grpc, provider, request_body(frames)).await;
     }
-    let json = match whole(body, bytes_max).await {
+    let json = match read_body(body, bytes_max).await {
         Ok(json) => json,
-        Err(status) => return refused(&status, http_status(status.code())),
+        Err(status) => return error_response(&status, http_status(status.code())),
     };
     match messages::to_frame(&json, true, &call.method.input()) {
         Ok(frame) => {
             let (frame, _) = frame.expect("the JSON is complete");
-            call.answer(
+            call.execute(
                 grpc,
-                pages,
+                provider,
                 Full::new(frame)
                     .map_err(|never| match never {})
                     .boxed_unsync(),
             )
             .await
         }
-        Err(text) => refused(&Status::invalid_argument(text), StatusCode::BAD_REQUEST),
+        Err(text) => error_response(&Status::invalid_argument(text), StatusCode::BAD_REQUEST),
     }
 }
 
 /// Discards a body: some clients treat a response before the end of their request as a broken connection.
 pub(super) async fn drain(body: RequestBody) {
     let rest = http_body_util::Limited::new(body, DRAINED_BYTES_MAX).collect();
-    drop(tokio::time::timeout(DRAINING_MAX, rest).await);
+    drop(tokio::time::timeout(DRAIN_TIMEOUT, rest).await);
 }
 
 /// The response to a request whose task has panicked or was aborted.
-pub(super) fn failed(_: JoinError) -> Response<GatewayBody> {
+pub(super) fn task_failure_response(_: JoinError) -> Response<GatewayBody> {
     let status = Status::internal("the request has failed; see the server's log");
-    refused(&status, StatusCode::INTERNAL_SERVER_ERROR)
+    error_response(&status, StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// Reads the whole body of a request. Rejects it unread if its announced size is too large.
-async fn whole(body: RequestBody, bytes_max: usize) -> Result<Bytes, Status> {
+async fn read_body(body: RequestBody, bytes_max: usize) -> Result<Bytes, Status> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large(bytes_max));
     }
@@ -175,29 +175,32 @@ async fn whole(body: RequestBody, bytes_max: usize) -> Result<Bytes, Status> {
             Err(too_large(bytes_max))
         }
         Ok(Err(error)) => Err(Status::invalid_argument(error.to_string())),
-        Err(_) => Err(Status::deadline_exceeded(TOO_SLOW)),
+        Err(_) => Err(Status::deadline_exceeded(TIMEOUT_MESSAGE)),
     }
 }
 
 /// The method of a request, or the error response if the request is not allowed.
-fn permitted(
+fn resolve_method(
     request: &Request<RequestBody>,
-    pages: &dyn Pages,
+    provider: &dyn StatusProvider,
 ) -> Result<MethodDescriptor, Box<Response<GatewayBody>>> {
-    if pages.is_auth_enabled() && has_common_name(request) {
+    if provider.is_auth_enabled() && has_common_name(request) {
         let text = "CommonName of client sending a request against gateway will be ignored and not \
                     used as expected";
-        return Err(Box::new(plain(StatusCode::BAD_REQUEST, text)));
+        return Err(Box::new(text_response(StatusCode::BAD_REQUEST, text)));
     }
     let found = call_of(request).ok_or_else(|| {
         let status = Status::not_found("Not Found");
-        Box::new(refused(&status, StatusCode::NOT_FOUND))
+        Box::new(error_response(&status, StatusCode::NOT_FOUND))
     })?;
-    if request.method() != Method::POST && !websocket::is_asked_for(request.headers()) {
+    if request.method() != Method::POST && !websocket::is_upgrade_request(request.headers()) {
         let status = Status::unimplemented("Method Not Allowed");
-        return Err(Box::new(refused(&status, StatusCode::NOT_IMPLEMENTED)));
+        return Err(Box::new(error_response(
+            &status,
+            StatusCode::NOT_IMPLEMENTED,
+        )));
     }
-    Ok(found.description().clone())
+    Ok(found.descriptor().clone())
 }
 
 /// Parses the first JSON value of a request to `service/method` as the gateway does. Returns its gRPC frame and the
@@ -206,39 +209,39 @@ pub fn gateway_frame(
     service: &str,
     method: &str,
     json: &[u8],
-    is_all: bool,
+    is_eof: bool,
 ) -> Result<Option<(Bytes, usize)>, String> {
-    messages::to_frame(json, is_all, &messages::method(service, method).input())
+    messages::to_frame(json, is_eof, &messages::method(service, method).input())
 }
 
 /// A call that was started but has no response yet.
-struct BegunCall {
+struct PreparedCall {
     request: Request<CallBody>,
-    begun: call::Begun,
+    started: call::StartedCall,
 }
 
-impl BegunCall {
+impl PreparedCall {
     async fn send<G, B>(self, mut grpc: G) -> Response<call::CallResponse<B>>
     where
         G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible>,
         B: Body<Data = Bytes> + Unpin,
     {
         let Ok(()) = std::future::poll_fn(|context| grpc.poll_ready(context)).await;
-        let Ok(response) = self.begun.traced(grpc.call(self.request)).await;
-        self.begun.answered(response)
+        let Ok(response) = self.started.traced(grpc.call(self.request)).await;
+        self.started.wrap_response(response)
     }
 }
 
-struct Call {
+struct GatewayCall {
     method: MethodDescriptor,
     metadata: HeaderMap,
     timeout: Option<Duration>,
     remote: Option<SocketAddr>,
 }
 
-impl Call {
-    fn new(head: &http::request::Parts, method: MethodDescriptor) -> Call {
-        Call {
+impl GatewayCall {
+    fn new(head: &http::request::Parts, method: MethodDescriptor) -> GatewayCall {
+        GatewayCall {
             method,
             metadata: metadata(&head.headers),
             timeout: head
@@ -253,37 +256,41 @@ impl Call {
     async fn send<G, B>(
         &self,
         grpc: G,
-        pages: &dyn Pages,
+        provider: &dyn StatusProvider,
         body: UnsyncBoxBody<Bytes, BoxError>,
     ) -> Response<call::CallResponse<B>>
     where
         G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible>,
         B: Body<Data = Bytes> + Unpin,
     {
-        self.begin(pages, body).send(grpc).await
+        self.prepare(provider, body).send(grpc).await
     }
 
     /// Creates the call and starts counting it.
-    fn begin(&self, pages: &dyn Pages, body: UnsyncBoxBody<Bytes, BoxError>) -> BegunCall {
+    fn prepare(
+        &self,
+        provider: &dyn StatusProvider,
+        body: UnsyncBoxBody<Bytes, BoxError>,
+    ) -> PreparedCall {
         let path = format!(
             "/{}/{}",
             self.method.parent_service().full_name(),
             self.method.name()
         );
-        let mut request = Request::new(Source::Gateway(body));
+        let mut request = Request::new(BodySource::Gateway(body));
         *request.method_mut() = Method::POST;
         *request.uri_mut() = path.parse().expect("names make a path");
         *request.headers_mut() = self.metadata.clone();
         let content_type = HeaderValue::from_static("application/grpc");
         request.headers_mut().insert(CONTENT_TYPE, content_type);
-        let (request, begun) = call::begin(request, self.remote, pages);
-        BegunCall { request, begun }
+        let (request, started) = call::start(request, self.remote, provider);
+        PreparedCall { request, started }
     }
 
-    async fn answer<G, B>(
+    async fn execute<G, B>(
         self,
         grpc: G,
-        pages: &dyn Pages,
+        provider: &dyn StatusProvider,
         body: UnsyncBoxBody<Bytes, BoxError>,
     ) -> Response<GatewayBody>
     where
@@ -293,17 +300,17 @@ impl Call {
         B::Error: Into<BoxError> + Send + Sync,
     {
         let started = async {
-            let mut answers = Answers::new(self.send(grpc, pages, body).await);
-            let first = answers.next().await;
-            (answers, first)
+            let mut responses = ResponseReader::new(self.send(grpc, provider, body).await);
+            let first = responses.next().await;
+            (responses, first)
         };
-        let (answers, first) = match self.timeout {
+        let (responses, first) = match self.timeout {
             None => started.await,
             Some(limit) => match tokio::time::timeout(limit, started).await {
                 Ok(started) => started,
                 Err(_) => {
                     let status = Status::deadline_exceeded("context deadline exceeded");
-                    return refused(&status, StatusCode::GATEWAY_TIMEOUT);
+                    return error_response(&status, StatusCode::GATEWAY_TIMEOUT);
                 }
             },
         };
@@ -319,7 +326,7 @@ impl Call {
             Err(status) if is_stream => {
                 let code = http_status(status.code());
                 let line = [error_line(&status), b"\n".to_vec()].concat();
-                answered(
+                json_response(
                     code,
                     Full::new(Bytes::from(line))
                         .map_err(|never| match never {})
@@ -327,23 +334,23 @@ impl Call {
                     Some(&status),
                 )
             }
-            Err(status) => refused(&status, http_status(status.code())),
+            Err(status) => error_response(&status, http_status(status.code())),
             Ok(json) if is_stream => {
-                let (sender, lines) = mpsc::channel(LINES_WAITING_MAX);
+                let (sender, lines) = mpsc::channel(BUFFERED_RESPONSES_MAX);
                 tokio::spawn(async move {
                     // The first send succeeds; later ones fail if the client disconnects.
                     if !json.is_empty() && sender.send(result_line(&json)).await.is_ok() {
-                        send_lines(answers, kind, sender).await;
+                        send_lines(responses, kind, sender).await;
                     }
                 });
-                answered(StatusCode::OK, stream_of(lines), None)
+                json_response(StatusCode::OK, stream_body(lines), None)
             }
             Ok(json) => {
-                let room = answers.body.room();
-                let json = Full::new(room.kept_by(json.into()));
+                let permit = responses.body.permit();
+                let json = Full::new(permit.attach_to(json.into()));
                 let json = json.map_err(|never| match never {}).boxed_unsync();
-                let mut response = answered(StatusCode::OK, json, None);
-                response.extensions_mut().insert(room);
+                let mut response = json_response(StatusCode::OK, json, None);
+                response.extensions_mut().insert(permit);
                 response
             }
         }
@@ -351,28 +358,28 @@ impl Call {
 }
 
 /// The messages of a response, followed by the status if the call failed.
-struct Answers<B> {
+struct ResponseReader<B> {
     body: call::CallResponse<B>,
-    frames: Frames,
+    frames: FrameDecoder,
     /// The status in the header if the call was rejected immediately.
-    refused: Option<Status>,
+    early_status: Option<Status>,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Answers<B>
+impl<B: Body<Data = Bytes> + Unpin> ResponseReader<B>
 where
     B::Error: Into<BoxError>,
 {
-    fn new(response: Response<call::CallResponse<B>>) -> Answers<B> {
+    fn new(response: Response<call::CallResponse<B>>) -> ResponseReader<B> {
         let (head, body) = response.into_parts();
-        Answers {
+        ResponseReader {
             body,
-            frames: Frames::default(),
-            refused: bad_status(&head.headers),
+            frames: FrameDecoder::default(),
+            early_status: error_status(&head.headers),
         }
     }
 
     async fn next(&mut self) -> Option<Result<Bytes, Status>> {
-        if let Some(status) = self.refused.take() {
+        if let Some(status) = self.early_status.take() {
             return Some(Err(status));
         }
         loop {
@@ -388,7 +395,7 @@ where
                     Ok(data) => self.frames.push(&data),
                     Err(frame) => {
                         let trailers = frame.into_trailers().ok()?;
-                        return bad_status(&trailers).map(Err);
+                        return error_status(&trailers).map(Err);
                     }
                 },
             }
@@ -396,24 +403,24 @@ where
     }
 }
 
-fn bad_status(headers: &HeaderMap) -> Option<Status> {
+fn error_status(headers: &HeaderMap) -> Option<Status> {
     Status::from_header_map(headers).filter(|status| status.code() != Code::Ok)
 }
 
 /// Sends all remaining messages as lines of a stream.
 async fn send_lines<B: Body<Data = Bytes> + Unpin>(
-    mut answers: Answers<B>,
+    mut responses: ResponseReader<B>,
     kind: prost_reflect::MessageDescriptor,
     lines: mpsc::Sender<Bytes>,
 ) where
     B::Error: Into<BoxError>,
 {
     loop {
-        let answer = tokio::select! {
-            answer = answers.next() => answer,
+        let next = tokio::select! {
+            next = responses.next() => next,
             () = lines.closed() => return,
         };
-        let json = match answer {
+        let json = match next {
             None => return,
             Some(Ok(message)) => messages::to_json(message, &kind).map_err(Status::internal),
             Some(Err(status)) => Err(status),
@@ -451,7 +458,7 @@ async fn translate_all(
 ) {
     let mut json = BytesMut::new();
     loop {
-        let is_all = match more_of(&mut body, is_blank(&json)).await {
+        let is_eof = match next_chunk(&mut body, is_blank(&json)).await {
             Ok(Some(data)) => {
                 json.extend_from_slice(&data);
                 false
@@ -463,15 +470,15 @@ async fn translate_all(
                 return;
             }
         };
-        while let Ok(Some((frame, taken))) =
-            messages::to_frame(&json, is_all && !is_blank(&json), &kind)
+        while let Ok(Some((frame, consumed))) =
+            messages::to_frame(&json, is_eof && !is_blank(&json), &kind)
         {
-            let _ = json.split_to(taken);
+            let _ = json.split_to(consumed);
             if frames.send(Ok(frame)).await.is_err() {
                 return;
             }
         }
-        if is_all {
+        if is_eof {
             return;
         }
         if json.len() > bytes_max {
@@ -482,12 +489,12 @@ async fn translate_all(
 }
 
 /// The next bytes of a body. Times out within a value, but not between values.
-async fn more_of(body: &mut RequestBody, is_between: bool) -> Result<Option<Bytes>, Status> {
+async fn next_chunk(body: &mut RequestBody, is_between: bool) -> Result<Option<Bytes>, Status> {
     let next = match is_between {
         true => body.frame().await,
         false => match tokio::time::timeout(call::MESSAGE_TIMEOUT, body.frame()).await {
             Ok(next) => next,
-            Err(_) => return Err(Status::deadline_exceeded(TOO_SLOW)),
+            Err(_) => return Err(Status::deadline_exceeded(TIMEOUT_MESSAGE)),
         },
     };
     match next {
@@ -506,21 +513,21 @@ fn is_blank(json: &[u8]) -> bool {
     json.iter().all(u8::is_ascii_whitespace)
 }
 
-fn requests_of(frames: mpsc::Receiver<Result<Bytes, Status>>) -> UnsyncBoxBody<Bytes, BoxError> {
+fn request_body(frames: mpsc::Receiver<Result<Bytes, Status>>) -> UnsyncBoxBody<Bytes, BoxError> {
     let frames = ReceiverStream::new(frames);
     let frames = frames.map(|frame| frame.map(Frame::data).map_err(Into::into));
     BodyExt::boxed_unsync(StreamBody::new(frames))
 }
 
-fn stream_of(pieces: mpsc::Receiver<Bytes>) -> UnsyncBoxBody<Bytes, BoxError> {
-    let frames = ReceiverStream::new(pieces).map(|piece| Ok(Frame::data(piece)));
+fn stream_body(chunks: mpsc::Receiver<Bytes>) -> UnsyncBoxBody<Bytes, BoxError> {
+    let frames = ReceiverStream::new(chunks).map(|chunk| Ok(Frame::data(chunk)));
     BodyExt::boxed_unsync(StreamBody::new(frames))
 }
 
-fn answered(
+fn json_response(
     status: StatusCode,
     body: GatewayBody,
-    refusal: Option<&Status>,
+    error: Option<&Status>,
 ) -> Response<GatewayBody> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
@@ -528,7 +535,7 @@ fn answered(
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     let metadata = HeaderName::from_static("grpc-metadata-content-type");
     headers.insert(metadata, HeaderValue::from_static("application/grpc"));
-    if let Some(status) = refusal
+    if let Some(status) = error
         && status.code() == Code::Unauthenticated
         && let Ok(text) = HeaderValue::from_str(status.message())
     {
@@ -537,16 +544,16 @@ fn answered(
     response
 }
 
-fn refused(status: &Status, code: StatusCode) -> Response<GatewayBody> {
+fn error_response(status: &Status, code: StatusCode) -> Response<GatewayBody> {
     let body = Full::new(Bytes::from(error_json(status)));
-    answered(
+    json_response(
         code,
         body.map_err(|never| match never {}).boxed_unsync(),
         Some(status),
     )
 }
 
-fn plain(code: StatusCode, text: &str) -> Response<GatewayBody> {
+fn text_response(code: StatusCode, text: &str) -> Response<GatewayBody> {
     let body = Full::new(Bytes::from(format!("{text}\n")));
     let mut response = Response::new(body.map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = code;
@@ -568,18 +575,18 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
         if name == AUTHORIZATION {
             metadata.append(AUTHORIZATION, value.clone());
         }
-        let told = match name.strip_prefix(METADATA_PREFIX) {
+        let forwarded = match name.strip_prefix(METADATA_PREFIX) {
             Some(own) => own.to_owned(),
-            None if STANDARD.contains(&name) => format!("grpcgateway-{name}"),
+            None if STANDARD_HEADERS.contains(&name) => format!("grpcgateway-{name}"),
             None => continue,
         };
         // Clients must not set the headers of the gRPC call itself.
-        let is_own =
-            ["te", "content-type", "grpc-timeout", "grpc-encoding"].contains(&told.as_str());
-        if let Ok(told) = HeaderName::try_from(told)
-            && !is_own
+        let is_reserved =
+            ["te", "content-type", "grpc-timeout", "grpc-encoding"].contains(&forwarded.as_str());
+        if let Ok(forwarded) = HeaderName::try_from(forwarded)
+            && !is_reserved
         {
-            metadata.append(told, value.clone());
+            metadata.append(forwarded, value.clone());
         }
     }
     if metadata.get(AUTHORIZATION).is_none()
@@ -617,7 +624,7 @@ mod tests {
 
     /// [HT-9]
     #[test]
-    fn headers_reach_the_service_under_its_names() {
+    fn headers_are_mapped_to_grpc_metadata() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("authorization", "Bearer t"),
@@ -628,11 +635,11 @@ mod tests {
         ] {
             headers.insert(name, HeaderValue::from_static(value));
         }
-        let told = metadata(&headers);
-        assert_eq!(told.get("authorization").expect("told"), "Bearer t");
-        assert_eq!(told.get("hasleader").expect("told"), "true");
-        assert_eq!(told.get("grpcgateway-accept").expect("told"), "*/*");
-        assert_eq!(told.len(), 3);
+        let forwarded = metadata(&headers);
+        assert_eq!(forwarded.get("authorization").expect("told"), "Bearer t");
+        assert_eq!(forwarded.get("hasleader").expect("told"), "true");
+        assert_eq!(forwarded.get("grpcgateway-accept").expect("told"), "*/*");
+        assert_eq!(forwarded.len(), 3);
         let of = |text: &str| call::parse_timeout(text.as_bytes());
         assert_eq!(of("5S"), Some(Duration::from_secs(5)));
         assert_eq!(of("10m"), Some(Duration::from_millis(10)));

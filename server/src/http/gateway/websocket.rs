@@ -18,12 +18,13 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tower_service::Service;
 
 use super::{
-    BoxError, Call, CallBody, GatewayBody, LINES_WAITING_MAX, MESSAGES_WAITING_MAX, Pages,
-    SEC_WEBSOCKET_PROTOCOL, UPGRADE, messages, plain, send_lines, stream_of,
+    BUFFERED_REQUESTS_MAX, BUFFERED_RESPONSES_MAX, BoxError, CallBody, GatewayBody, GatewayCall,
+    SEC_WEBSOCKET_PROTOCOL, StatusProvider, UPGRADE, messages, send_lines, stream_body,
+    text_response,
 };
 
 /// Whether a request asks for an upgrade to a WebSocket.
-pub(super) fn is_asked_for(headers: &HeaderMap) -> bool {
+pub(super) fn is_upgrade_request(headers: &HeaderMap) -> bool {
     let is = |name, value: &str| {
         let header = headers.get(name).and_then(|header| header.to_str().ok());
         header.is_some_and(|header| header.to_ascii_lowercase().contains(value))
@@ -49,8 +50,8 @@ pub(super) fn token(headers: &HeaderMap) -> Option<HeaderValue> {
 /// Upgrades the connection and serves the call over it.
 pub(super) async fn serve<G, B>(
     grpc: G,
-    pages: &dyn Pages,
-    call: Call,
+    provider: &dyn StatusProvider,
+    call: GatewayCall,
     head: &http::request::Parts,
     upgrade: OnUpgrade,
 ) -> Response<GatewayBody>
@@ -61,18 +62,18 @@ where
     B::Error: Into<BoxError> + Send + Sync,
 {
     let Some(key) = head.headers.get(SEC_WEBSOCKET_KEY) else {
-        return plain(
+        return text_response(
             StatusCode::BAD_REQUEST,
             "the header Sec-WebSocket-Key is missing",
         );
     };
     let accept = derive_accept_key(key.as_bytes());
-    let bytes_max = Some(super::JSON_BYTES_PER_BYTE * pages.call_limits().message_bytes);
+    let bytes_max = Some(super::JSON_BYTES_PER_BYTE * provider.call_limits().message_bytes);
     let limits = WebSocketConfig::default()
         .max_message_size(bytes_max)
         .max_frame_size(bytes_max);
-    let (requests, frames) = mpsc::channel(MESSAGES_WAITING_MAX);
-    let begun = call.begin(pages, stream_of(frames));
+    let (requests, frames) = mpsc::channel(BUFFERED_REQUESTS_MAX);
+    let prepared = call.prepare(provider, stream_body(frames));
     let method = call.method;
     tokio::spawn(async move {
         // The client disconnected before the upgrade.
@@ -82,11 +83,11 @@ where
         let stream = TokioIo::new(upgraded);
         let socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(limits)).await;
         // Do not wait for the response: many services send nothing before they receive the first message.
-        let (sender, lines) = mpsc::channel(LINES_WAITING_MAX);
+        let (sender, lines) = mpsc::channel(BUFFERED_RESPONSES_MAX);
         let output = method.output();
-        let answers = async move { super::Answers::new(begun.send(grpc).await) };
-        tokio::spawn(async move { send_lines(answers.await, output, sender).await });
-        converse(socket, &method, lines, requests).await;
+        let responses = async move { super::ResponseReader::new(prepared.send(grpc).await) };
+        tokio::spawn(async move { send_lines(responses.await, output, sender).await });
+        relay_messages(socket, &method, lines, requests).await;
     });
     let mut response = Response::new(Empty::new().map_err(|never| match never {}).boxed_unsync());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -102,7 +103,7 @@ where
     response
 }
 
-async fn converse<S>(
+async fn relay_messages<S>(
     mut socket: WebSocketStream<S>,
     method: &MethodDescriptor,
     mut lines: mpsc::Receiver<Bytes>,

@@ -10,53 +10,53 @@ use bytes::Bytes;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
-use super::unary::Unary;
+use super::unary::FastPathService;
 use crate::response_memory::UNCOUNTED_BYTES_MAX;
 
 /// About the size of a connection's other buffers.
 const ALLOWANCE_BYTES: usize = 1 << 20;
 /// Smaller responses, such as those to most writes, take less memory than their stream.
-pub(super) const COUNTED_FROM_BYTES: usize = 256;
+pub(super) const COUNTED_BYTES_MIN: usize = 256;
 
 /// The unread small responses of one connection.
 #[derive(Clone)]
 pub(super) struct Backlog {
     allowance: Arc<Semaphore>,
-    service: Arc<dyn Unary>,
+    service: Arc<dyn FastPathService>,
     /// Closes the connection when notified.
-    late: Arc<Notify>,
+    disconnect: Arc<Notify>,
 }
 
 /// Bytes that hold a permit until they are dropped.
-pub(super) struct Permitted {
+pub(super) struct BytesWithPermit {
     pub(super) bytes: Bytes,
     #[expect(dead_code, reason = "released when this is dropped")]
     pub(super) permit: OwnedSemaphorePermit,
 }
 
-impl AsRef<[u8]> for Permitted {
+impl AsRef<[u8]> for BytesWithPermit {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
 impl Backlog {
-    pub(super) fn new(service: Arc<dyn Unary>, late: Arc<Notify>) -> Backlog {
+    pub(super) fn new(service: Arc<dyn FastPathService>, disconnect: Arc<Notify>) -> Backlog {
         Backlog {
             allowance: Arc::new(Semaphore::new(ALLOWANCE_BYTES)),
             service,
-            late,
+            disconnect,
         }
     }
 
     /// Returns the same bytes, counted against the backlog until they are dropped.
     pub(super) fn add(&self, bytes: Bytes) -> Result<Bytes, Status> {
-        if bytes.len() < COUNTED_FROM_BYTES {
+        if bytes.len() < COUNTED_BYTES_MIN {
             return Ok(bytes);
         }
         let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         if let Ok(permit) = self.allowance.clone().try_acquire_many_owned(size) {
-            return Ok(Bytes::from_owner(Permitted { bytes, permit }));
+            return Ok(Bytes::from_owner(BytesWithPermit { bytes, permit }));
         }
         let counted = u64::from(size).max(UNCOUNTED_BYTES_MAX + 1);
         let permit = self.service.try_reserve(counted).ok_or_else(|| {
@@ -65,7 +65,7 @@ impl Backlog {
                  --answer-memory-bytes is used up; if the request was a write, it has been applied",
             )
         })?;
-        permit.sent_by(&self.late);
-        Ok(permit.kept_by(bytes))
+        permit.mark_sending(&self.disconnect);
+        Ok(permit.attach_to(bytes))
     }
 }

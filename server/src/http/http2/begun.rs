@@ -4,28 +4,28 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
-use transport::Head;
+use transport::RequestHead;
 
-use crate::calls::Call;
+use crate::calls::RpcMethod;
 use crate::http::call::PREFIX_BYTES;
 
 /// A partial message of up to this size is buffered in the connection task. A larger one is streamed to a task of its
 /// own.
-const KEPT_BYTES_MAX: usize = 64 << 10;
+const BUFFERED_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of buffered calls. Their bytes count against the connection's flow control window and must never fill
 /// it.
-pub(super) const KEPT_CALLS_MAX: usize = 64;
+pub(super) const BUFFERED_CALLS_MAX: usize = 64;
 
 /// A call with the part of its message that has arrived.
-pub(super) struct Begun {
-    pub(super) head: Arc<Head>,
-    pub(super) call: &'static Call,
+pub(super) struct PartialCall {
+    pub(super) head: Arc<RequestHead>,
+    pub(super) call: &'static RpcMethod,
     pub(super) since: Instant,
     pub(super) body: Bytes,
 }
 
-impl Begun {
-    pub(super) fn add(&mut self, part: Bytes) {
+impl PartialCall {
+    pub(super) fn append(&mut self, part: Bytes) {
         if self.body.is_empty() {
             self.body = part;
         } else if !part.is_empty() {
@@ -42,11 +42,11 @@ impl Begun {
         else {
             return true;
         };
-        (message.len() + 1..=KEPT_BYTES_MAX).contains(&(u32::from_be_bytes(*length) as usize))
+        (message.len() + 1..=BUFFERED_BYTES_MAX).contains(&(u32::from_be_bytes(*length) as usize))
     }
 
     /// Copies the body: a few bytes would otherwise keep the whole read buffer alive.
-    pub(super) fn let_go_of_input(&mut self) {
+    pub(super) fn detach_from_read_buffer(&mut self) {
         if !self.body.is_empty() {
             self.body = Bytes::copy_from_slice(&self.body);
         }
@@ -58,21 +58,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_small_incomplete_messages_wait_in_the_connection() {
+    fn only_small_partial_messages_are_buffered() {
         let awaits_more = |announced: usize, received: usize| {
-            let mut begun = Begun {
+            let mut partial = PartialCall {
                 head: Arc::default(),
                 call: crate::calls::find("/etcdserverpb.KV/Put").expect("a method"),
                 since: Instant::now(),
                 body: Bytes::from_static(&[0]),
             };
-            assert!(begun.awaits_more());
-            begun.add(Bytes::copy_from_slice(&(announced as u32).to_be_bytes()));
-            begun.add(vec![0; received].into());
-            begun.awaits_more()
+            assert!(partial.awaits_more());
+            partial.append(Bytes::copy_from_slice(&(announced as u32).to_be_bytes()));
+            partial.append(vec![0; received].into());
+            partial.awaits_more()
         };
-        assert!(awaits_more(10, 9) && awaits_more(KEPT_BYTES_MAX, 0));
+        assert!(awaits_more(10, 9) && awaits_more(BUFFERED_BYTES_MAX, 0));
         assert!(!awaits_more(0, 0) && !awaits_more(10, 10));
-        assert!(!awaits_more(KEPT_BYTES_MAX + 1, 0));
+        assert!(!awaits_more(BUFFERED_BYTES_MAX + 1, 0));
     }
 }

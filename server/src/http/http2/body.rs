@@ -30,26 +30,26 @@ pub(super) struct BodySender {
 }
 
 #[derive(Default)]
-struct Shared(Mutex<Waiting>);
+struct Shared(Mutex<BodyState>);
 
 #[derive(Default)]
-struct Waiting {
-    pieces: VecDeque<Bytes>,
-    end: Option<End>,
+struct BodyState {
+    chunks: VecDeque<Bytes>,
+    end: Option<BodyEnd>,
     /// The receiver has been dropped.
     is_dropped: bool,
     reader: Option<Waker>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum BodyEnd {
     Complete,
     /// The client canceled the request or disconnected.
-    Broken,
+    Canceled,
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, BodyState> {
         // The state is consistent between any two calls.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -78,21 +78,22 @@ pub(super) fn body(
 
 impl BodySender {
     /// Forwards the next chunk.
-    pub(super) fn send(&self, bytes: Bytes, ends: bool) {
-        let mut waiting = self.shared.lock();
-        if waiting.is_dropped {
-            drop(waiting);
-            self.mailbox.send(Command::Taken(self.stream, bytes.len()));
+    pub(super) fn send(&self, bytes: Bytes, end_stream: bool) {
+        let mut state = self.shared.lock();
+        if state.is_dropped {
+            drop(state);
+            self.mailbox
+                .send(Command::Consumed(self.stream, bytes.len()));
             return;
         }
         if !bytes.is_empty() {
-            waiting.pieces.push_back(bytes);
+            state.chunks.push_back(bytes);
         }
-        if ends {
-            waiting.end = Some(End::Complete);
+        if end_stream {
+            state.end = Some(BodyEnd::Complete);
         }
-        let reader = waiting.reader.take();
-        drop(waiting);
+        let reader = state.reader.take();
+        drop(state);
         if let Some(reader) = reader {
             reader.wake();
         }
@@ -101,10 +102,10 @@ impl BodySender {
 
 impl Drop for BodySender {
     fn drop(&mut self) {
-        let mut waiting = self.shared.lock();
-        waiting.end.get_or_insert(End::Broken);
-        let reader = waiting.reader.take();
-        drop(waiting);
+        let mut state = self.shared.lock();
+        state.end.get_or_insert(BodyEnd::Canceled);
+        let reader = state.reader.take();
+        drop(state);
         if let Some(reader) = reader {
             reader.wake();
         }
@@ -119,27 +120,28 @@ impl Body for StreamBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let mut waiting = self.shared.lock();
-        if let Some(piece) = waiting.pieces.pop_front() {
-            drop(waiting);
-            self.mailbox.send(Command::Taken(self.stream, piece.len()));
-            return Poll::Ready(Some(Ok(Frame::data(piece))));
+        let mut state = self.shared.lock();
+        if let Some(chunk) = state.chunks.pop_front() {
+            drop(state);
+            self.mailbox
+                .send(Command::Consumed(self.stream, chunk.len()));
+            return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
-        match waiting.end {
-            Some(End::Complete) => Poll::Ready(None),
-            Some(End::Broken) => {
+        match state.end {
+            Some(BodyEnd::Complete) => Poll::Ready(None),
+            Some(BodyEnd::Canceled) => {
                 Poll::Ready(Some(Err("the client has canceled the request".into())))
             }
             None => {
-                waiting.reader = Some(context.waker().clone());
+                state.reader = Some(context.waker().clone());
                 Poll::Pending
             }
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        let waiting = self.shared.lock();
-        waiting.pieces.is_empty() && waiting.end == Some(End::Complete)
+        let state = self.shared.lock();
+        state.chunks.is_empty() && state.end == Some(BodyEnd::Complete)
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -159,12 +161,12 @@ impl fmt::Debug for StreamBody {
 
 impl Drop for StreamBody {
     fn drop(&mut self) {
-        let mut waiting = self.shared.lock();
-        waiting.is_dropped = true;
-        let left: usize = waiting.pieces.drain(..).map(|piece| piece.len()).sum();
-        drop(waiting);
+        let mut state = self.shared.lock();
+        state.is_dropped = true;
+        let left: usize = state.chunks.drain(..).map(|chunk| chunk.len()).sum();
+        drop(state);
         if left > 0 {
-            self.mailbox.send(Command::Taken(self.stream, left));
+            self.mailbox.send(Command::Consumed(self.stream, left));
         }
     }
 }

@@ -20,40 +20,40 @@ use crate::http::call::{MESSAGE_TIMEOUT, PREFIX_BYTES, StreamCall};
 
 /// Queued bytes at which a stream stops producing responses (backpressure). Other streams' queues do not count, so a
 /// large response cannot delay keepalives and events.
-const WAITING_BYTES_MAX: usize = 64 << 10;
+const QUEUED_BYTES_MAX: usize = 64 << 10;
 
 /// The service's side of a stream.
-pub trait Dialogue: Send {
+pub trait StreamHandler: Send {
     /// Whether the handler accepts another message now. If not, further messages keep occupying the flow control
     /// window.
-    fn has_room(&self) -> bool;
+    fn has_capacity(&self) -> bool;
 
     /// Receives the next message or an error. The bytes are a slice of the connection's read buffer and keep all of it
     /// alive.
     fn receive(&mut self, message: Result<Bytes, Status>);
 
     /// Signals that the client has half-closed the stream.
-    fn all_received(&mut self);
+    fn end_of_input(&mut self);
 
     /// Writes the available responses until `sink` is full. Returns `Ready` with the status that ends the stream.
-    fn poll(&mut self, context: &mut Context<'_>, answers: &mut dyn Answers) -> Poll<Status>;
+    fn poll(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Poll<Status>;
 }
 
 /// The destination of a stream's responses.
-pub trait Answers {
+pub trait ResponseSink {
     /// Queues a message: `first`, which starts with the five-byte gRPC prefix, followed by `rest`.
     fn send(&mut self, first: &[u8], rest: &[Bytes]);
 
     /// Whether further responses should wait. The stream is polled again when there is capacity.
-    fn are_full(&self) -> bool;
+    fn is_full(&self) -> bool;
 
-    /// Disconnects the client when notified: the argument for `MemoryPermit::sent_by`.
-    fn late(&self) -> &Arc<Notify>;
+    /// Disconnects the client when notified: the argument for `MemoryPermit::mark_sending`.
+    fn disconnect(&self) -> &Arc<Notify>;
 }
 
 /// The handler and the limits with which a service serves a stream.
-pub struct Conversing {
-    pub dialogue: Box<dyn Dialogue>,
+pub struct StreamSetup {
+    pub handler: Box<dyn StreamHandler>,
     /// Ends the stream with a status, regardless of the client.
     pub end: Option<Pin<Box<dyn Future<Output = Status> + Send>>>,
     /// The largest message that the client may send.
@@ -61,151 +61,153 @@ pub struct Conversing {
 }
 
 /// A streaming call that is handled in the connection task.
-pub(super) struct Conversation {
-    conversing: Conversing,
+pub(super) struct InlineStream {
+    setup: StreamSetup,
     stream: StreamId,
     /// Undelivered bytes of the current read, still in the read buffer (zero-copy). Empty between reads.
-    fresh: Bytes,
+    new_input: Bytes,
     /// Undelivered bytes of earlier reads.
     input: BytesMut,
-    is_received: bool,
+    is_input_closed: bool,
     /// The handler has been notified of the end of input.
-    has_told_end: bool,
+    is_end_delivered: bool,
     /// The send queue was full after the last poll.
     was_full: bool,
     /// The deadline for the rest of a partial message.
     deadline: Option<Pin<Box<Sleep>>>,
     call: StreamCall,
-    bell: Arc<Bell>,
+    stream_waker: Arc<StreamWaker>,
     waker: Waker,
     end_waker: Waker,
     /// Closes the connection when notified.
-    late: Arc<Notify>,
+    disconnect: Arc<Notify>,
 }
 
 /// Notifies the connection task that a stream is ready.
-struct Bell {
+struct StreamWaker {
     stream: StreamId,
     mailbox: Arc<Mailbox>,
     /// The task has already been notified.
-    has_rung: AtomicBool,
+    is_scheduled: AtomicBool,
     /// The future that ends the stream must be polled.
     is_end_due: AtomicBool,
 }
 
-impl Wake for Bell {
+impl Wake for StreamWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.has_rung.swap(true, Ordering::AcqRel) {
-            self.mailbox.send(Command::GoOn(self.stream));
+        if !self.is_scheduled.swap(true, Ordering::AcqRel) {
+            self.mailbox.send(Command::Wake(self.stream));
         }
     }
 }
 
 /// The waker of the future that ends the stream. That future is slow to poll, so it is not polled for every event.
-struct EndBell(Arc<Bell>);
+struct EndWaker(Arc<StreamWaker>);
 
-impl Wake for EndBell {
+impl Wake for EndWaker {
     fn wake(self: Arc<Self>) {
         self.0.is_end_due.store(true, Ordering::Release);
         self.0.wake_by_ref();
     }
 }
 
-impl Conversation {
+impl InlineStream {
     /// Opens the stream and sends the response headers immediately.
-    pub(super) fn begin(
-        conversing: Conversing,
+    pub(super) fn start(
+        setup: StreamSetup,
         call: StreamCall,
         (stream, mailbox): (StreamId, &Arc<Mailbox>),
         connection: &mut Connection,
-        late: Arc<Notify>,
-    ) -> Conversation {
+        disconnect: Arc<Notify>,
+    ) -> InlineStream {
         let kind = (&b"content-type"[..], &b"application/grpc"[..]);
-        connection.head(stream, 200, [kind], false);
-        let bell = Arc::new(Bell {
+        connection.send_headers(stream, 200, [kind], false);
+        let stream_waker = Arc::new(StreamWaker {
             stream,
             mailbox: mailbox.clone(),
-            has_rung: AtomicBool::new(false),
+            is_scheduled: AtomicBool::new(false),
             is_end_due: AtomicBool::new(true),
         });
-        Conversation {
-            conversing,
+        InlineStream {
+            setup,
             stream,
-            fresh: Bytes::new(),
+            new_input: Bytes::new(),
             input: BytesMut::new(),
-            is_received: false,
-            has_told_end: false,
+            is_input_closed: false,
+            is_end_delivered: false,
             was_full: false,
             deadline: None,
             call,
-            waker: bell.clone().into(),
-            end_waker: Arc::new(EndBell(bell.clone())).into(),
-            bell,
-            late,
+            waker: stream_waker.clone().into(),
+            end_waker: Arc::new(EndWaker(stream_waker.clone())).into(),
+            stream_waker,
+            disconnect,
         }
     }
 
     /// Buffers request bytes, which [`InlineStream::drive`] delivers.
-    pub(super) fn receive(&mut self, bytes: Bytes, ends: bool) {
+    pub(super) fn receive(&mut self, bytes: Bytes, end_stream: bool) {
         match self.has_input() {
-            false => self.fresh = bytes,
+            false => self.new_input = bytes,
             true => self.input.extend_from_slice(&bytes),
         }
-        self.is_received |= ends;
+        self.is_input_closed |= end_stream;
     }
 
     fn has_input(&self) -> bool {
-        !self.fresh.is_empty() || !self.input.is_empty()
+        !self.new_input.is_empty() || !self.input.is_empty()
     }
 
     /// Discards the buffered input and releases its flow control window.
-    pub(super) fn forget_input(&mut self, connection: &mut Connection) {
-        connection.release(self.stream, self.fresh.len() + self.input.len());
-        self.fresh = Bytes::new();
+    pub(super) fn discard_input(&mut self, connection: &mut Connection) {
+        connection.release(self.stream, self.new_input.len() + self.input.len());
+        self.new_input = Bytes::new();
         self.input.clear();
     }
 
     /// Makes as much progress as possible; returns whether the stream has ended.
-    pub(super) fn go_on(&mut self, connection: &mut Connection) -> bool {
+    pub(super) fn drive(&mut self, connection: &mut Connection) -> bool {
         // From here on, a wakeup schedules the stream again.
-        self.bell.has_rung.store(false, Ordering::Release);
+        self.stream_waker
+            .is_scheduled
+            .store(false, Ordering::Release);
         let waker = self.waker.clone();
         let mut context = Context::from_waker(&waker);
-        self.take_messages(connection);
+        self.deliver_messages(connection);
         loop {
-            let mut answers = Sending {
+            let mut sink = ConnectionSink {
                 stream: self.stream,
-                waiting: connection.waiting(self.stream),
+                queued: connection.queued_bytes(self.stream),
                 connection,
                 call: &self.call,
-                late: &self.late,
+                disconnect: &self.disconnect,
             };
-            let dialogue = &mut self.conversing.dialogue;
-            let polled = dialogue.poll(&mut context, &mut answers);
-            self.was_full = answers.are_full();
+            let handler = &mut self.setup.handler;
+            let polled = handler.poll(&mut context, &mut sink);
+            self.was_full = sink.is_full();
             if let Poll::Ready(status) = polled {
                 return self.end(connection, &status);
             }
             // A response may have freed capacity for the next message.
-            if !self.has_more() || !self.take_messages(connection) {
+            if !self.has_undelivered_input() || !self.deliver_messages(connection) {
                 break;
             }
         }
         // Copy the remainder, so that it does not keep the whole read buffer alive.
-        let left = std::mem::take(&mut self.fresh);
+        let left = std::mem::take(&mut self.new_input);
         self.input.extend_from_slice(&left);
-        if self.bell.is_end_due.swap(false, Ordering::AcqRel)
-            && let Some(end) = &mut self.conversing.end
+        if self.stream_waker.is_end_due.swap(false, Ordering::AcqRel)
+            && let Some(end) = &mut self.setup.end
             && let Poll::Ready(status) =
                 end.as_mut().poll(&mut Context::from_waker(&self.end_waker))
         {
             return self.end(connection, &status);
         }
-        if self.is_late(connection, &mut context) {
+        if self.is_overdue(connection, &mut context) {
             let status = Status::deadline_exceeded("timed out while receiving the request");
             return self.end(connection, &status);
         }
@@ -213,33 +215,33 @@ impl Conversation {
     }
 
     /// Whether there is input, or its end, that has not been delivered to the handler.
-    fn has_more(&self) -> bool {
-        self.has_input() || self.is_received && !self.has_told_end
+    fn has_undelivered_input(&self) -> bool {
+        self.has_input() || self.is_input_closed && !self.is_end_delivered
     }
 
     /// Delivers complete messages while there is capacity, and the end of input; returns whether anything was
     /// delivered.
-    fn take_messages(&mut self, connection: &mut Connection) -> bool {
+    fn deliver_messages(&mut self, connection: &mut Connection) -> bool {
         let mut has_received = false;
-        while self.has_input() && self.has_room(connection) {
+        while self.has_input() && self.has_capacity(connection) {
             let message = match self.next_message() {
                 Ok(Some(message)) => message,
                 Ok(None) => break,
                 Err(status) => {
-                    self.forget_input(connection);
-                    self.conversing.dialogue.receive(Err(status));
+                    self.discard_input(connection);
+                    self.setup.handler.receive(Err(status));
                     return true;
                 }
             };
             connection.release(self.stream, PREFIX_BYTES + message.len());
-            self.call.received(message.len());
-            self.conversing.dialogue.receive(Ok(message));
+            self.call.record_received(message.len());
+            self.setup.handler.receive(Ok(message));
             self.deadline = None;
             has_received = true;
         }
-        if self.is_received && !self.has_input() && !self.has_told_end {
-            self.has_told_end = true;
-            self.conversing.dialogue.all_received();
+        if self.is_input_closed && !self.has_input() && !self.is_end_delivered {
+            self.is_end_delivered = true;
+            self.setup.handler.end_of_input();
             has_received = true;
         }
         has_received
@@ -247,11 +249,11 @@ impl Conversation {
 
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         let input = match self.input.is_empty() {
-            true => &self.fresh[..],
+            true => &self.new_input[..],
             false => &self.input,
         };
         let Some([is_compressed, length @ ..]) = input.first_chunk::<PREFIX_BYTES>() else {
-            return match self.is_received && !input.is_empty() {
+            return match self.is_input_closed && !input.is_empty() {
                 true => Err(Status::internal("the stream ends within a message")),
                 false => Ok(None),
             };
@@ -261,33 +263,33 @@ impl Conversation {
             let text = "grpc: compressed flag set with identity or empty encoding";
             return Err(Status::internal(text));
         }
-        let limit = self.conversing.message_bytes_max;
+        let limit = self.setup.message_bytes_max;
         if length > limit {
             let text = format!("grpc: received message larger than max ({length} vs. {limit})");
             return Err(Status::resource_exhausted(text));
         }
         if input.len() < PREFIX_BYTES + length {
-            return match self.is_received {
+            return match self.is_input_closed {
                 true => Err(Status::internal("the stream ends within a message")),
                 false => Ok(None),
             };
         }
         if self.input.is_empty() {
-            self.fresh.advance(PREFIX_BYTES);
-            return Ok(Some(self.fresh.split_to(length)));
+            self.new_input.advance(PREFIX_BYTES);
+            return Ok(Some(self.new_input.split_to(length)));
         }
         self.input.advance(PREFIX_BYTES);
         Ok(Some(self.input.split_to(length).freeze()))
     }
 
     /// Whether the next message would be accepted.
-    fn has_room(&self, connection: &Connection) -> bool {
-        self.conversing.dialogue.has_room() && !self.is_full(connection)
+    fn has_capacity(&self, connection: &Connection) -> bool {
+        self.setup.handler.has_capacity() && !self.is_full(connection)
     }
 
     /// Whether the rest of a message is overdue.
-    fn is_late(&mut self, connection: &Connection, context: &mut Context<'_>) -> bool {
-        if self.input.is_empty() || !self.has_room(connection) {
+    fn is_overdue(&mut self, connection: &Connection, context: &mut Context<'_>) -> bool {
+        if self.input.is_empty() || !self.has_capacity(connection) {
             self.deadline = None;
             return false;
         }
@@ -298,7 +300,7 @@ impl Conversation {
 
     /// Whether the send queue is full, so that the stream waits for the client to read.
     pub(super) fn is_full(&self, connection: &Connection) -> bool {
-        connection.waiting(self.stream) >= WAITING_BYTES_MAX
+        connection.queued_bytes(self.stream) >= QUEUED_BYTES_MAX
     }
 
     /// Whether the send queue was full after the last poll.
@@ -312,7 +314,7 @@ impl Conversation {
     }
 
     fn end(&mut self, connection: &mut Connection, status: &Status) -> bool {
-        self.forget_input(connection);
+        self.discard_input(connection);
         let mut trailers = http::HeaderMap::new();
         if status.add_header(&mut trailers).is_err() {
             trailers.insert(
@@ -320,35 +322,36 @@ impl Conversation {
                 http::HeaderValue::from(tonic::Code::Unknown as i32),
             );
         }
-        connection.trailers(self.stream, fields(&trailers));
+        connection.send_trailers(self.stream, fields(&trailers));
         self.call.end(status.code() as u32);
         true
     }
 }
 
 /// Writes a stream's responses to the connection.
-struct Sending<'c> {
+struct ConnectionSink<'c> {
     stream: StreamId,
     /// Bytes queued for sending.
-    waiting: usize,
+    queued: usize,
     connection: &'c mut Connection,
     call: &'c StreamCall,
-    late: &'c Arc<Notify>,
+    disconnect: &'c Arc<Notify>,
 }
 
-impl Answers for Sending<'_> {
+impl ResponseSink for ConnectionSink<'_> {
     fn send(&mut self, first: &[u8], rest: &[Bytes]) {
         let rest_bytes: usize = rest.iter().map(Bytes::len).sum();
-        self.call.sent(first.len() - PREFIX_BYTES + rest_bytes);
-        self.waiting = self.connection.data_of(self.stream, first, rest);
+        self.call
+            .record_sent(first.len() - PREFIX_BYTES + rest_bytes);
+        self.queued = self.connection.send_data_parts(self.stream, first, rest);
     }
 
-    fn are_full(&self) -> bool {
-        self.waiting >= WAITING_BYTES_MAX
+    fn is_full(&self) -> bool {
+        self.queued >= QUEUED_BYTES_MAX
     }
 
-    fn late(&self) -> &Arc<Notify> {
-        self.late
+    fn disconnect(&self) -> &Arc<Notify> {
+        self.disconnect
     }
 }
 
@@ -357,19 +360,19 @@ mod tests {
     use transport::{Event, Limits};
 
     use super::*;
-    use crate::http::call::Origin;
-    use crate::http::tests::Member;
+    use crate::http::call::CallOrigin;
+    use crate::http::tests::FakeMember;
 
     /// Echoes one message at a time, each only on the second poll.
     #[derive(Default)]
-    struct Slow {
+    struct SlowHandler {
         message: Option<Bytes>,
         has_waited: bool,
-        has_all: bool,
+        is_input_closed: bool,
     }
 
-    impl Dialogue for Slow {
-        fn has_room(&self) -> bool {
+    impl StreamHandler for SlowHandler {
+        fn has_capacity(&self) -> bool {
             self.message.is_none()
         }
 
@@ -377,20 +380,20 @@ mod tests {
             self.message = Some(message.expect("a message"));
         }
 
-        fn all_received(&mut self) {
-            self.has_all = true;
+        fn end_of_input(&mut self) {
+            self.is_input_closed = true;
         }
 
-        fn poll(&mut self, context: &mut Context<'_>, answers: &mut dyn Answers) -> Poll<Status> {
+        fn poll(&mut self, context: &mut Context<'_>, sink: &mut dyn ResponseSink) -> Poll<Status> {
             if self.message.is_some() && !std::mem::replace(&mut self.has_waited, true) {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
             if let Some(message) = self.message.take() {
                 self.has_waited = false;
-                answers.send(&[0, 0, 0, 0, message.len() as u8], &[message]);
+                sink.send(&[0, 0, 0, 0, message.len() as u8], &[message]);
             }
-            match self.has_all {
+            match self.is_input_closed {
                 true => Poll::Ready(Status::ok("")),
                 false => Poll::Pending,
             }
@@ -421,48 +424,43 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_that_wait_for_room_are_answered_and_so_is_the_end() {
+    async fn backpressured_messages_and_end_are_delivered() {
         let mut connection = connection();
         let mailbox = Arc::new(Mailbox::default());
-        let conversing = Conversing {
-            dialogue: Box::new(Slow::default()),
+        let setup = StreamSetup {
+            handler: Box::new(SlowHandler::default()),
             end: None,
             message_bytes_max: 10,
         };
         let method = crate::calls::find("/etcdserverpb.Lease/LeaseKeepAlive").expect("a method");
-        let call = StreamCall::begin(
+        let call = StreamCall::start(
             method,
             None,
-            &Origin {
-                pages: Arc::new(Member::default()),
+            &CallOrigin {
+                provider: Arc::new(FakeMember::default()),
                 remote: None,
             },
         );
-        let mut conversation = Conversation::begin(
-            conversing,
-            call,
-            (1, &mailbox),
-            &mut connection,
-            Arc::default(),
-        );
+        let mut inline_stream =
+            InlineStream::start(setup, call, (1, &mailbox), &mut connection, Arc::default());
         let mut messages = Vec::new();
         for text in ["one", "two", "three"] {
             messages.extend([0, 0, 0, 0, text.len() as u8]);
             messages.extend(text.as_bytes());
         }
         // The first message comes in two parts.
-        let (begun, rest) = messages.split_at(7);
-        let read = BytesMut::from(begun).split().freeze();
-        conversation.receive(read.clone(), false);
-        assert!(!conversation.go_on(&mut connection));
+        let (first_part, rest) = messages.split_at(7);
+        let read = BytesMut::from(first_part).split().freeze();
+        inline_stream.receive(read.clone(), false);
+        assert!(!inline_stream.drive(&mut connection));
         assert!(read.is_unique(), "a part of a message keeps what was read");
-        conversation.receive(Bytes::copy_from_slice(rest), true);
+        inline_stream.receive(Bytes::copy_from_slice(rest), true);
         let mut rounds = 0;
-        while !conversation.go_on(&mut connection) {
+        while !inline_stream.drive(&mut connection) {
             rounds += 1;
             let mut commands = Vec::new();
             mailbox.take(&mut commands, Waker::noop());
-            assert!(matches!(commands[..], [Command::GoOn(1)]), "{rounds}");
+            assert!(matches!(commands[..], [Command::Wake(1)]), "{rounds}");
         }
         let mut sent = connection.output().chunk().to_vec();
         sent.retain(u8::is_ascii_lowercase);

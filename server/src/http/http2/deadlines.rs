@@ -7,22 +7,22 @@ use tokio::time::Instant;
 use transport::{Connection, StreamId};
 
 /// Fewer entries than this are not pruned.
-const PRUNED_FROM: usize = 256;
+const PRUNE_THRESHOLD: usize = 256;
 
 /// The deadlines of one connection. Those of finished calls are removed lazily.
 #[derive(Default)]
 pub(super) struct Deadlines {
     heap: BinaryHeap<Reverse<(Instant, StreamId)>>,
     /// Entries after the last pruning.
-    pruned_to: usize,
+    len_after_prune: usize,
 }
 
 impl Deadlines {
     pub(super) fn add(&mut self, stream: StreamId, deadline: Instant, connection: &Connection) {
-        if self.heap.len() >= PRUNED_FROM.max(2 * self.pruned_to) {
+        if self.heap.len() >= PRUNE_THRESHOLD.max(2 * self.len_after_prune) {
             self.heap
                 .retain(|Reverse((_, stream))| connection.is_open(*stream));
-            self.pruned_to = self.heap.len();
+            self.len_after_prune = self.heap.len();
         }
         self.heap.push(Reverse((deadline, stream)));
     }

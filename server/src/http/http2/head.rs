@@ -6,24 +6,24 @@ use bytes::Bytes;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderName, HeaderValue, Method, Request, Uri, Version};
 use tonic::Status;
-use transport::Head;
+use transport::RequestHead;
 
 use crate::calls;
 use crate::http::call::parse_timeout;
 
-pub(super) fn field<'h>(head: &'h Head, name: &str) -> Option<&'h Bytes> {
+pub(super) fn field<'h>(head: &'h RequestHead, name: &str) -> Option<&'h Bytes> {
     let field = head.fields.iter().find(|field| field.name == name)?;
     Some(&field.value)
 }
 
 /// Whether this is a well-formed gRPC call.
-pub(super) fn is_grpc(head: &Head) -> bool {
+pub(super) fn is_grpc(head: &RequestHead) -> bool {
     let subtype = field(head, "content-type").and_then(|it| it.strip_prefix(b"application/grpc"));
     head.method == "POST" && matches!(subtype, Some([] | [b'+' | b';', ..]))
 }
 
 /// The timeout that the client has set for a gRPC call.
-pub(super) fn timeout(head: &Head) -> Result<Option<Duration>, Status> {
+pub(super) fn timeout(head: &RequestHead) -> Result<Option<Duration>, Status> {
     let Some(value) = field(head, "grpc-timeout").filter(|_| is_grpc(head)) else {
         return Ok(None);
     };
@@ -35,7 +35,7 @@ pub(super) fn timeout(head: &Head) -> Result<Option<Duration>, Status> {
 }
 
 /// Converts the head to an `http::Request`; `None` if it is invalid.
-pub(super) fn request_of(head: Head) -> Option<Request<()>> {
+pub(super) fn to_request(head: RequestHead) -> Option<Request<()>> {
     let mut uri = http::uri::Parts::default();
     uri.path_and_query = Some(PathAndQuery::from_maybe_shared(head.path).ok()?);
     // gRPC's C library sends its whole target, which may be a list of addresses or the path of a socket.
@@ -61,6 +61,6 @@ pub(super) fn request_of(head: Head) -> Option<Request<()>> {
 /// Whether the response to a request is a stream of messages.
 pub(super) fn is_stream<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
-    let call = calls::find(path).or_else(|| calls::at_gateway(path));
-    call.is_some_and(calls::Call::is_stream)
+    let call = calls::find(path).or_else(|| calls::find_by_gateway_path(path));
+    call.is_some_and(calls::RpcMethod::is_stream)
 }

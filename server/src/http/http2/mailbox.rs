@@ -4,14 +4,14 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::response::Parts;
 use tonic::Status;
-use transport::{Code, StreamId};
+use transport::{ErrorCode, StreamId};
 
 use crate::inbox::Inbox;
 
 /// A command for the connection task.
 pub(super) enum Command {
     /// This many bytes of a request body were consumed.
-    Taken(StreamId, usize),
+    Consumed(StreamId, usize),
     /// Send the response head; the flag is `END_STREAM`.
     Head(StreamId, Box<Parts>, bool),
     /// Send a chunk of the response body; the flag is `END_STREAM`.
@@ -21,9 +21,9 @@ pub(super) enum Command {
     /// End the gRPC call at once with this status.
     Abort(StreamId, Status),
     /// Reset the stream: the response cannot be completed.
-    Reset(StreamId, Code),
+    Reset(StreamId, ErrorCode),
     /// An inline stream is ready to be polled.
-    GoOn(StreamId),
+    Wake(StreamId),
 }
 
 /// The queue of commands.

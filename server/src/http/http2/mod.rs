@@ -35,21 +35,21 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, Sleep};
 use tokio_util::io::{poll_read_buf, poll_write_buf};
 use tonic::Status;
-use transport::{Code, Connection, Event, Head, Limits, OUTPUT_BYTES_MAX, StreamId};
+use transport::{Connection, ErrorCode, Event, Limits, OUTPUT_BYTES_MAX, RequestHead, StreamId};
 
 use backlog::Backlog;
-use begun::Begun;
+use begun::PartialCall;
 pub(crate) use body::StreamBody;
 use body::{BodySender, body};
-use conversation::Conversation;
+use conversation::InlineStream;
 use deadlines::Deadlines;
 use mailbox::{Command, Mailbox};
-use unary::{Answered, Desk, Reply, UnaryAnswer, UnaryCalls, Waiting};
+use unary::{CompletedCall, FastPath, PendingCall, UnaryHandler, UnaryReply, UnaryResponse};
 
-use super::call::WholeCall;
+use super::call::UnaryCall;
 use super::client_certificate::ClientCertificate;
 use super::request_body::RequestBody;
-use crate::calls::Call;
+use crate::calls::RpcMethod;
 use crate::response_memory::MemoryPermit;
 
 /// Flow control window of a stream: a large value fits without waiting.
@@ -63,18 +63,18 @@ const READ_BYTES: usize = 16 << 10;
 /// Reading pauses above this much pending output (backpressure), so a client's responses take no more memory than this
 /// plus the responses to one read. A single large response stays below the limit, so its client is still read
 /// meanwhile.
-const OUTPUT_BYTES_HEARD: usize = OUTPUT_BYTES_MAX + (64 << 10);
+const READ_PAUSE_BYTES: usize = OUTPUT_BYTES_MAX + (64 << 10);
 /// Reads before yielding to other tasks.
 const READS_MAX: u32 = 16;
 /// Requests that a client may open and reset within one read, with no response in between, before its connection is
 /// closed (rapid reset). Clients cancel in bulk when their timeouts fire together, but not indefinitely.
-const GIVEN_UP_MAX: usize = 8_192;
+const RAPID_RESETS_MAX: usize = 8_192;
 /// How long a partial message is buffered before its call moves to a task of its own, which enforces the message
 /// timeout.
-const MESSAGE_PATIENCE: Duration = Duration::from_secs(1);
+const PARTIAL_MESSAGE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Settings of a connection.
-pub(super) struct Settings {
+pub(super) struct Http2Settings {
     /// Maximum number of concurrent calls.
     pub(super) streams: u32,
     /// Maximum size of the head of a request.
@@ -86,24 +86,24 @@ pub(super) struct Settings {
     /// Runs gRPC calls with tasks of their own.
     pub(super) runtime: Handle,
     /// Runs all other requests, so that health checks do not queue behind calls.
-    pub(super) pages_runtime: Handle,
+    pub(super) http_runtime: Handle,
 }
 
 /// The identity of the client.
 #[derive(Clone, Default)]
-pub(super) struct Client {
+pub(super) struct ClientInfo {
     /// Its address; none for Unix sockets.
     pub(super) remote: Option<SocketAddr>,
     /// Its certificate, if the common name is used for authentication.
     pub(super) certificate: Option<ClientCertificate>,
 }
 
-/// An extension of requests for streams: closes their connection when notified. The argument for `MemoryPermit::sent_by`.
+/// An extension of requests for streams: closes their connection when notified. The argument for `MemoryPermit::mark_sending`.
 #[derive(Clone)]
 pub(crate) struct Disconnect(pub(crate) Arc<Notify>);
 
 /// The connection of one client, after the 24-byte preface.
-pub(super) struct Http2<S, H> {
+pub(super) struct Http2Server<S, H> {
     stream: S,
     connection: Connection,
     input: BytesMut,
@@ -112,37 +112,37 @@ pub(super) struct Http2<S, H> {
     /// Always empty between two polls.
     commands: Vec<Command>,
     /// The task has already yielded once to let more commands accumulate in the mailbox.
-    has_waited: bool,
+    has_yielded: bool,
     /// Creates the response future for a request.
     handle: H,
     runtime: Handle,
-    pages_runtime: Handle,
-    served: HashMap<StreamId, Served, RandomState>,
-    unary: Option<UnaryCalls>,
-    client: Client,
+    http_runtime: Handle,
+    tasks: HashMap<StreamId, RequestTask, RandomState>,
+    unary: Option<FastPath>,
+    client: ClientInfo,
     /// Calls whose message has not arrived yet.
-    begun: HashMap<StreamId, Begun, RandomState>,
+    partial_calls: HashMap<StreamId, PartialCall, RandomState>,
     /// The last partial call of a read, whose message usually follows immediately. `None` between reads.
-    newest: Option<(StreamId, Begun)>,
+    newest: Option<(StreamId, PartialCall)>,
     /// Cache of the method of the last request head; the next one is usually the same.
-    last_call: Option<(Arc<Head>, &'static Call)>,
-    desk: Option<Box<dyn Desk>>,
+    last_call: Option<(Arc<RequestHead>, &'static RpcMethod)>,
+    unary_handler: Option<Box<dyn UnaryHandler>>,
     /// Calls that wait for their proposal to be applied.
-    logged: HashMap<StreamId, WholeCall, RandomState>,
+    proposed: HashMap<StreamId, UnaryCall, RandomState>,
     /// Always empty between two polls.
-    replies: Vec<(StreamId, Reply)>,
+    replies: Vec<(StreamId, UnaryReply)>,
     /// Calls that wait for something else.
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingCall>,
     /// Always empty between two polls.
-    polled: Vec<Waiting>,
+    polled: Vec<PendingCall>,
     /// Streaming calls that are handled inline.
-    conversations: HashMap<StreamId, Conversation, RandomState>,
+    inline_streams: HashMap<StreamId, InlineStream, RandomState>,
     /// The inline streams that wait for the client to read.
-    full: HashSet<StreamId, RandomState>,
+    blocked: HashSet<StreamId, RandomState>,
     /// Requests that were reset immediately, since the last response.
-    given_up: usize,
+    rapid_resets: usize,
     /// Notified when the client reads a large response too slowly.
-    late: Arc<Notify>,
+    disconnect: Arc<Notify>,
     /// None on listeners without the API.
     backlog: Option<Backlog>,
     deadlines: Deadlines,
@@ -154,12 +154,12 @@ pub(super) struct Http2<S, H> {
 }
 
 /// A request that runs in its own task.
-struct Served {
+struct RequestTask {
     body: BodySender,
     task: AbortHandle,
 }
 
-impl Drop for Served {
+impl Drop for RequestTask {
     /// Has no effect if the response is complete.
     fn drop(&mut self) {
         self.task.abort();
@@ -169,13 +169,13 @@ impl Drop for Served {
 struct Keepalive {
     interval: Duration,
     timeout: Duration,
-    heard: Instant,
+    last_read: Instant,
     /// When the outstanding ping was sent.
-    asked: Option<Instant>,
-    alarm: Pin<Box<Sleep>>,
+    ping_sent: Option<Instant>,
+    timer: Pin<Box<Sleep>>,
 }
 
-impl<S, H, R, B> Http2<S, H>
+impl<S, H, R, B> Http2Server<S, H>
 where
     S: AsyncRead + AsyncWrite + Unpin,
     H: Fn(Request<RequestBody>) -> R,
@@ -184,14 +184,14 @@ where
 {
     pub(super) fn new(
         stream: S,
-        settings: &Settings,
-        (client, late): (Client, Arc<Notify>),
+        settings: &Http2Settings,
+        (client, disconnect): (ClientInfo, Arc<Notify>),
         handle: H,
-        unary: Option<UnaryCalls>,
-    ) -> Http2<S, H> {
+        unary: Option<FastPath>,
+    ) -> Http2Server<S, H> {
         let now = Instant::now();
         let interval = settings.keepalive_interval;
-        Http2 {
+        Http2Server {
             stream,
             connection: Connection::new(Limits {
                 streams: settings.streams.min(CONCURRENT_STREAMS_MAX),
@@ -203,44 +203,44 @@ where
             events: Vec::new(),
             mailbox: Arc::default(),
             commands: Vec::new(),
-            has_waited: false,
+            has_yielded: false,
             handle,
             runtime: settings.runtime.clone(),
-            pages_runtime: settings.pages_runtime.clone(),
-            served: HashMap::default(),
-            desk: unary.as_ref().map(|unary| unary.service.desk()),
+            http_runtime: settings.http_runtime.clone(),
+            tasks: HashMap::default(),
+            unary_handler: unary.as_ref().map(|unary| unary.service.unary_handler()),
             backlog: unary
                 .as_ref()
-                .map(|unary| Backlog::new(unary.service.clone(), late.clone())),
+                .map(|unary| Backlog::new(unary.service.clone(), disconnect.clone())),
             deadlines: Deadlines::default(),
             written: 0,
-            logged: HashMap::default(),
+            proposed: HashMap::default(),
             replies: Vec::new(),
-            unary: unary.map(|unary| unary.from(client.remote)),
+            unary: unary.map(|unary| unary.for_connection(client.remote)),
             client,
-            begun: HashMap::default(),
+            partial_calls: HashMap::default(),
             newest: None,
             last_call: None,
             waiting: Vec::new(),
             polled: Vec::new(),
-            conversations: HashMap::default(),
-            full: HashSet::default(),
-            given_up: 0,
-            late,
+            inline_streams: HashMap::default(),
+            blocked: HashSet::default(),
+            rapid_resets: 0,
+            disconnect,
             keepalive: Keepalive {
                 interval,
                 timeout: settings.keepalive_timeout,
-                heard: now,
-                asked: None,
-                alarm: Box::pin(tokio::time::sleep(interval)),
+                last_read: now,
+                ping_sent: None,
+                timer: Box::pin(tokio::time::sleep(interval)),
             },
             has_failed: false,
         }
     }
 
     /// Starts a graceful shutdown; [`Http2Server::run`] ends when the requests already sent have their responses.
-    pub(super) fn leave(&mut self) {
-        self.connection.leave();
+    pub(super) fn begin_shutdown(&mut self) {
+        self.connection.begin_shutdown();
     }
 
     /// Serves the client until one side ends the connection.
@@ -252,18 +252,18 @@ where
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // An event for many streams wakes many tasks. Yield once, so that those already scheduled add their output to
         // the same write.
-        self.has_waited = !self.has_waited && self.mailbox.has_some();
-        if self.has_waited {
+        self.has_yielded = !self.has_yielded && self.mailbox.has_items();
+        if self.has_yielded {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         self.written = 0;
         for _ in 0..READS_MAX {
-            self.obey(context);
-            self.go_on(context);
+            self.execute_commands(context);
+            self.poll_unary_calls(context);
             // Backpressure: stop reading from a client that does not read its responses.
-            let is_heard = self.connection.output().remaining() <= OUTPUT_BYTES_HEARD;
-            let has_read = match self.read(is_heard, context) {
+            let may_read = self.connection.output().remaining() <= READ_PAUSE_BYTES;
+            let has_read = match self.read(may_read, context) {
                 Poll::Pending => false,
                 Poll::Ready(Ok(0)) => return Poll::Ready(Ok(())),
                 Poll::Ready(Ok(_)) => true,
@@ -273,106 +273,110 @@ where
                 self.handle_input(context);
             }
             let written = self.write(context)?;
-            self.wake_full();
+            self.wake_blocked();
             if self.has_failed || self.connection.is_done() {
                 if written.is_pending() {
-                    return self.watch(context);
+                    return self.poll_timers(context);
                 }
                 return Pin::new(&mut self.stream).poll_shutdown(context);
             }
             // If the socket accepted all output after all, only a read registers this task for a wakeup.
-            let must_read = !is_heard && written.is_ready();
+            let must_read = !may_read && written.is_ready();
             if !has_read && !must_read {
                 self.free_buffers();
-                return self.watch(context);
+                return self.poll_timers(context);
             }
         }
         yield_to_others(context);
         // A connection that always has input must meet its deadlines, too.
-        self.watch(context)
+        self.poll_timers(context)
     }
 
     /// Executes the commands from request tasks.
-    fn obey(&mut self, context: &Context<'_>) {
+    fn execute_commands(&mut self, context: &Context<'_>) {
         let mut commands = std::mem::take(&mut self.commands);
         self.mailbox.take(&mut commands, context.waker());
         for command in commands.drain(..) {
             match command {
-                Command::Taken(stream, bytes) => self.connection.release(stream, bytes),
-                Command::Head(stream, parts, ends) => {
+                Command::Consumed(stream, bytes) => self.connection.release(stream, bytes),
+                Command::Head(stream, parts, end_stream) => {
                     let status = parts.status.as_u16();
-                    self.given_up = 0;
-                    self.connection
-                        .head(stream, status, fields(&parts.headers), ends);
-                    self.forget(stream, ends);
+                    self.rapid_resets = 0;
+                    self.connection.send_headers(
+                        stream,
+                        status,
+                        fields(&parts.headers),
+                        end_stream,
+                    );
+                    self.remove_if_ended(stream, end_stream);
                 }
-                Command::Data(stream, bytes, ends) => {
-                    self.connection.data(stream, bytes, ends);
-                    self.forget(stream, ends);
+                Command::Data(stream, bytes, end_stream) => {
+                    self.connection.send_data(stream, bytes, end_stream);
+                    self.remove_if_ended(stream, end_stream);
                 }
                 Command::Trailers(stream, trailers) => {
-                    self.connection.trailers(stream, fields(&trailers));
-                    self.forget(stream, true);
+                    self.connection.send_trailers(stream, fields(&trailers));
+                    self.remove_if_ended(stream, true);
                 }
                 Command::Abort(stream, status) => self.abort(stream, status),
                 Command::Reset(stream, code) => {
                     self.connection.reset(stream, code);
-                    self.forget(stream, true);
+                    self.remove_if_ended(stream, true);
                 }
-                Command::GoOn(stream) => {
-                    self.go_on_with(stream, None);
+                Command::Wake(stream) => {
+                    self.drive_stream(stream, None);
                 }
             }
         }
         self.commands = commands;
     }
 
-    fn forget(&mut self, stream: StreamId, has_ended: bool) {
+    fn remove_if_ended(&mut self, stream: StreamId, has_ended: bool) {
         if has_ended {
-            self.served.remove(&stream);
+            self.tasks.remove(&stream);
         }
     }
 
     /// Drives an inline stream, optionally with new input; returns whether `stream` is an inline stream.
-    fn go_on_with(&mut self, stream: StreamId, received: Option<(&Bytes, bool)>) -> bool {
-        let Some(conversation) = self.conversations.get_mut(&stream) else {
+    fn drive_stream(&mut self, stream: StreamId, received: Option<(&Bytes, bool)>) -> bool {
+        let Some(inline_stream) = self.inline_streams.get_mut(&stream) else {
             return false;
         };
-        if let Some((bytes, ends)) = received {
-            conversation.receive(bytes.clone(), ends);
+        if let Some((bytes, end_stream)) = received {
+            inline_stream.receive(bytes.clone(), end_stream);
         }
-        if conversation.go_on(&mut self.connection) {
-            self.conversations.remove(&stream);
-        } else if conversation.was_full() {
-            self.full.insert(stream);
+        if inline_stream.drive(&mut self.connection) {
+            self.inline_streams.remove(&stream);
+        } else if inline_stream.was_full() {
+            self.blocked.insert(stream);
         }
         true
     }
 
     /// Wakes the blocked streams that have capacity again because the client has read responses.
-    fn wake_full(&mut self) {
-        self.full.retain(|stream| {
-            let Some(conversation) = self.conversations.get(stream) else {
+    fn wake_blocked(&mut self) {
+        self.blocked.retain(|stream| {
+            let Some(inline_stream) = self.inline_streams.get(stream) else {
                 return false;
             };
-            let is_full = conversation.is_full(&self.connection);
+            let is_full = inline_stream.is_full(&self.connection);
             if !is_full {
-                conversation.wake();
+                inline_stream.wake();
             }
             is_full
         });
     }
 
     /// Makes progress on the unary calls that are handled inline.
-    fn go_on(&mut self, context: &mut Context<'_>) {
-        if let Some(desk) = &mut self.desk
-            && !self.logged.is_empty()
+    fn poll_unary_calls(&mut self, context: &mut Context<'_>) {
+        if let Some(unary_handler) = &mut self.unary_handler
+            && !self.proposed.is_empty()
         {
             let mut replies = std::mem::take(&mut self.replies);
-            desk.take(&mut replies, context);
+            unary_handler.poll_replies(&mut replies, context);
             for (stream, reply) in replies.drain(..) {
-                if let Some(call) = self.logged.remove(&stream) {
-                    self.reply(stream, reply, call, context);
+                if let Some(call) = self.proposed.remove(&stream) {
+                    self.handle_reply(stream, reply, call, context);
                 }
             }
             self.replies = replies;
@@ -384,7 +388,7 @@ where
             return;
         };
         let mut waiting = std::mem::replace(&mut self.waiting, std::mem::take(&mut self.polled));
-        unary.service.together(&mut || {
+        unary.service.with_batch(&mut || {
             for call in waiting.drain(..) {
                 self.poll_call(call, context);
             }
@@ -392,26 +396,26 @@ where
         self.polled = waiting;
     }
 
-    fn reply(
+    fn handle_reply(
         &mut self,
         stream: StreamId,
-        reply: Reply,
-        call: WholeCall,
+        reply: UnaryReply,
+        call: UnaryCall,
         context: &mut Context<'_>,
     ) {
         match reply {
-            Reply::Ready(result) => self.answer(Answered {
+            UnaryReply::Ready(result) => self.send_response(CompletedCall {
                 stream,
                 result,
                 call,
             }),
-            Reply::Logged => {
-                self.logged.insert(stream, call);
+            UnaryReply::Proposed => {
+                self.proposed.insert(stream, call);
             }
-            Reply::Waits(answering) => {
-                let waiting = Waiting {
+            UnaryReply::Pending(future) => {
+                let waiting = PendingCall {
                     stream,
-                    answering,
+                    future,
                     call,
                 };
                 self.poll_call(waiting, context);
@@ -419,27 +423,27 @@ where
         }
     }
 
-    fn poll_call(&mut self, call: Waiting, context: &mut Context<'_>) {
+    fn poll_call(&mut self, call: PendingCall, context: &mut Context<'_>) {
         match call.poll(context) {
             ControlFlow::Continue(call) => self.waiting.push(call),
-            ControlFlow::Break(answered) => self.answer(answered),
+            ControlFlow::Break(completed) => self.send_response(completed),
         }
     }
 
-    fn answer(&mut self, answered: Answered) {
-        self.given_up = 0;
-        let Answered {
+    fn send_response(&mut self, completed: CompletedCall) {
+        self.rapid_resets = 0;
+        let CompletedCall {
             stream,
             result,
             call,
-        } = answered;
-        match result.and_then(|answer| self.count_if_unread(stream, answer)) {
-            Ok(answer) => {
-                let length = answer.length();
-                answer.room.sent_by(&self.late);
-                let message = answer.room.kept_by(answer.message);
+        } = completed;
+        match result.and_then(|response| self.count_if_unread(stream, response)) {
+            Ok(response) => {
+                let length = response.length();
+                response.permit.mark_sending(&self.disconnect);
+                let message = response.permit.attach_to(response.message);
                 self.connection
-                    .answer(stream, message, answer.rest.as_ref());
+                    .send_unary_response(stream, message, response.rest.as_ref());
                 call.end(0, length);
             }
             Err(status) => {
@@ -454,19 +458,19 @@ where
     fn count_if_unread(
         &self,
         stream: StreamId,
-        answer: UnaryAnswer,
-    ) -> Result<UnaryAnswer, Status> {
-        let length = answer.length();
-        let is_counted = length >= backlog::COUNTED_FROM_BYTES
-            && !answer.room.is_some()
+        response: UnaryResponse,
+    ) -> Result<UnaryResponse, Status> {
+        let length = response.length();
+        let is_counted = length >= backlog::COUNTED_BYTES_MIN
+            && !response.permit.is_reserved()
             && !self.connection.has_window(stream, length);
         let Some(backlog) = self.backlog.as_ref().filter(|_| is_counted) else {
-            return Ok(answer);
+            return Ok(response);
         };
-        Ok(UnaryAnswer {
-            message: backlog.add(answer.into_bytes())?,
+        Ok(UnaryResponse {
+            message: backlog.add(response.into_bytes())?,
             rest: None,
-            room: MemoryPermit::default(),
+            permit: MemoryPermit::default(),
         })
     }
 
@@ -474,7 +478,7 @@ where
     fn reject(&mut self, stream: StreamId, http_status: u16, status: Status) {
         let response = status.into_http::<()>();
         self.connection
-            .head(stream, http_status, fields(response.headers()), true);
+            .send_headers(stream, http_status, fields(response.headers()), true);
     }
 
     /// Ends a call with an error, in any state.
@@ -486,24 +490,24 @@ where
 
     /// Stops all work on a request.
     fn cancel(&mut self, stream: StreamId) {
-        self.put_newest_aside();
-        self.served.remove(&stream);
-        if let Some(begun) = self.begun.remove(&stream) {
-            self.connection.release(stream, begun.body.len());
+        self.stash_newest();
+        self.tasks.remove(&stream);
+        if let Some(partial) = self.partial_calls.remove(&stream) {
+            self.connection.release(stream, partial.body.len());
         }
-        if let Some(mut conversation) = self.conversations.remove(&stream) {
-            conversation.forget_input(&mut self.connection);
+        if let Some(mut inline_stream) = self.inline_streams.remove(&stream) {
+            inline_stream.discard_input(&mut self.connection);
         }
         self.waiting.retain(|call| call.stream != stream);
-        if self.logged.remove(&stream).is_some()
-            && let Some(desk) = &mut self.desk
+        if self.proposed.remove(&stream).is_some()
+            && let Some(unary_handler) = &mut self.unary_handler
         {
-            desk.forget(stream);
+            unary_handler.cancel(stream);
         }
     }
 
-    fn read(&mut self, is_heard: bool, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.has_failed || !is_heard {
+    fn read(&mut self, may_read: bool, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.has_failed || !may_read {
             return Poll::Pending;
         }
         if self.input.capacity() - self.input.len() < READ_BYTES {
@@ -516,43 +520,51 @@ where
     }
 
     fn handle_input(&mut self, context: &mut Context<'_>) {
-        self.keepalive.heard = Instant::now();
-        self.keepalive.asked = None;
+        self.keepalive.last_read = Instant::now();
+        self.keepalive.ping_sent = None;
         let mut events = std::mem::take(&mut self.events);
         let received = self.connection.receive(&mut self.input, &mut events);
         self.has_failed = received.is_err();
         if let Err(failure) = received {
             tracing::debug!(failure.what, "a client has broken the rules of HTTP/2");
         }
-        self.given_up += drop_gone(&mut events);
-        if self.given_up > GIVEN_UP_MAX && !self.has_failed {
-            self.connection.go_away(Code::Calm);
+        self.rapid_resets += drop_reset_requests(&mut events);
+        if self.rapid_resets > RAPID_RESETS_MAX && !self.has_failed {
+            self.connection.go_away(ErrorCode::EnhanceYourCalm);
             self.has_failed = true;
         }
         match self.unary.clone() {
-            None => events.drain(..).for_each(|event| self.take(event, context)),
-            Some(unary) => unary.service.together(&mut || {
-                events.drain(..).for_each(|event| self.take(event, context));
+            None => events
+                .drain(..)
+                .for_each(|event| self.handle_event(event, context)),
+            Some(unary) => unary.service.with_batch(&mut || {
+                events
+                    .drain(..)
+                    .for_each(|event| self.handle_event(event, context));
             }),
         }
         self.events = events;
-        self.put_newest_aside();
-        if let Some(desk) = &mut self.desk {
-            desk.send();
+        self.stash_newest();
+        if let Some(unary_handler) = &mut self.unary_handler {
+            unary_handler.flush();
         }
     }
 
     /// Moves `newest` to `partial_calls`: its message arrives later.
-    fn put_newest_aside(&mut self) {
-        if let Some((stream, mut begun)) = self.newest.take() {
-            begun.let_go_of_input();
-            self.begun.insert(stream, begun);
+    fn stash_newest(&mut self) {
+        if let Some((stream, mut partial)) = self.newest.take() {
+            partial.detach_from_read_buffer();
+            self.partial_calls.insert(stream, partial);
         }
     }
 
-    fn take(&mut self, event: Event, context: &mut Context<'_>) {
+    fn handle_event(&mut self, event: Event, context: &mut Context<'_>) {
         match event {
-            Event::Request { stream, head, ends } => {
+            Event::Request {
+                stream,
+                head,
+                end_stream,
+            } => {
                 let timeout = match head::timeout(&head) {
                     Ok(Some(Duration::ZERO)) => {
                         return self.reject(stream, 200, deadline_exceeded());
@@ -560,51 +572,56 @@ where
                     Ok(timeout) => timeout,
                     Err(status) => return self.reject(stream, 400, status),
                 };
-                if let Some(deadline) = timeout.and_then(|it| self.keepalive.heard.checked_add(it))
+                if let Some(deadline) =
+                    timeout.and_then(|it| self.keepalive.last_read.checked_add(it))
                 {
                     self.deadlines.add(stream, deadline, &self.connection);
                 }
-                let call = if ends { None } else { self.call_of(&head) };
+                let call = if end_stream {
+                    None
+                } else {
+                    self.fast_path_call(&head)
+                };
                 match call {
-                    Some(call) if call.is_stream() => self.converse(stream, head, call),
+                    Some(call) if call.is_stream() => self.start_inline_stream(stream, head, call),
                     Some(call) => {
-                        let begun = Begun {
+                        let partial = PartialCall {
                             head,
                             call,
-                            since: self.keepalive.heard,
+                            since: self.keepalive.last_read,
                             body: Bytes::new(),
                         };
-                        self.put_newest_aside();
-                        self.newest = Some((stream, begun));
+                        self.stash_newest();
+                        self.newest = Some((stream, partial));
                     }
-                    None => self.serve(stream, head, Bytes::new(), ends),
+                    None => self.spawn_request(stream, head, Bytes::new(), end_stream),
                 }
             }
             Event::Data {
                 stream,
                 bytes,
-                ends,
+                end_stream,
             } => {
                 let newest = self.newest.take_if(|(newest, _)| *newest == stream);
-                if let Some((_, begun)) = newest {
-                    self.begin(stream, begun, bytes, ends, context);
-                } else if self.go_on_with(stream, Some((&bytes, ends))) {
+                if let Some((_, partial)) = newest {
+                    self.continue_unary_call(stream, partial, bytes, end_stream, context);
+                } else if self.drive_stream(stream, Some((&bytes, end_stream))) {
                     // The inline stream has consumed the data.
-                } else if let Some(begun) = self.begun.remove(&stream) {
-                    self.begin(stream, begun, bytes, ends, context);
-                } else if let Some(served) = self.served.get(&stream) {
-                    served.body.send(bytes, ends);
+                } else if let Some(partial) = self.partial_calls.remove(&stream) {
+                    self.continue_unary_call(stream, partial, bytes, end_stream, context);
+                } else if let Some(request_task) = self.tasks.get(&stream) {
+                    request_task.body.send(bytes, end_stream);
                 } else {
                     self.connection.release(stream, bytes.len());
                 }
             }
-            Event::Gone(stream) => self.cancel(stream),
+            Event::Reset(stream) => self.cancel(stream),
             Event::Pong => {}
         }
     }
 
     /// The method of a request, if it is eligible for the fast path.
-    fn call_of(&mut self, head: &Arc<Head>) -> Option<&'static Call> {
+    fn fast_path_call(&mut self, head: &Arc<RequestHead>) -> Option<&'static RpcMethod> {
         let unary = self.unary.as_ref()?;
         if self.waiting.len() >= unary::WAITING_MAX {
             return None;
@@ -620,77 +637,97 @@ where
     }
 
     /// Handles a streaming call inline, or falls back to a task.
-    fn converse(&mut self, stream: StreamId, head: Arc<Head>, call: &'static Call) {
+    fn start_inline_stream(
+        &mut self,
+        stream: StreamId,
+        head: Arc<RequestHead>,
+        call: &'static RpcMethod,
+    ) {
         let from = self.client.certificate.as_ref();
         let unary = self.unary.as_ref();
-        let Some((conversing, call)) = unary.and_then(|unary| unary.converse(call, &head, from))
+        let Some((setup, call)) = unary.and_then(|unary| unary.open_stream(call, &head, from))
         else {
-            self.serve(stream, head, Bytes::new(), false);
+            self.spawn_request(stream, head, Bytes::new(), false);
             return;
         };
-        let place = (stream, &self.mailbox);
-        let late = self.late.clone();
-        let conversation = Conversation::begin(conversing, call, place, &mut self.connection, late);
-        self.conversations.insert(stream, conversation);
-        self.go_on_with(stream, None);
+        let location = (stream, &self.mailbox);
+        let disconnect = self.disconnect.clone();
+        let inline_stream =
+            InlineStream::start(setup, call, location, &mut self.connection, disconnect);
+        self.inline_streams.insert(stream, inline_stream);
+        self.drive_stream(stream, None);
     }
 
     /// Adds data to a unary call. Handles the call inline once its message is complete, or falls back to a task.
-    fn begin(
+    fn continue_unary_call(
         &mut self,
         stream: StreamId,
-        mut begun: Begun,
+        mut partial: PartialCall,
         bytes: Bytes,
-        ends: bool,
+        end_stream: bool,
         context: &mut Context<'_>,
     ) {
-        begun.add(bytes);
-        if !ends && begun.awaits_more() && self.begun.len() < begun::KEPT_CALLS_MAX {
-            self.put_newest_aside();
-            self.newest = Some((stream, begun));
+        partial.append(bytes);
+        if !end_stream
+            && partial.awaits_more()
+            && self.partial_calls.len() < begun::BUFFERED_CALLS_MAX
+        {
+            self.stash_newest();
+            self.newest = Some((stream, partial));
             return;
         }
-        let Begun {
+        let PartialCall {
             head, call, body, ..
-        } = begun;
+        } = partial;
         let from = self.client.certificate.as_ref();
-        let heard = self.keepalive.heard.into_std();
-        let begun = match (&self.unary, &mut self.desk) {
-            (Some(unary), Some(desk)) => {
-                unary.begin((&mut **desk, stream), call, &head, from, (&body, heard))
-            }
+        let last_read = self.keepalive.last_read.into_std();
+        let started = match (&self.unary, &mut self.unary_handler) {
+            (Some(unary), Some(unary_handler)) => unary.start(
+                (&mut **unary_handler, stream),
+                call,
+                &head,
+                from,
+                (&body, last_read),
+            ),
             _ => None,
         };
-        match begun {
+        match started {
             Some((reply, call)) => {
                 self.connection.release(stream, body.len());
-                self.reply(stream, reply, call, context);
+                self.handle_reply(stream, reply, call, context);
             }
-            None => self.serve(stream, head, body, ends),
+            None => self.spawn_request(stream, head, body, end_stream),
         }
     }
 
     /// Passes a request to the service, in a task of its own.
-    fn serve(&mut self, stream: StreamId, head: Arc<Head>, bytes: Bytes, ends: bool) {
+    fn spawn_request(
+        &mut self,
+        stream: StreamId,
+        head: Arc<RequestHead>,
+        bytes: Bytes,
+        end_stream: bool,
+    ) {
         let runtime = if head::is_grpc(&head) {
             &self.runtime
         } else {
-            &self.pages_runtime
+            &self.http_runtime
         };
-        let Some(mut request) = head::request_of(Arc::unwrap_or_clone(head)) else {
-            self.connection.head(stream, 400, std::iter::empty(), true);
+        let Some(mut request) = head::to_request(Arc::unwrap_or_clone(head)) else {
+            self.connection
+                .send_headers(stream, 400, std::iter::empty(), true);
             return;
         };
         let length = request.headers().get(http::header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
         let (sender, body) = body(stream, length, &self.mailbox);
-        if ends || !bytes.is_empty() {
-            sender.send(bytes, ends);
+        if end_stream || !bytes.is_empty() {
+            sender.send(bytes, end_stream);
         }
         let backlog = if head::is_stream(&request) {
             request
                 .extensions_mut()
-                .insert(Disconnect(self.late.clone()));
+                .insert(Disconnect(self.disconnect.clone()));
             None
         } else {
             self.backlog.clone()
@@ -698,11 +735,11 @@ where
         let response = (self.handle)(request.map(|()| RequestBody::Http2(body)));
         let sending = response::send(stream, self.mailbox.clone(), backlog, response);
         let task = runtime.spawn(sending);
-        let served = Served {
+        let request_task = RequestTask {
             body: sender,
             task: task.abort_handle(),
         };
-        self.served.insert(stream, served);
+        self.tasks.insert(stream, request_task);
     }
 
     /// Writes the pending output. Pending if the socket is full, or if this task yields to the other connections of the
@@ -739,70 +776,79 @@ where
     }
 
     /// Detects dead clients, overdue messages and expired call deadlines.
-    fn watch(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_timers(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            let Some(due) = self.next_alarm() else {
+            let Some(due) = self.next_deadline() else {
                 return Poll::Pending;
             };
-            let alarm = &mut self.keepalive.alarm;
+            let timer = &mut self.keepalive.timer;
             // A timer that fires early costs less than resetting it after each read.
-            if alarm.is_elapsed() || alarm.deadline() > due {
-                alarm.as_mut().reset(due);
+            if timer.is_elapsed() || timer.deadline() > due {
+                timer.as_mut().reset(due);
             }
-            ready!(alarm.as_mut().poll(context));
+            ready!(timer.as_mut().poll(context));
             let now = Instant::now();
             let late = self
-                .begun
-                .extract_if(|_, begun| begun.since + MESSAGE_PATIENCE <= now);
+                .partial_calls
+                .extract_if(|_, partial| partial.since + PARTIAL_MESSAGE_TIMEOUT <= now);
             let late: Vec<_> = late.collect();
-            for (stream, begun) in late {
-                self.serve(stream, begun.head, begun.body, false);
+            for (stream, partial) in late {
+                self.spawn_request(stream, partial.head, partial.body, false);
             }
             while let Some(stream) = self.deadlines.pop_expired(now, &self.connection) {
                 self.abort(stream, deadline_exceeded());
                 // The next poll sends the status.
                 context.waker().wake_by_ref();
             }
-            if let Some(desk) = &mut self.desk
-                && desk.due().is_some_and(|due| due <= now.into_std())
+            if let Some(unary_handler) = &mut self.unary_handler
+                && unary_handler
+                    .next_deadline()
+                    .is_some_and(|due| due <= now.into_std())
             {
-                desk.give_up(now.into_std());
-                self.go_on(context);
+                unary_handler.expire(now.into_std());
+                self.poll_unary_calls(context);
                 if self.write(context)?.is_pending() {
                     continue;
                 }
             }
             let keepalive = &mut self.keepalive;
-            if keepalive.interval.is_zero() || keepalive.heard + keepalive.interval > now {
+            if keepalive.interval.is_zero() || keepalive.last_read + keepalive.interval > now {
                 continue;
             }
-            match keepalive.asked {
+            match keepalive.ping_sent {
                 None => {
-                    keepalive.asked = Some(now);
+                    keepalive.ping_sent = Some(now);
                     self.connection.ping();
                     if self.write(context)?.is_pending() {
                         continue;
                     }
                 }
-                Some(asked) if asked + keepalive.timeout <= now => {
-                    let what = "the client does not answer";
-                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, what)));
+                Some(ping_sent) if ping_sent + keepalive.timeout <= now => {
+                    let message = "the client does not answer";
+                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)));
                 }
                 Some(_) => {}
             }
         }
     }
 
-    fn next_alarm(&mut self) -> Option<Instant> {
-        let late = self.begun.values().map(|begun| begun.since).min();
-        let late = late.map(|since| since + MESSAGE_PATIENCE);
+    fn next_deadline(&mut self) -> Option<Instant> {
+        let late = self
+            .partial_calls
+            .values()
+            .map(|partial| partial.since)
+            .min();
+        let late = late.map(|since| since + PARTIAL_MESSAGE_TIMEOUT);
         let keepalive = &self.keepalive;
-        let silent = match keepalive.asked {
+        let silent = match keepalive.ping_sent {
             _ if keepalive.interval.is_zero() => None,
-            Some(asked) => Some(asked + keepalive.timeout),
-            None => Some(keepalive.heard + keepalive.interval),
+            Some(ping_sent) => Some(ping_sent + keepalive.timeout),
+            None => Some(keepalive.last_read + keepalive.interval),
         };
-        let overdue = self.desk.as_ref().and_then(|desk| desk.due());
+        let overdue = self
+            .unary_handler
+            .as_ref()
+            .and_then(|unary_handler| unary_handler.next_deadline());
         let deadline = self.deadlines.next(&self.connection);
         let times = late.into_iter().chain(silent).chain(deadline);
         times.chain(overdue.map(Instant::from_std)).min()
@@ -810,11 +856,11 @@ where
 }
 
 /// Removes requests that the client reset within the same read, so that they cause no work. Returns their number.
-fn drop_gone(events: &mut Vec<Event>) -> usize {
+fn drop_reset_requests(events: &mut Vec<Event>) -> usize {
     let gone: Vec<StreamId> = events
         .iter()
         .filter_map(|event| match event {
-            Event::Gone(stream) => Some(*stream),
+            Event::Reset(stream) => Some(*stream),
             _ => None,
         })
         .collect();

@@ -10,15 +10,15 @@ use futures_util::FutureExt as _;
 use http::{HeaderValue, Response, header};
 use hyper::body::{Body, Frame};
 use tokio::sync::Semaphore;
-use transport::{Code, StreamId};
+use transport::{ErrorCode, StreamId};
 
-use super::backlog::{Backlog, Permitted};
+use super::backlog::{Backlog, BytesWithPermit};
 use super::mailbox::{Command, Mailbox};
 use crate::clock;
 use crate::response_memory::MemoryPermit;
 
 /// Maximum bytes of a response that are queued for the client to read.
-const WAITING_BYTES_MAX: usize = 1 << 20;
+const QUEUED_BYTES_MAX: usize = 1 << 20;
 
 /// Sends a response in chunks. Unless it has a memory permit, its bytes are added to `backlog`.
 pub(super) async fn send<B>(
@@ -32,7 +32,7 @@ pub(super) async fn send<B>(
     let sending = AssertUnwindSafe(forward(stream, &mailbox, backlog, response));
     if sending.catch_unwind().await.is_err() {
         // The panic hook has logged it; the client must not wait forever.
-        mailbox.send(Command::Reset(stream, Code::Internal));
+        mailbox.send(Command::Reset(stream, ErrorCode::Internal));
     }
 }
 
@@ -48,7 +48,7 @@ async fn forward<B>(
     let has_permit = parts
         .extensions
         .remove::<MemoryPermit>()
-        .is_some_and(|permit| permit.is_some());
+        .is_some_and(|permit| permit.is_reserved());
     let backlog = backlog.filter(|_| !has_permit);
     let is_call = parts
         .headers
@@ -66,15 +66,17 @@ async fn forward<B>(
         let date = HeaderValue::try_from(now).expect("a date is text");
         parts.headers.entry(header::DATE).or_insert(date);
     }
-    let mut ends = body.is_end_stream();
-    mailbox.send(Command::Head(stream, Box::new(parts), ends));
-    let room = Arc::new(Semaphore::new(WAITING_BYTES_MAX));
+    let mut end_stream = body.is_end_stream();
+    mailbox.send(Command::Head(stream, Box::new(parts), end_stream));
+    let capacity = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
     let mut body = pin!(body);
-    while !ends {
-        let next = poll_fn(|context| body.as_mut().poll_frame(context).map(whole_or_broken)).await;
+    while !end_stream {
+        let next = poll_fn(|context| body.as_mut().poll_frame(context).map(erase_error)).await;
         let frame = match next {
             Some(Ok(frame)) => frame,
-            Some(Err(Broken)) => return mailbox.send(Command::Reset(stream, Code::Internal)),
+            Some(Err(BodyError)) => {
+                return mailbox.send(Command::Reset(stream, ErrorCode::Internal));
+            }
             None => return mailbox.send(Command::Data(stream, Bytes::new(), true)),
         };
         match frame.into_data() {
@@ -86,14 +88,16 @@ async fn forward<B>(
                 let bytes = match counted {
                     Ok(bytes) => bytes,
                     Err(status) if is_call => return mailbox.send(Command::Abort(stream, status)),
-                    Err(_) => return mailbox.send(Command::Reset(stream, Code::Calm)),
+                    Err(_) => {
+                        return mailbox.send(Command::Reset(stream, ErrorCode::EnhanceYourCalm));
+                    }
                 };
-                let size = bytes.len().min(WAITING_BYTES_MAX) as u32;
-                let permit = room.clone().acquire_many_owned(size).await;
+                let size = bytes.len().min(QUEUED_BYTES_MAX) as u32;
+                let permit = capacity.clone().acquire_many_owned(size).await;
                 let permit = permit.expect("nobody closes it");
-                let bytes = Bytes::from_owner(Permitted { bytes, permit });
-                ends = body.is_end_stream();
-                mailbox.send(Command::Data(stream, bytes, ends));
+                let bytes = Bytes::from_owner(BytesWithPermit { bytes, permit });
+                end_stream = body.is_end_stream();
+                mailbox.send(Command::Data(stream, bytes, end_stream));
             }
             Err(other) => {
                 let trailers = other.into_trailers().unwrap_or_default();
@@ -104,12 +108,12 @@ async fn forward<B>(
 }
 
 /// The service could not complete the body.
-struct Broken;
+struct BodyError;
 
-fn whole_or_broken<E>(
+fn erase_error<E>(
     next: Option<Result<Frame<Bytes>, E>>,
-) -> Option<Result<Frame<Bytes>, Broken>> {
-    next.map(|frame| frame.map_err(|_| Broken))
+) -> Option<Result<Frame<Bytes>, BodyError>> {
+    next.map(|frame| frame.map_err(|_| BodyError))
 }
 
 #[cfg(test)]
@@ -121,12 +125,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_panic_resets_the_stream() {
+    async fn panic_resets_the_stream() {
         let mailbox = Arc::new(Mailbox::default());
         let response = async { panic!("a bug in a service") };
         send::<Empty<Bytes>>(1, mailbox.clone(), None, response).await;
         let mut commands = Vec::new();
         mailbox.take(&mut commands, Waker::noop());
-        assert!(matches!(commands[..], [Command::Reset(1, Code::Internal)]));
+        assert!(matches!(
+            commands[..],
+            [Command::Reset(1, ErrorCode::Internal)]
+        ));
     }
 }

@@ -11,12 +11,12 @@ use std::time::Instant;
 
 use bytes::{BufMut, Bytes};
 use tonic::Status;
-use transport::{Field, Head, StreamId};
+use transport::{HeaderField, RequestHead, StreamId};
 
-use super::conversation::Conversing;
+use super::conversation::StreamSetup;
 use super::head::{field, is_grpc};
-use crate::calls::Call;
-use crate::http::call::{Origin, PREFIX_BYTES, StreamCall, WholeCall};
+use crate::calls::RpcMethod;
+use crate::http::call::{CallOrigin, PREFIX_BYTES, StreamCall, UnaryCall};
 use crate::http::client_certificate::ClientCertificate;
 use crate::response_memory::MemoryPermit;
 use crate::trace::{self, Trace};
@@ -26,60 +26,64 @@ use crate::trace::{self, Trace};
 pub(super) const WAITING_MAX: usize = 512;
 
 /// A service that can handle some calls on the fast path.
-pub trait Unary: Send + Sync {
+pub trait FastPathService: Send + Sync {
     /// Whether this method is eligible for the fast path.
-    fn takes(&self, call: &'static Call) -> bool;
+    fn accepts(&self, call: &'static RpcMethod) -> bool;
 
     /// Creates the handler for a new connection.
-    fn desk(&self) -> Box<dyn Desk>;
+    fn unary_handler(&self) -> Box<dyn UnaryHandler>;
 
     /// Opens a streaming call; `None` falls back to tonic. The request has no message yet.
-    fn converse(&self, call: &CallHead<'_>) -> Option<Conversing>;
+    fn open_stream(&self, call: &CallHead<'_>) -> Option<StreamSetup>;
 
     /// Calls `work`. Proposals submitted during `work` form one batch.
-    fn together(&self, work: &mut dyn FnMut());
+    fn with_batch(&self, work: &mut dyn FnMut());
 
     /// Reserves memory for a response of this size, if it is available now.
     fn try_reserve(&self, bytes: u64) -> Option<MemoryPermit>;
 }
 
 /// Handles the unary calls of one connection.
-pub trait Desk: Send {
+pub trait UnaryHandler: Send {
     /// Starts a request; `None` falls back to tonic.
-    fn begin(&mut self, stream: StreamId, request: UnaryRequest<'_>) -> Option<Reply>;
+    fn start(&mut self, stream: StreamId, request: UnaryRequest<'_>) -> Option<UnaryReply>;
 
     /// Proposes the requests that were started since the last flush.
-    fn send(&mut self);
+    fn flush(&mut self);
 
     /// Adds the replies to completed proposals to the empty list `replies`, and wakes the task when there are more.
-    fn take(&mut self, replies: &mut Vec<(StreamId, Reply)>, context: &mut Context<'_>);
+    fn poll_replies(
+        &mut self,
+        replies: &mut Vec<(StreamId, UnaryReply)>,
+        context: &mut Context<'_>,
+    );
 
     /// Cancels a call whose response the client no longer wants.
-    fn forget(&mut self, stream: StreamId);
+    fn cancel(&mut self, stream: StreamId);
 
     /// The earliest deadline of the pending proposals; `None` if there are none.
-    fn due(&self) -> Option<Instant>;
+    fn next_deadline(&self) -> Option<Instant>;
 
     /// Expires overdue proposals. [`UnaryHandler::poll_replies`] returns the errors.
-    fn give_up(&mut self, now: Instant);
+    fn expire(&mut self, now: Instant);
 }
 
 /// How the response to a request is delivered.
-pub enum Reply {
+pub enum UnaryReply {
     /// The response is available now.
-    Ready(Result<UnaryAnswer, Status>),
+    Ready(Result<UnaryResponse, Status>),
     /// The request was proposed: [`UnaryHandler::poll_replies`] returns the response.
-    Logged,
+    Proposed,
     /// The caller must poll this future.
-    Waits(Answering),
+    Pending(ResponseFuture),
 }
 
 /// A call without its messages.
 pub struct CallHead<'r> {
     /// The method.
-    pub call: &'static Call,
+    pub call: &'static RpcMethod,
     /// The metadata.
-    pub fields: &'r [Field],
+    pub fields: &'r [HeaderField],
     /// The client's certificate, if its common name is used for authentication.
     pub client: Option<&'r ClientCertificate>,
 }
@@ -94,19 +98,20 @@ pub struct UnaryRequest<'r> {
 }
 
 /// A response that is not ready yet.
-pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<UnaryAnswer, Status>> + Send>>;
+pub(crate) type ResponseFuture =
+    Pin<Box<dyn Future<Output = Result<UnaryResponse, Status>> + Send>>;
 
 /// The response to a unary call.
-pub struct UnaryAnswer {
+pub struct UnaryResponse {
     /// The message, with its five-byte gRPC prefix.
     pub message: Bytes,
     /// The rest of the message, if it is small enough to need no memory permit.
     pub rest: Option<Bytes>,
     /// The memory permit of the response.
-    pub room: MemoryPermit,
+    pub permit: MemoryPermit,
 }
 
-impl UnaryAnswer {
+impl UnaryResponse {
     /// The whole message, with its gRPC prefix. The bytes do not hold the permit.
     pub fn into_bytes(self) -> Bytes {
         match self.rest {
@@ -116,8 +121,8 @@ impl UnaryAnswer {
     }
 
     /// A buffer with the gRPC prefix for a message of `length` bytes, and space for `capacity` of them.
-    pub fn begin(length: usize, here: usize) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(PREFIX_BYTES + here);
+    pub fn with_prefix(length: usize, capacity: usize) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(PREFIX_BYTES + capacity);
         bytes.put_u8(0);
         bytes.put_u32(u32::try_from(length).expect("checked when it got its memory"));
         bytes
@@ -130,63 +135,63 @@ impl UnaryAnswer {
 
 /// The fast path of one connection.
 #[derive(Clone)]
-pub(crate) struct UnaryCalls {
-    pub(crate) service: Arc<dyn Unary>,
-    pub(crate) origin: Arc<Origin>,
+pub(crate) struct FastPath {
+    pub(crate) service: Arc<dyn FastPathService>,
+    pub(crate) origin: Arc<CallOrigin>,
 }
 
 /// A call that waits for its response.
-pub(super) struct Waiting {
+pub(super) struct PendingCall {
     pub(super) stream: StreamId,
-    pub(super) answering: Answering,
-    pub(super) call: WholeCall,
+    pub(super) future: ResponseFuture,
+    pub(super) call: UnaryCall,
 }
 
 /// A call with its result.
-pub(super) struct Answered {
+pub(super) struct CompletedCall {
     pub(super) stream: StreamId,
-    pub(super) result: Result<UnaryAnswer, Status>,
-    pub(super) call: WholeCall,
+    pub(super) result: Result<UnaryResponse, Status>,
+    pub(super) call: UnaryCall,
 }
 
-impl UnaryCalls {
+impl FastPath {
     /// A copy for a new connection, with its own `CallOrigin`.
-    pub(super) fn from(&self, remote: Option<SocketAddr>) -> UnaryCalls {
-        UnaryCalls {
+    pub(super) fn for_connection(&self, remote: Option<SocketAddr>) -> FastPath {
+        FastPath {
             service: self.service.clone(),
-            origin: Arc::new(Origin {
-                pages: self.origin.pages.clone(),
+            origin: Arc::new(CallOrigin {
+                provider: self.origin.provider.clone(),
                 remote,
             }),
         }
     }
 
     /// The method of a request, if it is eligible for the fast path.
-    pub(super) fn find(&self, head: &Head) -> Option<&'static Call> {
+    pub(super) fn find(&self, head: &RequestHead) -> Option<&'static RpcMethod> {
         let path = std::str::from_utf8(&head.path).ok()?;
         let call = crate::calls::find(path).filter(|_| is_grpc(head))?;
-        self.service.takes(call).then_some(call)
+        self.service.accepts(call).then_some(call)
     }
 
     /// Starts a call whose whole body is `body`, read at `since`. `None` if that is not one uncompressed message of an
     /// allowed size, or if the service declines the fast path.
-    pub(super) fn begin(
+    pub(super) fn start(
         &self,
-        (desk, stream): (&mut dyn Desk, StreamId),
-        call: &'static Call,
-        head: &Head,
+        (unary_handler, stream): (&mut dyn UnaryHandler, StreamId),
+        call: &'static RpcMethod,
+        head: &RequestHead,
         client: Option<&ClientCertificate>,
         (body, since): (&Bytes, Instant),
-    ) -> Option<(Reply, WholeCall)> {
+    ) -> Option<(UnaryReply, UnaryCall)> {
         let (prefix, message) = body.split_first_chunk::<PREFIX_BYTES>()?;
         let [0, length @ ..] = *prefix else {
             return None;
         };
         let length = u32::from_be_bytes(length) as usize;
-        if length != message.len() || length > self.origin.pages.call_limits().message_bytes {
+        if length != message.len() || length > self.origin.provider.call_limits().message_bytes {
             return None;
         }
-        let trace = Arc::new(Trace::of_client(since, self.origin.remote));
+        let trace = Arc::new(Trace::for_client(since, self.origin.remote));
         let request = UnaryRequest {
             head: CallHead {
                 call,
@@ -196,45 +201,48 @@ impl UnaryCalls {
             message: body.slice(PREFIX_BYTES..),
             trace: &trace,
         };
-        let reply = desk.begin(stream, request)?;
+        let reply = unary_handler.start(stream, request)?;
         let received = (length, trace);
-        let call = WholeCall::begin(call, version(head), &self.origin, received);
+        let call = UnaryCall::start(call, client_version(head), &self.origin, received);
         Some((reply, call))
     }
 }
 
-impl UnaryCalls {
+impl FastPath {
     /// Opens a streaming call; `None` if the service declines the fast path.
-    pub(super) fn converse(
+    pub(super) fn open_stream(
         &self,
-        call: &'static Call,
-        head: &Head,
+        call: &'static RpcMethod,
+        head: &RequestHead,
         client: Option<&ClientCertificate>,
-    ) -> Option<(Conversing, StreamCall)> {
+    ) -> Option<(StreamSetup, StreamCall)> {
         let request = CallHead {
             call,
             fields: &head.fields,
             client,
         };
-        let conversing = self.service.converse(&request)?;
-        let call = StreamCall::begin(call, version(head), &self.origin);
-        Some((conversing, call))
+        let setup = self.service.open_stream(&request)?;
+        let call = StreamCall::start(call, client_version(head), &self.origin);
+        Some((setup, call))
     }
 }
 
 /// The API version that the client reports.
-fn version(head: &Head) -> Option<&str> {
+fn client_version(head: &RequestHead) -> Option<&str> {
     std::str::from_utf8(field(head, "client-api-version")?).ok()
 }
 
-impl Waiting {
+impl PendingCall {
     /// Polls the call; returns it if it is still pending.
-    pub(super) fn poll(mut self, context: &mut Context<'_>) -> ControlFlow<Answered, Waiting> {
-        let (answering, trace) = (&mut self.answering, self.call.trace());
-        let polled = trace::CURRENT.sync_scope(trace, || answering.as_mut().poll(context));
+    pub(super) fn poll(
+        mut self,
+        context: &mut Context<'_>,
+    ) -> ControlFlow<CompletedCall, PendingCall> {
+        let (future, trace) = (&mut self.future, self.call.trace());
+        let polled = trace::CURRENT.sync_scope(trace, || future.as_mut().poll(context));
         match polled {
             Poll::Pending => ControlFlow::Continue(self),
-            Poll::Ready(result) => ControlFlow::Break(Answered {
+            Poll::Ready(result) => ControlFlow::Break(CompletedCall {
                 stream: self.stream,
                 result,
                 call: self.call,

@@ -8,18 +8,22 @@ use http::header::{
 };
 use http::{HeaderValue, Method, Response};
 
-use super::pages::{self, Page, Pages};
+use super::pages::{self, BufferedResponse, StatusProvider};
 
 const PATH: &str = "/status";
 
 /// The browser queries other members directly, so it may connect to any address. It loads no resources from elsewhere.
-const POLICY: HeaderValue = HeaderValue::from_static(
+const CSP: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src *; base-uri 'none'; \
      form-action 'none'; frame-ancestors 'none'",
 );
 
 /// The response for a path of the status page; `None` for other paths.
-pub(super) fn answer(member: &dyn Pages, method: &Method, path: &str) -> Option<Page> {
+pub(super) fn handle(
+    member: &dyn StatusProvider,
+    method: &Method,
+    path: &str,
+) -> Option<BufferedResponse> {
     let (kind, body): (_, Bytes) = match path.strip_prefix(PATH)? {
         "" | "/" => ("text/html; charset=utf-8", include_str!("page.html").into()),
         "/page.js" => (
@@ -42,12 +46,12 @@ pub(super) fn answer(member: &dyn Pages, method: &Method, path: &str) -> Option<
         _ => return None,
     };
     if *method != Method::GET && *method != Method::HEAD {
-        return Some(pages::only_get());
+        return Some(pages::method_not_allowed());
     }
     let mut page = Response::new(body);
     let headers = page.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    headers.insert(CONTENT_SECURITY_POLICY, POLICY);
+    headers.insert(CONTENT_SECURITY_POLICY, CSP);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));

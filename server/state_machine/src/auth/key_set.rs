@@ -7,12 +7,12 @@ use mvcc::KeyRange;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct KeySet {
     /// Ascending. Between any two intervals there is a key that is not in the set.
-    intervals: Vec<(Bytes, Edge)>,
+    intervals: Vec<(Bytes, IntervalEnd)>,
 }
 
 /// The exclusive end of an interval.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Edge {
+enum IntervalEnd {
     Key(Bytes),
     Infinity,
 }
@@ -20,15 +20,15 @@ enum Edge {
 impl KeySet {
     /// The union of `ranges`.
     pub(super) fn new(ranges: impl Iterator<Item = KeyRange>) -> KeySet {
-        let mut intervals: Vec<(Bytes, Edge)> = ranges
+        let mut intervals: Vec<(Bytes, IntervalEnd)> = ranges
             .map(|range| interval(&range))
-            .filter(|(from, to)| Edge::Key(from.clone()) < *to)
+            .filter(|(from, to)| IntervalEnd::Key(from.clone()) < *to)
             .collect();
         intervals.sort_unstable();
-        let mut merged: Vec<(Bytes, Edge)> = Vec::with_capacity(intervals.len());
+        let mut merged: Vec<(Bytes, IntervalEnd)> = Vec::with_capacity(intervals.len());
         for (from, to) in intervals {
             match merged.last_mut() {
-                Some((_, end)) if Edge::Key(from.clone()) <= *end => {
+                Some((_, end)) if IntervalEnd::Key(from.clone()) <= *end => {
                     if to > *end {
                         *end = to;
                     }
@@ -44,9 +44,9 @@ impl KeySet {
         let (from, to) = interval(range);
         let after = self.intervals.partition_point(|(start, _)| *start <= from);
         match after.checked_sub(1) {
-            Some(place) => {
-                let (_, end) = &self.intervals[place];
-                Edge::Key(from) < *end && to <= *end
+            Some(index) => {
+                let (_, end) = &self.intervals[index];
+                IntervalEnd::Key(from) < *end && to <= *end
             }
             None => false,
         }
@@ -58,9 +58,9 @@ impl KeySet {
         let mut next = first_from(&Bytes::new());
         while let Some(key) = next {
             let after = self.intervals.partition_point(|(start, _)| start <= key);
-            next = match after.checked_sub(1).map(|place| &self.intervals[place].1) {
-                Some(Edge::Infinity) => None,
-                Some(Edge::Key(end)) if key < end => first_from(end),
+            next = match after.checked_sub(1).map(|index| &self.intervals[index].1) {
+                Some(IntervalEnd::Infinity) => None,
+                Some(IntervalEnd::Key(end)) if key < end => first_from(end),
                 _ => return false,
             };
         }
@@ -68,12 +68,12 @@ impl KeySet {
     }
 }
 
-fn interval(range: &KeyRange) -> (Bytes, Edge) {
+fn interval(range: &KeyRange) -> (Bytes, IntervalEnd) {
     match range {
-        KeyRange::Single(key) => (key.clone(), Edge::Key(successor(key))),
-        KeyRange::Range { from, to } => (from.clone(), Edge::Key(to.clone())),
-        KeyRange::From(from) => (from.clone(), Edge::Infinity),
-        KeyRange::All => (Bytes::from_static(b"\0"), Edge::Infinity),
+        KeyRange::Single(key) => (key.clone(), IntervalEnd::Key(successor(key))),
+        KeyRange::Range { from, to } => (from.clone(), IntervalEnd::Key(to.clone())),
+        KeyRange::From(from) => (from.clone(), IntervalEnd::Infinity),
+        KeyRange::All => (Bytes::from_static(b"\0"), IntervalEnd::Infinity),
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
 
     /// [AU-14]
     #[test]
-    fn a_range_is_covered_without_gap_or_not_at_all() {
+    fn range_with_gap_is_not_covered() {
         let range = |from: &'static str, to: &'static str| KeyRange::Range {
             from: from.into(),
             to: to.into(),
@@ -128,7 +128,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn covers_all_agrees_with_a_check_of_each_key_and_seeks_once_per_interval(
+        fn covers_all_matches_model_with_one_seek_per_interval(
             ranges in prop::collection::vec(range(), 0..8),
             attached in prop::collection::btree_set(prop::sample::select(keys()), 0..8),
         ) {
@@ -144,18 +144,18 @@ mod tests {
         }
 
         #[test]
-        fn covers_what_the_ranges_together_hold(
+        fn set_equals_union_of_ranges(
             ranges in prop::collection::vec(range(), 0..6),
-            asked in range(),
+            requested in range(),
         ) {
             let set = KeySet::new(ranges.clone().into_iter());
             let single = |key: &Bytes| KeyRange::Single(key.clone());
             for key in keys() {
-                let held = ranges.iter().any(|range| range.contains(&key));
-                prop_assert_eq!(set.covers(&single(&key)), held, "{:?}", key);
+                let is_contained = ranges.iter().any(|range| range.contains(&key));
+                prop_assert_eq!(set.covers(&single(&key)), is_contained, "{:?}", key);
             }
-            if set.covers(&asked) {
-                for key in keys().iter().filter(|key| asked.contains(key)) {
+            if set.covers(&requested) {
+                for key in keys().iter().filter(|key| requested.contains(key)) {
                     prop_assert!(set.covers(&single(key)), "{:?}", key);
                 }
             }

@@ -19,7 +19,7 @@ use storage::{Batch, Committed};
 use crate::command::{
     AuthRequest, Identity, Operation, Permission, PermissionKind, Put, PutLease, Txn,
 };
-use crate::error::{Fault, Refusal};
+use crate::error::{RequestError, StateMachineError};
 use crate::lease::Leases;
 use crate::{foreign_text, schema};
 use key_set::KeySet;
@@ -76,16 +76,16 @@ pub struct Role {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthChange {
     /// A user was authenticated and received a token.
-    TokenGiven {
+    TokenIssued {
         /// The user's name.
         user: String,
         /// The token; empty if the member that authenticated the user does not use simple tokens.
         token: String,
     },
     /// The tokens of a user are revoked.
-    UserTokensDropped(String),
+    UserTokensRevoked(String),
     /// All tokens are revoked.
-    AllTokensDropped,
+    AllTokensRevoked,
 }
 
 /// How to check the password of a user.
@@ -114,7 +114,7 @@ impl Role {
 }
 
 impl Auth {
-    pub(crate) fn load(committed: &Committed) -> Result<Auth, Fault> {
+    pub(crate) fn load(committed: &Committed) -> Result<Auth, StateMachineError> {
         let mut auth = Auth {
             enabled: false,
             revision: FIRST_REVISION,
@@ -126,8 +126,8 @@ impl Auth {
             auth.enabled = enabled.is_some_and(|value| value.first() == Some(&1));
             if let Some(value) = bucket.get(schema::AUTH_REVISION)? {
                 auth.revision = schema::decode_u64(&value).ok_or_else(|| {
-                    let what = "not a number of eight bytes";
-                    Fault::record(schema::AUTH, schema::AUTH_REVISION, &what)
+                    let reason = "not a number of eight bytes";
+                    StateMachineError::invalid_record(schema::AUTH, schema::AUTH_REVISION, &reason)
                 })?;
             }
         }
@@ -135,26 +135,28 @@ impl Auth {
             for record in bucket.range(&[])? {
                 let (key, value) = record?;
                 // Decoding from a slice copies: the role must not keep the database file mapped.
-                let role = authpb::Role::decode(&value[..])
-                    .map_err(|error| Fault::record(schema::AUTH_ROLES, &key, &error))?;
+                let role = authpb::Role::decode(&value[..]).map_err(|error| {
+                    StateMachineError::invalid_record(schema::AUTH_ROLES, &key, &error)
+                })?;
                 let permissions = role.key_permission.into_iter().map(Permission::from);
                 let role = Role {
                     permissions: permissions.collect(),
                 };
-                auth.roles.insert(name_of(&key), Arc::new(role));
+                auth.roles.insert(name_from_key(&key), Arc::new(role));
             }
         }
         if let Some(bucket) = committed.bucket(schema::AUTH_USERS)? {
             for record in bucket.range(&[])? {
                 let (key, value) = record?;
-                let user = decode_user(&value)
-                    .map_err(|error| Fault::record(schema::AUTH_USERS, &key, &error))?;
-                let user = auth.user(
+                let user = decode_user(&value).map_err(|error| {
+                    StateMachineError::invalid_record(schema::AUTH_USERS, &key, &error)
+                })?;
+                let user = auth.build_user(
                     user.password,
                     user.options.is_some_and(|options| options.no_password),
                     user.roles,
                 );
-                auth.users.insert(name_of(&key), Arc::new(user));
+                auth.users.insert(name_from_key(&key), Arc::new(user));
             }
         }
         Ok(auth)
@@ -208,55 +210,63 @@ impl Auth {
     }
 
     /// Succeeds for an authenticated user, or if authorization is off.
-    pub fn check_user(&self, identity: Option<&Identity>) -> Result<(), Refusal> {
+    pub fn check_user(&self, identity: Option<&Identity>) -> Result<(), RequestError> {
         match identity {
-            None if self.enabled => Err(Refusal::UserEmpty),
+            None if self.enabled => Err(RequestError::UserEmpty),
             _ => Ok(()),
         }
     }
 
     /// Succeeds if the user has the root role.
-    pub fn check_root(&self, identity: Option<&Identity>) -> Result<(), Refusal> {
+    pub fn check_root(&self, identity: Option<&Identity>) -> Result<(), RequestError> {
         if !self.enabled {
             return Ok(());
         }
         let identity = identity
             .filter(|identity| !identity.user.is_empty())
-            .ok_or(Refusal::UserEmpty)?;
+            .ok_or(RequestError::UserEmpty)?;
         let user = self.users.get(&identity.user);
-        match user.ok_or(Refusal::UserNotFound)?.is_root {
+        match user.ok_or(RequestError::UserNotFound)?.is_root {
             true => Ok(()),
-            false => Err(Refusal::PermissionDenied),
+            false => Err(RequestError::PermissionDenied),
         }
     }
 
     /// Succeeds if the user may read all keys of a range.
-    pub fn check_read(&self, identity: Option<&Identity>, keys: &KeyRange) -> Result<(), Refusal> {
+    pub fn check_read(
+        &self,
+        identity: Option<&Identity>,
+        keys: &KeyRange,
+    ) -> Result<(), RequestError> {
         self.check_keys(identity, |user| user.reads.covers(keys))
     }
 
     /// Succeeds if the user may write all keys of a range.
-    pub fn check_write(&self, identity: Option<&Identity>, keys: &KeyRange) -> Result<(), Refusal> {
+    pub fn check_write(
+        &self,
+        identity: Option<&Identity>,
+        keys: &KeyRange,
+    ) -> Result<(), RequestError> {
         self.check_keys(identity, |user| user.writes.covers(keys))
     }
 
     fn check_keys(
         &self,
         identity: Option<&Identity>,
-        may: impl Fn(&User) -> bool,
-    ) -> Result<(), Refusal> {
+        is_permitted: impl Fn(&User) -> bool,
+    ) -> Result<(), RequestError> {
         if !self.enabled {
             return Ok(());
         }
         let identity = identity
             .filter(|identity| identity.auth_revision > 0)
-            .ok_or(Refusal::UserEmpty)?;
+            .ok_or(RequestError::UserEmpty)?;
         if identity.auth_revision < self.revision {
-            return Err(Refusal::AuthOldRevision);
+            return Err(RequestError::AuthOldRevision);
         }
         match self.users.get(&identity.user) {
-            Some(user) if user.is_root || may(user) => Ok(()),
-            _ => Err(Refusal::PermissionDenied),
+            Some(user) if user.is_root || is_permitted(user) => Ok(()),
+            _ => Err(RequestError::PermissionDenied),
         }
     }
 
@@ -266,7 +276,7 @@ impl Auth {
         identity: Option<&Identity>,
         leases: &Leases,
         id: mvcc::LeaseId,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         self.check_attached(leases, id, identity, |user| &user.writes)
     }
 
@@ -276,7 +286,7 @@ impl Auth {
         identity: Option<&Identity>,
         leases: &Leases,
         id: mvcc::LeaseId,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         self.check_attached(leases, id, identity, |user| &user.reads)
     }
 
@@ -287,7 +297,7 @@ impl Auth {
         id: mvcc::LeaseId,
         identity: Option<&Identity>,
         permitted: impl Fn(&User) -> &KeySet,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         if self.check_root(identity).is_ok() {
             return Ok(());
         }
@@ -306,13 +316,13 @@ impl Auth {
         identity: Option<&Identity>,
         leases: &Leases,
         put: &Put,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let key = KeyRange::Single(put.key.clone());
         self.check_write(identity, &key)?;
         if let PutLease::Lease(id) = put.lease {
             self.check_lease(identity, leases, id)?;
         }
-        match put.previous {
+        match put.prev_kv {
             true => self.check_read(identity, &key),
             false => Ok(()),
         }
@@ -324,7 +334,7 @@ impl Auth {
         identity: Option<&Identity>,
         leases: &Leases,
         txn: &Txn,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         if !self.enabled {
             return Ok(());
         }
@@ -336,7 +346,7 @@ impl Auth {
                 Operation::Range(range) => self.check_read(identity, &range.query.keys)?,
                 Operation::Put(put) => self.check_put(identity, leases, put)?,
                 Operation::DeleteRange(delete) => {
-                    self.check_delete(identity, &delete.keys, delete.previous)?;
+                    self.check_delete(identity, &delete.keys, delete.prev_kv)?;
                 }
                 Operation::Txn(txn) => self.check_txn(identity, leases, txn)?,
             }
@@ -350,7 +360,7 @@ impl Auth {
         identity: Option<&Identity>,
         keys: &KeyRange,
         previous: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         self.check_write(identity, keys)?;
         match previous {
             true => self.check_read(identity, keys),
@@ -359,23 +369,23 @@ impl Auth {
     }
 
     /// Authenticates a user. `index` is the index of the request's entry and becomes part of the token.
-    pub(crate) fn let_in(
+    pub(crate) fn authenticate(
         &self,
         user: String,
         token: String,
         index: u64,
-    ) -> Result<AuthChange, Refusal> {
+    ) -> Result<AuthChange, RequestError> {
         if !self.enabled {
-            return Err(Refusal::AuthNotEnabled);
+            return Err(RequestError::AuthNotEnabled);
         }
         if !self.users.contains_key(&user) {
-            return Err(Refusal::AuthFailed);
+            return Err(RequestError::AuthFailed);
         }
         let token = match token.is_empty() {
             true => token,
             false => format!("{token}.{index}"),
         };
-        Ok(AuthChange::TokenGiven { user, token })
+        Ok(AuthChange::TokenIssued { user, token })
     }
 
     /// Executes a request. `index` is the index of its entry. Adds changes of tokens to `changes`.
@@ -385,20 +395,20 @@ impl Auth {
         index: u64,
         batch: &mut Batch,
         changes: &mut Vec<AuthChange>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         match request {
             AuthRequest::Enable => self.enable(batch),
             AuthRequest::Disable => {
                 if self.enabled {
                     self.enabled = false;
                     self.store_enabled(batch);
-                    changes.push(AuthChange::AllTokensDropped);
-                    self.count(batch);
+                    changes.push(AuthChange::AllTokensRevoked);
+                    self.bump_revision(batch);
                 }
                 Ok(())
             }
             AuthRequest::Authenticate { name, token } => {
-                changes.push(self.let_in(name, token, index)?);
+                changes.push(self.authenticate(name, token, index)?);
                 Ok(())
             }
             AuthRequest::UserAdd {
@@ -407,49 +417,49 @@ impl Auth {
                 no_password,
             } => {
                 if name.is_empty() {
-                    return Err(Refusal::UserEmpty);
+                    return Err(RequestError::UserEmpty);
                 }
                 if self.users.contains_key(&name) {
-                    return Err(Refusal::UserExists);
+                    return Err(RequestError::UserExists);
                 }
                 let hash = hash.into_hash(index)?;
-                let user = self.user(hash, no_password, Vec::new());
+                let user = self.build_user(hash, no_password, Vec::new());
                 self.store_user(name, user, batch);
-                self.count(batch);
+                self.bump_revision(batch);
                 Ok(())
             }
             AuthRequest::UserDelete(name) => {
                 self.protect_root(name == ROOT)?;
-                self.users.remove(&name).ok_or(Refusal::UserNotFound)?;
+                self.users.remove(&name).ok_or(RequestError::UserNotFound)?;
                 batch.delete(schema::AUTH_USERS, stored_name(&name));
-                changes.push(AuthChange::UserTokensDropped(name));
-                self.count(batch);
+                changes.push(AuthChange::UserTokensRevoked(name));
+                self.bump_revision(batch);
                 Ok(())
             }
             AuthRequest::UserChangePassword { name, hash } => {
-                let user = self.users.get(&name).ok_or(Refusal::UserNotFound)?;
+                let user = self.users.get(&name).ok_or(RequestError::UserNotFound)?;
                 let (roles, no_password) = (user.roles.clone(), user.no_password);
                 let hash = match no_password {
                     true => Bytes::new(),
                     false => hash.into_hash(index)?,
                 };
-                let user = self.user(hash, no_password, roles);
+                let user = self.build_user(hash, no_password, roles);
                 self.store_user(name.clone(), user, batch);
-                changes.push(AuthChange::UserTokensDropped(name));
-                self.count(batch);
+                changes.push(AuthChange::UserTokensRevoked(name));
+                self.bump_revision(batch);
                 Ok(())
             }
             AuthRequest::UserGrantRole { name, role } => self.grant_role(name, role, batch),
             AuthRequest::UserRevokeRole { name, role } => self.revoke_role(name, &role, batch),
             AuthRequest::RoleAdd(name) => {
                 if name.is_empty() {
-                    return Err(Refusal::RoleEmpty);
+                    return Err(RequestError::RoleEmpty);
                 }
                 if self.roles.contains_key(&name) {
-                    return Err(Refusal::RoleExists);
+                    return Err(RequestError::RoleExists);
                 }
                 self.store_role(&name, Role::default(), batch);
-                self.count(batch);
+                self.bump_revision(batch);
                 Ok(())
             }
             AuthRequest::RoleDelete(name) => self.delete_role(&name, batch),
@@ -461,75 +471,86 @@ impl Auth {
                 key,
                 range_end,
             } => {
-                let mut changed = self.role_to_change(&role)?;
+                let mut changed = self.clone_role(&role)?;
                 let before = changed.permissions.len();
-                let is_this = |held: &Permission| held.key == key && held.range_end == range_end;
-                changed.permissions.retain(|held| !is_this(held));
+                let is_this =
+                    |granted: &Permission| granted.key == key && granted.range_end == range_end;
+                changed.permissions.retain(|granted| !is_this(granted));
                 if changed.permissions.len() == before {
-                    return Err(Refusal::PermissionNotGranted);
+                    return Err(RequestError::PermissionNotGranted);
                 }
                 self.store_role(&role, changed, batch);
-                self.count(batch);
+                self.bump_revision(batch);
                 Ok(())
             }
         }
     }
 
-    fn enable(&mut self, batch: &mut Batch) -> Result<(), Refusal> {
+    fn enable(&mut self, batch: &mut Batch) -> Result<(), RequestError> {
         if self.enabled {
             return Ok(());
         }
-        let root = self.users.get(ROOT).ok_or(Refusal::NoRootUser)?;
+        let root = self.users.get(ROOT).ok_or(RequestError::NoRootUser)?;
         if !root.is_root {
-            return Err(Refusal::NoRootRole);
+            return Err(RequestError::NoRootRole);
         }
         self.enabled = true;
         self.store_enabled(batch);
         Ok(())
     }
 
-    fn grant_role(&mut self, name: String, role: String, batch: &mut Batch) -> Result<(), Refusal> {
-        let user = self.users.get(&name).ok_or(Refusal::UserNotFound)?;
+    fn grant_role(
+        &mut self,
+        name: String,
+        role: String,
+        batch: &mut Batch,
+    ) -> Result<(), RequestError> {
+        let user = self.users.get(&name).ok_or(RequestError::UserNotFound)?;
         if role != ROOT && !self.roles.contains_key(&role) {
-            return Err(Refusal::RoleNotFound);
+            return Err(RequestError::RoleNotFound);
         }
-        let Err(place) = user.roles.binary_search(&role) else {
+        let Err(index) = user.roles.binary_search(&role) else {
             return Ok(());
         };
         let mut roles = user.roles.clone();
-        roles.insert(place, role);
-        let user = self.user(user.hash.clone(), user.no_password, roles);
+        roles.insert(index, role);
+        let user = self.build_user(user.hash.clone(), user.no_password, roles);
         self.store_user(name, user, batch);
-        self.count(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
-    fn revoke_role(&mut self, name: String, role: &str, batch: &mut Batch) -> Result<(), Refusal> {
+    fn revoke_role(
+        &mut self,
+        name: String,
+        role: &str,
+        batch: &mut Batch,
+    ) -> Result<(), RequestError> {
         self.protect_root(name == ROOT && role == ROOT)?;
-        let user = self.users.get(&name).ok_or(Refusal::UserNotFound)?;
+        let user = self.users.get(&name).ok_or(RequestError::UserNotFound)?;
         let mut roles = user.roles.clone();
-        roles.retain(|held| held != role);
+        roles.retain(|granted| granted != role);
         if roles.len() == user.roles.len() {
-            return Err(Refusal::RoleNotGranted);
+            return Err(RequestError::RoleNotGranted);
         }
-        let user = self.user(user.hash.clone(), user.no_password, roles);
+        let user = self.build_user(user.hash.clone(), user.no_password, roles);
         self.store_user(name, user, batch);
-        self.count(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
-    fn delete_role(&mut self, name: &str, batch: &mut Batch) -> Result<(), Refusal> {
+    fn delete_role(&mut self, name: &str, batch: &mut Batch) -> Result<(), RequestError> {
         self.protect_root(name == ROOT)?;
-        self.roles.remove(name).ok_or(Refusal::RoleNotFound)?;
+        self.roles.remove(name).ok_or(RequestError::RoleNotFound)?;
         batch.delete(schema::AUTH_ROLES, stored_name(name));
-        for holder in self.holders(name) {
+        for holder in self.users_with_role(name) {
             let user = &self.users[&holder];
             let mut roles = user.roles.clone();
-            roles.retain(|held| held != name);
-            let user = self.user(user.hash.clone(), user.no_password, roles);
+            roles.retain(|granted| granted != name);
+            let user = self.build_user(user.hash.clone(), user.no_password, roles);
             self.store_user(holder, user, batch);
         }
-        self.count(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
@@ -538,10 +559,10 @@ impl Auth {
         role: &str,
         permission: Option<Permission>,
         batch: &mut Batch,
-    ) -> Result<(), Refusal> {
-        let permission = permission.ok_or(Refusal::PermissionNotGiven)?;
+    ) -> Result<(), RequestError> {
+        let permission = permission.ok_or(RequestError::PermissionNotGiven)?;
         if !permission.is_valid() {
-            return Err(Refusal::InvalidAuthMgmt);
+            return Err(RequestError::InvalidAuthMgmt);
         }
         // Slices would keep the buffer of the log entry in memory.
         let permission = Permission {
@@ -549,52 +570,56 @@ impl Auth {
             key: Bytes::copy_from_slice(&permission.key),
             range_end: Bytes::copy_from_slice(&permission.range_end),
         };
-        let mut changed = self.role_to_change(role)?;
+        let mut changed = self.clone_role(role)?;
         let permissions = &mut changed.permissions;
-        let place = permissions.partition_point(|held| held.key < permission.key);
-        match permissions.get_mut(place) {
-            Some(held) if held.key == permission.key && held.range_end == permission.range_end => {
-                held.kind = permission.kind;
+        let index = permissions.partition_point(|granted| granted.key < permission.key);
+        match permissions.get_mut(index) {
+            Some(granted)
+                if granted.key == permission.key && granted.range_end == permission.range_end =>
+            {
+                granted.kind = permission.kind;
             }
             _ => {
                 // Insert after existing permissions of the same key.
-                let same = permissions[place..].iter();
-                let same = same.take_while(|held| held.key == permission.key).count();
-                permissions.insert(place + same, permission);
+                let same = permissions[index..].iter();
+                let same = same
+                    .take_while(|granted| granted.key == permission.key)
+                    .count();
+                permissions.insert(index + same, permission);
             }
         }
         self.store_role(role, changed, batch);
-        self.count(batch);
+        self.bump_revision(batch);
         Ok(())
     }
 
-    fn role_to_change(&self, name: &str) -> Result<Role, Refusal> {
-        let role = self.roles.get(name).ok_or(Refusal::RoleNotFound)?;
+    fn clone_role(&self, name: &str) -> Result<Role, RequestError> {
+        let role = self.roles.get(name).ok_or(RequestError::RoleNotFound)?;
         Ok(Role::clone(role))
     }
 
     /// Protects the root user and role, without which authorization could not be disabled again.
-    fn protect_root(&self, is_about_root: bool) -> Result<(), Refusal> {
+    fn protect_root(&self, is_about_root: bool) -> Result<(), RequestError> {
         match self.enabled && is_about_root {
-            true => Err(Refusal::InvalidAuthMgmt),
+            true => Err(RequestError::InvalidAuthMgmt),
             false => Ok(()),
         }
     }
 
-    fn holders(&self, role: &str) -> Vec<String> {
-        let holds = |user: &User| user.roles.iter().any(|held| held == role);
+    fn users_with_role(&self, role: &str) -> Vec<String> {
+        let holds = |user: &User| user.roles.iter().any(|granted| granted == role);
         let holders = self.users.iter().filter(|(_, user)| holds(user));
         sorted(holders.map(|(name, _)| name))
     }
 
-    fn user(&self, hash: Bytes, no_password: bool, roles: Vec<String>) -> User {
+    fn build_user(&self, hash: Bytes, no_password: bool, roles: Vec<String>) -> User {
         let permissions = || {
             let roles = roles.iter().filter_map(|role| self.roles.get(role));
             roles.flat_map(|role| &role.permissions)
         };
         let ranges = |kinds: [PermissionKind; 2]| {
-            let held = permissions().filter(move |permission| kinds.contains(&permission.kind));
-            KeySet::new(held.map(Permission::keys))
+            let granted = permissions().filter(move |permission| kinds.contains(&permission.kind));
+            KeySet::new(granted.map(Permission::keys))
         };
         User {
             is_root: roles.iter().any(|role| role == ROOT),
@@ -629,9 +654,9 @@ impl Auth {
         let record = record.encode_to_vec().into();
         batch.put(schema::AUTH_ROLES, stored_name(name), record);
         self.roles.insert(name.to_owned(), Arc::new(role));
-        for holder in self.holders(name) {
+        for holder in self.users_with_role(name) {
             let user = &self.users[&holder];
-            let user = self.user(user.hash.clone(), user.no_password, user.roles.clone());
+            let user = self.build_user(user.hash.clone(), user.no_password, user.roles.clone());
             self.users.insert(holder, Arc::new(user));
         }
     }
@@ -641,7 +666,7 @@ impl Auth {
         batch.put(schema::AUTH, key, vec![u8::from(self.enabled)].into());
     }
 
-    fn count(&mut self, batch: &mut Batch) {
+    fn bump_revision(&mut self, batch: &mut Batch) {
         self.revision += 1;
         let key = Bytes::from_static(schema::AUTH_REVISION);
         batch.put(schema::AUTH, key, schema::encode_u64(self.revision));
@@ -654,7 +679,7 @@ pub enum NewPassword {
     /// A bcrypt hash, or empty.
     Hash(Bytes),
     /// Another member logged a hash that is not valid base64.
-    Unreadable,
+    InvalidBase64,
     /// Plain text, as in the log of etcd before 3.5.
     Plain(String),
 }
@@ -667,10 +692,10 @@ impl std::fmt::Debug for NewPassword {
 
 impl NewPassword {
     /// Hashes a plain-text password with the entry's index as the salt: it is unique, and the same on all members.
-    fn into_hash(self, index: u64) -> Result<Bytes, Refusal> {
+    fn into_hash(self, index: u64) -> Result<Bytes, RequestError> {
         match self {
             NewPassword::Hash(hash) => Ok(hash),
-            NewPassword::Unreadable => Err(Refusal::NoPasswordUser),
+            NewPassword::InvalidBase64 => Err(RequestError::NoPasswordUser),
             NewPassword::Plain(password) => {
                 let mut salt = [0; 16];
                 salt[..8].copy_from_slice(&index.to_be_bytes());
@@ -688,7 +713,7 @@ fn sorted<'n>(names: impl Iterator<Item = &'n String>) -> Vec<String> {
     names
 }
 
-fn name_of(key: &[u8]) -> String {
+fn name_from_key(key: &[u8]) -> String {
     foreign_text::escape(key)
 }
 

@@ -24,7 +24,7 @@ pub struct Map {
 
 impl Map {
     /// Maps the first `size` bytes of `file`.
-    pub(crate) fn of(file: &fs::File, size: u64) -> io::Result<Map> {
+    pub(crate) fn from_file(file: &fs::File, size: u64) -> io::Result<Map> {
         let size = usize::try_from(size)
             .ok()
             .filter(|size| *size <= isize::MAX as usize)
@@ -41,7 +41,7 @@ impl Map {
 
     /// Removes the pages read so far from this process's resident memory. The kernel may keep them in the page cache,
     /// and reads them again on the next access.
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn release_pages(&self) {
         // SAFETY: the mapping is shared and nothing is written through it, so a dropped page has the same bytes on the
         // next access, and existing slices stay valid.
         let advised = unsafe { self.raw.unchecked_advise(UncheckedAdvice::DontNeed) };
@@ -81,17 +81,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_view_longer_than_the_file_reaches_bytes_that_come_later() {
+    fn oversized_map_covers_later_writes() {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(b"abc", 0).unwrap();
-        let map = Map::of(&file, 1 << 30).unwrap();
+        let map = Map::from_file(&file, 1 << 30).unwrap();
         assert_eq!(map.bytes(0, 3), Some(&b"abc"[..]));
         file.write_all_at(b"later", 100_000).unwrap();
         assert_eq!(map.bytes(100_000, 5), Some(&b"later"[..]));
     }
 
     #[test]
-    fn what_is_let_go_is_no_longer_counted_and_can_be_read_again() {
+    fn released_pages_leave_rss_and_stay_readable() {
         const BYTES: usize = 64 << 20;
         let resident = || {
             let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
@@ -100,20 +100,20 @@ mod tests {
         };
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&vec![7; BYTES], 0).unwrap();
-        let map = Map::of(&file, 1 << 30).unwrap();
+        let map = Map::from_file(&file, 1 << 30).unwrap();
         let bytes = map.bytes(0, BYTES).unwrap();
         assert!(bytes.iter().all(|byte| *byte == 7));
         let before = resident();
-        map.let_go();
+        map.release_pages();
         assert!(resident() + BYTES / 2 < before, "{before} bytes before");
         assert!(bytes.iter().all(|byte| *byte == 7));
     }
 
     #[test]
-    fn ranges_outside_the_view_are_none() {
+    fn ranges_outside_the_map_are_none() {
         let file = tempfile::tempfile().unwrap();
         file.set_len(4096).unwrap();
-        let map = Map::of(&file, 4096).unwrap();
+        let map = Map::from_file(&file, 4096).unwrap();
         assert_eq!(map.bytes(0, 4096).map(<[u8]>::len), Some(4096));
         assert_eq!(map.bytes(4096, 0), Some(&[][..]));
         assert_eq!(map.bytes(1, 4096), None);

@@ -24,7 +24,7 @@ pub fn parent_dir(path: &Path) -> &Path {
 
 /// How [`Disk::open`] opens a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Open {
+pub enum OpenMode {
     /// An existing file, for reading only.
     Read,
     /// An existing file, for reading and writing.
@@ -36,7 +36,7 @@ pub enum Open {
 /// Which lock [`File::lock`] takes. etcd takes the same locks, so an etcd and a Holdfast server never share a data
 /// directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lock {
+pub enum LockKind {
     /// flock(2), exclusive: the database file of a running member.
     Exclusive,
     /// flock(2), shared: the database file, opened for reading only.
@@ -48,7 +48,7 @@ pub enum Lock {
 /// A file system. All errors are those of the operating system.
 pub trait Disk: Send + Sync + 'static {
     /// Opens or creates the file at `path`.
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>>;
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
     /// Creates the directory `path` (mode 0700). Its parent must exist. Fails if `path` exists.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
     /// Renames the file or directory `from` to `to`, replacing an existing file.
@@ -84,5 +84,5 @@ pub trait File: Send + Sync {
     /// bytes beyond the end of the file.
     fn map(&self, size: u64) -> io::Result<Arc<Map>>;
     /// Takes the lock without waiting; false if another process holds it. Closing the file releases it.
-    fn lock(&self, lock: Lock) -> io::Result<bool>;
+    fn lock(&self, lock: LockKind) -> io::Result<bool>;
 }

@@ -11,27 +11,27 @@ use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;
 
 use super::map::Map;
-use super::{Disk, File, Lock, Open};
+use super::{Disk, File, LockKind, OpenMode};
 
 /// Mode of every file: only the server's user may read keys and values.
 const FILE_MODE: u32 = 0o600;
 /// Mode of every directory, for the same reason.
-const FOLDER_MODE: u32 = 0o700;
+const DIR_MODE: u32 = 0o700;
 
 /// The machine's file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
 impl Disk for RealDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut options = OpenOptions::new();
         options.read(true).mode(FILE_MODE);
-        match how {
-            Open::Read => {}
-            Open::Write => {
+        match mode {
+            OpenMode::Read => {}
+            OpenMode::Write => {
                 options.write(true);
             }
-            Open::Create => {
+            OpenMode::Create => {
                 options.write(true).create_new(true);
             }
         }
@@ -41,7 +41,7 @@ impl Disk for RealDisk {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        fs::DirBuilder::new().mode(FOLDER_MODE).create(path)
+        fs::DirBuilder::new().mode(DIR_MODE).create(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -120,14 +120,14 @@ impl File for RealFile {
     }
 
     fn map(&self, size: u64) -> io::Result<Arc<Map>> {
-        Map::of(&self.file, size).map(Arc::new)
+        Map::from_file(&self.file, size).map(Arc::new)
     }
 
-    fn lock(&self, lock: Lock) -> io::Result<bool> {
+    fn lock(&self, lock: LockKind) -> io::Result<bool> {
         let taken = match lock {
-            Lock::Exclusive => self.file.try_lock(),
-            Lock::Shared => self.file.try_lock_shared(),
-            Lock::OpenFileDescription => return lock_open_file_description(&self.file),
+            LockKind::Exclusive => self.file.try_lock(),
+            LockKind::Shared => self.file.try_lock_shared(),
+            LockKind::OpenFileDescription => return lock_open_file_description(&self.file),
         };
         match taken {
             Ok(()) => Ok(true),
@@ -159,31 +159,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_and_folders_are_private_to_their_owner() {
-        let folder = tempfile::tempdir().unwrap();
-        let inner = folder.path().join("inner");
+    fn files_and_dirs_are_private_to_their_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        let inner = dir.path().join("inner");
         RealDisk.create_dir(&inner).unwrap();
-        RealDisk.open(&inner.join("file"), Open::Create).unwrap();
+        RealDisk
+            .open(&inner.join("file"), OpenMode::Create)
+            .unwrap();
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode(&inner) & 0o077, 0);
         assert_eq!(mode(&inner.join("file")) & 0o177, 0);
-        assert!(RealDisk.open(&inner.join("file"), Open::Create).is_err());
+        assert!(
+            RealDisk
+                .open(&inner.join("file"), OpenMode::Create)
+                .is_err()
+        );
         assert!(RealDisk.create_dir(&inner).is_err());
     }
 
     #[test]
-    fn each_kind_of_lock_keeps_its_own_kind_out_until_the_file_is_closed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
-        RealDisk.open(&path, Open::Create).unwrap();
-        let open = || RealDisk.open(&path, Open::Write).unwrap();
+    fn conflicting_locks_are_refused_until_close() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        RealDisk.open(&path, OpenMode::Create).unwrap();
+        let open = || RealDisk.open(&path, OpenMode::Write).unwrap();
         for (held, wanted, free) in [
-            (Lock::Exclusive, Lock::Exclusive, false),
-            (Lock::Exclusive, Lock::Shared, false),
-            (Lock::Shared, Lock::Shared, true),
-            (Lock::Shared, Lock::Exclusive, false),
-            (Lock::OpenFileDescription, Lock::OpenFileDescription, false),
-            (Lock::OpenFileDescription, Lock::Exclusive, true),
+            (LockKind::Exclusive, LockKind::Exclusive, false),
+            (LockKind::Exclusive, LockKind::Shared, false),
+            (LockKind::Shared, LockKind::Shared, true),
+            (LockKind::Shared, LockKind::Exclusive, false),
+            (
+                LockKind::OpenFileDescription,
+                LockKind::OpenFileDescription,
+                false,
+            ),
+            (LockKind::OpenFileDescription, LockKind::Exclusive, true),
         ] {
             let (first, second) = (open(), open());
             assert!(first.lock(held).unwrap());
@@ -198,10 +208,10 @@ mod tests {
     }
 
     #[test]
-    fn allocated_bytes_read_as_zero_and_nothing_is_cut() {
-        let folder = tempfile::tempdir().unwrap();
+    fn allocate_zero_fills_and_never_truncates() {
+        let dir = tempfile::tempdir().unwrap();
         let file = RealDisk
-            .open(&folder.path().join("file"), Open::Create)
+            .open(&dir.path().join("file"), OpenMode::Create)
             .unwrap();
         file.write_at(b"abc", 0).unwrap();
         file.allocate(10_000).unwrap();

@@ -26,7 +26,7 @@ use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::map::Map;
-use super::{Disk, File, Lock, Open};
+use super::{Disk, File, LockKind, OpenMode};
 
 /// The unit that a disk writes atomically. A torn write ends at a sector boundary.
 pub const SECTOR_SIZE: u64 = 512;
@@ -51,7 +51,7 @@ pub enum PowerLoss {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailedSync {
     /// The data is still waiting to be written.
-    DataWait,
+    DataPending,
     /// The data never reaches the disk, although reads still return it.
     DataLost,
 }
@@ -59,11 +59,11 @@ pub enum FailedSync {
 /// An in-memory disk. Clones share its content.
 #[derive(Clone)]
 pub struct SimulatedDisk {
-    world: Arc<Mutex<World>>,
+    disk_state: Arc<Mutex<DiskState>>,
 }
 
-struct World {
-    root: Arc<Folder>,
+struct DiskState {
+    root: Arc<Dir>,
     name_changes: Vec<NameChange>,
     next_id: u64,
     calls: u64,
@@ -76,11 +76,11 @@ struct World {
 
 #[derive(Clone)]
 enum Node {
-    File(Arc<Content>),
-    Folder(Arc<Folder>),
+    File(Arc<Inode>),
+    Dir(Arc<Dir>),
 }
 
-struct Folder {
+struct Dir {
     id: u64,
     names: Mutex<Names>,
 }
@@ -94,30 +94,30 @@ struct Names {
 /// A change of names that is not durable yet.
 struct NameChange {
     node: Node,
-    removed: Option<Place>,
-    added: Option<Place>,
+    removed: Option<EntryLocation>,
+    added: Option<EntryLocation>,
 }
 
 #[derive(Clone)]
-struct Place {
-    folder: Arc<Folder>,
+struct EntryLocation {
+    dir: Arc<Dir>,
     name: String,
 }
 
-struct Content {
+struct Inode {
     id: u64,
     /// The volatile bytes.
     memory: fs::File,
-    state: Mutex<ContentState>,
+    state: Mutex<InodeState>,
 }
 
 #[derive(Default)]
-struct ContentState {
+struct InodeState {
     durable: Pages,
     durable_size: u64,
     size: u64,
     unsynced: Vec<Change>,
-    locks: Vec<(u64, Lock)>,
+    locks: Vec<(u64, LockKind)>,
 }
 
 struct Change {
@@ -141,93 +141,93 @@ impl Default for SimulatedDisk {
 impl SimulatedDisk {
     /// An empty disk that has only the directory `/`.
     pub fn new() -> SimulatedDisk {
-        let root = Arc::new(Folder {
+        let root = Arc::new(Dir {
             id: 0,
             names: Mutex::default(),
         });
         SimulatedDisk {
-            world: Arc::new(Mutex::new(World::new(root, 1))),
+            disk_state: Arc::new(Mutex::new(DiskState::new(root, 1))),
         }
     }
 
     /// Number of mutating calls so far. The first is number 1.
     pub fn calls(&self) -> u64 {
-        self.world().calls
+        self.disk_state().calls
     }
 
     /// Number of syncs of files and directories so far.
     pub fn syncs(&self) -> u64 {
-        self.world().syncs
+        self.disk_state().syncs
     }
 
     /// Number of writes and allocations so far.
     pub fn writes(&self) -> u64 {
-        self.world().writes
+        self.disk_state().writes
     }
 
     /// Simulates a power loss in the middle of call number `call`. This and all later calls fail, and the change of
     /// this call is treated like any other unsynced change.
     pub fn stop_at(&self, call: u64) {
-        self.world().stop_at = Some(call);
+        self.disk_state().stop_at = Some(call);
     }
 
     /// Makes sync number `sync` fail once with an I/O error.
     pub fn fail_sync(&self, sync: u64, failed: FailedSync) {
-        self.world().fail_sync = Some((sync, failed));
+        self.disk_state().fail_sync = Some((sync, failed));
     }
 
     /// Makes the disk full from write number `write` on. Such a write may be partly done, up to a sector boundary,
     /// because file systems allocate space in blocks.
     pub fn no_space_from(&self, write: u64) {
-        self.world().no_space_from = Some(write);
+        self.disk_state().no_space_from = Some(write);
     }
 
     /// Ends all simulated faults and keeps the volatile state, as when a killed process restarts or space was freed.
     pub fn resume(&self) {
-        let mut world = self.world();
-        world.stop_at = None;
-        world.fail_sync = None;
-        world.no_space_from = None;
+        let mut disk_state = self.disk_state();
+        disk_state.stop_at = None;
+        disk_state.fail_sync = None;
+        disk_state.no_space_from = None;
     }
 
     /// Returns the disk as it would be after a power loss now. The original does not change.
     pub fn crash(&self, loss: PowerLoss) -> SimulatedDisk {
-        let world = self.world();
-        let mut fate = Fate::new(loss, world.newest_write());
-        let names = names_after_crash(&world.name_changes, &mut fate);
-        let mut crash = Crash {
-            fate,
+        let disk_state = self.disk_state();
+        let mut policy = LossPolicy::new(loss, disk_state.newest_write());
+        let names = names_after_crash(&disk_state.name_changes, &mut policy);
+        let mut crash = CrashBuilder {
+            policy,
             names,
             files: BTreeMap::new(),
         };
-        let root = crash.folder(&world.root);
+        let root = crash.dir(&disk_state.root);
         SimulatedDisk {
-            world: Arc::new(Mutex::new(World::new(root, world.next_id))),
+            disk_state: Arc::new(Mutex::new(DiskState::new(root, disk_state.next_id))),
         }
     }
 
-    fn world(&self) -> MutexGuard<'_, World> {
-        unpoisoned(&self.world)
+    fn disk_state(&self) -> MutexGuard<'_, DiskState> {
+        lock_unpoisoned(&self.disk_state)
     }
 }
 
 /// Ignores poisoning, so that the message of a panicked test is not hidden by a second panic.
-fn unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether a mutating call completes or is interrupted by the power loss.
 #[derive(PartialEq)]
-enum Outcome {
+enum CallOutcome {
     Done,
     PowerLost,
 }
 
-impl Outcome {
+impl CallOutcome {
     fn result(self) -> io::Result<()> {
         match self {
-            Outcome::Done => Ok(()),
-            Outcome::PowerLost => Err(power_lost()),
+            CallOutcome::Done => Ok(()),
+            CallOutcome::PowerLost => Err(power_lost()),
         }
     }
 }
@@ -236,9 +236,9 @@ fn power_lost() -> io::Error {
     io::Error::other("power lost")
 }
 
-impl World {
-    fn new(root: Arc<Folder>, next_id: u64) -> World {
-        World {
+impl DiskState {
+    fn new(root: Arc<Dir>, next_id: u64) -> DiskState {
+        DiskState {
             root,
             name_changes: Vec::new(),
             next_id,
@@ -252,17 +252,17 @@ impl World {
     }
 
     /// Counts a mutating call. Fails if power was lost before it.
-    fn begin_change(&mut self) -> io::Result<Outcome> {
-        self.powered()?;
+    fn begin_change(&mut self) -> io::Result<CallOutcome> {
+        self.check_power()?;
         self.calls += 1;
         Ok(if Some(self.calls) == self.stop_at {
-            Outcome::PowerLost
+            CallOutcome::PowerLost
         } else {
-            Outcome::Done
+            CallOutcome::Done
         })
     }
 
-    fn powered(&self) -> io::Result<()> {
+    fn check_power(&self) -> io::Result<()> {
         match self.stop_at {
             Some(stop) if self.calls >= stop => Err(power_lost()),
             _ => Ok(()),
@@ -275,51 +275,51 @@ impl World {
     }
 
     fn find(&self, path: &Path) -> io::Result<Node> {
-        let mut node = Node::Folder(Arc::clone(&self.root));
+        let mut node = Node::Dir(Arc::clone(&self.root));
         for name in path.components().filter_map(name_of) {
-            let Node::Folder(folder) = &node else {
+            let Node::Dir(dir) = &node else {
                 return Err(Errno::ENOTDIR.into());
             };
-            let next = unpoisoned(&folder.names).volatile.get(&name).cloned();
+            let next = lock_unpoisoned(&dir.names).volatile.get(&name).cloned();
             node = next.ok_or(Errno::ENOENT)?;
         }
         Ok(node)
     }
 
-    fn find_folder(&self, path: &Path) -> io::Result<Arc<Folder>> {
+    fn find_dir(&self, path: &Path) -> io::Result<Arc<Dir>> {
         match self.find(path)? {
-            Node::Folder(folder) => Ok(folder),
+            Node::Dir(dir) => Ok(dir),
             Node::File(_) => Err(Errno::ENOTDIR.into()),
         }
     }
 
-    fn place(&self, path: &Path) -> io::Result<Place> {
+    fn location(&self, path: &Path) -> io::Result<EntryLocation> {
         let name = path
             .components()
             .next_back()
             .and_then(name_of)
             .ok_or(Errno::EINVAL)?;
-        let folder = self.find_folder(path.parent().ok_or(Errno::EINVAL)?)?;
-        Ok(Place { folder, name })
+        let dir = self.find_dir(path.parent().ok_or(Errno::EINVAL)?)?;
+        Ok(EntryLocation { dir, name })
     }
 
-    fn add(&mut self, place: Place, node: Node) {
-        place
+    fn add(&mut self, location: EntryLocation, node: Node) {
+        location
             .names()
             .volatile
-            .insert(place.name.clone(), node.clone());
+            .insert(location.name.clone(), node.clone());
         self.name_changes.push(NameChange {
             node,
             removed: None,
-            added: Some(place),
+            added: Some(location),
         });
     }
 
-    fn take(&mut self, place: Place, node: Node) {
-        place.names().volatile.remove(&place.name);
+    fn unlink(&mut self, location: EntryLocation, node: Node) {
+        location.names().volatile.remove(&location.name);
         self.name_changes.push(NameChange {
             node,
-            removed: Some(place),
+            removed: Some(location),
             added: None,
         });
     }
@@ -327,13 +327,13 @@ impl World {
     /// Number of the newest call whose written data is not synced.
     fn newest_write(&self) -> Option<u64> {
         let mut newest = None;
-        let mut folders = vec![Arc::clone(&self.root)];
-        while let Some(folder) = folders.pop() {
-            for node in unpoisoned(&folder.names).volatile.values() {
+        let mut dirs = vec![Arc::clone(&self.root)];
+        while let Some(dir) = dirs.pop() {
+            for node in lock_unpoisoned(&dir.names).volatile.values() {
                 match node {
-                    Node::Folder(inner) => folders.push(Arc::clone(inner)),
+                    Node::Dir(inner) => dirs.push(Arc::clone(inner)),
                     Node::File(content) => {
-                        let state = unpoisoned(&content.state);
+                        let state = lock_unpoisoned(&content.state);
                         let writes = state.unsynced.iter().filter(|change| change.is_write());
                         newest = newest.max(writes.map(|change| change.call).max());
                     }
@@ -351,9 +351,9 @@ fn name_of(component: Component<'_>) -> Option<String> {
     }
 }
 
-impl Place {
+impl EntryLocation {
     fn names(&self) -> MutexGuard<'_, Names> {
-        unpoisoned(&self.folder.names)
+        lock_unpoisoned(&self.dir.names)
     }
 }
 
@@ -361,42 +361,47 @@ impl Node {
     fn id(&self) -> u64 {
         match self {
             Node::File(content) => content.id,
-            Node::Folder(folder) => folder.id,
+            Node::Dir(dir) => dir.id,
         }
     }
 }
 
 impl NameChange {
-    fn concerns(&self, folder: &Folder) -> bool {
+    fn affects(&self, dir: &Dir) -> bool {
         [&self.removed, &self.added]
             .into_iter()
             .flatten()
-            .any(|place| place.folder.id == folder.id)
+            .any(|location| location.dir.id == dir.id)
     }
 
     /// Applies the change. `change` is called for each location with its new node, or `None` for a removal.
-    fn apply(&self, mut change: impl FnMut(&Place, Option<Node>)) {
-        if let Some(place) = &self.removed {
-            change(place, None);
+    fn apply(&self, mut change: impl FnMut(&EntryLocation, Option<Node>)) {
+        if let Some(location) = &self.removed {
+            change(location, None);
         }
-        if let Some(place) = &self.added {
-            change(place, Some(self.node.clone()));
+        if let Some(location) = &self.added {
+            change(location, Some(self.node.clone()));
         }
     }
 
     /// Updates `names`, the entries of the directory of `location`. Does not remove a name that now refers to another
     /// node.
-    fn change(&self, names: &mut BTreeMap<String, Node>, place: &Place, node: Option<Node>) {
+    fn change(
+        &self,
+        names: &mut BTreeMap<String, Node>,
+        location: &EntryLocation,
+        node: Option<Node>,
+    ) {
         match node {
             Some(node) => {
-                names.insert(place.name.clone(), node);
+                names.insert(location.name.clone(), node);
             }
             None => {
                 if names
-                    .get(&place.name)
+                    .get(&location.name)
                     .is_some_and(|found| found.id() == self.node.id())
                 {
-                    names.remove(&place.name);
+                    names.remove(&location.name);
                 }
             }
         }
@@ -404,64 +409,64 @@ impl NameChange {
 }
 
 impl Disk for SimulatedDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Arc<dyn File>> {
-        let mut world = self.world();
-        world.powered()?;
-        let found = world.find(path);
-        let content = match (how, found) {
-            (_, Ok(Node::Folder(_))) => return Err(Errno::EISDIR.into()),
-            (Open::Create, Ok(_)) => return Err(Errno::EEXIST.into()),
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        let mut disk_state = self.disk_state();
+        disk_state.check_power()?;
+        let found = disk_state.find(path);
+        let content = match (mode, found) {
+            (_, Ok(Node::Dir(_))) => return Err(Errno::EISDIR.into()),
+            (OpenMode::Create, Ok(_)) => return Err(Errno::EEXIST.into()),
             (_, Ok(Node::File(content))) => content,
-            (Open::Create, Err(_)) => {
-                let place = world.place(path)?;
-                let outcome = world.begin_change()?;
-                let content = Content::new(world.new_id(), Pages::default(), 0)?;
-                world.add(place, Node::File(Arc::clone(&content)));
+            (OpenMode::Create, Err(_)) => {
+                let location = disk_state.location(path)?;
+                let outcome = disk_state.begin_change()?;
+                let content = Inode::new(disk_state.new_id(), Pages::default(), 0)?;
+                disk_state.add(location, Node::File(Arc::clone(&content)));
                 outcome.result()?;
                 content
             }
             (_, Err(error)) => return Err(error),
         };
-        let handle = world.new_id();
-        let world = Arc::clone(&self.world);
+        let handle = disk_state.new_id();
+        let disk_state = Arc::clone(&self.disk_state);
         Ok(Arc::new(SimulatedFile {
-            world,
+            disk_state,
             content,
             handle,
-            writable: how != Open::Read,
+            writable: mode != OpenMode::Read,
         }))
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        if world.find(path).is_ok() {
+        let mut disk_state = self.disk_state();
+        if disk_state.find(path).is_ok() {
             return Err(Errno::EEXIST.into());
         }
-        let place = world.place(path)?;
-        let outcome = world.begin_change()?;
-        let folder = Arc::new(Folder {
-            id: world.new_id(),
+        let location = disk_state.location(path)?;
+        let outcome = disk_state.begin_change()?;
+        let dir = Arc::new(Dir {
+            id: disk_state.new_id(),
             names: Mutex::default(),
         });
-        world.add(place, Node::Folder(folder));
+        disk_state.add(location, Node::Dir(dir));
         outcome.result()
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        let node = world.find(from)?;
-        match (&node, world.find(to)) {
-            (Node::File(_), Ok(Node::Folder(_))) => return Err(Errno::EISDIR.into()),
-            (Node::Folder(_), Ok(Node::File(_))) => return Err(Errno::ENOTDIR.into()),
-            (Node::Folder(_), Ok(Node::Folder(old)))
-                if !unpoisoned(&old.names).volatile.is_empty() =>
+        let mut disk_state = self.disk_state();
+        let node = disk_state.find(from)?;
+        match (&node, disk_state.find(to)) {
+            (Node::File(_), Ok(Node::Dir(_))) => return Err(Errno::EISDIR.into()),
+            (Node::Dir(_), Ok(Node::File(_))) => return Err(Errno::ENOTDIR.into()),
+            (Node::Dir(_), Ok(Node::Dir(old)))
+                if !lock_unpoisoned(&old.names).volatile.is_empty() =>
             {
                 return Err(Errno::ENOTEMPTY.into());
             }
             _ => {}
         }
-        let (removed, added) = (world.place(from)?, world.place(to)?);
-        let outcome = world.begin_change()?;
+        let (removed, added) = (disk_state.location(from)?, disk_state.location(to)?);
+        let outcome = disk_state.begin_change()?;
         removed.names().volatile.remove(&removed.name);
         added
             .names()
@@ -472,78 +477,84 @@ impl Disk for SimulatedDisk {
             removed: Some(removed),
             added: Some(added),
         };
-        world.name_changes.push(change);
+        disk_state.name_changes.push(change);
         outcome.result()
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        let node = world.find(path)?;
-        if matches!(node, Node::Folder(_)) {
+        let mut disk_state = self.disk_state();
+        let node = disk_state.find(path)?;
+        if matches!(node, Node::Dir(_)) {
             return Err(Errno::EISDIR.into());
         }
-        let place = world.place(path)?;
-        let outcome = world.begin_change()?;
-        world.take(place, node);
+        let location = disk_state.location(path)?;
+        let outcome = disk_state.begin_change()?;
+        disk_state.unlink(location, node);
         outcome.result()
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        let folder = world.find_folder(path)?;
-        let place = world.place(path)?;
-        let outcome = world.begin_change()?;
-        remove_all_in(&mut world, &folder);
-        world.take(place, Node::Folder(folder));
+        let mut disk_state = self.disk_state();
+        let dir = disk_state.find_dir(path)?;
+        let location = disk_state.location(path)?;
+        let outcome = disk_state.begin_change()?;
+        remove_all_in(&mut disk_state, &dir);
+        disk_state.unlink(location, Node::Dir(dir));
         outcome.result()
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.world();
-        let folder = world.find_folder(path)?;
-        let outcome = world.begin_change()?;
-        world.syncs += 1;
-        if outcome == Outcome::PowerLost {
+        let mut disk_state = self.disk_state();
+        let dir = disk_state.find_dir(path)?;
+        let outcome = disk_state.begin_change()?;
+        disk_state.syncs += 1;
+        if outcome == CallOutcome::PowerLost {
             return Err(power_lost());
         }
-        if let Some((sync, _)) = world.fail_sync
-            && sync == world.syncs
+        if let Some((sync, _)) = disk_state.fail_sync
+            && sync == disk_state.syncs
         {
             return Err(Errno::EIO.into());
         }
-        for change in world
+        for change in disk_state
             .name_changes
-            .extract_if(.., |change| change.concerns(&folder))
+            .extract_if(.., |change| change.affects(&dir))
         {
-            change.apply(|place, node| change.change(&mut place.names().durable, place, node));
+            change.apply(|location, node| {
+                change.change(&mut location.names().durable, location, node);
+            });
         }
         Ok(())
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let world = self.world();
-        world.powered()?;
-        let folder = world.find_folder(path)?;
-        let names = unpoisoned(&folder.names).volatile.keys().cloned().collect();
+        let disk_state = self.disk_state();
+        disk_state.check_power()?;
+        let dir = disk_state.find_dir(path)?;
+        let names = lock_unpoisoned(&dir.names)
+            .volatile
+            .keys()
+            .cloned()
+            .collect();
         Ok(names)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let world = self.world();
-        world.powered()?;
-        Ok(world.find(path).is_ok())
+        let disk_state = self.disk_state();
+        disk_state.check_power()?;
+        Ok(disk_state.find(path).is_ok())
     }
 }
 
-fn remove_all_in(world: &mut World, folder: &Arc<Folder>) {
-    let names = unpoisoned(&folder.names).volatile.clone();
+fn remove_all_in(disk_state: &mut DiskState, dir: &Arc<Dir>) {
+    let names = lock_unpoisoned(&dir.names).volatile.clone();
     for (name, node) in names {
-        if let Node::Folder(inner) = &node {
-            remove_all_in(world, inner);
+        if let Node::Dir(inner) = &node {
+            remove_all_in(disk_state, inner);
         }
-        world.take(
-            Place {
-                folder: Arc::clone(folder),
+        disk_state.unlink(
+            EntryLocation {
+                dir: Arc::clone(dir),
                 name,
             },
             node,
@@ -552,74 +563,74 @@ fn remove_all_in(world: &mut World, folder: &Arc<Folder>) {
 }
 
 struct SimulatedFile {
-    world: Arc<Mutex<World>>,
-    content: Arc<Content>,
+    disk_state: Arc<Mutex<DiskState>>,
+    content: Arc<Inode>,
     handle: u64,
     writable: bool,
 }
 
 impl SimulatedFile {
-    fn begin_change(&self) -> io::Result<(MutexGuard<'_, World>, Outcome)> {
-        let mut world = unpoisoned(&self.world);
+    fn begin_change(&self) -> io::Result<(MutexGuard<'_, DiskState>, CallOutcome)> {
+        let mut disk_state = lock_unpoisoned(&self.disk_state);
         if !self.writable {
             return Err(Errno::EBADF.into());
         }
-        let outcome = world.begin_change()?;
-        Ok((world, outcome))
+        let outcome = disk_state.begin_change()?;
+        Ok((disk_state, outcome))
     }
 }
 
 impl File for SimulatedFile {
     fn size(&self) -> io::Result<u64> {
-        unpoisoned(&self.world).powered()?;
-        Ok(unpoisoned(&self.content.state).size)
+        lock_unpoisoned(&self.disk_state).check_power()?;
+        Ok(lock_unpoisoned(&self.content.state).size)
     }
 
     fn set_size(&self, size: u64) -> io::Result<()> {
-        let (world, outcome) = self.begin_change()?;
-        self.content.resize(world.calls, size)?;
+        let (disk_state, outcome) = self.begin_change()?;
+        self.content.resize(disk_state.calls, size)?;
         outcome.result()
     }
 
     fn allocate(&self, size: u64) -> io::Result<()> {
-        let (mut world, outcome) = self.begin_change()?;
-        world.writes += 1;
-        if world.is_full() {
+        let (mut disk_state, outcome) = self.begin_change()?;
+        disk_state.writes += 1;
+        if disk_state.is_full() {
             return Err(Errno::ENOSPC.into());
         }
-        if unpoisoned(&self.content.state).size < size {
-            self.content.resize(world.calls, size)?;
+        if lock_unpoisoned(&self.content.state).size < size {
+            self.content.resize(disk_state.calls, size)?;
         }
         outcome.result()
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        unpoisoned(&self.world).powered()?;
+        lock_unpoisoned(&self.disk_state).check_power()?;
         self.content.memory.read_exact_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let (mut world, outcome) = self.begin_change()?;
-        world.writes += 1;
-        if world.is_full() {
+        let (mut disk_state, outcome) = self.begin_change()?;
+        disk_state.writes += 1;
+        if disk_state.is_full() {
             let middle = (offset + bytes.len() as u64 / 2) / SECTOR_SIZE * SECTOR_SIZE;
             let part = &bytes[..middle.saturating_sub(offset) as usize];
-            self.content.write(world.calls, part, offset)?;
+            self.content.write(disk_state.calls, part, offset)?;
             return Err(Errno::ENOSPC.into());
         }
-        self.content.write(world.calls, bytes, offset)?;
+        self.content.write(disk_state.calls, bytes, offset)?;
         outcome.result()
     }
 
     fn sync(&self) -> io::Result<()> {
-        let (mut world, outcome) = self.begin_change()?;
-        world.syncs += 1;
-        if outcome == Outcome::PowerLost {
+        let (mut disk_state, outcome) = self.begin_change()?;
+        disk_state.syncs += 1;
+        if outcome == CallOutcome::PowerLost {
             return Err(power_lost());
         }
-        let mut state = unpoisoned(&self.content.state);
-        match world.fail_sync {
-            Some((sync, failed)) if sync == world.syncs => {
+        let mut state = lock_unpoisoned(&self.content.state);
+        match disk_state.fail_sync {
+            Some((sync, failed)) if sync == disk_state.syncs => {
                 if failed == FailedSync::DataLost {
                     state.unsynced.clear();
                 }
@@ -633,14 +644,15 @@ impl File for SimulatedFile {
     }
 
     fn map(&self, size: u64) -> io::Result<Arc<Map>> {
-        unpoisoned(&self.world).powered()?;
-        Map::of(&self.content.memory, size).map(Arc::new)
+        lock_unpoisoned(&self.disk_state).check_power()?;
+        Map::from_file(&self.content.memory, size).map(Arc::new)
     }
 
-    fn lock(&self, lock: Lock) -> io::Result<bool> {
-        unpoisoned(&self.world).powered()?;
-        let mut state = unpoisoned(&self.content.state);
-        let taken = |(handle, held): &(u64, Lock)| *handle != self.handle && conflict(*held, lock);
+    fn lock(&self, lock: LockKind) -> io::Result<bool> {
+        lock_unpoisoned(&self.disk_state).check_power()?;
+        let mut state = lock_unpoisoned(&self.content.state);
+        let taken =
+            |(handle, held): &(u64, LockKind)| *handle != self.handle && conflict(*held, lock);
         if state.locks.iter().any(taken) {
             return Ok(false);
         }
@@ -651,28 +663,28 @@ impl File for SimulatedFile {
 
 impl Drop for SimulatedFile {
     fn drop(&mut self) {
-        unpoisoned(&self.content.state)
+        lock_unpoisoned(&self.content.state)
             .locks
             .retain(|(handle, _)| *handle != self.handle);
     }
 }
 
-fn conflict(held: Lock, wanted: Lock) -> bool {
+fn conflict(held: LockKind, wanted: LockKind) -> bool {
     match (held, wanted) {
-        (Lock::OpenFileDescription, Lock::OpenFileDescription) => true,
-        (Lock::OpenFileDescription, _) | (_, Lock::OpenFileDescription) => false,
-        (held, wanted) => held == Lock::Exclusive || wanted == Lock::Exclusive,
+        (LockKind::OpenFileDescription, LockKind::OpenFileDescription) => true,
+        (LockKind::OpenFileDescription, _) | (_, LockKind::OpenFileDescription) => false,
+        (held, wanted) => held == LockKind::Exclusive || wanted == LockKind::Exclusive,
     }
 }
 
-impl World {
+impl DiskState {
     fn is_full(&self) -> bool {
         self.no_space_from.is_some_and(|first| self.writes >= first)
     }
 }
 
-impl Content {
-    fn new(id: u64, durable: Pages, size: u64) -> io::Result<Arc<Content>> {
+impl Inode {
+    fn new(id: u64, durable: Pages, size: u64) -> io::Result<Arc<Inode>> {
         let memory = fs::File::from(memfd_create(c"simulated", MFdFlags::MFD_CLOEXEC)?);
         memory.set_len(size)?;
         for (number, page) in &durable.pages {
@@ -680,13 +692,13 @@ impl Content {
             let length = size.saturating_sub(offset).min(PAGE_SIZE as u64) as usize;
             memory.write_all_at(&page[..length], offset)?;
         }
-        let state = ContentState {
+        let state = InodeState {
             durable,
             durable_size: size,
             size,
-            ..ContentState::default()
+            ..InodeState::default()
         };
-        Ok(Arc::new(Content {
+        Ok(Arc::new(Inode {
             id,
             memory,
             state: Mutex::new(state),
@@ -696,7 +708,7 @@ impl Content {
     fn write(&self, call: u64, bytes: &[u8], offset: u64) -> io::Result<()> {
         let end = offset.checked_add(bytes.len() as u64).ok_or(Errno::EFBIG)?;
         self.memory.write_all_at(bytes, offset)?;
-        let mut state = unpoisoned(&self.state);
+        let mut state = lock_unpoisoned(&self.state);
         state.size = state.size.max(end);
         let size_after = state.size;
         let kind = ChangeKind::Write {
@@ -713,7 +725,7 @@ impl Content {
 
     fn resize(&self, call: u64, size: u64) -> io::Result<()> {
         self.memory.set_len(size)?;
-        let mut state = unpoisoned(&self.state);
+        let mut state = lock_unpoisoned(&self.state);
         state.size = size;
         state.unsynced.push(Change {
             call,
@@ -741,7 +753,7 @@ impl Change {
     }
 }
 
-impl ContentState {
+impl InodeState {
     fn make_durable(&mut self) {
         for change in self.unsynced.drain(..) {
             match change.kind {
@@ -753,13 +765,13 @@ impl ContentState {
     }
 
     /// The content and size after a power loss.
-    fn after_crash(&self, fate: &mut Fate) -> (Pages, u64) {
-        let sizes_kept = fate.first_part(self.unsynced.len());
+    fn after_crash(&self, policy: &mut LossPolicy) -> (Pages, u64) {
+        let sizes_kept = policy.surviving_prefix(self.unsynced.len());
         let size = match sizes_kept.checked_sub(1) {
             Some(last) => self.unsynced[last].size_after,
             None => self.durable_size,
         };
-        let found_at = self.moments_of_sectors(fate);
+        let found_at = self.newest_surviving_writes(policy);
         let found = |sector: u64, change: usize| {
             found_at
                 .get(&sector)
@@ -787,22 +799,22 @@ impl ContentState {
 
     /// For each sector with a surviving write, the number of the newest such write: the moment at which the sector was
     /// written to disk.
-    fn moments_of_sectors(&self, fate: &mut Fate) -> BTreeMap<u64, usize> {
-        let mut moments = BTreeMap::new();
+    fn newest_surviving_writes(&self, policy: &mut LossPolicy) -> BTreeMap<u64, usize> {
+        let mut newest_writes = BTreeMap::new();
         for (number, change) in self
             .unsynced
             .iter()
             .enumerate()
             .filter(|(_, c)| c.is_write())
         {
-            let write = fate.of_write(change.call);
+            let write = policy.write_survival(change.call);
             for sector in change.sectors() {
-                if fate.keeps_sector(write) {
-                    moments.insert(sector, number);
+                if policy.keeps_sector(write) {
+                    newest_writes.insert(sector, number);
                 }
             }
         }
-        moments
+        newest_writes
     }
 }
 
@@ -848,70 +860,70 @@ impl Pages {
 }
 
 /// Decides which unsynced changes survive.
-struct Fate {
+struct LossPolicy {
     loss: PowerLoss,
     newest_write: Option<u64>,
-    chance: Chance,
+    rng: Rng,
 }
 
 #[derive(Clone, Copy)]
-enum WriteFate {
+enum WriteSurvival {
     Lost,
     Kept,
     Torn,
 }
 
-impl Fate {
-    fn new(loss: PowerLoss, newest_write: Option<u64>) -> Fate {
+impl LossPolicy {
+    fn new(loss: PowerLoss, newest_write: Option<u64>) -> LossPolicy {
         let seed = match loss {
             PowerLoss::Random(seed) | PowerLoss::LastWriteTorn(seed) => seed,
             PowerLoss::NothingKept | PowerLoss::AllKept => 0,
         };
-        Fate {
+        LossPolicy {
             loss,
             newest_write,
-            chance: Chance { state: seed },
+            rng: Rng { state: seed },
         }
     }
 
-    fn of_write(&mut self, call: u64) -> WriteFate {
+    fn write_survival(&mut self, call: u64) -> WriteSurvival {
         match self.loss {
-            PowerLoss::NothingKept => WriteFate::Lost,
-            PowerLoss::AllKept => WriteFate::Kept,
-            PowerLoss::LastWriteTorn(_) if Some(call) == self.newest_write => WriteFate::Torn,
-            PowerLoss::LastWriteTorn(_) => WriteFate::Kept,
-            PowerLoss::Random(_) => match self.chance.below(3) {
-                0 => WriteFate::Lost,
-                1 => WriteFate::Kept,
-                _ => WriteFate::Torn,
+            PowerLoss::NothingKept => WriteSurvival::Lost,
+            PowerLoss::AllKept => WriteSurvival::Kept,
+            PowerLoss::LastWriteTorn(_) if Some(call) == self.newest_write => WriteSurvival::Torn,
+            PowerLoss::LastWriteTorn(_) => WriteSurvival::Kept,
+            PowerLoss::Random(_) => match self.rng.below(3) {
+                0 => WriteSurvival::Lost,
+                1 => WriteSurvival::Kept,
+                _ => WriteSurvival::Torn,
             },
         }
     }
 
-    fn keeps_sector(&mut self, write: WriteFate) -> bool {
+    fn keeps_sector(&mut self, write: WriteSurvival) -> bool {
         match write {
-            WriteFate::Lost => false,
-            WriteFate::Kept => true,
-            WriteFate::Torn => self.chance.below(2) == 0,
+            WriteSurvival::Lost => false,
+            WriteSurvival::Kept => true,
+            WriteSurvival::Torn => self.rng.below(2) == 0,
         }
     }
 
     /// How many of `count` changes survive, counted from the first.
-    fn first_part(&mut self, count: usize) -> usize {
+    fn surviving_prefix(&mut self, count: usize) -> usize {
         match self.loss {
             PowerLoss::NothingKept => 0,
             PowerLoss::AllKept | PowerLoss::LastWriteTorn(_) => count,
-            PowerLoss::Random(_) => self.chance.below(count as u64 + 1) as usize,
+            PowerLoss::Random(_) => self.rng.below(count as u64 + 1) as usize,
         }
     }
 }
 
 /// A small random number generator (SplitMix64, Steele, Lea and Flood 2014).
-struct Chance {
+struct Rng {
     state: u64,
 }
 
-impl Chance {
+impl Rng {
     fn next(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.state;
@@ -928,14 +940,14 @@ impl Chance {
 /// The names after a power loss in each directory that has unsynced changes.
 fn names_after_crash(
     changes: &[NameChange],
-    fate: &mut Fate,
+    policy: &mut LossPolicy,
 ) -> BTreeMap<u64, BTreeMap<String, Node>> {
     let mut of_node: BTreeMap<u64, usize> = BTreeMap::new();
     for change in changes {
         *of_node.entry(change.node.id()).or_default() += 1;
     }
     for count in of_node.values_mut() {
-        *count = fate.first_part(*count);
+        *count = policy.surviving_prefix(*count);
     }
     let mut names = BTreeMap::new();
     for change in changes {
@@ -944,30 +956,30 @@ fn names_after_crash(
             continue;
         }
         *left -= 1;
-        change.apply(|place, node| {
-            let durable = || place.names().durable.clone();
-            let names = names.entry(place.folder.id).or_insert_with(durable);
-            change.change(names, place, node);
+        change.apply(|location, node| {
+            let durable = || location.names().durable.clone();
+            let names = names.entry(location.dir.id).or_insert_with(durable);
+            change.change(names, location, node);
         });
     }
     names
 }
 
 /// Builds the disk as it is after a power loss.
-struct Crash {
-    fate: Fate,
+struct CrashBuilder {
+    policy: LossPolicy,
     names: BTreeMap<u64, BTreeMap<String, Node>>,
-    files: BTreeMap<u64, Arc<Content>>,
+    files: BTreeMap<u64, Arc<Inode>>,
 }
 
-impl Crash {
-    fn folder(&mut self, folder: &Folder) -> Arc<Folder> {
-        let durable = || unpoisoned(&folder.names).durable.clone();
-        let found = self.names.remove(&folder.id).unwrap_or_else(durable);
+impl CrashBuilder {
+    fn dir(&mut self, dir: &Dir) -> Arc<Dir> {
+        let durable = || lock_unpoisoned(&dir.names).durable.clone();
+        let found = self.names.remove(&dir.id).unwrap_or_else(durable);
         let mut names = BTreeMap::new();
         for (name, node) in found {
             let node = match node {
-                Node::Folder(inner) => Node::Folder(self.folder(&inner)),
+                Node::Dir(inner) => Node::Dir(self.dir(&inner)),
                 Node::File(content) => Node::File(self.file(&content)),
             };
             names.insert(name, node);
@@ -976,18 +988,18 @@ impl Crash {
             volatile: names.clone(),
             durable: names,
         };
-        Arc::new(Folder {
-            id: folder.id,
+        Arc::new(Dir {
+            id: dir.id,
             names: Mutex::new(names),
         })
     }
 
-    fn file(&mut self, content: &Content) -> Arc<Content> {
+    fn file(&mut self, content: &Inode) -> Arc<Inode> {
         if let Some(done) = self.files.get(&content.id) {
             return Arc::clone(done);
         }
-        let (pages, size) = unpoisoned(&content.state).after_crash(&mut self.fate);
-        let file = Content::new(content.id, pages, size)
+        let (pages, size) = lock_unpoisoned(&content.state).after_crash(&mut self.policy);
+        let file = Inode::new(content.id, pages, size)
             .expect("memory for the simulated file after the crash");
         self.files.insert(content.id, Arc::clone(&file));
         file

@@ -56,7 +56,7 @@ pub(crate) fn encode_leaf(
     size: usize,
     items: &[LeafItem<'_>],
 ) {
-    let start = begin(out, number, overflow, PageKind::Leaf, items.len());
+    let start = start_page(out, number, overflow, PageKind::Leaf, items.len());
     let mut position = items.len() * ELEMENT_SIZE;
     for item in items {
         check_sizes(item.key, item.value);
@@ -70,7 +70,7 @@ pub(crate) fn encode_leaf(
         out.extend_from_slice(item.key);
         out.extend_from_slice(item.value);
     }
-    end(out, start, size);
+    pad_page(out, start, size);
 }
 
 /// Appends a branch page of `items` to `out`, padded with zeros to `size` bytes.
@@ -81,7 +81,7 @@ pub(crate) fn encode_branch(
     size: usize,
     items: &[BranchItem<'_>],
 ) {
-    let start = begin(out, number, overflow, PageKind::Branch, items.len());
+    let start = start_page(out, number, overflow, PageKind::Branch, items.len());
     let mut position = items.len() * ELEMENT_SIZE;
     for item in items {
         check_sizes(item.key, &[]);
@@ -93,10 +93,10 @@ pub(crate) fn encode_branch(
     for item in items {
         out.extend_from_slice(item.key);
     }
-    end(out, start, size);
+    pad_page(out, start, size);
 }
 
-fn begin(
+fn start_page(
     out: &mut Vec<u8>,
     number: PageNumber,
     overflow: u32,
@@ -117,7 +117,7 @@ fn begin(
     start
 }
 
-fn end(out: &mut Vec<u8>, start: usize, size: usize) {
+fn pad_page(out: &mut Vec<u8>, start: usize, size: usize) {
     assert!(
         out.len() - start <= size,
         "{} bytes in a page of {size}",

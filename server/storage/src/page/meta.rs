@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_meta_page_of_etcd_is_read_and_written_alike() {
+    fn etcd_meta_page_round_trips() {
         let mut page = vec![0; HEADER_SIZE];
         page.extend(golden());
         let meta = Meta::decode(&page).expect("valid");

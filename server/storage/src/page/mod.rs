@@ -19,8 +19,8 @@ mod node;
 pub(crate) use encode::{BranchItem, LeafItem, branch_size, encode_branch, encode_leaf, leaf_size};
 pub use meta::Meta;
 pub(crate) use meta::{META_SIZE, NOT_PERSISTED, find_meta};
-pub use node::beginning;
-pub(crate) use node::{Content, LeafElement, Node, Wanted, begin_element, value_at};
+pub use node::key_prefix;
+pub(crate) use node::{LeafElement, Node, NodeKind, SearchKey, prefetch_element, value_at};
 
 use std::fmt;
 

@@ -18,10 +18,10 @@ use super::{
 };
 
 /// Interpolation search saves nothing below this number of elements.
-const GUESSED_MIN: usize = 16;
+const INTERPOLATION_MIN: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum NodeKind {
     Leaf,
     Branch,
 }
@@ -31,7 +31,7 @@ pub(crate) enum Content {
 #[derive(Clone, Copy)]
 pub(crate) struct Node<'a> {
     bytes: &'a [u8],
-    content: Content,
+    kind: NodeKind,
     count: usize,
 }
 
@@ -40,7 +40,7 @@ pub(crate) type LeafElement<'a> = (u32, &'a [u8], &'a [u8]);
 
 /// The first 8 bytes of a key as a big-endian number, zero-padded. Unequal prefixes sort in the same order as their
 /// keys.
-pub fn beginning(key: &[u8]) -> u64 {
+pub fn key_prefix(key: &[u8]) -> u64 {
     if let Some(bytes) = key.first_chunk() {
         return u64::from_be_bytes(*bytes);
     }
@@ -50,23 +50,23 @@ pub fn beginning(key: &[u8]) -> u64 {
 }
 
 /// A key to search for, with its prefix precomputed.
-pub(crate) struct Wanted<'k> {
+pub(crate) struct SearchKey<'k> {
     key: &'k [u8],
     /// See [`key_prefix`].
-    pub(crate) number: u64,
+    pub(crate) prefix: u64,
 }
 
-impl<'k> Wanted<'k> {
-    pub(crate) fn new(key: &'k [u8]) -> Wanted<'k> {
-        Wanted {
+impl<'k> SearchKey<'k> {
+    pub(crate) fn new(key: &'k [u8]) -> SearchKey<'k> {
+        SearchKey {
             key,
-            number: beginning(key),
+            prefix: key_prefix(key),
         }
     }
 }
 
 /// Reads the first byte of the key of a leaf's element, if both are in `page`, with as few instructions as possible.
-pub(crate) fn begin_element(page: &[u8], index: usize) -> u8 {
+pub(crate) fn prefetch_element(page: &[u8], index: usize) -> u8 {
     let at = HEADER_SIZE.saturating_add(index.saturating_mul(ELEMENT_SIZE));
     let element: Option<&[u8; ELEMENT_SIZE]> = page.get(at..).and_then(<[u8]>::first_chunk);
     let key = element.and_then(|element| page.get(at + u32_at(element, 4) as usize));
@@ -89,9 +89,9 @@ impl<'a> Node<'a> {
     /// The node in `bytes`: a whole page with its overflow, or the page image of an inline bucket.
     pub(crate) fn new(bytes: &'a [u8]) -> Result<Node<'a>, String> {
         let header = PageHeader::decode(bytes).ok_or("shorter than a page header")?;
-        let content = match PageKind::from_flags(header.flags) {
-            Some(PageKind::Leaf) => Content::Leaf,
-            Some(PageKind::Branch) => Content::Branch,
+        let kind = match PageKind::from_flags(header.flags) {
+            Some(PageKind::Leaf) => NodeKind::Leaf,
+            Some(PageKind::Branch) => NodeKind::Branch,
             _ => {
                 return Err(format!(
                     "flags {:#x} mark neither a leaf nor a branch",
@@ -106,18 +106,14 @@ impl<'a> Node<'a> {
                 bytes.len()
             ));
         }
-        if content == Content::Branch && count == 0 {
+        if kind == NodeKind::Branch && count == 0 {
             return Err("a branch without elements".to_owned());
         }
-        Ok(Node {
-            bytes,
-            content,
-            count,
-        })
+        Ok(Node { bytes, kind, count })
     }
 
-    pub(crate) fn content(&self) -> Content {
-        self.content
+    pub(crate) fn kind(&self) -> NodeKind {
+        self.kind
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -139,9 +135,9 @@ impl<'a> Node<'a> {
     /// The key of element `index`.
     pub(crate) fn key(&self, index: usize) -> Result<&'a [u8], String> {
         let at = self.element(index);
-        let (position, size) = match self.content {
-            Content::Leaf => (u32_at(self.bytes, at + 4), u32_at(self.bytes, at + 8)),
-            Content::Branch => (u32_at(self.bytes, at), u32_at(self.bytes, at + 4)),
+        let (position, size) = match self.kind {
+            NodeKind::Leaf => (u32_at(self.bytes, at + 4), u32_at(self.bytes, at + 8)),
+            NodeKind::Branch => (u32_at(self.bytes, at), u32_at(self.bytes, at + 4)),
         };
         let size = size as usize;
         if size > KEY_SIZE_MAX {
@@ -152,7 +148,7 @@ impl<'a> Node<'a> {
 
     /// Flags, key and value of element `index` of a leaf.
     pub(crate) fn leaf(&self, index: usize) -> Result<LeafElement<'a>, String> {
-        debug_assert_eq!(self.content, Content::Leaf);
+        debug_assert_eq!(self.kind, NodeKind::Leaf);
         let at = self.element(index);
         let element = self.bytes[at..].first_chunk::<ELEMENT_SIZE>();
         let element = element.expect("the elements are in the page");
@@ -170,18 +166,20 @@ impl<'a> Node<'a> {
     #[inline]
     pub(crate) fn find(
         &self,
-        wanted: &Wanted<'_>,
+        search_key: &SearchKey<'_>,
         guess: Option<usize>,
     ) -> Result<Option<LeafElement<'a>>, String> {
-        let guess = guess.unwrap_or_else(|| self.guess(wanted));
+        let guess = guess.unwrap_or_else(|| self.guess(search_key));
         if guess < self.count {
             let element = self.leaf(guess)?;
-            if element.1 == wanted.key {
+            if element.1 == search_key.key {
                 return Ok(Some(element));
             }
         }
-        let at = self.first_not(guess, |at| self.compare_at(at, wanted).map(Ordering::is_lt))?;
-        match at < self.count && self.compare_at(at, wanted)?.is_eq() {
+        let at = self.partition_point(guess, |at| {
+            self.compare_at(at, search_key).map(Ordering::is_lt)
+        })?;
+        match at < self.count && self.compare_at(at, search_key)?.is_eq() {
             true => self.leaf(at).map(Some),
             false => Ok(None),
         }
@@ -192,9 +190,9 @@ impl<'a> Node<'a> {
         let Some(last) = self.count.checked_sub(1) else {
             return Ok(HEADER_SIZE);
         };
-        match self.content {
-            Content::Branch => Ok(self.bytes.len()),
-            Content::Leaf => {
+        match self.kind {
+            NodeKind::Branch => Ok(self.bytes.len()),
+            NodeKind::Leaf => {
                 let (_, _, value) = self.leaf(last)?;
                 Ok(value.as_ptr().addr() - self.bytes.as_ptr().addr() + value.len())
             }
@@ -203,49 +201,49 @@ impl<'a> Node<'a> {
 
     /// Flags of element `index` of a leaf.
     pub(crate) fn flags(&self, index: usize) -> u32 {
-        debug_assert_eq!(self.content, Content::Leaf);
+        debug_assert_eq!(self.kind, NodeKind::Leaf);
         u32_at(self.bytes, self.element(index))
     }
 
     /// Child page of element `index` of a branch.
     pub(crate) fn child(&self, index: usize) -> PageNumber {
-        debug_assert_eq!(self.content, Content::Branch);
+        debug_assert_eq!(self.kind, NodeKind::Branch);
         PageNumber(u64_at(self.bytes, self.element(index) + 8))
     }
 
     /// Index of the first element whose key is `>= key`, or the count if there is none.
     pub(crate) fn lower_bound(&self, key: &[u8]) -> Result<usize, String> {
-        let wanted = Wanted::new(key);
-        self.first_not(self.guess(&wanted), |at| {
-            Ok(self.compare_at(at, &wanted)?.is_lt())
+        let search_key = SearchKey::new(key);
+        self.partition_point(self.guess(&search_key), |at| {
+            Ok(self.compare_at(at, &search_key)?.is_lt())
         })
     }
 
     /// Index of the branch element that leads to the key: the last one whose key is not greater, or 0.
-    pub(crate) fn child_for(&self, wanted: &Wanted<'_>) -> Result<usize, String> {
-        let after = self.first_not(self.guess(wanted), |at| {
-            self.compare_at(at, wanted).map(Ordering::is_le)
+    pub(crate) fn child_for(&self, search_key: &SearchKey<'_>) -> Result<usize, String> {
+        let after = self.partition_point(self.guess(search_key), |at| {
+            self.compare_at(at, search_key).map(Ordering::is_le)
         })?;
         Ok(after.saturating_sub(1))
     }
 
     /// Compares the key of element `index` with the search key.
     #[inline]
-    fn compare_at(&self, index: usize, wanted: &Wanted<'_>) -> Result<Ordering, String> {
-        match self.number_at(index) {
-            Some(number) if number != wanted.number => Ok(number.cmp(&wanted.number)),
-            _ => Ok(self.key(index)?.cmp(wanted.key)),
+    fn compare_at(&self, index: usize, search_key: &SearchKey<'_>) -> Result<Ordering, String> {
+        match self.prefix_at(index) {
+            Some(number) if number != search_key.prefix => Ok(number.cmp(&search_key.prefix)),
+            _ => Ok(self.key(index)?.cmp(search_key.key)),
         }
     }
 
     /// The 8-byte prefix of the key of element `index`; `None` if the key is shorter, or not inside the page.
     #[inline]
-    pub(crate) fn number_at(&self, index: usize) -> Option<u64> {
+    pub(crate) fn prefix_at(&self, index: usize) -> Option<u64> {
         let at = HEADER_SIZE + index * ELEMENT_SIZE;
         let element: &[u8; ELEMENT_SIZE] = self.bytes.get(at..)?.first_chunk()?;
-        let (position, size) = match self.content {
-            Content::Leaf => (u32_at(element, 4), u32_at(element, 8)),
-            Content::Branch => (u32_at(element, 0), u32_at(element, 4)),
+        let (position, size) = match self.kind {
+            NodeKind::Leaf => (u32_at(element, 4), u32_at(element, 8)),
+            NodeKind::Branch => (u32_at(element, 0), u32_at(element, 4)),
         };
         let key = self.bytes.get(at + position as usize..)?;
         let number = u64::from_be_bytes(*key.first_chunk()?);
@@ -253,16 +251,16 @@ impl<'a> Node<'a> {
     }
 
     /// Estimates the key's index by interpolation. Keys that start with a revision are about evenly spaced.
-    fn guess(&self, wanted: &Wanted<'_>) -> usize {
+    fn guess(&self, search_key: &SearchKey<'_>) -> usize {
         let middle = self.count / 2;
-        if self.count < GUESSED_MIN {
+        if self.count < INTERPOLATION_MIN {
             return middle;
         }
         let last = self.count - 1;
-        let (Some(low), Some(high)) = (self.number_at(0), self.number_at(last)) else {
+        let (Some(low), Some(high)) = (self.prefix_at(0), self.prefix_at(last)) else {
             return middle;
         };
-        let distance = wanted.number.clamp(low, high.max(low)) - low;
+        let distance = search_key.prefix.clamp(low, high.max(low)) - low;
         match distance.checked_mul(last as u64) {
             Some(share) if high > low => (share / (high - low)) as usize,
             _ => middle,
@@ -272,7 +270,7 @@ impl<'a> Node<'a> {
     /// The first element for which `is_before` is false, or the count. It must be true for all earlier elements. Uses
     /// exponential (galloping) search from `guess`.
     #[inline]
-    pub(crate) fn first_not<E>(
+    pub(crate) fn partition_point<E>(
         &self,
         guess: usize,
         is_before: impl Fn(usize) -> Result<bool, E>,
@@ -323,10 +321,10 @@ mod tests {
     proptest! {
         /// Mixes arbitrary byte keys with numeric keys, with and without shared prefixes.
         #[test]
-        fn the_lower_bound_is_that_of_a_sorted_list(
+        fn lower_bound_matches_a_sorted_list(
             mut keys in prop::collection::btree_set(prop::collection::vec(0u8..4, 1..12), 1..90),
             numbers in prop::collection::btree_set(0u64..2_000, 0..90),
-            wanted in prop::collection::vec(0u8..4, 0..12),
+            search_key in prop::collection::vec(0u8..4, 0..12),
             number in 0u64..2_000,
         ) {
             keys.extend(numbers.iter().map(|number| number.to_be_bytes().to_vec()));
@@ -336,17 +334,17 @@ mod tests {
             let mut page = Vec::new();
             encode_leaf(&mut page, PageNumber(2), 0, leaf_size(&items), &items);
             let node = Node::new(&page).expect("a leaf");
-            for key in [wanted, number.to_be_bytes().to_vec()] {
+            for key in [search_key, number.to_be_bytes().to_vec()] {
                 let expected = keys.partition_point(|other| *other < key);
                 prop_assert_eq!(node.lower_bound(&key), Ok(expected));
                 let has = keys.get(expected) == Some(&key);
-                let wanted = Wanted::new(&key);
+                let search_key = SearchKey::new(&key);
                 for guess in [None, Some(0), Some(expected), Some(usize::MAX)] {
-                    let found = node.find(&wanted, guess);
+                    let found = node.find(&search_key, guess);
                     prop_assert_eq!(found, Ok(has.then_some((0, &key[..], &b""[..]))));
                 }
                 let child = (expected + usize::from(has)).saturating_sub(1);
-                prop_assert_eq!(node.child_for(&wanted), Ok(child));
+                prop_assert_eq!(node.child_for(&search_key), Ok(child));
             }
         }
     }

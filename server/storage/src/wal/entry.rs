@@ -100,7 +100,7 @@ pub struct Metadata {
 
 impl Entry {
     /// Writes the whole message except the data bytes, which must follow. Empty data is omitted.
-    pub(crate) fn put_head(&self, buffer: &mut Vec<u8>) {
+    pub(crate) fn encode_head(&self, buffer: &mut Vec<u8>) {
         put_number(buffer, 1, self.kind as u64);
         put_number(buffer, 2, self.term.0);
         put_number(buffer, 3, self.index.0);
@@ -111,7 +111,7 @@ impl Entry {
 
     pub(crate) fn decode(message: &[u8]) -> Result<Entry, Malformed> {
         let mut entry = Entry::default();
-        for field in Fields::of(message) {
+        for field in Fields::new(message) {
             match field? {
                 (1, value) => entry.kind = EntryKind::from_number(value.number()?)?,
                 (2, value) => entry.term = Term(value.counter()?),
@@ -149,7 +149,7 @@ impl HardState {
 
     pub(crate) fn decode(message: &[u8]) -> Result<HardState, Malformed> {
         let mut state = HardState::default();
-        for field in Fields::of(message) {
+        for field in Fields::new(message) {
             match field? {
                 (1, value) => state.term = Term(value.counter()?),
                 (2, value) => state.vote = NodeId(value.number()?),
@@ -180,7 +180,7 @@ impl ConfState {
     pub(crate) fn decode(message: &[u8]) -> Result<ConfState, Malformed> {
         let mut lists: [Vec<u64>; 4] = Default::default();
         let mut auto_leave = false;
-        for field in Fields::of(message) {
+        for field in Fields::new(message) {
             match field? {
                 (field @ 1..=4, value) => value.add_to(&mut lists[field as usize - 1])?,
                 (5, value) => auto_leave = value.flag()?,
@@ -212,7 +212,7 @@ impl SnapshotMark {
 
     pub(crate) fn decode(message: &[u8]) -> Result<SnapshotMark, Malformed> {
         let mut mark = SnapshotMark::default();
-        for field in Fields::of(message) {
+        for field in Fields::new(message) {
             match field? {
                 (1, value) => mark.index = Index(value.counter()?),
                 (2, value) => mark.term = Term(value.counter()?),
@@ -232,7 +232,7 @@ impl Metadata {
 
     pub(crate) fn decode(message: &[u8]) -> Result<Metadata, Malformed> {
         let mut metadata = Metadata::default();
-        for field in Fields::of(message) {
+        for field in Fields::new(message) {
             match field? {
                 (1, Value::Number(id)) => metadata.node_id = NodeId(id),
                 (2, Value::Number(id)) => metadata.cluster_id = ClusterId(id),

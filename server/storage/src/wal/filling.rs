@@ -14,12 +14,12 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use super::segment::lock;
-use crate::Fault;
-use crate::disk::{Disk, File, Open};
+use crate::StorageError;
+use crate::disk::{Disk, File, OpenMode};
 
 /// Where zeros are written ahead and segments are prepared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Preparation {
+pub enum ZeroFillMode {
     /// On a background thread that ends with the log.
     Background,
     /// Within the log's own calls. The same calls then give the same disk content, which simulations need.
@@ -33,45 +33,45 @@ const STEP_BYTES: u64 = 256 << 10;
 const PAGE_SIZE: u64 = 4096;
 
 /// Writes zeros to the active and the next segment.
-pub(super) struct Filling {
+pub(super) struct ZeroFiller {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// A segment file that has no records yet.
-pub(super) struct Prepared {
+pub(super) struct PreparedSegment {
     pub(super) file: Arc<dyn File>,
     pub(super) path: PathBuf,
     zeroed: u64,
 }
 
-pub(super) struct FillingOptions {
+pub(super) struct ZeroFillOptions {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) segment_size: u64,
     /// Number of zero bytes to keep ahead of the log.
     pub(super) ahead: u64,
-    pub(super) preparation: Preparation,
+    pub(super) fill_mode: ZeroFillMode,
 }
 
 struct Shared {
-    options: FillingOptions,
-    state: Mutex<State>,
+    options: ZeroFillOptions,
+    state: Mutex<FillState>,
     changed: Condvar,
 }
 
-struct State {
-    active: Active,
-    next: Next,
+struct FillState {
+    active: ActiveSegment,
+    next: NextSegment,
     /// Number of segments prepared so far; determines the file name.
     prepared: u64,
     /// A failed sync that the log must report.
-    fault: Option<Fault>,
+    error: Option<StorageError>,
     stop: bool,
 }
 
 /// The segment that the log appends to.
-struct Active {
+struct ActiveSegment {
     /// A separate file handle. The kernel reports a failed write-back once per handle, and the log's handle must not
     /// miss it.
     file: Arc<dyn File>,
@@ -83,18 +83,18 @@ struct Active {
     /// The range to which zeros are being written.
     in_flight: Option<Range<u64>>,
     /// Whether to write zeros until the target is reached.
-    hungry: bool,
-    given_up: bool,
+    refilling: bool,
+    disabled: bool,
 }
 
-enum Next {
+enum NextSegment {
     Missing,
-    InWork,
-    Ready(Prepared),
+    InProgress,
+    Ready(PreparedSegment),
     Failed,
 }
 
-enum Job {
+enum FillJob {
     FillActive {
         file: Arc<dyn File>,
         path: PathBuf,
@@ -103,19 +103,23 @@ enum Job {
     Prepare {
         number: u64,
     },
-    FillNext(Prepared),
+    FillNext(PreparedSegment),
 }
 
-impl Filling {
+impl ZeroFiller {
     /// Starts with the active segment `path`, which has records up to `used`.
-    pub(super) fn start(options: FillingOptions, path: &Path, used: u64) -> Result<Filling, Fault> {
-        let active = Active::open(&*options.disk, path, used, used)?;
-        let preparation = options.preparation;
-        let state = State {
+    pub(super) fn start(
+        options: ZeroFillOptions,
+        path: &Path,
+        used: u64,
+    ) -> Result<ZeroFiller, StorageError> {
+        let active = ActiveSegment::open(&*options.disk, path, used, used)?;
+        let fill_mode = options.fill_mode;
+        let state = FillState {
             active,
-            next: Next::Missing,
+            next: NextSegment::Missing,
             prepared: 0,
-            fault: None,
+            error: None,
             stop: false,
         };
         let shared = Arc::new(Shared {
@@ -123,22 +127,23 @@ impl Filling {
             state: Mutex::new(state),
             changed: Condvar::new(),
         });
-        let mut filling = Filling {
+        let mut filler = ZeroFiller {
             shared,
             thread: None,
         };
-        if preparation == Preparation::Background {
-            let shared = Arc::clone(&filling.shared);
+        if fill_mode == ZeroFillMode::Background {
+            let shared = Arc::clone(&filler.shared);
             let thread = thread::Builder::new().name("wal-filling".to_owned());
-            let thread = thread.spawn(move || shared.work_until_stopped());
-            filling.thread = Some(thread.map_err(Fault::io("start the filling thread of", path))?);
+            let thread = thread.spawn(move || shared.run_until_stopped());
+            filler.thread =
+                Some(thread.map_err(StorageError::io("start the filling thread of", path))?);
         }
-        filling.work_inline()?;
-        Ok(filling)
+        filler.run_inline()?;
+        Ok(filler)
     }
 
     /// Must be called before the log writes up to `end`.
-    pub(super) fn reserve(&self, end: u64) -> Result<(), Fault> {
+    pub(super) fn reserve(&self, end: u64) -> Result<(), StorageError> {
         let mut state = self.shared.lock();
         while state
             .active
@@ -152,59 +157,59 @@ impl Filling {
         if state.active.wants_zeros(&self.shared.options) {
             self.shared.changed.notify_all();
         }
-        state.take_fault()
+        state.take_error()
     }
 
     /// Reports a failed sync of this module, which may have affected the log's data too.
-    pub(super) fn check(&self) -> Result<(), Fault> {
-        self.shared.lock().take_fault()
+    pub(super) fn check(&self) -> Result<(), StorageError> {
+        self.shared.lock().take_error()
     }
 
     /// Runs pending jobs if there is no background thread.
-    pub(super) fn work_inline(&self) -> Result<(), Fault> {
+    pub(super) fn run_inline(&self) -> Result<(), StorageError> {
         if self.thread.is_none() {
             // The lock must not be held while a job runs.
-            let pick = || self.shared.lock().pick(&self.shared.options);
-            while let Some(job) = pick() {
-                self.shared.carry_out(job);
+            let next_job = || self.shared.lock().next_job(&self.shared.options);
+            while let Some(job) = next_job() {
+                self.shared.execute(job);
             }
         }
         self.check()
     }
 
     /// Stops writing zeros to the active segment and returns the next segment.
-    pub(super) fn take_next(&self) -> Result<Prepared, Fault> {
+    pub(super) fn take_next(&self) -> Result<PreparedSegment, StorageError> {
         let mut state = self.shared.lock();
-        while state.active.in_flight.is_some() || matches!(state.next, Next::InWork) {
+        while state.active.in_flight.is_some() || matches!(state.next, NextSegment::InProgress) {
             state = self.shared.wait(state);
         }
-        state.active.given_up = true;
-        state.take_fault()?;
-        match std::mem::replace(&mut state.next, Next::InWork) {
-            Next::Ready(prepared) => Ok(prepared),
+        state.active.disabled = true;
+        state.take_error()?;
+        match std::mem::replace(&mut state.next, NextSegment::InProgress) {
+            NextSegment::Ready(prepared) => Ok(prepared),
             // Try again: there may be space by now.
-            Next::Failed | Next::Missing => {
+            NextSegment::Failed | NextSegment::Missing => {
                 state.prepared += 1;
                 let number = state.prepared;
                 drop(state);
                 self.shared.prepare(number)
             }
-            Next::InWork => unreachable!("waited for above"),
+            NextSegment::InProgress => unreachable!("waited for above"),
         }
     }
 
     /// Makes a prepared segment, now named `path`, the active one.
-    pub(super) fn activate(&self, path: &Path, used: u64, zeroed: u64) -> Result<(), Fault> {
-        let active = Active::open(&*self.shared.options.disk, path, used, zeroed)?;
+    pub(super) fn activate(&self, path: &Path, used: u64, zeroed: u64) -> Result<(), StorageError> {
+        let active = ActiveSegment::open(&*self.shared.options.disk, path, used, zeroed)?;
         let mut state = self.shared.lock();
         state.active = active;
-        state.next = Next::Missing;
+        state.next = NextSegment::Missing;
         self.shared.changed.notify_all();
         Ok(())
     }
 }
 
-impl Drop for Filling {
+impl Drop for ZeroFiller {
     fn drop(&mut self) {
         self.shared.lock().stop = true;
         self.shared.changed.notify_all();
@@ -215,70 +220,77 @@ impl Drop for Filling {
     }
 }
 
-impl Prepared {
+impl PreparedSegment {
     pub(super) fn zeroed(&self) -> u64 {
         self.zeroed
     }
 }
 
-impl Active {
-    fn open(disk: &dyn Disk, path: &Path, used: u64, zeroed: u64) -> Result<Active, Fault> {
+impl ActiveSegment {
+    fn open(
+        disk: &dyn Disk,
+        path: &Path,
+        used: u64,
+        zeroed: u64,
+    ) -> Result<ActiveSegment, StorageError> {
         let file = disk
-            .open(path, Open::Write)
-            .map_err(Fault::io("open", path))?;
-        Ok(Active {
+            .open(path, OpenMode::Write)
+            .map_err(StorageError::io("open", path))?;
+        Ok(ActiveSegment {
             file,
             path: path.to_owned(),
             used,
             zeroed,
             in_flight: None,
-            hungry: true,
-            given_up: false,
+            refilling: true,
+            disabled: false,
         })
     }
 
     /// Writing starts when less than half of the target is ahead, and continues until the target is reached.
-    fn wants_zeros(&self, options: &FillingOptions) -> bool {
+    fn wants_zeros(&self, options: &ZeroFillOptions) -> bool {
         let target = (self.used + options.ahead).min(options.segment_size);
         let low = (self.used + options.ahead / 2).min(options.segment_size);
-        !self.given_up && self.zeroed < if self.hungry { target } else { low }
+        !self.disabled && self.zeroed < if self.refilling { target } else { low }
     }
 
     /// The next range to fill with zeros.
-    fn next_zeros(&mut self, options: &FillingOptions) -> Option<Range<u64>> {
-        self.hungry = self.wants_zeros(options);
-        if !self.hungry {
+    fn next_zeros(&mut self, options: &ZeroFillOptions) -> Option<Range<u64>> {
+        self.refilling = self.wants_zeros(options);
+        if !self.refilling {
             return None;
         }
         let start = self.zeroed.max(self.used.next_multiple_of(PAGE_SIZE));
         let end = (start + STEP_BYTES).min(options.segment_size);
         if start >= end {
-            self.given_up = true;
+            self.disabled = true;
             return None;
         }
         Some(start..end)
     }
 }
 
-impl State {
-    fn pick(&mut self, options: &FillingOptions) -> Option<Job> {
-        if self.stop || self.fault.is_some() {
+impl FillState {
+    fn next_job(&mut self, options: &ZeroFillOptions) -> Option<FillJob> {
+        if self.stop || self.error.is_some() {
             return None;
         }
         if let Some(range) = self.active.next_zeros(options) {
             self.active.in_flight = Some(range.clone());
             let (file, path) = (Arc::clone(&self.active.file), self.active.path.clone());
-            return Some(Job::FillActive { file, path, range });
+            return Some(FillJob::FillActive { file, path, range });
         }
-        match std::mem::replace(&mut self.next, Next::InWork) {
-            Next::Missing => {
+        match std::mem::replace(&mut self.next, NextSegment::InProgress) {
+            NextSegment::Missing => {
                 self.prepared += 1;
-                Some(Job::Prepare {
+                Some(FillJob::Prepare {
                     number: self.prepared,
                 })
             }
-            Next::Ready(prepared) if prepared.zeroed < options.ahead.min(options.segment_size) => {
-                Some(Job::FillNext(prepared))
+            NextSegment::Ready(prepared)
+                if prepared.zeroed < options.ahead.min(options.segment_size) =>
+            {
+                Some(FillJob::FillNext(prepared))
             }
             other => {
                 self.next = other;
@@ -287,9 +299,9 @@ impl State {
         }
     }
 
-    fn take_fault(&mut self) -> Result<(), Fault> {
-        match self.fault.take() {
-            Some(fault) => Err(fault),
+    fn take_error(&mut self) -> Result<(), StorageError> {
+        match self.error.take() {
+            Some(error) => Err(error),
             None => Ok(()),
         }
     }
@@ -298,23 +310,23 @@ impl State {
 impl Shared {
     /// A poisoned lock is safe to use: the lock is held for a few instructions only, and none of them can panic halfway
     /// through a change.
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, FillState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+    fn wait<'a>(&self, state: MutexGuard<'a, FillState>) -> MutexGuard<'a, FillState> {
         self.changed
             .wait(state)
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn work_until_stopped(&self) {
+    fn run_until_stopped(&self) {
         let mut state = self.lock();
         while !state.stop {
-            match state.pick(&self.options) {
+            match state.next_job(&self.options) {
                 Some(job) => {
                     drop(state);
-                    self.carry_out(job);
+                    self.execute(job);
                     state = self.lock();
                 }
                 None => state = self.wait(state),
@@ -322,19 +334,19 @@ impl Shared {
         }
     }
 
-    fn carry_out(&self, job: Job) {
+    fn execute(&self, job: FillJob) {
         match job {
-            Job::FillActive { file, path, range } => self.fill_active(&*file, &path, range),
-            Job::Prepare { number } => {
+            FillJob::FillActive { file, path, range } => self.fill_active(&*file, &path, range),
+            FillJob::Prepare { number } => {
                 let prepared = self.prepare(number);
                 let mut state = self.lock();
                 state.next = match prepared {
-                    Ok(prepared) => Next::Ready(prepared),
+                    Ok(prepared) => NextSegment::Ready(prepared),
                     // Retried when the segment is needed. Only then is an error reported.
-                    Err(_) => Next::Failed,
+                    Err(_) => NextSegment::Failed,
                 };
             }
-            Job::FillNext(prepared) => {
+            FillJob::FillNext(prepared) => {
                 let prepared = self.fill_next(prepared);
                 self.lock().next = prepared;
             }
@@ -349,57 +361,61 @@ impl Shared {
         match written {
             Ok(()) => state.active.zeroed = range.end,
             // For example, the disk is full. The log continues without zeros ahead.
-            Err(_) => state.active.given_up = true,
+            Err(_) => state.active.disabled = true,
         }
         drop(state);
         self.changed.notify_all();
-        if let Err(fault) = file.sync().map_err(Fault::io("sync", path)) {
-            self.lock().fault = Some(fault);
+        if let Err(error) = file.sync().map_err(StorageError::io("sync", path)) {
+            self.lock().error = Some(error);
         }
     }
 
-    fn fill_next(&self, mut prepared: Prepared) -> Next {
+    fn fill_next(&self, mut prepared: PreparedSegment) -> NextSegment {
         let end = (prepared.zeroed + STEP_BYTES).min(self.options.segment_size);
         if write_zeros(&*prepared.file, &(prepared.zeroed..end)).is_err() {
             // As above: continue without zeros ahead.
             prepared.zeroed = self.options.segment_size;
-            return Next::Ready(prepared);
+            return NextSegment::Ready(prepared);
         }
         match prepared
             .file
             .sync()
-            .map_err(Fault::io("sync", &prepared.path))
+            .map_err(StorageError::io("sync", &prepared.path))
         {
             Ok(()) => {
                 prepared.zeroed = end;
-                Next::Ready(prepared)
+                NextSegment::Ready(prepared)
             }
-            Err(fault) => {
-                self.lock().fault = Some(fault);
-                Next::Missing
+            Err(error) => {
+                self.lock().error = Some(error);
+                NextSegment::Missing
             }
         }
     }
 
     /// Creates a segment file `<number mod 2>.tmp`, locked and fully allocated.
-    fn prepare(&self, number: u64) -> Result<Prepared, Fault> {
-        let FillingOptions {
+    fn prepare(&self, number: u64) -> Result<PreparedSegment, StorageError> {
+        let ZeroFillOptions {
             disk,
             dir,
             segment_size,
             ..
         } = &self.options;
         let path = dir.join(tmp_name(number));
-        if disk.exists(&path).map_err(Fault::io("check for", &path))? {
-            disk.remove(&path).map_err(Fault::io("remove", &path))?;
+        if disk
+            .exists(&path)
+            .map_err(StorageError::io("check for", &path))?
+        {
+            disk.remove(&path)
+                .map_err(StorageError::io("remove", &path))?;
         }
         let file = disk
-            .open(&path, Open::Create)
-            .map_err(Fault::io("create", &path))?;
+            .open(&path, OpenMode::Create)
+            .map_err(StorageError::io("create", &path))?;
         lock(&*file, &path)?;
         file.allocate(*segment_size)
-            .map_err(Fault::io("allocate", &path))?;
-        Ok(Prepared {
+            .map_err(StorageError::io("allocate", &path))?;
+        Ok(PreparedSegment {
             file,
             path,
             zeroed: 0,

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use super::entry::{Entry, Index, Term};
 use super::record::{Record, RecordKind};
-use super::records::{Scan, Step};
+use super::records::{Scan, ScanStep};
 use super::recovered::SnapshotPoint;
 use super::segment::{Segment, SegmentName, list_segments};
-use crate::Fault;
+use crate::StorageError;
 use crate::disk::Disk;
 
 /// Returns the committed entries of a log, each once. Changes nothing and takes no lock.
-pub struct Follower {
+pub struct WalTailer {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     scan: Scan,
@@ -31,16 +31,16 @@ pub struct Follower {
 
 /// Why a log cannot be tailed.
 #[derive(Debug, thiserror::Error)]
-pub enum FollowError {
+pub enum TailError {
     /// An I/O error or corrupt data.
     #[error(transparent)]
-    Storage(#[from] Fault),
+    Storage(#[from] StorageError),
     /// The log lacks entries: they were purged, or the member received a leader's snapshot instead.
     #[error("the log no longer has entry {}", .0.0)]
-    Gone(Index),
+    EntryMissing(Index),
     /// The log has a different entry at the start index.
     #[error("entry {} has term {} here, not {}", .index.0, .found.0, .expected.0)]
-    Differs {
+    TermMismatch {
         /// The start index.
         index: Index,
         /// The term in the log.
@@ -57,7 +57,7 @@ impl Entry {
     }
 }
 
-impl Follower {
+impl WalTailer {
     /// Starts after the entry `after`; index 0 means the beginning of the log.
     ///
     /// # Errors
@@ -66,15 +66,15 @@ impl Follower {
         disk: Arc<dyn Disk>,
         dir: &Path,
         after: SnapshotPoint,
-    ) -> Result<Follower, FollowError> {
+    ) -> Result<WalTailer, TailError> {
         let next = Index(after.index.0.saturating_add(1));
         let names = list_segments(&*disk, dir)?;
         let first = names.iter().rposition(|name| name.index <= next);
-        let first = first.ok_or(FollowError::Gone(next))?;
+        let first = first.ok_or(TailError::EntryMissing(next))?;
         let open = |name: &SegmentName| Segment::open_to_read(&*disk, dir, *name);
         let segments = names[first..].iter().map(open).collect::<Result<_, _>>()?;
-        Ok(Follower {
-            scan: Scan::new(dir, segments)?.of_running_member(),
+        Ok(WalTailer {
+            scan: Scan::new(dir, segments)?.live(),
             dir: dir.to_owned(),
             disk,
             last: after,
@@ -100,25 +100,25 @@ impl Follower {
     ///
     /// # Errors
     /// See [`WalTailer::open`]. The tailer is unusable afterwards.
-    pub fn read(&mut self, committed: Index, bytes_max: usize) -> Result<Vec<Entry>, FollowError> {
+    pub fn read(&mut self, committed: Index, bytes_max: usize) -> Result<Vec<Entry>, TailError> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        self.scan.look_again()?;
+        self.scan.refresh()?;
         while bytes < bytes_max {
-            if self.scan.advance()? == Step::Record {
-                self.take_record()?;
-            } else if !self.go_on_to_next_segment()? {
+            if self.scan.advance()? == ScanStep::Record {
+                self.process_record()?;
+            } else if !self.open_next_segment()? {
                 let written = self.last.index.0 + self.pending.len() as u64;
                 self.commit = self.commit.max(Index(committed.0.min(written)));
-                self.release(&mut entries, &mut bytes)?;
+                self.drain_committed(&mut entries, &mut bytes)?;
                 break;
             }
-            self.release(&mut entries, &mut bytes)?;
+            self.drain_committed(&mut entries, &mut bytes)?;
         }
         self.scan.close_read_segments();
         Ok(entries)
     }
 
-    fn take_record(&mut self) -> Result<(), FollowError> {
+    fn process_record(&mut self) -> Result<(), TailError> {
         if matches!(self.scan.kind(), RecordKind::Metadata | RecordKind::Crc) {
             return Ok(());
         }
@@ -132,17 +132,17 @@ impl Follower {
                 self.pending.clear();
             }
             Record::Entry(entry) if entry.index.0 > known + 1 => {
-                return Err(FollowError::Gone(Index(known + 1)));
+                return Err(TailError::EntryMissing(Index(known + 1)));
             }
             Record::Entry(entry) => {
-                let place = entry.index.0 - self.last.index.0 - 1;
+                let position = entry.index.0 - self.last.index.0 - 1;
                 // Overwrites an earlier leader's entries from this index on.
-                self.pending.truncate(place as usize);
+                self.pending.truncate(position as usize);
                 self.pending.push_back(entry);
             }
             Record::State(state) => self.commit = state.commit,
             Record::Snapshot(mark) if mark.index.0 > known => {
-                return Err(FollowError::Gone(Index(known + 1)));
+                return Err(TailError::EntryMissing(Index(known + 1)));
             }
             Record::Snapshot(_) | Record::Metadata(_) | Record::Crc(_) => {}
         }
@@ -150,7 +150,11 @@ impl Follower {
     }
 
     /// Moves the committed entries from `pending` to `entries`.
-    fn release(&mut self, entries: &mut Vec<Entry>, bytes: &mut usize) -> Result<(), FollowError> {
+    fn drain_committed(
+        &mut self,
+        entries: &mut Vec<Entry>,
+        bytes: &mut usize,
+    ) -> Result<(), TailError> {
         while let Some(entry) = self
             .pending
             .pop_front_if(|entry| entry.index <= self.commit)
@@ -160,7 +164,7 @@ impl Follower {
                 && term != Term(0)
                 && term != found
             {
-                return Err(FollowError::Differs {
+                return Err(TailError::TermMismatch {
                     index,
                     found,
                     expected: term,
@@ -177,7 +181,7 @@ impl Follower {
     }
 
     /// Opens the next segment if the member has created it, which means that the previous one is complete.
-    fn go_on_to_next_segment(&mut self) -> Result<bool, FollowError> {
+    fn open_next_segment(&mut self) -> Result<bool, TailError> {
         let Some(next) = self.scan.newest().segment.name.sequence.checked_add(1) else {
             return Ok(false);
         };
@@ -186,8 +190,8 @@ impl Follower {
             return Ok(false);
         };
         let segment = Segment::open_to_read(&*self.disk, &self.dir, name)?;
-        self.scan.look_again()?;
-        self.scan.go_on_with(segment)?;
+        self.scan.refresh()?;
+        self.scan.push_segment(segment)?;
         Ok(true)
     }
 }

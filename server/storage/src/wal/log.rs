@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::entry::{Entry, HardState, Index, Metadata, SnapshotMark};
-use super::filling::{Filling, FillingOptions, Preparation, tmp_name};
+use super::filling::{ZeroFillMode, ZeroFillOptions, ZeroFiller, tmp_name};
 use super::record::{Encoder, Record};
 use super::records::Scan;
 use super::recovered::{Recovered, Replay, SnapshotPoint, segments_for};
 use super::repair::{self, Tail, UNSYNCED_BYTES_MAX};
 use super::segment::{Segment, SegmentName, list_segments, lock};
-use crate::Fault;
-use crate::disk::{Disk, Open, parent_dir};
+use crate::StorageError;
+use crate::disk::{Disk, OpenMode, parent_dir};
 
 /// Maximum memory that the write buffer keeps between batches. That of a larger batch is freed.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
@@ -26,7 +26,7 @@ pub struct Options {
     /// Number of zero bytes to keep ahead of the log.
     pub zeros_ahead: u64,
     /// Whether zeros are written inline or by a background thread.
-    pub preparation: Preparation,
+    pub fill_mode: ZeroFillMode,
 }
 
 impl Default for Options {
@@ -36,7 +36,7 @@ impl Default for Options {
         Options {
             segment_size: 64_000_000,
             zeros_ahead: 8 << 20,
-            preparation: Preparation::Background,
+            fill_mode: ZeroFillMode::Background,
         }
     }
 }
@@ -55,17 +55,17 @@ pub struct Log {
     position: u64,
     unsynced_bytes: u64,
     /// Whether entries, a vote or a term are not synced yet.
-    promises_unsynced: bool,
+    must_sync: bool,
     entries_unsynced: bool,
     hard_state: HardState,
     last_index: Index,
     bytes_written: u64,
-    filling: Filling,
+    filler: ZeroFiller,
     failed: bool,
 }
 
 /// A log that has been read and locked but not changed yet. Dropping it leaves the log as it was.
-pub struct ReadLog {
+pub struct LockedLog {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// The segments that were read, oldest first.
@@ -78,15 +78,15 @@ pub struct ReadLog {
     recovered: Recovered,
 }
 
-impl ReadLog {
+impl LockedLog {
     /// The content of the log.
     pub fn recovered(&self) -> &Recovered {
         &self.recovered
     }
 
     /// Makes the log ready for appending. A torn write at its end is truncated after the segment was copied.
-    pub fn open(self, options: Options) -> Result<(Log, Recovered), Fault> {
-        let ReadLog {
+    pub fn open(self, options: Options) -> Result<(Log, Recovered), StorageError> {
+        let LockedLog {
             disk,
             dir,
             segments,
@@ -102,22 +102,27 @@ impl ReadLog {
         if let Tail::Torn(_) = tail {
             recovered.repaired = Some(repair::keep_copy(&*disk, newest)?);
         }
-        repair::settle(newest, position, options.segment_size)?;
+        repair::prepare_for_append(newest, position, options.segment_size)?;
 
         // 2. Remove segments that were being prepared; their content is undefined.
         for number in 0..2 {
             let path = dir.join(tmp_name(number));
-            if disk.exists(&path).map_err(Fault::io("check for", &path))? {
-                disk.remove(&path).map_err(Fault::io("remove", &path))?;
+            if disk
+                .exists(&path)
+                .map_err(StorageError::io("check for", &path))?
+            {
+                disk.remove(&path)
+                    .map_err(StorageError::io("remove", &path))?;
             }
         }
 
         // 3. File names may not be durable yet: the previous process may have ended before its sync.
-        disk.sync_dir(&dir).map_err(Fault::io("sync", &dir))?;
-        sync_above(&*disk, &dir, true)?;
+        disk.sync_dir(&dir)
+            .map_err(StorageError::io("sync", &dir))?;
+        sync_parent_dir(&*disk, &dir, true)?;
 
         let (metadata, hard_state) = (recovered.metadata, recovered.hard_state);
-        let opened = Opened {
+        let opened = OpenedLog {
             disk,
             dir,
             options,
@@ -134,11 +139,14 @@ impl Log {
     ///
     /// # Errors
     /// When the directory exists but cannot be read.
-    pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, Fault> {
-        if !disk.exists(dir).map_err(Fault::io("check for", dir))? {
+    pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
+        if !disk
+            .exists(dir)
+            .map_err(StorageError::io("check for", dir))?
+        {
             return Ok(false);
         }
-        let names = disk.list(dir).map_err(Fault::io("list", dir))?;
+        let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
         Ok(names.iter().any(|name| name.ends_with(".wal")))
     }
 
@@ -153,30 +161,35 @@ impl Log {
         metadata: Metadata,
         first: &[Record],
         options: Options,
-    ) -> Result<Log, Fault> {
-        let made = Made::make(&*disk, dir, &metadata, first, options.segment_size)?;
-        let segments = VecDeque::from([made.segment]);
-        let opened = Opened {
+    ) -> Result<Log, StorageError> {
+        let created = CreatedLog::create(&*disk, dir, &metadata, first, options.segment_size)?;
+        let segments = VecDeque::from([created.segment]);
+        let opened = OpenedLog {
             disk,
             dir: dir.to_owned(),
             options,
             metadata,
             segments,
         };
-        let mut log = opened.start(made.crc, made.position, made.hard_state, made.last_index)?;
-        log.bytes_written = made.position;
+        let mut log = opened.start(
+            created.crc,
+            created.position,
+            created.hard_state,
+            created.last_index,
+        )?;
+        log.bytes_written = created.position;
         Ok(log)
     }
 
     /// Like [`Log::create`], but does not open the log.
-    pub fn make(
+    pub fn create_files(
         disk: &dyn Disk,
         dir: &Path,
         metadata: Metadata,
         first: &[Record],
         options: Options,
-    ) -> Result<(), Fault> {
-        Made::make(disk, dir, &metadata, first, options.segment_size).map(drop)
+    ) -> Result<(), StorageError> {
+        CreatedLog::create(disk, dir, &metadata, first, options.segment_size).map(drop)
     }
 
     /// Opens the log in `dir` for appending and reads the entries after `start`: [`Log::read`], then
@@ -186,7 +199,7 @@ impl Log {
         dir: &Path,
         start: SnapshotPoint,
         options: Options,
-    ) -> Result<(Log, Recovered), Fault> {
+    ) -> Result<(Log, Recovered), StorageError> {
         Log::read(disk, dir, start)?.open(options)
     }
 
@@ -194,9 +207,13 @@ impl Log {
     /// mark of the snapshot `start`.
     ///
     /// # Errors
-    /// [`Fault::Locked`] when another process has it open; [`Fault::Damaged`] when the log is damaged or committed
+    /// [`StorageError::Locked`] when another process has it open; [`StorageError::Damaged`] when the log is damaged or committed
     /// entries are missing.
-    pub fn read(disk: Arc<dyn Disk>, dir: &Path, start: SnapshotPoint) -> Result<ReadLog, Fault> {
+    pub fn read(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        start: SnapshotPoint,
+    ) -> Result<LockedLog, StorageError> {
         let names = segments_for(&*disk, dir, start.index)?;
         let open = |name: &SegmentName| Segment::open_to_write(&*disk, dir, *name);
         let segments = names.iter().map(open).collect::<Result<Vec<_>, _>>()?;
@@ -206,7 +223,7 @@ impl Log {
             last_index,
             tail,
         } = Replay::run(Scan::new(dir, segments.clone())?, start)?;
-        Ok(ReadLog {
+        Ok(LockedLog {
             disk,
             dir: dir.to_owned(),
             segments,
@@ -230,11 +247,11 @@ impl Log {
         &mut self,
         entries: &[Entry],
         hard_state: Option<&HardState>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), StorageError> {
         let changed = |state: &&HardState| !state.is_empty() && **state != self.hard_state;
         let hard_state = hard_state.filter(changed);
         if entries.is_empty() && hard_state.is_none() {
-            return self.usable();
+            return self.check_usable();
         }
         if self.entries_unsynced {
             // Recovery relies on this to distinguish torn writes from damage; see repair.rs.
@@ -246,20 +263,20 @@ impl Log {
             }
             if let Some(state) = hard_state {
                 let (old, new) = (&log.hard_state, state);
-                log.promises_unsynced |= (old.term, old.vote) != (new.term, new.vote);
+                log.must_sync |= (old.term, old.vote) != (new.term, new.vote);
                 log.encoder.put_state(state);
                 log.hard_state = *state;
             }
             log.flush()?;
             log.cut_if_full()?;
-            log.filling.work_inline()
+            log.filler.run_inline()
         })
     }
 
     /// Whether entries, a vote or a term were appended but not synced. The member must not send messages that depend on
     /// them before [`Log::sync`]. A commit index alone need not be durable.
     pub fn sync_needed(&self) -> bool {
-        self.promises_unsynced
+        self.must_sync
     }
 
     /// Makes everything appended so far durable.
@@ -267,7 +284,7 @@ impl Log {
     /// # Errors
     /// When the disk fails. It is then unknown whether the appended data is on disk, and a later successful sync would
     /// not prove that it is. The member must stop.
-    pub fn sync(&mut self) -> Result<(), Fault> {
+    pub fn sync(&mut self) -> Result<(), StorageError> {
         self.guarded(Log::sync_newest)
     }
 
@@ -278,7 +295,7 @@ impl Log {
     ///
     /// # Panics
     /// When the configuration is missing, which etcd since 3.5 requires above index 0.
-    pub fn save_snapshot(&mut self, mark: &SnapshotMark) -> Result<(), Fault> {
+    pub fn save_snapshot(&mut self, mark: &SnapshotMark) -> Result<(), StorageError> {
         assert!(
             mark.index.0 == 0 || mark.conf_state.is_some(),
             "a snapshot's mark needs a configuration"
@@ -289,7 +306,7 @@ impl Log {
             log.flush()?;
             log.sync_newest()?;
             log.cut_if_full()?;
-            log.filling.work_inline()
+            log.filler.run_inline()
         })
     }
 
@@ -305,7 +322,7 @@ impl Log {
     ///
     /// # Errors
     /// When the disk fails. The log remains usable.
-    pub fn purge(&self, keep: usize) -> Result<Vec<PathBuf>, Fault> {
+    pub fn purge(&self, keep: usize) -> Result<Vec<PathBuf>, StorageError> {
         let mut removed = Vec::new();
         if keep == 0 {
             return Ok(removed);
@@ -320,17 +337,17 @@ impl Log {
         {
             match Segment::open_to_write(&*self.disk, &self.dir, name) {
                 Ok(_) => {}
-                Err(Fault::Locked { .. }) => break,
-                Err(fault) => return Err(fault),
+                Err(StorageError::Locked { .. }) => break,
+                Err(error) => return Err(error),
             }
             let path = self.dir.join(name.file_name());
             self.disk
                 .remove(&path)
-                .map_err(Fault::io("remove", &path))?;
+                .map_err(StorageError::io("remove", &path))?;
             // Sync after each one, so that a power loss leaves no gap.
             self.disk
                 .sync_dir(&self.dir)
-                .map_err(Fault::io("sync", &self.dir))?;
+                .map_err(StorageError::io("sync", &self.dir))?;
             removed.push(path);
         }
         Ok(removed)
@@ -361,7 +378,7 @@ impl Log {
         self.bytes_written
     }
 
-    fn put_entry(&mut self, entry: &Entry) -> Result<(), Fault> {
+    fn put_entry(&mut self, entry: &Entry) -> Result<(), StorageError> {
         assert!(
             entry.index.0 > 0 && entry.index.0 <= self.last_index.0 + 1,
             "entry {} would leave a gap after entry {}",
@@ -370,7 +387,7 @@ impl Log {
         );
         self.encoder.put_entry(entry);
         self.last_index = entry.index;
-        self.promises_unsynced = true;
+        self.must_sync = true;
         self.entries_unsynced = true;
         if self.encoder.frames.len() as u64 >= UNSYNCED_BYTES_MAX {
             self.flush()
@@ -380,20 +397,20 @@ impl Log {
     }
 
     /// Writes the encoded frames. Splits the write if it would exceed the limit of unsynced bytes.
-    fn flush(&mut self) -> Result<(), Fault> {
+    fn flush(&mut self) -> Result<(), StorageError> {
         let frames = std::mem::take(&mut self.encoder.frames);
-        for piece in frames.chunks(UNSYNCED_BYTES_MAX as usize) {
-            if self.unsynced_bytes + piece.len() as u64 > UNSYNCED_BYTES_MAX {
+        for chunk in frames.chunks(UNSYNCED_BYTES_MAX as usize) {
+            if self.unsynced_bytes + chunk.len() as u64 > UNSYNCED_BYTES_MAX {
                 self.sync_file()?;
             }
-            let end = self.position + piece.len() as u64;
-            self.filling.reserve(end)?;
+            let end = self.position + chunk.len() as u64;
+            self.filler.reserve(end)?;
             let Segment { path, file, .. } = self.newest();
-            file.write_at(piece, self.position)
-                .map_err(Fault::io("write", path))?;
+            file.write_at(chunk, self.position)
+                .map_err(StorageError::io("write", path))?;
             self.position = end;
-            self.unsynced_bytes += piece.len() as u64;
-            self.bytes_written += piece.len() as u64;
+            self.unsynced_bytes += chunk.len() as u64;
+            self.bytes_written += chunk.len() as u64;
         }
         self.encoder.frames = frames;
         self.encoder.frames.clear();
@@ -401,23 +418,23 @@ impl Log {
         Ok(())
     }
 
-    fn sync_newest(&mut self) -> Result<(), Fault> {
+    fn sync_newest(&mut self) -> Result<(), StorageError> {
         if self.unsynced_bytes > 0 {
             self.sync_file()?;
         }
-        self.promises_unsynced = false;
+        self.must_sync = false;
         self.entries_unsynced = false;
         Ok(())
     }
 
-    fn sync_file(&mut self) -> Result<(), Fault> {
+    fn sync_file(&mut self) -> Result<(), StorageError> {
         let Segment { path, file, .. } = self.newest();
-        file.sync().map_err(Fault::io("sync", path))?;
+        file.sync().map_err(StorageError::io("sync", path))?;
         self.unsynced_bytes = 0;
-        self.filling.check()
+        self.filler.check()
     }
 
-    fn cut_if_full(&mut self) -> Result<(), Fault> {
+    fn cut_if_full(&mut self) -> Result<(), StorageError> {
         if self.position >= self.options.segment_size {
             self.cut()
         } else {
@@ -426,14 +443,14 @@ impl Log {
     }
 
     /// Switches to the next segment. Everything appended before is durable afterwards.
-    fn cut(&mut self) -> Result<(), Fault> {
+    fn cut(&mut self) -> Result<(), StorageError> {
         // 1. Stop writing zeros to the full segment, and truncate it after its last record.
-        let next = self.filling.take_next()?;
+        let next = self.filler.take_next()?;
         let Segment { name, path, file } = self.newest();
         let sequence = name.sequence + 1;
         file.set_size(self.position)
-            .map_err(Fault::io("truncate", path))?;
-        file.sync().map_err(Fault::io("sync", path))?;
+            .map_err(StorageError::io("truncate", path))?;
+        file.sync().map_err(StorageError::io("sync", path))?;
 
         // 2. Write and sync the head of the next segment.
         self.encoder.put_crc();
@@ -443,8 +460,10 @@ impl Log {
         }
         let head = self.encoder.frames.len() as u64;
         let written = next.file.write_at(&self.encoder.frames, 0);
-        written.map_err(Fault::io("write", &next.path))?;
-        next.file.sync().map_err(Fault::io("sync", &next.path))?;
+        written.map_err(StorageError::io("write", &next.path))?;
+        next.file
+            .sync()
+            .map_err(StorageError::io("sync", &next.path))?;
         self.encoder.frames.clear();
 
         // 3. Rename it to its final name.
@@ -455,12 +474,12 @@ impl Log {
         let path = self.dir.join(name.file_name());
         self.disk
             .rename(&next.path, &path)
-            .map_err(Fault::io("rename", &next.path))?;
+            .map_err(StorageError::io("rename", &next.path))?;
         self.disk
             .sync_dir(&self.dir)
-            .map_err(Fault::io("sync", &self.dir))?;
+            .map_err(StorageError::io("sync", &self.dir))?;
 
-        self.filling.activate(&path, head, next.zeroed())?;
+        self.filler.activate(&path, head, next.zeroed())?;
         self.segments.push_back(Segment {
             name,
             path,
@@ -469,7 +488,7 @@ impl Log {
         self.position = head;
         self.bytes_written += head;
         self.unsynced_bytes = 0;
-        self.promises_unsynced = false;
+        self.must_sync = false;
         self.entries_unsynced = false;
         Ok(())
     }
@@ -481,24 +500,27 @@ impl Log {
     }
 
     /// Runs `work` and marks the log as failed if it fails.
-    fn guarded(&mut self, work: impl FnOnce(&mut Log) -> Result<(), Fault>) -> Result<(), Fault> {
-        self.usable()?;
+    fn guarded(
+        &mut self,
+        work: impl FnOnce(&mut Log) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        self.check_usable()?;
         let result = work(self);
         self.failed = result.is_err();
         result
     }
 
-    fn usable(&self) -> Result<(), Fault> {
+    fn check_usable(&self) -> Result<(), StorageError> {
         if self.failed {
             let error = io::Error::other("an earlier write or sync failed; restart the member");
-            return Err(Fault::io("use", &self.newest().path)(error));
+            return Err(StorageError::io("use", &self.newest().path)(error));
         }
         Ok(())
     }
 }
 
 /// A log that was created but not opened yet.
-struct Made {
+struct CreatedLog {
     segment: Segment,
     /// End of the initial records.
     position: u64,
@@ -507,21 +529,25 @@ struct Made {
     last_index: Index,
 }
 
-impl Made {
-    fn make(
+impl CreatedLog {
+    fn create(
         disk: &dyn Disk,
         dir: &Path,
         metadata: &Metadata,
         first: &[Record],
         segment_size: u64,
-    ) -> Result<Made, Fault> {
+    ) -> Result<CreatedLog, StorageError> {
         // 1. Create the directory. An existing one may be a mount point in a directory owned by another user.
-        let is_there = disk.exists(dir).map_err(Fault::io("check for", dir))?;
-        match is_there {
-            true => refuse_content(disk, dir)?,
-            false => disk.create_dir(dir).map_err(Fault::io("create", dir))?,
+        let exists = disk
+            .exists(dir)
+            .map_err(StorageError::io("check for", dir))?;
+        match exists {
+            true => require_empty_dir(disk, dir)?,
+            false => disk
+                .create_dir(dir)
+                .map_err(StorageError::io("create", dir))?,
         }
-        sync_above(disk, dir, is_there)?;
+        sync_parent_dir(disk, dir, exists)?;
 
         // 2. Write and sync the complete first segment.
         let name = SegmentName {
@@ -529,15 +555,19 @@ impl Made {
             index: Index(0),
         };
         let path = dir.join(tmp_name(0));
-        if disk.exists(&path).map_err(Fault::io("check for", &path))? {
-            disk.remove(&path).map_err(Fault::io("remove", &path))?;
+        if disk
+            .exists(&path)
+            .map_err(StorageError::io("check for", &path))?
+        {
+            disk.remove(&path)
+                .map_err(StorageError::io("remove", &path))?;
         }
         let file = disk
-            .open(&path, Open::Create)
-            .map_err(Fault::io("create", &path))?;
+            .open(&path, OpenMode::Create)
+            .map_err(StorageError::io("create", &path))?;
         lock(&*file, &path)?;
         file.allocate(segment_size)
-            .map_err(Fault::io("allocate", &path))?;
+            .map_err(StorageError::io("allocate", &path))?;
         let mut encoder = Encoder::new(0);
         encoder.put_crc();
         encoder.put_metadata(metadata);
@@ -553,16 +583,16 @@ impl Made {
             encoder.put_record(record);
         }
         file.write_at(&encoder.frames, 0)
-            .map_err(Fault::io("write", &path))?;
-        file.sync().map_err(Fault::io("sync", &path))?;
+            .map_err(StorageError::io("write", &path))?;
+        file.sync().map_err(StorageError::io("sync", &path))?;
 
         // 3. Rename it to its final name, which makes the log exist.
         let named = dir.join(name.file_name());
         disk.rename(&path, &named)
-            .map_err(Fault::io("rename", &path))?;
-        disk.sync_dir(dir).map_err(Fault::io("sync", dir))?;
+            .map_err(StorageError::io("rename", &path))?;
+        disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
 
-        Ok(Made {
+        Ok(CreatedLog {
             segment: Segment {
                 name,
                 path: named,
@@ -577,7 +607,7 @@ impl Made {
 }
 
 /// A log whose files are open.
-struct Opened {
+struct OpenedLog {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     options: Options,
@@ -585,30 +615,30 @@ struct Opened {
     segments: VecDeque<Segment>,
 }
 
-impl Opened {
+impl OpenedLog {
     fn start(
         self,
         crc: u32,
         position: u64,
         hard_state: HardState,
         last_index: Index,
-    ) -> Result<Log, Fault> {
-        let Opened {
+    ) -> Result<Log, StorageError> {
+        let OpenedLog {
             disk,
             dir,
             options,
             metadata,
             segments,
         } = self;
-        let filling = FillingOptions {
+        let filler = ZeroFillOptions {
             disk: Arc::clone(&disk),
             dir: dir.clone(),
             segment_size: options.segment_size,
             ahead: options.zeros_ahead,
-            preparation: options.preparation,
+            fill_mode: options.fill_mode,
         };
         let newest = segments.back().expect("an open log has a segment");
-        let filling = Filling::start(filling, &newest.path, position)?;
+        let filler = ZeroFiller::start(filler, &newest.path, position)?;
         Ok(Log {
             disk,
             dir,
@@ -618,41 +648,41 @@ impl Opened {
             encoder: Encoder::new(crc),
             position,
             unsynced_bytes: 0,
-            promises_unsynced: false,
+            must_sync: false,
             entries_unsynced: false,
             hard_state,
             last_index,
             bytes_written: 0,
-            filling,
+            filler,
             failed: false,
         })
     }
 }
 
 /// Refuses a directory that is not empty: it may have been specified by mistake.
-fn refuse_content(disk: &dyn Disk, dir: &Path) -> Result<(), Fault> {
-    let names = disk.list(dir).map_err(Fault::io("list", dir))?;
+fn require_empty_dir(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+    let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
     // Created by a new file system, by a member whose data directory this is, or by an interrupted attempt.
-    let is_nothing =
+    let is_ignorable =
         |name: &str| ["lost+found", "member"].contains(&name) || name.ends_with(".tmp");
-    match names.iter().find(|name| !is_nothing(name)) {
+    match names.iter().find(|name| !is_ignorable(name)) {
         None => Ok(()),
         Some(name) => {
             let what =
                 format!("a new log needs an empty directory, but {name} is in it; move it away");
-            Err(Fault::damaged(dir, what))
+            Err(StorageError::damaged(dir, what))
         }
     }
 }
 
 /// Makes the name of the directory `dir` durable. If `dir` existed before, its parent may belong to another user, and a
 /// sync that is not permitted is ignored.
-fn sync_above(disk: &dyn Disk, dir: &Path, was_there: bool) -> Result<(), Fault> {
+fn sync_parent_dir(disk: &dyn Disk, dir: &Path, existed: bool) -> Result<(), StorageError> {
     const NOT_OURS: [io::ErrorKind; 2] =
         [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
-    let above = parent_dir(dir);
-    match disk.sync_dir(above) {
-        Err(error) if was_there && NOT_OURS.contains(&error.kind()) => Ok(()),
-        synced => synced.map_err(Fault::io("sync", above)),
+    let parent = parent_dir(dir);
+    match disk.sync_dir(parent) {
+        Err(error) if existed && NOT_OURS.contains(&error.kind()) => Ok(()),
+        synced => synced.map_err(StorageError::io("sync", parent)),
     }
 }

@@ -17,11 +17,11 @@ mod segment;
 pub use entry::{
     ClusterId, ConfState, Entry, EntryKind, HardState, Index, Metadata, NodeId, SnapshotMark, Term,
 };
-pub use filling::Preparation;
-pub use follower::{FollowError, Follower};
-pub use log::{Log, Options, ReadLog};
+pub use filling::ZeroFillMode;
+pub use follower::{TailError, WalTailer};
+pub use log::{LockedLog, Log, Options};
 pub use record::Record;
-pub use records::{Found, Located, Records, valid_snapshots, valid_snapshots_from};
+pub use records::{LocatedItem, LogItem, Records, valid_snapshots, valid_snapshots_from};
 pub use recovered::{Recovered, SnapshotPoint, read};
 
 pub(crate) use protobuf::{Fields, Malformed, put_bytes, put_number};

@@ -78,11 +78,11 @@ pub(crate) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    pub(crate) fn of(message: &'a [u8]) -> Fields<'a> {
+    pub(crate) fn new(message: &'a [u8]) -> Fields<'a> {
         Fields { rest: message }
     }
 
-    fn take(&mut self) -> Result<(u64, Value<'a>), Malformed> {
+    fn next_field(&mut self) -> Result<(u64, Value<'a>), Malformed> {
         let tag = take_varint(&mut self.rest)?;
         let value = match tag & 7 {
             0 => Value::Number(take_varint(&mut self.rest)?),
@@ -118,7 +118,7 @@ impl<'a> Iterator for Fields<'a> {
         if self.rest.is_empty() {
             return None;
         }
-        let field = self.take();
+        let field = self.next_field();
         if field.is_err() {
             self.rest = &[];
         }

@@ -72,7 +72,7 @@ pub(crate) struct RawRecord<'a> {
 impl<'a> RawRecord<'a> {
     pub(crate) fn decode(message: &'a [u8]) -> Result<RawRecord<'a>, Malformed> {
         let (mut kind, mut crc, mut data) = (0, 0, &[][..]);
-        for field in Fields::of(message) {
+        for field in Fields::new(message) {
             match field? {
                 (1, value) => kind = value.number()?,
                 (2, value) => crc = value.number()?,
@@ -89,7 +89,7 @@ impl<'a> RawRecord<'a> {
     }
 
     /// Whether the record's CRC is correct, given the running CRC `crc` before it.
-    pub(crate) fn follows(&self, crc: u32) -> bool {
+    pub(crate) fn crc_matches(&self, crc: u32) -> bool {
         self.kind != RecordKind::Crc && crc32c::crc32c_append(crc, self.data) == self.crc
     }
 
@@ -203,7 +203,9 @@ impl Encoder {
     }
 
     pub(crate) fn put_entry(&mut self, entry: &Entry) {
-        self.put(RecordKind::Entry, &entry.data, |data| entry.put_head(data));
+        self.put(RecordKind::Entry, &entry.data, |data| {
+            entry.encode_head(data);
+        });
     }
 
     /// Encodes a record whose data is the output of `encode` followed by `tail`, which is copied only once.

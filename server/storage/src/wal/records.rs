@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::entry::{Index, SnapshotMark};
 use super::record::{FRAME_HEAD_SIZE, FrameHead, RawRecord, Record, RecordKind};
 use super::segment::{FrameAt, Segment, SegmentName, SegmentReader, list_segments};
-use crate::Fault;
+use crate::StorageError;
 use crate::disk::Disk;
 
 /// The error for a segment without records. No member leaves one: a segment gets its final name only after its first
@@ -24,18 +24,18 @@ pub struct Records {
 
 /// An item of the log and its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Located {
+pub struct LocatedItem {
     /// The segment file.
     pub file: PathBuf,
     /// Byte offset of its frame.
     pub offset: u64,
     /// The item.
-    pub found: Found,
+    pub item: LogItem,
 }
 
 /// An item of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Found {
+pub enum LogItem {
     /// A record.
     Record {
         /// The decoded record.
@@ -54,7 +54,7 @@ impl Records {
     ///
     /// # Errors
     /// When the directory cannot be read, contains no segment, or lacks a segment between others.
-    pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Records, Fault> {
+    pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Records, StorageError> {
         let names = list_segments(disk, dir)?;
         Ok(Records {
             scan: Scan::open_to_read(disk, dir, &names)?,
@@ -62,38 +62,38 @@ impl Records {
         })
     }
 
-    fn step(&mut self) -> Result<Option<Located>, Fault> {
+    fn step(&mut self) -> Result<Option<LocatedItem>, StorageError> {
         let step = self.scan.advance()?;
         let (file, end) = (self.scan.path().to_owned(), self.scan.offset);
         Ok(match step {
-            Step::Record => {
+            ScanStep::Record => {
                 let (size, crc) = (self.scan.frame_size(), self.scan.crc);
-                let found = Found::Record {
+                let item = LogItem::Record {
                     record: self.scan.content()?,
                     size,
                     crc,
                 };
-                Some(Located {
+                Some(LocatedItem {
                     file,
                     offset: end - size,
-                    found,
+                    item,
                 })
             }
-            Step::Torn(how) => {
+            ScanStep::Torn(reason) => {
                 self.done = true;
-                Some(Located {
+                Some(LocatedItem {
                     file,
                     offset: end,
-                    found: Found::Torn(how),
+                    item: LogItem::Torn(reason),
                 })
             }
-            Step::End => None,
+            ScanStep::End => None,
         })
     }
 }
 
 impl Iterator for Records {
-    type Item = Result<Located, Fault>;
+    type Item = Result<LocatedItem, StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.done {
@@ -110,7 +110,7 @@ impl Iterator for Records {
 ///
 /// # Errors
 /// When the directory cannot be read, or a segment is damaged.
-pub fn valid_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<SnapshotMark>, Fault> {
+pub fn valid_snapshots(disk: &dyn Disk, dir: &Path) -> Result<Vec<SnapshotMark>, StorageError> {
     valid_snapshots_from(disk, dir, Index(0))
 }
 
@@ -119,14 +119,14 @@ pub fn valid_snapshots_from(
     disk: &dyn Disk,
     dir: &Path,
     oldest: Index,
-) -> Result<Vec<SnapshotMark>, Fault> {
+) -> Result<Vec<SnapshotMark>, StorageError> {
     let names = list_segments(disk, dir)?;
-    let names = newest_unbroken(&names);
+    let names = newest_contiguous(&names);
     // The mark of a snapshot follows the entry at its index.
     let first = names.iter().rposition(|name| name.index <= oldest);
     let mut scan = Scan::open_to_read(disk, dir, &names[first.unwrap_or(0)..])?;
     let (mut marks, mut commit) = (Vec::new(), Index(0));
-    while let Step::Record = scan.advance()? {
+    while let ScanStep::Record = scan.advance()? {
         // Do not decode entries: they are most of the data.
         match scan.kind() {
             RecordKind::State | RecordKind::Snapshot => match scan.content()? {
@@ -142,7 +142,7 @@ pub fn valid_snapshots_from(
 }
 
 /// The newest segments without a gap. An interrupted purge may leave older ones.
-fn newest_unbroken(names: &[SegmentName]) -> &[SegmentName] {
+fn newest_contiguous(names: &[SegmentName]) -> &[SegmentName] {
     let follows = |pair: &[SegmentName]| Some(pair[1].sequence) == pair[0].sequence.checked_add(1);
     let first = names
         .windows(2)
@@ -153,7 +153,7 @@ fn newest_unbroken(names: &[SegmentName]) -> &[SegmentName] {
 
 /// The result of [`Scan::advance`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum ScanStep {
     /// A record.
     Record,
     /// A torn record in the newest segment; `scan.offset` is its start.
@@ -177,15 +177,22 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    fn open_to_read(disk: &dyn Disk, dir: &Path, names: &[SegmentName]) -> Result<Scan, Fault> {
+    fn open_to_read(
+        disk: &dyn Disk,
+        dir: &Path,
+        names: &[SegmentName],
+    ) -> Result<Scan, StorageError> {
         let open = |name: &SegmentName| Segment::open_to_read(disk, dir, *name);
         Scan::new(dir, names.iter().map(open).collect::<Result<_, _>>()?)
     }
 
     /// Reads `segments`, which must be consecutive, from the start of the first one.
-    pub(crate) fn new(dir: &Path, segments: Vec<Segment>) -> Result<Scan, Fault> {
+    pub(crate) fn new(dir: &Path, segments: Vec<Segment>) -> Result<Scan, StorageError> {
         if segments.is_empty() {
-            return Err(Fault::damaged(dir, "there is no log segment (*.wal) in it"));
+            return Err(StorageError::damaged(
+                dir,
+                "there is no log segment (*.wal) in it",
+            ));
         }
         for pair in segments.windows(2) {
             let (older, newer) = (pair[0].name, pair[1].name);
@@ -194,7 +201,7 @@ impl Scan {
                     "the segment before {} is missing; restore it from a backup of this member",
                     newer.file_name()
                 );
-                return Err(Fault::damaged(dir, what));
+                return Err(StorageError::damaged(dir, what));
             }
         }
         let readers = segments
@@ -218,18 +225,18 @@ impl Scan {
     }
 
     /// Reads a log that its member is writing.
-    pub(crate) fn of_running_member(mut self) -> Scan {
+    pub(crate) fn live(mut self) -> Scan {
         self.is_running = true;
         self
     }
 
     /// Picks up data appended to the newest segment since the last refresh.
-    pub(crate) fn look_again(&mut self) -> Result<(), Fault> {
-        self.newest().look_again()
+    pub(crate) fn refresh(&mut self) -> Result<(), StorageError> {
+        self.newest().refresh()
     }
 
     /// Continues with the segment after the newest one.
-    pub(crate) fn go_on_with(&mut self, segment: Segment) -> Result<(), Fault> {
+    pub(crate) fn push_segment(&mut self, segment: Segment) -> Result<(), StorageError> {
         self.readers.push(SegmentReader::new(segment)?);
         Ok(())
     }
@@ -240,33 +247,35 @@ impl Scan {
         self.current = 0;
     }
 
-    pub(crate) fn advance(&mut self) -> Result<Step, Fault> {
+    pub(crate) fn advance(&mut self) -> Result<ScanStep, StorageError> {
         loop {
             let newest = self.current + 1 == self.readers.len();
             let reader = &mut self.readers[self.current];
             match reader.frame(self.offset, self.crc)? {
                 FrameAt::Frame { head, record } => {
                     let (kind, crc) = (record.kind, record.crc);
-                    return self.accept(head, kind, crc).map(|()| Step::Record);
+                    return self.accept(head, kind, crc).map(|()| ScanStep::Record);
                 }
                 FrameAt::End if self.in_segment == 0 => return Err(reader.damaged(0, EMPTY)),
-                FrameAt::End if newest => return Ok(Step::End),
+                FrameAt::End if newest => return Ok(ScanStep::End),
                 FrameAt::End => {
-                    reader.forget_window();
+                    reader.drop_window();
                     self.current += 1;
                     self.offset = 0;
                     self.in_segment = 0;
                 }
-                FrameAt::Torn(how) if newest => return Ok(Step::Torn(how)),
-                FrameAt::Odd(how) if newest && self.is_running => return Ok(Step::Torn(how)),
-                FrameAt::Torn(how) | FrameAt::Odd(how) => {
-                    return Err(reader.damaged(self.offset, &how));
+                FrameAt::Torn(reason) if newest => return Ok(ScanStep::Torn(reason)),
+                FrameAt::Corrupt(reason) if newest && self.is_running => {
+                    return Ok(ScanStep::Torn(reason));
+                }
+                FrameAt::Torn(reason) | FrameAt::Corrupt(reason) => {
+                    return Err(reader.damaged(self.offset, &reason));
                 }
             }
         }
     }
 
-    fn accept(&mut self, head: FrameHead, kind: RecordKind, crc: u32) -> Result<(), Fault> {
+    fn accept(&mut self, head: FrameHead, kind: RecordKind, crc: u32) -> Result<(), StorageError> {
         let reader = &self.readers[self.current];
         if kind == RecordKind::Crc && self.crc != 0 && self.crc != crc {
             let what = format!(
@@ -296,7 +305,7 @@ impl Scan {
     }
 
     /// Decodes the last record.
-    pub(crate) fn content(&mut self) -> Result<Record, Fault> {
+    pub(crate) fn content(&mut self) -> Result<Record, StorageError> {
         let start = self.offset - self.frame.size();
         let reader = &mut self.readers[self.current];
         let body_start = start + FRAME_HEAD_SIZE;
@@ -316,7 +325,7 @@ impl Scan {
     }
 
     /// A corruption error located at the last record.
-    pub(crate) fn damaged(&self, what: &str) -> Fault {
+    pub(crate) fn damaged(&self, what: &str) -> StorageError {
         self.readers[self.current].damaged(self.offset.saturating_sub(self.frame.size()), what)
     }
 

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use super::entry::{Entry, HardState, Index, Metadata, SnapshotMark, Term};
 use super::record::Record;
-use super::records::{Scan, Step};
+use super::records::{Scan, ScanStep};
 use super::repair::{self, Tail};
 use super::segment::{Segment, SegmentName, list_segments};
-use crate::Fault;
+use crate::StorageError;
 use crate::disk::Disk;
 
 /// The snapshot after which a member replays its log. Index 0 with term 0 stands for no snapshot.
@@ -36,8 +36,8 @@ pub struct Recovered {
 /// torn write at the end is ignored.
 ///
 /// # Errors
-/// [`Fault::Damaged`] when the log is damaged, has no mark of `start`, or lacks committed entries.
-pub fn read(disk: &dyn Disk, dir: &Path, start: SnapshotPoint) -> Result<Recovered, Fault> {
+/// [`StorageError::Damaged`] when the log is damaged, has no mark of `start`, or lacks committed entries.
+pub fn read(disk: &dyn Disk, dir: &Path, start: SnapshotPoint) -> Result<Recovered, StorageError> {
     let names = segments_for(disk, dir, start.index)?;
     let open = |name: &SegmentName| Segment::open_to_read(disk, dir, *name);
     let segments = names.iter().map(open).collect::<Result<_, _>>()?;
@@ -49,19 +49,20 @@ pub(super) fn segments_for(
     disk: &dyn Disk,
     dir: &Path,
     index: Index,
-) -> Result<Vec<SegmentName>, Fault> {
+) -> Result<Vec<SegmentName>, StorageError> {
     let mut names = list_segments(disk, dir)?;
     match names.iter().rposition(|name| name.index <= index) {
         Some(first) => Ok(names.split_off(first)),
-        None if names.is_empty() => {
-            Err(Fault::damaged(dir, "there is no log segment (*.wal) in it"))
-        }
+        None if names.is_empty() => Err(StorageError::damaged(
+            dir,
+            "there is no log segment (*.wal) in it",
+        )),
         None => {
             let what = format!(
                 "the log starts at entry {}, so entries after snapshot {} are missing",
                 names[0].index.0, index.0
             );
-            Err(Fault::damaged(dir, what))
+            Err(StorageError::damaged(dir, what))
         }
     }
 }
@@ -76,28 +77,28 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    pub(super) fn run(mut scan: Scan, start: SnapshotPoint) -> Result<Replay, Fault> {
-        let mut reading = Reading {
+    pub(super) fn run(mut scan: Scan, start: SnapshotPoint) -> Result<Replay, StorageError> {
+        let mut replay_state = ReplayState {
             start,
-            ..Reading::default()
+            ..ReplayState::default()
         };
         let torn = loop {
             match scan.advance()? {
-                Step::Record => reading.take(&mut scan)?,
-                Step::Torn(how) => break Some(how),
-                Step::End => break None,
+                ScanStep::Record => replay_state.apply_record(&mut scan)?,
+                ScanStep::Torn(reason) => break Some(reason),
+                ScanStep::End => break None,
             }
         };
-        reading.finish(&scan)?;
+        replay_state.finish(&scan)?;
         let end = scan.offset;
         let tail = repair::examine_tail(scan.newest(), end, torn)?;
-        let Reading {
+        let ReplayState {
             metadata,
             hard_state,
             entries,
             last_index,
             ..
-        } = reading;
+        } = replay_state;
         let metadata = metadata.unwrap_or_default();
         let recovered = Recovered {
             metadata,
@@ -115,7 +116,7 @@ impl Replay {
 }
 
 #[derive(Default)]
-struct Reading {
+struct ReplayState {
     start: SnapshotPoint,
     metadata: Option<Metadata>,
     /// The last segment in which metadata was found.
@@ -128,23 +129,23 @@ struct Reading {
     start_found: bool,
 }
 
-impl Reading {
-    fn take(&mut self, scan: &mut Scan) -> Result<(), Fault> {
+impl ReplayState {
+    fn apply_record(&mut self, scan: &mut Scan) -> Result<(), StorageError> {
         let record = scan.content()?;
         match record {
             Record::Crc(_) => return Ok(()),
-            Record::Metadata(metadata) => return self.take_metadata(metadata, scan),
+            Record::Metadata(metadata) => return self.apply_metadata(metadata, scan),
             _ if self.metadata_in != Some(scan.current_segment()) => {
                 return Err(scan.damaged("the segment has no metadata that names its member"));
             }
-            Record::Entry(entry) => self.take_entry(entry, scan)?,
+            Record::Entry(entry) => self.apply_entry(entry, scan)?,
             Record::State(state) => self.hard_state = state,
-            Record::Snapshot(mark) => self.take_mark(&mark, scan)?,
+            Record::Snapshot(mark) => self.apply_mark(&mark, scan)?,
         }
         Ok(())
     }
 
-    fn take_metadata(&mut self, metadata: Metadata, scan: &Scan) -> Result<(), Fault> {
+    fn apply_metadata(&mut self, metadata: Metadata, scan: &Scan) -> Result<(), StorageError> {
         if self.metadata.is_some_and(|known| known != metadata) {
             return Err(scan.damaged("the segment belongs to another member or cluster"));
         }
@@ -154,15 +155,15 @@ impl Reading {
     }
 
     /// An entry replaces an older one with the same index and all entries after that: a later leader overwrote them.
-    fn take_entry(&mut self, entry: Entry, scan: &Scan) -> Result<(), Fault> {
+    fn apply_entry(&mut self, entry: Entry, scan: &Scan) -> Result<(), StorageError> {
         self.last_index = entry.index;
         if entry.index <= self.start.index {
             self.entries.clear();
             self.term_at_start = (entry.index == self.start.index).then_some(entry.term);
             return Ok(());
         }
-        let place = entry.index.0 - self.start.index.0 - 1;
-        if place > self.entries.len() as u64 {
+        let position = entry.index.0 - self.start.index.0 - 1;
+        if position > self.entries.len() as u64 {
             let what = format!(
                 "entry {} follows entry {}",
                 entry.index.0,
@@ -170,12 +171,12 @@ impl Reading {
             );
             return Err(scan.damaged(&what));
         }
-        self.entries.truncate(place as usize);
+        self.entries.truncate(position as usize);
         self.entries.push(entry);
         Ok(())
     }
 
-    fn take_mark(&mut self, mark: &SnapshotMark, scan: &Scan) -> Result<(), Fault> {
+    fn apply_mark(&mut self, mark: &SnapshotMark, scan: &Scan) -> Result<(), StorageError> {
         if mark.index == self.start.index {
             if mark.term != self.start.term {
                 let what = format!(
@@ -193,7 +194,7 @@ impl Reading {
         Ok(())
     }
 
-    fn finish(&self, scan: &Scan) -> Result<(), Fault> {
+    fn finish(&self, scan: &Scan) -> Result<(), StorageError> {
         if self.metadata_in != Some(scan.current_segment()) {
             return Err(scan.damaged("the head of the segment is incomplete"));
         }

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 use super::record::{FRAME_HEAD_SIZE, FrameHead, RawRecord, RecordKind};
 use super::segment::{FrameAt, Segment, SegmentReader};
-use crate::Fault;
-use crate::disk::{Disk, Open, parent_dir};
+use crate::StorageError;
+use crate::disk::{Disk, OpenMode, parent_dir};
 
 /// Maximum number of unsynced bytes in the log: [`super::Log`] syncs before it would exceed this. This limits how far a
 /// power loss reaches, before and after the end of the valid records. Recovery rewrites that many bytes before the end
@@ -42,27 +42,27 @@ pub(super) fn examine_tail(
     reader: &mut SegmentReader,
     end: u64,
     torn: Option<String>,
-) -> Result<Tail, Fault> {
-    let how = match torn {
-        Some(how) => how,
+) -> Result<Tail, StorageError> {
+    let reason = match torn {
+        Some(reason) => reason,
         None if is_zero(reader, end)? => return Ok(Tail::Clean),
         None => "a record whose first sector is missing".to_owned(),
     };
-    if synced_behind(reader, end)? {
+    if later_records_prove_sync(reader, end)? {
         let what = format!(
-            "{how}, but records that were synced later follow it, so this is not a torn write: \
+            "{reason}, but records that were synced later follow it, so this is not a torn write: \
              the disk lost data; remove this member and add it again, or restore a backup"
         );
         return Err(reader.damaged(end, &what));
     }
-    Ok(Tail::Torn(how))
+    Ok(Tail::Torn(reason))
 }
 
 fn examined_end(reader: &SegmentReader, end: u64) -> u64 {
     reader.size.min(end.saturating_add(UNSYNCED_BYTES_MAX))
 }
 
-fn is_zero(reader: &mut SegmentReader, mut offset: u64) -> Result<bool, Fault> {
+fn is_zero(reader: &mut SegmentReader, mut offset: u64) -> Result<bool, StorageError> {
     let end = examined_end(reader, offset);
     while offset < end {
         let length = COPY_BYTES.min(end - offset);
@@ -82,20 +82,20 @@ fn all_zero(bytes: &[u8]) -> bool {
 }
 
 /// Whether the readable records after `cut` prove that the data at `cut` was synced.
-fn synced_behind(reader: &mut SegmentReader, cut: u64) -> Result<bool, Fault> {
+fn later_records_prove_sync(reader: &mut SegmentReader, cut: u64) -> Result<bool, StorageError> {
     let end = examined_end(reader, cut);
-    let mut seen = Seen {
+    let mut evidence = SyncEvidence {
         entry: looks_like_entry(reader, cut)?,
-        ..Seen::default()
+        ..SyncEvidence::default()
     };
     let mut offset = cut.next_multiple_of(FRAME_ALIGNMENT);
     while offset < end {
-        offset = match follow_records(reader, offset, end, &mut seen)? {
+        offset = match follow_records(reader, offset, end, &mut evidence)? {
             // A first frame counts only if the CRC of the second one confirms it.
-            Some(behind) => behind,
+            Some(after) => after,
             None => offset + FRAME_ALIGNMENT,
         };
-        if seen.next_batch_began {
+        if evidence.next_batch_began {
             return Ok(true);
         }
     }
@@ -103,7 +103,7 @@ fn synced_behind(reader: &mut SegmentReader, cut: u64) -> Result<bool, Fault> {
 }
 
 /// Whether the torn record at `cut` is still marked as an entry.
-fn looks_like_entry(reader: &mut SegmentReader, cut: u64) -> Result<bool, Fault> {
+fn looks_like_entry(reader: &mut SegmentReader, cut: u64) -> Result<bool, StorageError> {
     const ENTRY: [u8; 2] = [1 << 3, RecordKind::Entry as u8];
     let start = cut.saturating_add(FRAME_HEAD_SIZE);
     let inside = start + ENTRY.len() as u64 <= reader.size;
@@ -111,14 +111,14 @@ fn looks_like_entry(reader: &mut SegmentReader, cut: u64) -> Result<bool, Fault>
 }
 
 #[derive(Default)]
-struct Seen {
+struct SyncEvidence {
     entry: bool,
     state_after_entry: bool,
     next_batch_began: bool,
 }
 
-impl Seen {
-    fn note(&mut self, kind: RecordKind) {
+impl SyncEvidence {
+    fn record(&mut self, kind: RecordKind) {
         match kind {
             RecordKind::Entry if self.state_after_entry => self.next_batch_began = true,
             RecordKind::Entry => self.entry = true,
@@ -133,9 +133,9 @@ fn follow_records(
     reader: &mut SegmentReader,
     mut offset: u64,
     end: u64,
-    seen: &mut Seen,
-) -> Result<Option<u64>, Fault> {
-    let Some((first_kind, first_size, mut crc)) = loose_frame(reader, offset, end)? else {
+    evidence: &mut SyncEvidence,
+) -> Result<Option<u64>, StorageError> {
+    let Some((first_kind, first_size, mut crc)) = unverified_frame(reader, offset, end)? else {
         return Ok(None);
     };
     offset += first_size;
@@ -145,9 +145,9 @@ fn follow_records(
         && record.kind != RecordKind::Crc
     {
         if length == 1 {
-            seen.note(first_kind);
+            evidence.record(first_kind);
         }
-        seen.note(record.kind);
+        evidence.record(record.kind);
         crc = record.crc;
         offset += head.size();
         length += 1;
@@ -156,11 +156,11 @@ fn follow_records(
 }
 
 /// A frame at `offset` with a well-formed record. Its CRC is not checked yet.
-fn loose_frame(
+fn unverified_frame(
     reader: &mut SegmentReader,
     offset: u64,
     end: u64,
-) -> Result<Option<(RecordKind, u64, u32)>, Fault> {
+) -> Result<Option<(RecordKind, u64, u32)>, StorageError> {
     if end - offset < FRAME_HEAD_SIZE {
         return Ok(None);
     }
@@ -176,16 +176,20 @@ fn loose_frame(
 }
 
 /// Copies the segment to `<name>.broken`, so that the truncated data can be examined later.
-pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, Fault> {
+pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, StorageError> {
     let mut name = segment.path.clone().into_os_string();
     name.push(".broken");
     let path = PathBuf::from(name);
-    if disk.exists(&path).map_err(Fault::io("check for", &path))? {
-        disk.remove(&path).map_err(Fault::io("remove", &path))?;
+    if disk
+        .exists(&path)
+        .map_err(StorageError::io("check for", &path))?
+    {
+        disk.remove(&path)
+            .map_err(StorageError::io("remove", &path))?;
     }
     let copy = disk
-        .open(&path, Open::Create)
-        .map_err(Fault::io("create", &path))?;
+        .open(&path, OpenMode::Create)
+        .map_err(StorageError::io("create", &path))?;
     let mut reader = SegmentReader::new(segment.clone())?;
     let mut offset = 0;
     while offset < reader.size {
@@ -194,15 +198,15 @@ pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, F
         // Most of a segment is zero. Leave holes in the copy there.
         if !all_zero(bytes) {
             copy.write_at(bytes, offset)
-                .map_err(Fault::io("write", &path))?;
+                .map_err(StorageError::io("write", &path))?;
         }
         offset += length;
     }
     copy.set_size(reader.size)
-        .map_err(Fault::io("resize", &path))?;
-    copy.sync().map_err(Fault::io("sync", &path))?;
+        .map_err(StorageError::io("resize", &path))?;
+    copy.sync().map_err(StorageError::io("sync", &path))?;
     let dir = parent_dir(&path);
-    disk.sync_dir(dir).map_err(Fault::io("sync", dir))?;
+    disk.sync_dir(dir).map_err(StorageError::io("sync", dir))?;
     Ok(path)
 }
 
@@ -212,20 +216,25 @@ pub(super) fn keep_copy(disk: &dyn Disk, segment: &Segment) -> Result<PathBuf, F
 ///    only, and a later sync would not write them.
 /// 2. Zeros everything after the records, so that old bytes are never taken for records.
 /// 3. Syncs both before the data read is used.
-pub(super) fn settle(segment: &Segment, end: u64, segment_size: u64) -> Result<(), Fault> {
+pub(super) fn prepare_for_append(
+    segment: &Segment,
+    end: u64,
+    segment_size: u64,
+) -> Result<(), StorageError> {
     let Segment { path, file, .. } = segment;
     let mut offset = end.saturating_sub(UNSYNCED_BYTES_MAX);
     let mut bytes = Vec::new();
     while offset < end {
         bytes.resize(COPY_BYTES.min(end - offset) as usize, 0);
         file.read_at(&mut bytes, offset)
-            .map_err(Fault::io("read", path))?;
+            .map_err(StorageError::io("read", path))?;
         file.write_at(&bytes, offset)
-            .map_err(Fault::io("write", path))?;
+            .map_err(StorageError::io("write", path))?;
         offset += bytes.len() as u64;
     }
-    file.set_size(end).map_err(Fault::io("truncate", path))?;
+    file.set_size(end)
+        .map_err(StorageError::io("truncate", path))?;
     file.allocate(segment_size.max(end))
-        .map_err(Fault::io("allocate", path))?;
-    file.sync().map_err(Fault::io("sync", path))
+        .map_err(StorageError::io("allocate", path))?;
+    file.sync().map_err(StorageError::io("sync", path))
 }

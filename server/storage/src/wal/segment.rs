@@ -7,8 +7,8 @@ use std::sync::Arc;
 use super::entry::Index;
 use super::protobuf::COUNTER_MAX;
 use super::record::{FRAME_BYTES_MAX, FRAME_HEAD_SIZE, FrameHead, RawRecord, RecordKind};
-use crate::Fault;
-use crate::disk::{Disk, File, Lock, Open};
+use crate::StorageError;
+use crate::disk::{Disk, File, LockKind, OpenMode};
 
 /// Bytes read at a time: enough to make the cost of system calls negligible, and little compared with a segment.
 const READ_BYTES: u64 = 1 << 20;
@@ -47,8 +47,8 @@ pub(crate) fn parse_hex(digits: &str) -> Option<u64> {
 }
 
 /// The segments in the directory `dir`, oldest first. Names with impossibly high numbers are refused.
-pub(crate) fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, Fault> {
-    let names = disk.list(dir).map_err(Fault::io("list", dir))?;
+pub(crate) fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, StorageError> {
+    let names = disk.list(dir).map_err(StorageError::io("list", dir))?;
     let mut segments: Vec<_> = names
         .iter()
         .filter_map(|name| SegmentName::parse(name))
@@ -57,7 +57,7 @@ pub(crate) fn list_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentNa
     let is_impossible = |name: &&SegmentName| name.sequence.max(name.index.0) > COUNTER_MAX;
     if let Some(name) = segments.iter().find(is_impossible) {
         let what = "its name has an impossibly high number, so no member created it; move it away";
-        return Err(Fault::damaged(&dir.join(name.file_name()), what));
+        return Err(StorageError::damaged(&dir.join(name.file_name()), what));
     }
     Ok(segments)
 }
@@ -75,11 +75,11 @@ impl Segment {
         disk: &dyn Disk,
         dir: &Path,
         name: SegmentName,
-    ) -> Result<Segment, Fault> {
+    ) -> Result<Segment, StorageError> {
         let path = dir.join(name.file_name());
         let file = disk
-            .open(&path, Open::Read)
-            .map_err(Fault::io("open", &path))?;
+            .open(&path, OpenMode::Read)
+            .map_err(StorageError::io("open", &path))?;
         Ok(Segment { name, path, file })
     }
 
@@ -88,24 +88,24 @@ impl Segment {
         disk: &dyn Disk,
         dir: &Path,
         name: SegmentName,
-    ) -> Result<Segment, Fault> {
+    ) -> Result<Segment, StorageError> {
         let path = dir.join(name.file_name());
         let file = disk
-            .open(&path, Open::Write)
-            .map_err(Fault::io("open", &path))?;
+            .open(&path, OpenMode::Write)
+            .map_err(StorageError::io("open", &path))?;
         lock(&*file, &path)?;
         Ok(Segment { name, path, file })
     }
 }
 
 /// Takes the same lock as etcd does on segments that it may write.
-pub(crate) fn lock(file: &dyn File, path: &Path) -> Result<(), Fault> {
-    match file.lock(Lock::OpenFileDescription) {
+pub(crate) fn lock(file: &dyn File, path: &Path) -> Result<(), StorageError> {
+    match file.lock(LockKind::OpenFileDescription) {
         Ok(true) => Ok(()),
-        Ok(false) => Err(Fault::Locked {
+        Ok(false) => Err(StorageError::Locked {
             path: path.to_owned(),
         }),
-        Err(error) => Err(Fault::io("lock", path)(error)),
+        Err(error) => Err(StorageError::io("lock", path)(error)),
     }
 }
 
@@ -122,7 +122,7 @@ pub(crate) enum FrameAt<'a> {
     /// A frame that a power loss can leave: it extends beyond the file, or one of its sectors is still zero.
     Torn(String),
     /// Damage: neither a writer nor a power loss leaves such bytes.
-    Odd(String),
+    Corrupt(String),
 }
 
 /// Reads a segment through a buffer.
@@ -134,11 +134,11 @@ pub(crate) struct SegmentReader {
 }
 
 impl SegmentReader {
-    pub(crate) fn new(segment: Segment) -> Result<SegmentReader, Fault> {
+    pub(crate) fn new(segment: Segment) -> Result<SegmentReader, StorageError> {
         let size = segment
             .file
             .size()
-            .map_err(Fault::io("get the size of", &segment.path))?;
+            .map_err(StorageError::io("get the size of", &segment.path))?;
         Ok(SegmentReader {
             segment,
             size,
@@ -148,7 +148,7 @@ impl SegmentReader {
     }
 
     /// Reads the frame at `offset`. `crc` is the running CRC before it, which is needed to detect a torn frame.
-    pub(crate) fn frame(&mut self, offset: u64, crc: u32) -> Result<FrameAt<'_>, Fault> {
+    pub(crate) fn frame(&mut self, offset: u64, crc: u32) -> Result<FrameAt<'_>, StorageError> {
         let left = self.size.saturating_sub(offset);
         if left < FRAME_HEAD_SIZE {
             let rest = self.bytes(offset, left)?;
@@ -165,7 +165,7 @@ impl SegmentReader {
             return Ok(FrameAt::End);
         }
         let Some(head) = FrameHead::decode(field) else {
-            return Ok(FrameAt::Odd(format!("a length field of {field:02x?}")));
+            return Ok(FrameAt::Corrupt(format!("a length field of {field:02x?}")));
         };
         if head.size() > left {
             return Ok(FrameAt::Torn(format!(
@@ -174,31 +174,31 @@ impl SegmentReader {
             )));
         }
         if head.length > FRAME_BYTES_MAX {
-            return Ok(FrameAt::Odd(format!(
+            return Ok(FrameAt::Corrupt(format!(
                 "a record of {} bytes, which exceeds the limit",
                 head.length
             )));
         }
         let body_offset = offset + FRAME_HEAD_SIZE;
         let body = self.bytes(body_offset, head.body_size())?;
-        let wrong = match RawRecord::decode(&body[..head.length as usize]) {
+        let problem = match RawRecord::decode(&body[..head.length as usize]) {
             Ok(record) if record.kind == RecordKind::Crc => {
                 return Ok(FrameAt::Frame { head, record });
             }
-            Ok(record) if record.follows(crc) => return Ok(FrameAt::Frame { head, record }),
+            Ok(record) if record.crc_matches(crc) => return Ok(FrameAt::Frame { head, record }),
             Ok(_) => "a record with a CRC mismatch".to_owned(),
             Err(malformed) => format!("a record with {malformed}"),
         };
         let torn = has_zero_sector(body, body_offset);
         Ok(if torn {
-            FrameAt::Torn(wrong)
+            FrameAt::Torn(problem)
         } else {
-            FrameAt::Odd(wrong)
+            FrameAt::Corrupt(problem)
         })
     }
 
     /// The `length` bytes at `offset`, which must be inside the file.
-    pub(crate) fn bytes(&mut self, offset: u64, length: u64) -> Result<&[u8], Fault> {
+    pub(crate) fn bytes(&mut self, offset: u64, length: u64) -> Result<&[u8], StorageError> {
         assert!(
             offset + length <= self.size,
             "read beyond the end of a segment"
@@ -219,7 +219,7 @@ impl SegmentReader {
                         }
                         _ => error,
                     };
-                    Fault::io("read", path)(error)
+                    StorageError::io("read", path)(error)
                 })?;
         }
         let start = (offset - self.window_start) as usize;
@@ -227,20 +227,20 @@ impl SegmentReader {
     }
 
     /// Drops the buffer and rereads the file size: a member may be writing the segment.
-    pub(crate) fn look_again(&mut self) -> Result<(), Fault> {
-        self.forget_window();
+    pub(crate) fn refresh(&mut self) -> Result<(), StorageError> {
+        self.drop_window();
         let size = self.segment.file.size();
-        self.size = size.map_err(Fault::io("get the size of", &self.segment.path))?;
+        self.size = size.map_err(StorageError::io("get the size of", &self.segment.path))?;
         Ok(())
     }
 
     /// Frees the buffer. The reader stays usable.
-    pub(crate) fn forget_window(&mut self) {
+    pub(crate) fn drop_window(&mut self) {
         self.window = Vec::new();
     }
 
-    pub(crate) fn damaged(&self, offset: u64, what: &str) -> Fault {
-        Fault::damaged(&self.segment.path, format!("offset {offset}: {what}"))
+    pub(crate) fn damaged(&self, offset: u64, what: &str) -> StorageError {
+        StorageError::damaged(&self.segment.path, format!("offset {offset}: {what}"))
     }
 }
 
@@ -248,8 +248,8 @@ impl SegmentReader {
 /// the same test to distinguish a torn write from damage.
 pub(crate) fn has_zero_sector(mut bytes: &[u8], mut offset: u64) -> bool {
     while !bytes.is_empty() {
-        let to_border = (SECTOR_SIZE - offset % SECTOR_SIZE) as usize;
-        let (sector, rest) = bytes.split_at(to_border.min(bytes.len()));
+        let to_boundary = (SECTOR_SIZE - offset % SECTOR_SIZE) as usize;
+        let (sector, rest) = bytes.split_at(to_boundary.min(bytes.len()));
         if sector.iter().all(|byte| *byte == 0) {
             return true;
         }

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::*;
-use crate::Fault;
+use crate::StorageError;
 use crate::disk::simulated::SimulatedDisk;
-use crate::disk::{Disk, Open};
+use crate::disk::{Disk, OpenMode};
 
 const DIR: &str = "/member/wal";
 
@@ -25,14 +25,14 @@ const METADATA: Metadata = Metadata {
 const SMALL: Options = Options {
     segment_size: 4096,
     zeros_ahead: 2048,
-    preparation: Preparation::Inline,
+    fill_mode: ZeroFillMode::Inline,
 };
 
 /// Options with segments that never fill up in a test.
 const LARGE: Options = Options {
     segment_size: 1 << 20,
     zeros_ahead: 4096,
-    preparation: Preparation::Inline,
+    fill_mode: ZeroFillMode::Inline,
 };
 
 fn dir() -> &'static Path {
@@ -46,22 +46,22 @@ fn new_disk() -> SimulatedDisk {
     disk
 }
 
-fn create(disk: &SimulatedDisk, options: Options) -> Result<Log, Fault> {
+fn create(disk: &SimulatedDisk, options: Options) -> Result<Log, StorageError> {
     Log::create(Arc::new(disk.clone()), dir(), METADATA, &[], options)
 }
 
-fn open(disk: &SimulatedDisk, options: Options) -> Result<(Log, Recovered), Fault> {
-    open_behind(disk, SnapshotPoint::default(), options)
+fn open(disk: &SimulatedDisk, options: Options) -> Result<(Log, Recovered), StorageError> {
+    open_after(disk, SnapshotPoint::default(), options)
 }
 
-fn open_behind(
+fn open_after(
     disk: &SimulatedDisk,
     start: SnapshotPoint,
     options: Options,
-) -> Result<(Log, Recovered), Fault> {
+) -> Result<(Log, Recovered), StorageError> {
     let calls = disk.calls();
     let opened = Log::open(Arc::new(disk.clone()), dir(), start, options);
-    if let Err(Fault::Damaged { .. }) = opened {
+    if let Err(StorageError::Damaged { .. }) = opened {
         assert_eq!(disk.calls(), calls, "a refusal changes nothing");
     }
     opened
@@ -112,7 +112,7 @@ fn indices(recovered: &Recovered) -> Vec<u64> {
 }
 
 fn read_file(disk: &SimulatedDisk, path: &Path) -> Vec<u8> {
-    let file = disk.open(path, Open::Read).unwrap();
+    let file = disk.open(path, OpenMode::Read).unwrap();
     let mut bytes = vec![0; file.size().unwrap() as usize];
     file.read_at(&mut bytes, 0).unwrap();
     bytes
@@ -123,7 +123,7 @@ fn disk_with(segments: &[(String, Vec<u8>)]) -> SimulatedDisk {
     let disk = new_disk();
     disk.create_dir(dir()).unwrap();
     for (name, bytes) in segments {
-        disk.open(&dir().join(name), Open::Create)
+        disk.open(&dir().join(name), OpenMode::Create)
             .unwrap()
             .write_at(bytes, 0)
             .unwrap();
@@ -143,7 +143,7 @@ fn segments_of(disk: &SimulatedDisk) -> Vec<(String, Vec<u8>)> {
         .collect()
 }
 
-fn all_records(disk: &SimulatedDisk) -> Vec<Located> {
+fn all_records(disk: &SimulatedDisk) -> Vec<LocatedItem> {
     Records::open(disk, dir())
         .unwrap()
         .collect::<Result<_, _>>()

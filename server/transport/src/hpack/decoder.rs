@@ -1,21 +1,21 @@
 use bytes::Bytes;
 
-use super::table::{Field, Table};
+use super::table::{DynamicTable, HeaderField};
 use super::{TABLE_BYTES, huffman};
 
 /// A header block cannot be decoded. Later blocks depend on it, so this is a connection error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Malformed;
+pub(crate) struct DecodeError;
 
 /// Reads the header fields of a client.
 pub(crate) struct Decoder {
-    table: Table,
+    table: DynamicTable,
 }
 
 impl Default for Decoder {
     fn default() -> Decoder {
         Decoder {
-            table: Table::new(TABLE_BYTES),
+            table: DynamicTable::new(TABLE_BYTES),
         }
     }
 }
@@ -25,14 +25,14 @@ impl Decoder {
     pub(crate) fn decode(
         &mut self,
         mut block: &[u8],
-        mut each: impl FnMut(Field),
-    ) -> Result<(), Malformed> {
+        mut on_field: impl FnMut(HeaderField),
+    ) -> Result<(), DecodeError> {
         let mut has_field = false;
         while let Some(first) = block.first().copied() {
             let field = match first {
                 0x80.. => {
-                    let index = number(&mut block, 7)?;
-                    self.table.get(index).ok_or(Malformed)?
+                    let index = decode_integer(&mut block, 7)?;
+                    self.table.get(index).ok_or(DecodeError)?
                 }
                 0x40.. => {
                     let field = self.literal(&mut block, 6)?;
@@ -40,47 +40,47 @@ impl Decoder {
                     field
                 }
                 0x20.. => {
-                    let size = number(&mut block, 5)?;
+                    let size = decode_integer(&mut block, 5)?;
                     if has_field || size > TABLE_BYTES {
-                        return Err(Malformed);
+                        return Err(DecodeError);
                     }
-                    self.table.limit(size);
+                    self.table.set_max_size(size);
                     continue;
                 }
                 _ => self.literal(&mut block, 4)?,
             };
             has_field = true;
-            each(field);
+            on_field(field);
         }
         Ok(())
     }
 
-    fn literal(&self, block: &mut &[u8], prefix_bits: u32) -> Result<Field, Malformed> {
-        let name = match number(block, prefix_bits)? {
-            0 => string(block)?,
-            index => self.table.get(index).ok_or(Malformed)?.name,
+    fn literal(&self, block: &mut &[u8], prefix_bits: u32) -> Result<HeaderField, DecodeError> {
+        let name = match decode_integer(block, prefix_bits)? {
+            0 => decode_string(block)?,
+            index => self.table.get(index).ok_or(DecodeError)?.name,
         };
-        let value = string(block)?;
-        Ok(Field { name, value })
+        let value = decode_string(block)?;
+        Ok(HeaderField { name, value })
     }
 }
 
 impl Decoder {
     /// The version of the dynamic table. It changes whenever the same block may decode differently.
     pub(crate) fn table_state(&self) -> u64 {
-        self.table.changes()
+        self.table.version()
     }
 
     /// Whether a block consists only of one-byte indexed fields.
-    pub(crate) fn only_refers(block: &[u8]) -> bool {
+    pub(crate) fn is_fully_indexed(block: &[u8]) -> bool {
         block.iter().all(|byte| (0x81..0xff).contains(byte))
     }
 }
 
 /// Decodes a prefix integer (RFC 7541, section 5.1).
-fn number(block: &mut &[u8], prefix_bits: u32) -> Result<usize, Malformed> {
+fn decode_integer(block: &mut &[u8], prefix_bits: u32) -> Result<usize, DecodeError> {
     let mut next = || {
-        let (first, rest) = block.split_first().ok_or(Malformed)?;
+        let (first, rest) = block.split_first().ok_or(DecodeError)?;
         *block = rest;
         Ok(usize::from(*first))
     };
@@ -97,18 +97,18 @@ fn number(block: &mut &[u8], prefix_bits: u32) -> Result<usize, Malformed> {
             return Ok(value);
         }
     }
-    Err(Malformed)
+    Err(DecodeError)
 }
 
-fn string(block: &mut &[u8]) -> Result<Bytes, Malformed> {
-    let is_coded = block.first().is_some_and(|first| first & 0x80 != 0);
-    let length = number(block, 7)?;
-    let (text, rest) = block.split_at_checked(length).ok_or(Malformed)?;
+fn decode_string(block: &mut &[u8]) -> Result<Bytes, DecodeError> {
+    let is_huffman = block.first().is_some_and(|first| first & 0x80 != 0);
+    let length = decode_integer(block, 7)?;
+    let (text, rest) = block.split_at_checked(length).ok_or(DecodeError)?;
     *block = rest;
-    if !is_coded {
+    if !is_huffman {
         return Ok(Bytes::copy_from_slice(text));
     }
     let mut plain = Vec::with_capacity(text.len() * 8 / 5);
-    huffman::decode(text, &mut plain).ok_or(Malformed)?;
+    huffman::decode(text, &mut plain).ok_or(DecodeError)?;
     Ok(plain.into())
 }

@@ -43,11 +43,11 @@ const CODES: [(u32, u8); 257] = [
 /// Marks a leaf of the tree; the rest is the byte.
 const LEAF: u16 = 0x8000;
 /// The end-of-string symbol.
-const END: u16 = 256;
+const EOS: u16 = 256;
 /// The number of inner nodes of a tree with 257 leaves.
 const NODES: usize = 256;
 /// The maximum number of padding bits (ones) in the last byte.
-const FILL_BITS_MAX: usize = 7;
+const PADDING_BITS_MAX: usize = 7;
 
 /// The tree: from each inner node to the next, for a zero and a one.
 const TREE: [[u16; 2]; NODES] = {
@@ -59,12 +59,12 @@ const TREE: [[u16; 2]; NODES] = {
         let mut node = 0;
         let mut bit = length - 1;
         while bit > 0 {
-            let way = (code >> bit & 1) as usize;
-            if tree[node][way] == 0 {
-                tree[node][way] = count;
+            let branch = (code >> bit & 1) as usize;
+            if tree[node][branch] == 0 {
+                tree[node][branch] = count;
                 count += 1;
             }
-            node = tree[node][way] as usize;
+            node = tree[node][branch] as usize;
             bit -= 1;
         }
         tree[node][(code & 1) as usize] = LEAF | symbol as u16;
@@ -75,15 +75,15 @@ const TREE: [[u16; 2]; NODES] = {
 
 /// A state transition for four input bits. Every code has at least five bits, so it emits at most one symbol.
 #[derive(Clone, Copy)]
-struct Step {
+struct Transition {
     next: u8,
     /// The decoded byte, if a code ends here.
     symbol: Option<u8>,
     is_valid: bool,
 }
 
-const STEPS: [[Step; 16]; NODES] = {
-    let start = Step {
+const TRANSITIONS: [[Transition; 16]; NODES] = {
+    let start = Transition {
         next: 0,
         symbol: None,
         is_valid: true,
@@ -102,7 +102,7 @@ const STEPS: [[Step; 16]; NODES] = {
                 node = next as usize;
                 if next & LEAF != 0 {
                     let symbol = next & !LEAF;
-                    step.is_valid = symbol != END;
+                    step.is_valid = symbol != EOS;
                     step.symbol = Some(symbol as u8);
                     node = 0;
                     if !step.is_valid {
@@ -124,7 +124,7 @@ const MAY_END: [bool; NODES] = {
     let mut may_end = [false; NODES];
     let mut node = 0;
     let mut ones = 0;
-    while ones <= FILL_BITS_MAX {
+    while ones <= PADDING_BITS_MAX {
         may_end[node] = true;
         node = TREE[node][1] as usize;
         ones += 1;
@@ -137,7 +137,7 @@ pub(super) fn decode(coded: &[u8], into: &mut Vec<u8>) -> Option<()> {
     let mut node = 0;
     for byte in coded {
         for bits in [byte >> 4, byte & 0xf] {
-            let step = STEPS[usize::from(node)][usize::from(bits)];
+            let step = TRANSITIONS[usize::from(node)][usize::from(bits)];
             if !step.is_valid {
                 return None;
             }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_is_read_as_it_was_written() {
+    fn all_bytes_round_trip() {
         let all: Vec<u8> = (0..=255).collect();
         for text in [
             &all[..],
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_endings_are_refused() {
+    fn invalid_padding_is_rejected() {
         // Eight bits of padding, padding with zeros, and EOS.
         for wrong in [&[0x07, 0xff][..], &[0x00], &[0xff, 0xff, 0xff, 0xff]] {
             assert_eq!(decode(wrong, &mut Vec::new()), None, "{wrong:x?}");

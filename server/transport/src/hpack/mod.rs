@@ -7,7 +7,7 @@ mod table;
 
 pub(crate) use decoder::Decoder;
 pub(crate) use encoder::Encoder;
-pub use table::Field;
+pub use table::HeaderField;
 
 /// The size of both dynamic tables, unless the client sets a smaller one.
 const TABLE_BYTES: usize = 4096;
@@ -17,10 +17,10 @@ mod tests {
     use bytes::{Bytes, BytesMut};
     use proptest::prelude::*;
 
-    use super::decoder::Malformed;
+    use super::decoder::DecodeError;
     use super::*;
 
-    fn decoded(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<(String, String)>, Malformed> {
+    fn decoded(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<(String, String)>, DecodeError> {
         let mut fields = Vec::new();
         decoder.decode(block, |field| {
             let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -36,7 +36,7 @@ mod tests {
 
     /// RFC 7541, C.4: three requests with Huffman codes, which share a table.
     #[test]
-    fn the_examples_of_the_standard_are_read() {
+    fn rfc_7541_examples_decode() {
         let mut decoder = Decoder::default();
         let first = [
             0x82, 0x86, 0x84, 0x41, 0x8c, 0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab,
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_refers_to_nothing_is_refused() {
+    fn malformed_blocks_are_rejected() {
         for wrong in [
             // Index 0, an index beyond the table, a truncated string, an unterminated integer, an oversized table, and
             // a table size update after a field.
@@ -82,14 +82,14 @@ mod tests {
         ] {
             assert_eq!(
                 decoded(&mut Decoder::default(), wrong),
-                Err(Malformed),
+                Err(DecodeError),
                 "{wrong:x?}"
             );
         }
     }
 
     #[test]
-    fn fields_that_repeat_take_a_byte() {
+    fn repeated_fields_encode_to_one_byte() {
         let mut encoder = Encoder::default();
         let mut decoder = Decoder::default();
         let head = [(":status", "200"), ("content-type", "application/grpc")];
@@ -109,7 +109,7 @@ mod tests {
 
         /// Also when the client resizes the table between blocks.
         #[test]
-        fn what_is_written_is_read(
+        fn encoded_fields_round_trip(
             blocks in prop::collection::vec(
                 (prop::option::of(0u32..5000), prop::collection::vec(("[a-c:]{1,3}|content-type", "[a-z]{0,9}"), 0..6)),
                 1..8,
@@ -118,7 +118,7 @@ mod tests {
             let (mut encoder, mut decoder) = (Encoder::default(), Decoder::default());
             for (table, fields) in blocks {
                 if let Some(size) = table {
-                    encoder.limit(size);
+                    encoder.set_max_table_size(size);
                 }
                 let mut block = BytesMut::new();
                 for (name, value) in &fields {
@@ -129,7 +129,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_bring_the_decoder_down(blocks in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..60), 1..4)) {
+        fn decoder_never_panics_on_random_input(blocks in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..60), 1..4)) {
             let mut decoder = Decoder::default();
             for block in blocks {
                 if decoded(&mut decoder, &block).is_err() {

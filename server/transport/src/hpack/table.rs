@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 /// A header field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Field {
+pub struct HeaderField {
     /// Its name, in lower case.
     pub name: Bytes,
     pub value: Bytes,
@@ -15,7 +15,7 @@ pub struct Field {
 /// The overhead of a table entry in addition to its name and value.
 const FIELD_OVERHEAD: usize = 32;
 
-impl Field {
+impl HeaderField {
     /// Its size as defined in RFC 7541, section 4.1.
     pub(crate) fn size(&self) -> usize {
         self.name.len() + self.value.len() + FIELD_OVERHEAD
@@ -23,7 +23,7 @@ impl Field {
 }
 
 /// RFC 7541, appendix A; the first one has the index 1.
-pub(super) const KNOWN: [(&str, &str); 61] = [
+pub(super) const STATIC_TABLE: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
     (":method", "POST"),
@@ -88,56 +88,56 @@ pub(super) const KNOWN: [(&str, &str); 61] = [
 ];
 
 /// The fields that were sent before, newest first.
-pub(super) struct Table {
-    fields: VecDeque<Field>,
+pub(super) struct DynamicTable {
+    fields: VecDeque<HeaderField>,
     size: usize,
     size_max: usize,
-    changes: u64,
+    version: u64,
 }
 
-impl Table {
-    pub(super) fn new(size_max: usize) -> Table {
-        Table {
+impl DynamicTable {
+    pub(super) fn new(size_max: usize) -> DynamicTable {
+        DynamicTable {
             fields: VecDeque::new(),
             size: 0,
             size_max,
-            changes: 0,
+            version: 0,
         }
     }
 
     /// The field with this index in the combined index space of both tables.
-    pub(super) fn get(&self, index: usize) -> Option<Field> {
+    pub(super) fn get(&self, index: usize) -> Option<HeaderField> {
         let before = index.checked_sub(1)?;
-        if let Some((name, value)) = KNOWN.get(before) {
-            return Some(Field {
+        if let Some((name, value)) = STATIC_TABLE.get(before) {
+            return Some(HeaderField {
                 name: Bytes::from_static(name.as_bytes()),
                 value: Bytes::from_static(value.as_bytes()),
             });
         }
-        self.fields.get(before - KNOWN.len()).cloned()
+        self.fields.get(before - STATIC_TABLE.len()).cloned()
     }
 
     /// The index of this field, if it was sent before.
     pub(super) fn find(&self, name: &[u8], value: &[u8]) -> Option<usize> {
-        let is_it = |field: &Field| field.name == name && field.value == value;
+        let is_it = |field: &HeaderField| field.name == name && field.value == value;
         let position = self.fields.iter().position(is_it)?;
-        Some(KNOWN.len() + 1 + position)
+        Some(STATIC_TABLE.len() + 1 + position)
     }
 
     /// The number of changes so far.
-    pub(super) fn changes(&self) -> u64 {
-        self.changes
+    pub(super) fn version(&self) -> u64 {
+        self.version
     }
 
-    pub(super) fn add(&mut self, field: Field) {
-        self.changes += 1;
+    pub(super) fn add(&mut self, field: HeaderField) {
+        self.version += 1;
         self.size += field.size();
         self.fields.push_front(field);
         self.evict();
     }
 
-    pub(super) fn limit(&mut self, size_max: usize) {
-        self.changes += 1;
+    pub(super) fn set_max_size(&mut self, size_max: usize) {
+        self.version += 1;
         self.size_max = size_max;
         self.evict();
     }

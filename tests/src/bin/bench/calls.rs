@@ -14,7 +14,7 @@ use proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 
-use crate::connection::{self, Address, Caller};
+use crate::connection::{self, Caller, ServerAddress};
 use crate::written::{Write, key};
 
 /// The puts cycle through this many keys.
@@ -26,7 +26,7 @@ const KEYS_LISTED: u64 = 10_000;
 const LISTED_BYTES: usize = 512;
 /// Pods are created round-robin across namespaces, so that the pods of one list are not adjacent in the database.
 const NAMESPACES: u64 = 20;
-const PODS_EACH: u64 = 500;
+const PODS_PER_NAMESPACE: u64 = 500;
 const POD_BYTES: usize = 1024;
 /// Puts in flight while the keys to read are created.
 const PREPARED_AT_ONCE: u64 = 64;
@@ -73,8 +73,8 @@ impl Call {
         let value = |bytes| Bytes::from(vec![b'v'; bytes]);
         let read = (0..KEYS_READ).map(|number| (key((READ, number)), value(READ_BYTES)));
         let listed = (0..KEYS_LISTED).map(|number| (key((LISTED, number)), value(LISTED_BYTES)));
-        let pods = (0..NAMESPACES * PODS_EACH)
-            .map(|number| number % NAMESPACES * PODS_EACH + number / NAMESPACES);
+        let pods = (0..NAMESPACES * PODS_PER_NAMESPACE)
+            .map(|number| number % NAMESPACES * PODS_PER_NAMESPACE + number / NAMESPACES);
         let pods = pods.map(|number| (key((PODS, number)), value(POD_BYTES)));
         let mut puts = tokio::task::JoinSet::new();
         for (key, value) in read.chain(listed).chain(pods) {
@@ -96,12 +96,12 @@ impl Call {
     /// acknowledged writes with their revisions to `written`.
     pub(crate) fn repeat(
         self,
-        addresses: &[Address],
+        addresses: &[ServerAddress],
         in_flight: usize,
         end: Instant,
         written: &mut Vec<(i64, Write)>,
     ) -> Vec<Duration> {
-        let callers = (0..in_flight).map(|_| Repeated {
+        let callers = (0..in_flight).map(|_| RepeatingCaller {
             call: self,
             step: self.first_step(),
             written: Vec::new(),
@@ -135,23 +135,25 @@ impl Call {
                 bytes: keys as usize * LISTED_BYTES,
             },
             Call::ListPods => {
-                let first = number % NAMESPACES * PODS_EACH;
+                let first = number % NAMESPACES * PODS_PER_NAMESPACE;
                 Step::List {
                     prefix: PODS,
-                    numbers: (first, first + PODS_EACH),
+                    numbers: (first, first + PODS_PER_NAMESPACE),
                     limit: 0,
-                    bytes: PODS_EACH as usize * POD_BYTES,
+                    bytes: PODS_PER_NAMESPACE as usize * POD_BYTES,
                 }
             }
             Call::Create => Step::Swap(write(("create/", number), LISTED_BYTES), 0),
-            Call::Update => Step::Look(write((LISTED, number % KEYS_LISTED), LISTED_BYTES)),
+            Call::Update => {
+                Step::ReadForUpdate(write((LISTED, number % KEYS_LISTED), LISTED_BYTES))
+            }
             Call::Lease | Call::Renew => Step::Grant(number),
         }
     }
 }
 
 /// One caller and the current step of its operation.
-struct Repeated {
+struct RepeatingCaller {
     call: Call,
     step: Step,
     written: Vec<(i64, Write)>,
@@ -173,7 +175,7 @@ enum Step {
         bytes: usize,
     },
     /// Reads the key that will be changed.
-    Look(Write),
+    ReadForUpdate(Write),
     /// Puts a key if its last change has this revision.
     Swap(Write, i64),
     /// Grants a lease for the key with this number.
@@ -184,33 +186,33 @@ enum Step {
     Renew(i64),
 }
 
-impl Repeated {
+impl RepeatingCaller {
     /// Checks a response. Returns the next step, or `None` if the operation is complete.
-    fn take(&mut self, answer: &[u8]) -> Option<Step> {
+    fn on_step_response(&mut self, response: &[u8]) -> Option<Step> {
         match self.step {
             Step::Put(write) => {
-                let header = PutResponse::decode(answer).expect("a put").header;
+                let header = PutResponse::decode(response).expect("a put").header;
                 self.written
                     .push((header.expect("a header").revision, write));
             }
             // Decoding each response would cost more than the calls.
-            Step::Get { .. } => assert!(answer.len() > READ_BYTES, "the key exists"),
-            Step::List { bytes, .. } => assert!(answer.len() > bytes, "all keys exist"),
-            Step::Look(write) => {
-                let found = RangeResponse::decode(answer).expect("a range");
+            Step::Get { .. } => assert!(response.len() > READ_BYTES, "the key exists"),
+            Step::List { bytes, .. } => assert!(response.len() > bytes, "all keys exist"),
+            Step::ReadForUpdate(write) => {
+                let found = RangeResponse::decode(response).expect("a range");
                 return Some(Step::Swap(write, found.kvs[0].mod_revision));
             }
             Step::Swap(write, revision) => {
-                let answer = TxnResponse::decode(answer).expect("a txn");
-                if !answer.succeeded {
+                let response = TxnResponse::decode(response).expect("a txn");
+                if !response.succeeded {
                     assert_ne!(revision, 0, "no created key exists before");
-                    return Some(Step::Look(write));
+                    return Some(Step::ReadForUpdate(write));
                 }
                 self.written
-                    .push((answer.header.expect("a header").revision, write));
+                    .push((response.header.expect("a header").revision, write));
             }
             Step::Grant(number) => {
-                let id = LeaseGrantResponse::decode(answer).expect("a lease").id;
+                let id = LeaseGrantResponse::decode(response).expect("a lease").id;
                 return Some(match self.call {
                     Call::Renew => Step::Renew(id),
                     _ => Step::Attach(number, id),
@@ -219,7 +221,7 @@ impl Repeated {
             Step::Attach(_, id) => return Some(Step::Revoke(id)),
             Step::Revoke(_) => {}
             Step::Renew(_) => {
-                let renewed = LeaseKeepAliveResponse::decode(answer).expect("a renewal");
+                let renewed = LeaseKeepAliveResponse::decode(response).expect("a renewal");
                 assert_eq!(renewed.ttl, LEASE_SECONDS, "no lease ends");
                 return Some(self.step);
             }
@@ -228,7 +230,7 @@ impl Repeated {
     }
 }
 
-impl Caller for Repeated {
+impl Caller for RepeatingCaller {
     fn next(&mut self) -> (&'static str, Vec<u8>) {
         match self.step {
             Step::Put(write) => (PUT, put(&write).encode_to_vec()),
@@ -255,7 +257,7 @@ impl Caller for Repeated {
                 };
                 (RANGE, request.encode_to_vec())
             }
-            Step::Look(write) => (RANGE, get(write.key).encode_to_vec()),
+            Step::ReadForUpdate(write) => (RANGE, get(write.key).encode_to_vec()),
             Step::Swap(write, revision) => (TXN, txn(&write, revision)),
             Step::Grant(_) => (GRANT, grant()),
             Step::Attach(number, lease) => {
@@ -272,14 +274,14 @@ impl Caller for Repeated {
         }
     }
 
-    fn answered(&mut self, answer: &[u8]) -> bool {
-        let next = self.take(answer);
-        let is_complete = next.is_none() || self.goes_on();
+    fn on_response(&mut self, response: &[u8]) -> bool {
+        let next = self.on_step_response(response);
+        let is_complete = next.is_none() || self.is_streaming();
         self.step = next.unwrap_or_else(|| self.call.first_step());
         is_complete
     }
 
-    fn goes_on(&self) -> bool {
+    fn is_streaming(&self) -> bool {
         matches!(self.step, Step::Renew(_))
     }
 }

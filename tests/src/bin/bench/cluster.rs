@@ -11,7 +11,7 @@ use holdfast_tests::tools::EtcdVersion;
 
 use crate::calls::Call;
 use crate::housekeeping::fill;
-use crate::measured::{self, Measured};
+use crate::measured::{self, Measurement};
 use crate::{CONNECTIONS_MAX, Options, connections, written};
 
 /// The number of leaders killed one after the other.
@@ -19,45 +19,46 @@ const FAILOVERS: usize = 20;
 /// Bytes of each value that a new member must receive.
 const VALUE_BYTES: usize = 64 << 10;
 /// etcd's default timing. With the short timeouts of the tests, a full load causes elections.
-pub(crate) const DEFAULT_TIMES: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=1000"];
+pub(crate) const DEFAULT_TIMING_FLAGS: [&str; 2] =
+    ["--heartbeat-interval=100", "--election-timeout=1000"];
 
 /// The members that callers connect to.
 #[derive(Clone, Copy)]
-enum Through {
+enum TargetMembers {
     Leader,
     Followers,
     All,
 }
 
-const LOADS: [(&str, usize, Through, Call); 8] = [
+const LOADS: [(&str, usize, TargetMembers, Call); 8] = [
     (
         "3 members: put, one client",
         1,
-        Through::All,
+        TargetMembers::All,
         Call::Put { bytes: 256 },
     ),
     (
         "3 members: put, 64 in flight",
         64,
-        Through::All,
+        TargetMembers::All,
         Call::Put { bytes: 256 },
     ),
     (
         "3 members: put 1 KiB, 512",
         512,
-        Through::All,
+        TargetMembers::All,
         Call::Put { bytes: 1024 },
     ),
     (
         "3 members: put 1 KiB, 1000",
         1000,
-        Through::All,
+        TargetMembers::All,
         Call::Put { bytes: 1024 },
     ),
     (
         "3 members: get, leader, 64",
         64,
-        Through::Leader,
+        TargetMembers::Leader,
         Call::Get {
             serializable: false,
         },
@@ -65,7 +66,7 @@ const LOADS: [(&str, usize, Through, Call); 8] = [
     (
         "3 members: get, followers, 64",
         64,
-        Through::Followers,
+        TargetMembers::Followers,
         Call::Get {
             serializable: false,
         },
@@ -73,13 +74,13 @@ const LOADS: [(&str, usize, Through, Call); 8] = [
     (
         "3 members: serializable get, 64",
         64,
-        Through::All,
+        TargetMembers::All,
         Call::Get { serializable: true },
     ),
     (
         "3 members: update (get, txn), 64",
         64,
-        Through::All,
+        TargetMembers::All,
         Call::Update,
     ),
 ];
@@ -94,15 +95,15 @@ pub(crate) async fn run(options: &Options) {
     }
     let mut clusters = Vec::new();
     for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
-        clusters.push(start(product, &DEFAULT_TIMES).await);
+        clusters.push(start(product, &DEFAULT_TIMING_FLAGS).await);
     }
-    for (name, in_flight, through, call) in loads {
-        let mut measured = [Measured::default(), Measured::default()];
+    for (name, in_flight, target, call) in loads {
+        let mut measured = [Measurement::default(), Measurement::default()];
         for round in 0..options.rounds {
             for turn in 0..clusters.len() {
                 let which = (turn + round) % clusters.len();
-                let load = (*in_flight, *through, *call);
-                one_turn(
+                let load = (*in_flight, *target, *call);
+                measure_once(
                     &clusters[which],
                     load,
                     options.seconds,
@@ -116,10 +117,10 @@ pub(crate) async fn run(options: &Options) {
 }
 
 /// Measures the traffic between members, failovers, and the catch-up of a new member on `mebibytes` MiB.
-pub(crate) async fn changes(mebibytes: u64) {
+pub(crate) async fn run_failover_and_join(mebibytes: u64) {
     for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
         let mut cluster = start(product, &[]).await;
-        between(&cluster).await;
+        measure_peer_traffic(&cluster).await;
         failover(&mut cluster).await;
         catch_up(&mut cluster, mebibytes).await;
     }
@@ -133,37 +134,37 @@ async fn start(product: Product, times: &[&str]) -> Cluster {
 }
 
 /// Runs each load once, without measuring it.
-pub(crate) async fn rehearse(seconds: u64) {
-    let cluster = start(Product::subject(), &DEFAULT_TIMES).await;
-    for (_, in_flight, through, call) in LOADS {
-        let load = (in_flight, through, call);
-        one_turn(&cluster, load, seconds, &mut Measured::default()).await;
+pub(crate) async fn run_pgo_training(seconds: u64) {
+    let cluster = start(Product::subject(), &DEFAULT_TIMING_FLAGS).await;
+    for (_, in_flight, target, call) in LOADS {
+        let load = (in_flight, target, call);
+        measure_once(&cluster, load, seconds, &mut Measurement::default()).await;
     }
     for member in cluster.members {
         member.stop();
     }
 }
 
-async fn one_turn(
+async fn measure_once(
     cluster: &Cluster,
-    (in_flight, through, call): (usize, Through, Call),
+    (in_flight, target, call): (usize, TargetMembers, Call),
     seconds: u64,
-    measured: &mut Measured,
+    measured: &mut Measurement,
 ) {
-    let leader = cluster.leader_place().await;
-    let asked = cluster
+    let leader = cluster.leader_index().await;
+    let targets = cluster
         .members
         .iter()
         .enumerate()
-        .filter(|(place, _)| match through {
-            Through::Leader => *place == leader,
-            Through::Followers => *place != leader,
-            Through::All => true,
+        .filter(|(index, _)| match target {
+            TargetMembers::Leader => *index == leader,
+            TargetMembers::Followers => *index != leader,
+            TargetMembers::All => true,
         });
     // A single client connects to the leader.
     let addresses = match in_flight {
         1 => connections(&cluster.members[leader], 1),
-        _ => asked
+        _ => targets
             .flat_map(|(_, member)| connections(member, in_flight))
             .collect(),
     };
@@ -180,7 +181,7 @@ fn cpu_time(cluster: &Cluster) -> Duration {
 
 /// Measures the bytes that members send each other for each put.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-async fn between(cluster: &Cluster) {
+async fn measure_peer_traffic(cluster: &Cluster) {
     for in_flight in [1, 64] {
         let leader = cluster.leader().await;
         let count = in_flight.min(CONNECTIONS_MAX);
@@ -231,12 +232,12 @@ fn sent_bytes(cluster: &Cluster) -> f64 {
 async fn failover(cluster: &mut Cluster) {
     let mut times = Vec::new();
     for round in 0..FAILOVERS {
-        let place = cluster.leader_place().await;
-        let other = cluster.members[(place + 1) % 3].client();
-        let third = cluster.members[(place + 2) % 3].client();
+        let index = cluster.leader_index().await;
+        let other = cluster.members[(index + 1) % 3].client();
+        let third = cluster.members[(index + 2) % 3].client();
         other.put("before", "x").await.expect("a put");
         third.put("before", "x").await.expect("a put");
-        cluster.members[place].end_at_once();
+        cluster.members[index].kill_process();
         let start = Instant::now();
         let again = |client: Client| async move {
             retry(async || client.put("after", format!("{round}")).await).await;
@@ -246,7 +247,7 @@ async fn failover(cluster: &mut Cluster) {
             () = again(third) => {}
         }
         times.push(start.elapsed());
-        cluster.members[place].launch();
+        cluster.members[index].launch();
         cluster.wait_until_ready().await;
     }
     times.sort_unstable();

@@ -11,7 +11,7 @@ use foldhash::fast::RandomState;
 
 use crate::tls;
 
-const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
 /// The gRPC message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
@@ -39,17 +39,17 @@ pub(crate) trait Caller: Send {
     fn next(&mut self) -> (&'static str, Vec<u8>);
 
     /// Handles the response to the last call. Returns whether it completes an operation.
-    fn answered(&mut self, answer: &[u8]) -> bool;
+    fn on_response(&mut self, response: &[u8]) -> bool;
 
     /// Whether the last call was a message on a stream that the next calls reuse.
-    fn goes_on(&self) -> bool {
+    fn is_streaming(&self) -> bool {
         false
     }
 }
 
 /// Where a server listens.
 #[derive(Clone)]
-pub(crate) enum Address {
+pub(crate) enum ServerAddress {
     Plain(String),
     Encrypted(String),
 }
@@ -63,7 +63,11 @@ impl<S: Read + Write> Socket for S {}
 /// # Panics
 /// If a call fails.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-pub(crate) fn run<C: Caller>(address: &Address, callers: &mut [C], end: Instant) -> Vec<Duration> {
+pub(crate) fn run<C: Caller>(
+    address: &ServerAddress,
+    callers: &mut [C],
+    end: Instant,
+) -> Vec<Duration> {
     let mut connection = Connection::open(address);
     let mut latencies = Vec::new();
     let mut open: Calls<'_, C> = HashMap::default();
@@ -71,11 +75,11 @@ pub(crate) fn run<C: Caller>(address: &Address, callers: &mut [C], end: Instant)
     for caller in callers {
         let call = Call {
             caller,
-            begun: now,
-            answer: Vec::new(),
+            started: now,
+            response: Vec::new(),
             stream: None,
         };
-        connection.begin(&mut open, call);
+        connection.start_call(&mut open, call);
     }
     let mut ended = Vec::new();
     while !open.is_empty() {
@@ -83,19 +87,19 @@ pub(crate) fn run<C: Caller>(address: &Address, callers: &mut [C], end: Instant)
         let now = Instant::now();
         for mut call in ended.drain(..) {
             assert_eq!(
-                whole_message(&call.answer),
-                Some(call.answer.len()),
+                complete_message_len(&call.response),
+                Some(call.response.len()),
                 "a call failed"
             );
-            if call.caller.answered(&call.answer[PREFIX_BYTES..]) {
-                latencies.push(now - call.begun);
-                call.begun = now;
+            if call.caller.on_response(&call.response[PREFIX_BYTES..]) {
+                latencies.push(now - call.started);
+                call.started = now;
                 if now >= end {
                     continue;
                 }
             }
-            call.answer.clear();
-            connection.begin(&mut open, call);
+            call.response.clear();
+            connection.start_call(&mut open, call);
         }
     }
     latencies
@@ -104,31 +108,30 @@ pub(crate) fn run<C: Caller>(address: &Address, callers: &mut [C], end: Instant)
 /// Opens `streams` streams, spreads `messages` over them, and passes each response to `on_message` until it returns
 /// false.
 pub(crate) fn listen(
-    address: &Address,
+    address: &ServerAddress,
     (path, streams): (&'static str, usize),
     messages: impl IntoIterator<Item = Vec<u8>>,
-    mut hear: impl FnMut(Bytes) -> bool,
+    mut on_message: impl FnMut(Bytes) -> bool,
 ) {
     let mut connection = Connection::open(address);
-    let streams: Vec<u32> = (0..streams)
-        .map(|_| connection.begin_stream(path))
-        .collect();
+    let streams: Vec<u32> = (0..streams).map(|_| connection.open_stream(path)).collect();
     for (message, stream) in messages.into_iter().zip(streams.iter().cycle()) {
         connection.put_message(*stream, &message, false);
     }
-    let mut answers: HashMap<u32, BytesMut, RandomState> = HashMap::default();
-    let mut goes_on = true;
-    while goes_on {
+    let mut responses: HashMap<u32, BytesMut, RandomState> = HashMap::default();
+    let mut keep_reading = true;
+    while keep_reading {
         connection.receive(|frame| {
             let ends = matches!(frame.kind, RESET | GO_AWAY) || frame.flags & END_STREAM != 0;
             assert!(!ends, "the server ends a stream: {:?}", frame.payload);
             if frame.kind != DATA {
                 return;
             }
-            let answers = answers.entry(frame.stream).or_default();
-            answers.extend_from_slice(frame.payload);
-            while goes_on && let Some(length) = whole_message(answers) {
-                goes_on = hear(answers.split_to(length).freeze().slice(PREFIX_BYTES..));
+            let responses = responses.entry(frame.stream).or_default();
+            responses.extend_from_slice(frame.payload);
+            while keep_reading && let Some(length) = complete_message_len(responses) {
+                keep_reading =
+                    on_message(responses.split_to(length).freeze().slice(PREFIX_BYTES..));
             }
         });
     }
@@ -140,7 +143,7 @@ pub(crate) fn listen(
 /// # Panics
 /// If a call fails.
 pub(crate) fn run_all<C: Caller>(
-    addresses: &[Address],
+    addresses: &[ServerAddress],
     mut callers: &mut [C],
     end: Instant,
 ) -> Vec<Duration> {
@@ -159,7 +162,7 @@ pub(crate) fn run_all<C: Caller>(
 }
 
 /// The length of the first message including its prefix, if it is complete.
-fn whole_message(bytes: &[u8]) -> Option<usize> {
+fn complete_message_len(bytes: &[u8]) -> Option<usize> {
     let [_, length @ ..] = bytes.first_chunk::<PREFIX_BYTES>()?;
     let length = PREFIX_BYTES + u32::from_be_bytes(*length) as usize;
     (bytes.len() >= length).then_some(length)
@@ -170,8 +173,8 @@ type Calls<'c, C> = HashMap<u32, Call<'c, C>, RandomState>;
 
 struct Call<'c, C> {
     caller: &'c mut C,
-    begun: Instant,
-    answer: Vec<u8>,
+    started: Instant,
+    response: Vec<u8>,
     /// The stream to reuse for the next call.
     stream: Option<u32>,
 }
@@ -180,22 +183,22 @@ struct Connection {
     socket: Box<dyn Socket>,
     input: Vec<u8>,
     /// Bytes at the start of `input` that belong to an incomplete frame.
-    left: usize,
+    buffered: usize,
     output: Vec<u8>,
     next_stream: u32,
     received: u32,
 }
 
 impl Connection {
-    fn open(address: &Address) -> Connection {
-        let (Address::Plain(place) | Address::Encrypted(place)) = address;
-        let socket = TcpStream::connect(place).expect("a connection");
+    fn open(address: &ServerAddress) -> Connection {
+        let (ServerAddress::Plain(endpoint) | ServerAddress::Encrypted(endpoint)) = address;
+        let socket = TcpStream::connect(endpoint).expect("a connection");
         socket.set_nodelay(true).expect("an option");
         let socket: Box<dyn Socket> = match address {
-            Address::Plain(_) => Box::new(socket),
-            Address::Encrypted(_) => Box::new(tls::encrypt(socket)),
+            ServerAddress::Plain(_) => Box::new(socket),
+            ServerAddress::Encrypted(_) => Box::new(tls::encrypt(socket)),
         };
-        let mut output = GREETING.to_vec();
+        let mut output = PREFACE.to_vec();
         // INITIAL_WINDOW_SIZE
         let setting = [&[0, 4][..], &WINDOW_MAX.to_be_bytes()].concat();
         put_frame(&mut output, SETTINGS, 0, 0, &setting);
@@ -204,26 +207,26 @@ impl Connection {
         Connection {
             socket,
             input: vec![0; READ_BYTES],
-            left: 0,
+            buffered: 0,
             output,
             next_stream: 1,
             received: 0,
         }
     }
 
-    fn begin<'c, C: Caller>(&mut self, open: &mut Calls<'c, C>, mut call: Call<'c, C>) {
+    fn start_call<'c, C: Caller>(&mut self, open: &mut Calls<'c, C>, mut call: Call<'c, C>) {
         let (path, message) = call.caller.next();
         let stream = match call.stream {
             Some(stream) => stream,
-            None => self.begin_stream(path),
+            None => self.open_stream(path),
         };
-        let goes_on = call.caller.goes_on();
-        self.put_message(stream, &message, !goes_on);
-        call.stream = goes_on.then_some(stream);
+        let is_streaming = call.caller.is_streaming();
+        self.put_message(stream, &message, !is_streaming);
+        call.stream = is_streaming.then_some(stream);
         open.insert(stream, call);
     }
 
-    fn begin_stream(&mut self, path: &'static str) -> u32 {
+    fn open_stream(&mut self, path: &'static str) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
         // HPACK: POST, http, the path as a literal, and three fields that the first request adds to the dynamic table.
@@ -245,11 +248,11 @@ impl Connection {
     fn put_message(&mut self, stream: u32, message: &[u8], ends: bool) {
         let length = u32::try_from(message.len()).expect("a small message");
         let body = [&[0][..], &length.to_be_bytes(), message].concat();
-        let mut pieces = body.chunks(PAYLOAD_BYTES_MAX).peekable();
-        while let Some(piece) = pieces.next() {
-            let is_last = ends && pieces.peek().is_none();
+        let mut chunks = body.chunks(PAYLOAD_BYTES_MAX).peekable();
+        while let Some(chunk) = chunks.next() {
+            let is_last = ends && chunks.peek().is_none();
             let flags = if is_last { END_STREAM } else { 0 };
-            put_frame(&mut self.output, DATA, flags, stream, piece);
+            put_frame(&mut self.output, DATA, flags, stream, chunk);
         }
     }
 
@@ -261,9 +264,9 @@ impl Connection {
                 match frame.kind {
                     DATA => {
                         if let Some(call) = open.get_mut(&frame.stream) {
-                            call.answer.extend_from_slice(frame.payload);
-                            has_ended |=
-                                call.stream.is_some() && whole_message(&call.answer).is_some();
+                            call.response.extend_from_slice(frame.payload);
+                            has_ended |= call.stream.is_some()
+                                && complete_message_len(&call.response).is_some();
                         }
                     }
                     HEADERS => {}
@@ -279,17 +282,17 @@ impl Connection {
     }
 
     /// Flushes the output, reads once, and passes each stream frame to `on_frame`.
-    fn receive(&mut self, mut take: impl FnMut(&Frame<'_>)) {
+    fn receive(&mut self, mut on_frame: impl FnMut(&Frame<'_>)) {
         self.socket
             .write_all(&self.output)
             .expect("the server reads");
         self.output.clear();
         let read = self
             .socket
-            .read(&mut self.input[self.left..])
+            .read(&mut self.input[self.buffered..])
             .expect("an answer");
         assert!(read > 0, "the server has closed the connection");
-        let end = self.left + read;
+        let end = self.buffered + read;
         let mut taken = 0;
         while let Some(frame) = Frame::read(&self.input[taken..end]) {
             taken += HEAD_BYTES + frame.payload.len();
@@ -300,7 +303,7 @@ impl Connection {
                 PING if frame.flags & ACK == 0 => {
                     put_frame(&mut self.output, PING, ACK, 0, frame.payload);
                 }
-                DATA | HEADERS | RESET | GO_AWAY => take(&frame),
+                DATA | HEADERS | RESET | GO_AWAY => on_frame(&frame),
                 _ => {}
             }
             if frame.kind == DATA {
@@ -308,7 +311,7 @@ impl Connection {
             }
         }
         self.input.copy_within(taken..end, 0);
-        self.left = end - taken;
+        self.buffered = end - taken;
         if self.received >= WINDOW_STEP {
             let more = self.received.to_be_bytes();
             put_frame(&mut self.output, WINDOW_UPDATE, 0, 0, &more);

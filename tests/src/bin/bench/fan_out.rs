@@ -72,8 +72,8 @@ impl FanOut {
             let all_events = async {
                 let mut left = self.watchers;
                 while left > 0 {
-                    let answer = self.events.message().await.expect("no error");
-                    left -= answer.expect("the stream is open").events.len();
+                    let response = self.events.message().await.expect("no error");
+                    left -= response.expect("the stream is open").events.len();
                     latencies.push(start.elapsed());
                 }
             };

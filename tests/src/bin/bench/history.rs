@@ -4,13 +4,15 @@
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{CompactionRequest, PutRequest, RequestOp, TxnRequest};
 
-use crate::housekeeping::{ALONE, beside, fill, print_head, print_phase};
+use crate::housekeeping::{
+    BASELINE_DURATION, fill, print_header, print_phase, with_background_load,
+};
 
 /// Bytes of each value.
 const VALUE_BYTES: usize = 100;
@@ -21,14 +23,14 @@ const PUTS: u64 = 100;
 /// Transactions in flight.
 const FILLED_AT_ONCE: usize = 32;
 /// A compaction of millions of revisions may take minutes.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 /// An hour of a thousand updates per second, with a compaction every five minutes, has this many updates between two
 /// compactions.
 const UPDATES_BETWEEN: u64 = 300_000;
 
 /// On each server, compacts `revisions` records, then makes `updates` updates with compactions between them.
 pub(crate) async fn run(revisions: u64, updates: u64) {
-    print_head();
+    print_header();
     for product in [Product::Etcd(EtcdVersion::V3_5), Product::subject()] {
         let flags = [
             "--quota-backend-bytes",
@@ -37,31 +39,31 @@ pub(crate) async fn run(revisions: u64, updates: u64) {
             "warn",
         ];
         if revisions > 0 {
-            let member = Member::start_on(product, Folder::new(), &flags).await;
+            let member = Member::start_on(product, MemberDir::new(), &flags).await;
             compact(&member, revisions).await;
         }
         if updates > 0 {
-            let member = Member::start_on(product, Folder::new(), &flags).await;
+            let member = Member::start_on(product, MemberDir::new(), &flags).await;
             update(&member, updates).await;
         }
     }
 }
 
 async fn compact(member: &Member, revisions: u64) {
-    let client = Client::with_patience(&member.url(), PATIENCE);
+    let client = Client::with_timeout(&member.url(), TIMEOUT);
     fill_by_transactions(&client, revisions).await;
-    let alone = beside(member, tokio::time::sleep(ALONE)).await;
+    let alone = with_background_load(member, tokio::time::sleep(BASELINE_DURATION)).await;
     print_phase(member, "", "load alone", &alone).await;
     let newest = newest_revision(&client).await;
-    let compacted = beside(member, compact_at(&client, newest)).await;
+    let compacted = with_background_load(member, compact_at(&client, newest)).await;
     let phase = format!("compaction of {revisions}");
     print_phase(member, "", &phase, &compacted).await;
-    let after = beside(member, tokio::time::sleep(ALONE)).await;
+    let after = with_background_load(member, tokio::time::sleep(BASELINE_DURATION)).await;
     print_phase(member, "", "after it", &after).await;
 }
 
 async fn update(member: &Member, updates: u64) {
-    let client = Client::with_patience(&member.url(), PATIENCE);
+    let client = Client::with_timeout(&member.url(), TIMEOUT);
     let mut before = None;
     let mut done = 0;
     let mut largest = 0;
@@ -81,10 +83,10 @@ async fn update(member: &Member, updates: u64) {
             }
         }
     };
-    let noticed = beside(member, hour).await;
-    print_phase(member, "", &format!("{updates} updates"), &noticed).await;
+    let latencies = with_background_load(member, hour).await;
+    print_phase(member, "", &format!("{updates} updates"), &latencies).await;
     print_largest(largest);
-    let after = beside(member, tokio::time::sleep(ALONE)).await;
+    let after = with_background_load(member, tokio::time::sleep(BASELINE_DURATION)).await;
     print_phase(member, "", "after it", &after).await;
 }
 
@@ -130,8 +132,8 @@ async fn fill_by_transactions(client: &Client, records: u64) {
         let client = client.clone();
         running.spawn(async move {
             // Both servers reject requests while too many are waiting.
-            while let Err(refused) = client.kv.clone().txn(transaction.clone()).await {
-                assert!(refused.message().contains("too many"), "{refused}");
+            while let Err(status) = client.kv.clone().txn(transaction.clone()).await {
+                assert!(status.message().contains("too many"), "{status}");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{
@@ -24,10 +24,10 @@ const CALLERS: usize = 8;
 /// The pause of such a caller between two calls: the load measures latency and must not saturate the host.
 const CALLER_PAUSE: Duration = Duration::from_millis(5);
 /// How long the load runs alone, as a baseline.
-pub(crate) const ALONE: Duration = Duration::from_secs(10);
+pub(crate) const BASELINE_DURATION: Duration = Duration::from_secs(10);
 
 /// Latencies of the load during a phase.
-pub(crate) struct Noticed {
+pub(crate) struct PhaseLatencies {
     took: Duration,
     puts: Vec<Duration>,
     gets: Vec<Duration>,
@@ -37,8 +37,8 @@ pub(crate) struct Noticed {
 pub(crate) async fn run(mebibytes: u64) {
     let ours = Product::subject();
     let theirs = Product::Etcd(EtcdVersion::V3_5);
-    print_head();
-    for (product, extra, by_itself) in [
+    print_header();
+    for (product, extra, automatic) in [
         (theirs, None, false),
         (ours, Some("--space-return=false"), false),
         (ours, None, true),
@@ -50,19 +50,19 @@ pub(crate) async fn run(mebibytes: u64) {
             "warn",
         ];
         flags.extend(extra);
-        let member = Member::start_on(product, Folder::new(), &flags).await;
-        keep_house(&member, mebibytes, by_itself).await;
+        let member = Member::start_on(product, MemberDir::new(), &flags).await;
+        measure_phases(&member, mebibytes, automatic).await;
     }
 }
 
 /// Starts each server with `keys` small keys.
-pub(crate) async fn start_up(keys: u64) {
+pub(crate) async fn run_startup(keys: u64) {
     for product in [Product::Etcd(EtcdVersion::V3_5), Product::subject()] {
-        start(product, keys).await;
+        measure_startup(product, keys).await;
     }
 }
 
-async fn keep_house(member: &Member, mebibytes: u64, by_itself: bool) {
+async fn measure_phases(member: &Member, mebibytes: u64, automatic: bool) {
     let client = member.client();
     let keys = (mebibytes << 20) / VALUE_BYTES as u64 / ROUNDS;
     for round in 0..ROUNDS {
@@ -71,8 +71,8 @@ async fn keep_house(member: &Member, mebibytes: u64, by_itself: bool) {
         })
         .await;
     }
-    let label = if by_itself { "by itself" } else { "" };
-    let alone = beside(member, tokio::time::sleep(ALONE)).await;
+    let label = if automatic { "by itself" } else { "" };
+    let alone = with_background_load(member, tokio::time::sleep(BASELINE_DURATION)).await;
     print_phase(member, label, "load alone", &alone).await;
 
     let newest = client.put("newest", "").await.expect("a put");
@@ -83,20 +83,20 @@ async fn keep_house(member: &Member, mebibytes: u64, by_itself: bool) {
             physical: true,
         };
         client.kv.clone().compact(request).await.expect("compacted");
-        while by_itself && !is_small(&client).await {
+        while automatic && !is_small(&client).await {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let compacted = beside(member, compaction).await;
-    let what = if by_itself {
+    let compacted = with_background_load(member, compaction).await;
+    let what = if automatic {
         "compaction, space return"
     } else {
         "compaction"
     };
     print_phase(member, label, what, &compacted).await;
-    if by_itself {
+    if automatic {
         // The worst latency is comparable only between runs with the same number of calls.
-        let alone = beside(member, tokio::time::sleep(compacted.took)).await;
+        let alone = with_background_load(member, tokio::time::sleep(compacted.took)).await;
         print_phase(member, label, "load alone, as long", &alone).await;
         return;
     }
@@ -110,8 +110,8 @@ async fn keep_house(member: &Member, mebibytes: u64, by_itself: bool) {
             .into_inner();
         while stream.message().await.expect("a piece").is_some() {}
     };
-    let noticed = beside(member, snapshot).await;
-    print_phase(member, label, "snapshot", &noticed).await;
+    let result = with_background_load(member, snapshot).await;
+    print_phase(member, label, "snapshot", &result).await;
     let defragmentation = async {
         client
             .maintenance
@@ -120,8 +120,8 @@ async fn keep_house(member: &Member, mebibytes: u64, by_itself: bool) {
             .await
             .expect("defragmented");
     };
-    let noticed = beside(member, defragmentation).await;
-    print_phase(member, label, "defragmentation", &noticed).await;
+    let result = with_background_load(member, defragmentation).await;
+    print_phase(member, label, "defragmentation", &result).await;
 }
 
 async fn is_small(client: &Client) -> bool {
@@ -132,25 +132,25 @@ async fn is_small(client: &Client) -> bool {
 /// Measures the time from a start to the first linearizable read, and the memory that the server uses then.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-async fn start(product: Product, keys: u64) {
+async fn measure_startup(product: Product, keys: u64) {
     let flags = [
         "--quota-backend-bytes",
         "17179869184",
         "--log-level",
         "warn",
     ];
-    let member = Member::start_on(product, Folder::new(), &flags).await;
+    let member = Member::start_on(product, MemberDir::new(), &flags).await;
     fill(&member.client(), keys, |number| {
         (format!("key/{number:09}"), vec![b'v'; 100])
     })
     .await;
-    let filled = member.resident();
+    let filled = member.resident_bytes();
     let size = member.client().status().await.db_size;
-    let folder = member.stop();
+    let dir = member.stop();
     let start = Instant::now();
-    let member = Member::start_on(product, folder, &flags).await;
+    let member = Member::start_on(product, dir, &flags).await;
     assert!(
-        member.client().answers().await,
+        member.client().is_serving().await,
         "a linearizable read succeeds"
     );
     let took = start.elapsed();
@@ -158,7 +158,7 @@ async fn start(product: Product, keys: u64) {
         "{:<14} start with {keys} keys: {:.2} s to the first read; resident {} MiB (before the restart {} MiB); file {} MiB",
         format!("{product:?}"),
         took.as_secs_f64(),
-        member.resident() >> 20,
+        member.resident_bytes() >> 20,
         filled >> 20,
         size >> 20,
     );
@@ -190,7 +190,10 @@ pub(crate) async fn fill(client: &Client, keys: u64, pair: impl Fn(u64) -> (Stri
 
 /// Runs the load until `phase` ends.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-pub(crate) async fn beside(member: &Member, phase: impl Future<Output = ()>) -> Noticed {
+pub(crate) async fn with_background_load(
+    member: &Member,
+    phase: impl Future<Output = ()>,
+) -> PhaseLatencies {
     let stop = Arc::new(AtomicBool::new(false));
     let callers: Vec<_> = (0..2 * CALLERS)
         .map(|caller| tokio::spawn(call(member.client(), caller, stop.clone())))
@@ -199,7 +202,7 @@ pub(crate) async fn beside(member: &Member, phase: impl Future<Output = ()>) -> 
     phase.await;
     let took = start.elapsed();
     stop.store(true, Ordering::Relaxed);
-    let mut noticed = Noticed {
+    let mut result = PhaseLatencies {
         took,
         puts: Vec::new(),
         gets: Vec::new(),
@@ -207,15 +210,15 @@ pub(crate) async fn beside(member: &Member, phase: impl Future<Output = ()>) -> 
     for (caller, running) in callers.into_iter().enumerate() {
         let latencies = running.await.expect("a caller does not panic");
         let list = if caller.is_multiple_of(2) {
-            &mut noticed.puts
+            &mut result.puts
         } else {
-            &mut noticed.gets
+            &mut result.gets
         };
         list.extend(latencies);
     }
-    noticed.puts.sort_unstable();
-    noticed.gets.sort_unstable();
-    noticed
+    result.puts.sort_unstable();
+    result.gets.sort_unstable();
+    result
 }
 
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
@@ -243,7 +246,7 @@ async fn call(client: Client, caller: usize, stop: Arc<AtomicBool>) -> Vec<Durat
 }
 
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-pub(crate) fn print_head() {
+pub(crate) fn print_header() {
     println!(
         "{:<14} {:<10} {:<26} {:>7} | put {:>7} {:>8} {:>8} | get {:>7} {:>8} {:>8} | {:>8} {:>8}",
         "server",
@@ -262,17 +265,22 @@ pub(crate) fn print_head() {
 }
 
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-pub(crate) async fn print_phase(member: &Member, label: &str, phase: &str, noticed: &Noticed) {
+pub(crate) async fn print_phase(
+    member: &Member,
+    label: &str,
+    phase: &str,
+    result: &PhaseLatencies,
+) {
     let at = |list: &[Duration], part: f64| {
         let index = ((list.len().saturating_sub(1)) as f64 * part) as usize;
         list.get(index)
             .map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
     };
-    let (puts, gets) = (&noticed.puts, &noticed.gets);
+    let (puts, gets) = (&result.puts, &result.gets);
     println!(
         "{:<14} {label:<10} {phase:<26} {:>7.2} |     {:>7.2} {:>8.2} {:>8.2} |     {:>7.2} {:>8.2} {:>8.2} | {:>8} {:>8}",
         format!("{:?}", member.product()),
-        noticed.took.as_secs_f64(),
+        result.took.as_secs_f64(),
         at(puts, 0.5),
         at(puts, 0.99),
         at(puts, 1.0),
@@ -280,6 +288,6 @@ pub(crate) async fn print_phase(member: &Member, label: &str, phase: &str, notic
         at(gets, 0.99),
         at(gets, 1.0),
         member.client().status().await.db_size >> 20,
-        member.resident() >> 20,
+        member.resident_bytes() >> 20,
     );
 }

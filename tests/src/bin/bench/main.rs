@@ -19,15 +19,15 @@ mod tls;
 mod written;
 
 use clap::Parser as _;
-use holdfast_tests::folder::Folder;
+use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
 use holdfast_tests::tools::EtcdVersion;
 
 use crate::calls::Call;
-use crate::connection::Address;
+use crate::connection::ServerAddress;
 use crate::fan_out::FanOut;
-use crate::measured::Measured;
-use crate::prefixes::Watched;
+use crate::measured::Measurement;
+use crate::prefixes::WatchLayout;
 
 /// Calls share at most this many connections, as in real clients.
 const CONNECTIONS_MAX: usize = 4;
@@ -41,7 +41,7 @@ enum Load {
     /// Puts of a key with this many watchers.
     Watch(&'static str, usize),
     /// Puts, with this many in flight, under prefixes that are watched.
-    Prefixes(&'static str, usize, Watched),
+    Prefixes(&'static str, usize, WatchLayout),
 }
 
 const LOADS: [Load; 20] = [
@@ -90,7 +90,7 @@ const LOADS: [Load; 20] = [
     Load::Prefixes(
         "events to 200 streams, 4 writers",
         4,
-        Watched {
+        WatchLayout {
             prefixes: 1,
             streams: 50,
             value_bytes: 1024,
@@ -99,7 +99,7 @@ const LOADS: [Load; 20] = [
     Load::Prefixes(
         "puts to 200 watched prefixes, 64",
         64,
-        Watched {
+        WatchLayout {
             prefixes: 200,
             streams: 1,
             value_bytes: 256,
@@ -146,15 +146,15 @@ struct Options {
 async fn main() {
     let options = Options::parse();
     if options.rehearse {
-        rehearse(options.seconds).await;
-        cluster::rehearse(options.seconds).await;
+        run_pgo_training(options.seconds).await;
+        cluster::run_pgo_training(options.seconds).await;
         return;
     }
     if options.housekeeping > 0 {
         housekeeping::run(options.housekeeping).await;
     }
     if options.keys > 0 {
-        housekeeping::start_up(options.keys).await;
+        housekeeping::run_startup(options.keys).await;
     }
     if options.revisions > 0 || options.updates > 0 {
         history::run(options.revisions, options.updates).await;
@@ -163,12 +163,12 @@ async fn main() {
     for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
         members.push(start(product).await);
     }
-    measured::print_head("etcd 3.7");
+    measured::print_header("etcd 3.7");
     for load in LOADS
         .iter()
         .filter(|load| load.name().contains(&options.only))
     {
-        let mut measured = [Measured::default(), Measured::default()];
+        let mut measured = [Measurement::default(), Measurement::default()];
         for round in 0..options.rounds {
             for turn in 0..members.len() {
                 // The order of the servers alternates between rounds.
@@ -182,28 +182,28 @@ async fn main() {
     cluster::run(&options).await;
     noisy_neighbour::run(&options).await;
     if options.cluster > 0 {
-        cluster::changes(options.cluster).await;
+        cluster::run_failover_and_join(options.cluster).await;
     }
 }
 
 /// A member, and its address for TLS.
 async fn start(product: Product) -> (Member, String) {
     let flags = ["--quota-backend-bytes", "8589934592", "--log-level", "warn"];
-    let mut member = Member::spawn(product, Folder::new(), &flags);
+    let mut member = Member::spawn(product, MemberDir::new(), &flags);
     let encrypted = format!("127.0.0.1:{}", free_port());
     let both = format!("{},https://{encrypted}", member.url());
-    let flags = member.flags_and(&["--auto-tls", "--listen-client-urls", &both]);
-    member.begin_anew(Folder::new(), flags);
+    let flags = member.flags_with(&["--auto-tls", "--listen-client-urls", &both]);
+    member.restart_with(MemberDir::new(), flags);
     member.wait_until_ready().await;
     Call::prepare(&member.client()).await;
     (member, encrypted)
 }
 
 /// Runs each load once, without measuring it.
-async fn rehearse(seconds: u64) {
+async fn run_pgo_training(seconds: u64) {
     let subject = start(Product::subject()).await;
     for load in &LOADS {
-        run(load, &subject, seconds, &mut Measured::default()).await;
+        run(load, &subject, seconds, &mut Measurement::default()).await;
     }
     // An instrumented server writes its PGO profile only on a clean exit.
     subject.0.stop();
@@ -224,14 +224,14 @@ async fn run(
     load: &Load,
     (member, encrypted): &(Member, String),
     seconds: u64,
-    measured: &mut Measured,
+    measured: &mut Measurement,
 ) {
     let members = std::slice::from_ref(member);
     match *load {
         Load::Calls(_, in_flight, call) | Load::Encrypted(_, in_flight, call) => {
             let mut addresses = connections(member, in_flight);
             if matches!(load, Load::Encrypted(..)) {
-                addresses.fill(Address::Encrypted(encrypted.clone()));
+                addresses.fill(ServerAddress::Encrypted(encrypted.clone()));
             }
             let mut written = Vec::new();
             let calls = async |end| call.repeat(&addresses, in_flight, end, &mut written);
@@ -252,6 +252,6 @@ async fn run(
 }
 
 /// One address for each connection over which `in_flight` calls to a member are spread.
-fn connections(member: &Member, in_flight: usize) -> Vec<Address> {
-    vec![Address::Plain(member.endpoint()); in_flight.min(CONNECTIONS_MAX)]
+fn connections(member: &Member, in_flight: usize) -> Vec<ServerAddress> {
+    vec![ServerAddress::Plain(member.endpoint()); in_flight.min(CONNECTIONS_MAX)]
 }

@@ -7,7 +7,7 @@ use nix::time::ClockId;
 
 /// The result of one load on one server, over all rounds.
 #[derive(Default)]
-pub(crate) struct Measured {
+pub(crate) struct Measurement {
     /// The latency of each operation.
     latencies: Vec<Duration>,
     /// The total duration of the load.
@@ -20,7 +20,7 @@ pub(crate) struct Measured {
     resident: u64,
 }
 
-impl Measured {
+impl Measurement {
     /// Adds a round on these members. `load` runs until the time that it is given, and returns its latencies.
     #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
     pub(crate) async fn add(
@@ -37,7 +37,7 @@ impl Measured {
         self.server_time += servers() - servers_before;
         self.client_time += client() - client_before;
         self.latencies.extend(latencies);
-        self.resident = members.iter().map(Member::resident).sum();
+        self.resident = members.iter().map(Member::resident_bytes).sum();
     }
 
     fn rate(&self) -> f64 {
@@ -70,7 +70,7 @@ pub(crate) fn percentile(latencies: &[Duration], percent: usize) -> f64 {
 
 /// Prints the head of a table in Markdown, after the command and the hardware.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-pub(crate) fn print_head(etcd: &str) {
+pub(crate) fn print_header(etcd: &str) {
     let command: Vec<String> = std::env::args().skip(1).collect();
     println!(
         "`{}` on {}:\n",
@@ -103,7 +103,7 @@ fn hardware() -> String {
 
 /// Prints a row with ours first; the ratio says how many times less processor time ours needs.
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-pub(crate) fn print_load(name: &str, measured: &mut [Measured; 2]) {
+pub(crate) fn print_load(name: &str, measured: &mut [Measurement; 2]) {
     for server in measured.iter_mut() {
         server.latencies.sort_unstable();
     }

@@ -21,8 +21,8 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 use crate::Options;
-use crate::cluster::DEFAULT_TIMES;
-use crate::connection::{self, Address, Caller};
+use crate::cluster::DEFAULT_TIMING_FLAGS;
+use crate::connection::{self, Caller, ServerAddress};
 use crate::measured::percentile;
 
 const NAME: &str = "noisy neighbour";
@@ -43,7 +43,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// The quiet client's measurements, over all rounds.
 #[derive(Default)]
-struct Observed {
+struct QuietClientStats {
     gets: Vec<Duration>,
     renewals: Vec<Duration>,
     elections: u64,
@@ -56,24 +56,25 @@ pub(crate) async fn run(options: &Options) {
         return;
     }
     let products = [Product::subject(), Product::Etcd(EtcdVersion::V3_7)];
-    let mut observed = [Observed::default(), Observed::default()];
+    let mut observed = [QuietClientStats::default(), QuietClientStats::default()];
     for round in 0..options.rounds {
         for turn in 0..products.len() {
             let which = (turn + round) % products.len();
-            one_turn(products[which], options, &mut observed[which]).await;
+            measure_once(products[which], options, &mut observed[which]).await;
         }
     }
     print(options.noisy_keys, &mut observed);
 }
 
-async fn one_turn(product: Product, options: &Options, observed: &mut Observed) {
+async fn measure_once(product: Product, options: &Options, observed: &mut QuietClientStats) {
     let operations = format!("--max-txn-ops={PUTS}");
     let flags = [
         &operations,
         "--quota-backend-bytes=8589934592",
         "--log-level=warn",
     ];
-    let cluster = Cluster::start(&[product; 3], &[&flags[..], &DEFAULT_TIMES].concat()).await;
+    let cluster =
+        Cluster::start(&[product; 3], &[&flags[..], &DEFAULT_TIMING_FLAGS].concat()).await;
     load(&cluster.leader().await.client(), options.noisy_keys).await;
     wait_for_all(&cluster, options.noisy_keys - 1, true).await;
 
@@ -113,7 +114,7 @@ async fn one_turn(product: Product, options: &Options, observed: &mut Observed) 
     };
     tokio::select! {
         () = requests => {}
-        () = disturb(&cluster, options) => {}
+        () = run_noisy_client(&cluster, options) => {}
     }
     observed.gets.extend(gets.join_all().await);
     let (latencies, expired): (Vec<_>, Vec<_>) = renewals.join_all().await.into_iter().unzip();
@@ -180,9 +181,9 @@ async fn renew(client: &Client, id: i64) -> Result<bool, Status> {
 
 /// Lists all keys on the leader for the given time, and then deletes them.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-async fn disturb(cluster: &Cluster, options: &Options) {
+async fn run_noisy_client(cluster: &Cluster, options: &Options) {
     let leader = cluster.leader().await;
-    let address = Address::Plain(leader.endpoint());
+    let address = ServerAddress::Plain(leader.endpoint());
     let end = Instant::now() + Duration::from_secs(options.seconds);
     let bytes_min = options.noisy_keys as usize * VALUE_BYTES;
     let mut lists = LISTS.map(|is_sorted| List {
@@ -223,14 +224,14 @@ impl Caller for List {
         ("/etcdserverpb.KV/Range", request.encode_to_vec())
     }
 
-    fn answered(&mut self, answer: &[u8]) -> bool {
-        assert!(answer.len() > self.bytes_min, "all keys exist");
+    fn on_response(&mut self, response: &[u8]) -> bool {
+        assert!(response.len() > self.bytes_min, "all keys exist");
         true
     }
 }
 
 #[expect(clippy::print_stdout, reason = "a program that reports figures")]
-fn print(keys: u64, observed: &mut [Observed; 2]) {
+fn print(keys: u64, observed: &mut [QuietClientStats; 2]) {
     for server in observed.iter_mut() {
         server.gets.sort_unstable();
         server.renewals.sort_unstable();

@@ -7,7 +7,7 @@ use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 
-use crate::connection::{self, Address, Caller};
+use crate::connection::{self, Caller, ServerAddress};
 
 const WATCHES: usize = 200;
 
@@ -16,7 +16,7 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// How the watches are spread, and the size of the values that they receive.
 #[derive(Clone, Copy)]
-pub(crate) struct Watched {
+pub(crate) struct WatchLayout {
     /// The watches are divided evenly among this many prefixes.
     pub(crate) prefixes: usize,
     /// Streams on each connection.
@@ -31,73 +31,73 @@ pub(crate) struct Watched {
 /// If a watch misses an event.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 pub(crate) fn run(
-    addresses: &[Address],
+    addresses: &[ServerAddress],
     in_flight: usize,
-    watched: Watched,
+    layout: WatchLayout,
     end: Instant,
 ) -> Vec<Duration> {
-    let zero = Instant::now();
+    let epoch = Instant::now();
     let created = Barrier::new(addresses.len() + 1);
-    let writers = |count, zero| -> Vec<Writer> {
+    let writers = |count, epoch| -> Vec<Writer> {
         (0..count)
             .map(|next| Writer {
-                watched,
+                layout,
                 next,
-                zero,
+                epoch,
             })
             .collect()
     };
     std::thread::scope(|scope| {
         let listeners = addresses.iter().enumerate().map(|(number, address)| {
             let watches = (number..WATCHES).step_by(addresses.len());
-            let watches = watches.map(move |watch| watch % watched.prefixes);
+            let watches = watches.map(move |watch| watch % layout.prefixes);
             let created = &created;
-            scope.spawn(move || listen(address, watched.streams, watches, zero, created))
+            scope.spawn(move || listen(address, layout.streams, watches, epoch, created))
         });
         let listeners: Vec<_> = listeners.collect();
         created.wait();
-        let puts = connection::run_all(addresses, &mut writers(in_flight, Some(zero)), end).len();
-        connection::run(&addresses[0], &mut writers(watched.prefixes, None), zero);
-        let heard = listeners.into_iter().map(|listener| listener.join());
-        let heard: Vec<_> = heard
-            .flat_map(|heard| heard.expect("no watch fails"))
+        let puts = connection::run_all(addresses, &mut writers(in_flight, Some(epoch)), end).len();
+        connection::run(&addresses[0], &mut writers(layout.prefixes, None), epoch);
+        let latencies = listeners.into_iter().map(|listener| listener.join());
+        let latencies: Vec<_> = latencies
+            .flat_map(|latencies| latencies.expect("no watch fails"))
             .collect();
-        let events = puts * WATCHES / watched.prefixes;
-        assert_eq!(heard.len(), events, "each put reaches its watches");
-        heard
+        let events = puts * WATCHES / layout.prefixes;
+        assert_eq!(latencies.len(), events, "each put reaches its watches");
+        latencies
     })
 }
 
 /// Creates the watches and receives events until each has seen its end marker. Returns the event latencies.
 fn listen(
-    address: &Address,
+    address: &ServerAddress,
     streams: usize,
     watches: impl ExactSizeIterator<Item = usize>,
-    zero: Instant,
+    epoch: Instant,
     created: &Barrier,
 ) -> Vec<Duration> {
     let (mut uncreated, mut open) = (watches.len(), watches.len());
-    let mut heard = Vec::new();
-    connection::listen(address, (WATCH, streams), watches.map(create), |answer| {
-        let answer = WatchResponse::decode(answer).expect("an answer");
-        if answer.created {
+    let mut latencies = Vec::new();
+    connection::listen(address, (WATCH, streams), watches.map(create), |response| {
+        let response = WatchResponse::decode(response).expect("an answer");
+        if response.created {
             uncreated -= 1;
             if uncreated == 0 {
                 created.wait();
             }
         }
-        let now = zero.elapsed();
-        for event in answer.events {
+        let now = epoch.elapsed();
+        for event in response.events {
             let value = event.kv.expect("a pair").value;
-            let begun = u64::from_be_bytes(*value.first_chunk().expect("a time"));
-            match begun {
+            let sent_at = u64::from_be_bytes(*value.first_chunk().expect("a time"));
+            match sent_at {
                 0 => open -= 1,
-                begun => heard.push(now - Duration::from_nanos(begun)),
+                sent_at => latencies.push(now - Duration::from_nanos(sent_at)),
             }
         }
         open > 0
     });
-    heard
+    latencies
 }
 
 fn create(prefix: usize) -> Vec<u8> {
@@ -114,20 +114,22 @@ fn create(prefix: usize) -> Vec<u8> {
 
 /// Puts under one prefix after the other.
 struct Writer {
-    watched: Watched,
+    layout: WatchLayout,
     next: usize,
     /// Each value starts with the time elapsed since this instant. With `None` the time is 0, the end marker for the
     /// watches.
-    zero: Option<Instant>,
+    epoch: Option<Instant>,
 }
 
 impl Caller for Writer {
     fn next(&mut self) -> (&'static str, Vec<u8>) {
-        let now = self.zero.map_or(0, |zero| zero.elapsed().as_nanos().max(1));
+        let now = self
+            .epoch
+            .map_or(0, |epoch| epoch.elapsed().as_nanos().max(1));
         let now = u64::try_from(now).expect("not centuries");
         let mut value = now.to_be_bytes().to_vec();
-        value.resize(self.watched.value_bytes, b'v');
-        let prefix = self.next % self.watched.prefixes;
+        value.resize(self.layout.value_bytes, b'v');
+        let prefix = self.next % self.layout.prefixes;
         let request = PutRequest {
             key: format!("prefix/{prefix:03}/{:05}", self.next % 10_000).into(),
             value: value.into(),
@@ -138,7 +140,7 @@ impl Caller for Writer {
         (PUT, request.encode_to_vec())
     }
 
-    fn answered(&mut self, _answer: &[u8]) -> bool {
+    fn on_response(&mut self, _response: &[u8]) -> bool {
         true
     }
 }

@@ -12,9 +12,9 @@ use rustls::{
 
 /// Accepts any certificate: the servers make their own.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -58,7 +58,7 @@ pub(crate) fn encrypt(socket: TcpStream) -> StreamOwned<ClientConnection, TcpStr
         .with_safe_default_protocol_versions()
         .expect("the provider has them")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
         .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let name = ServerName::try_from("127.0.0.1").expect("an address");

@@ -31,7 +31,7 @@ impl Write {
 /// The key with this number below a prefix.
 pub(crate) fn key((prefix, number): (&str, u64)) -> Bytes {
     let digits: [u8; 10] =
-        std::array::from_fn(|place| b'0' + (number / 10u64.pow(9 - place as u32) % 10) as u8);
+        std::array::from_fn(|digit| b'0' + (number / 10u64.pow(9 - digit as u32) % 10) as u8);
     [prefix.as_bytes(), &digits].concat().into()
 }
 
@@ -40,24 +40,24 @@ pub(crate) fn key((prefix, number): (&str, u64)) -> Bytes {
 /// # Panics
 /// If one is lost.
 pub(crate) async fn check(client: &Client, written: Vec<(i64, Write)>) {
-    let mut unseen = Unseen::of(written);
-    while let Some(request) = unseen.next_page() {
-        unseen.find_in(&client.range(request).await.expect("a range").kvs);
+    let mut unverified = UnverifiedWrites::new(written);
+    while let Some(request) = unverified.next_page() {
+        unverified.verify_page(&client.range(request).await.expect("a range").kvs);
     }
 }
 
 /// The last write of each key that was not read back yet.
-struct Unseen(BTreeMap<Bytes, (i64, Write)>);
+struct UnverifiedWrites(BTreeMap<Bytes, (i64, Write)>);
 
-impl Unseen {
-    fn of(mut written: Vec<(i64, Write)>) -> Unseen {
+impl UnverifiedWrites {
+    fn new(mut written: Vec<(i64, Write)>) -> UnverifiedWrites {
         written.sort_unstable_by_key(|(revision, _)| *revision);
         for pair in written.windows(2) {
             assert_ne!(pair[0].0, pair[1].0, "two writes have one revision");
         }
         let mut last = BTreeMap::new();
         last.extend(written.into_iter().map(|one| (key(one.1.key), one)));
-        Unseen(last)
+        UnverifiedWrites(last)
     }
 
     fn next_page(&self) -> Option<RangeRequest> {
@@ -71,7 +71,7 @@ impl Unseen {
 
     /// Checks the response to [`UnverifiedWrites::next_page`]. A key missing from the middle of a page is detected
     /// later, as the first key of a page.
-    fn find_in(&mut self, page: &[KeyValue]) {
+    fn verify_page(&mut self, page: &[KeyValue]) {
         let first = page.first().map(|pair| &pair.key);
         assert_eq!(first, self.0.keys().next(), "an acknowledged key is lost");
         for pair in page {
@@ -110,18 +110,18 @@ mod tests {
                 ..Default::default()
             });
         let checked = std::panic::catch_unwind(|| {
-            let mut unseen = Unseen::of(written.iter().map(write).collect());
-            while let Some(request) = unseen.next_page() {
+            let mut unverified = UnverifiedWrites::new(written.iter().map(write).collect());
+            while let Some(request) = unverified.next_page() {
                 let range = request.key..request.range_end;
                 let page = pairs.clone().filter(|pair| range.contains(&pair.key));
-                unseen.find_in(&page.take(2).collect::<Vec<_>>());
+                unverified.verify_page(&page.take(2).collect::<Vec<_>>());
             }
         });
         checked.is_ok()
     }
 
     #[test]
-    fn only_a_store_with_the_last_write_of_each_key_passes() {
+    fn check_requires_the_last_write_of_each_key() {
         let [last, earlier, second, third] = WRITTEN;
         assert!(passes(&WRITTEN, &[last, second, (1, 3, 10), third]));
         assert!(!passes(&WRITTEN, &[earlier, second, third]));

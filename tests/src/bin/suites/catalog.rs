@@ -36,7 +36,7 @@ pub(crate) struct Test {
     /// The name, with a slash before the name of each subtest.
     pub(crate) name: String,
     /// Subtests that have a [`Test`] of their own.
-    pub(crate) without: Vec<String>,
+    pub(crate) excluded_subtests: Vec<String>,
 }
 
 impl Test {
@@ -46,7 +46,7 @@ impl Test {
         Some(Test {
             package: package.to_owned(),
             name: name.to_owned(),
-            without: Vec::new(),
+            excluded_subtests: Vec::new(),
         })
     }
 
@@ -57,7 +57,7 @@ impl Test {
             && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    fn is_of(&self, suites: &[Suite]) -> bool {
+    fn belongs_to(&self, suites: &[Suite]) -> bool {
         let mut packages = suites.iter().flat_map(|suite| suite.packages());
         packages.any(|package| *package == self.package)
     }
@@ -95,7 +95,7 @@ pub(crate) struct Selection {
     file: String,
     packages: BTreeSet<String>,
     tests: BTreeSet<Test>,
-    left_out: BTreeSet<Test>,
+    excluded: BTreeSet<Test>,
 }
 
 impl Selection {
@@ -114,7 +114,7 @@ impl Selection {
         let lines = lines.map(|line| line.unwrap_or("").trim());
         for line in lines.filter(|line| !line.is_empty()) {
             let (set, text) = match line.strip_prefix("- ") {
-                Some(rest) => (&mut selection.left_out, rest),
+                Some(rest) => (&mut selection.excluded, rest),
                 None => (&mut selection.tests, line),
             };
             match Test::parse(text) {
@@ -127,20 +127,21 @@ impl Selection {
 
     pub(crate) fn has(&self, test: &Test) -> bool {
         let is_in = |set: &BTreeSet<Test>| set.iter().any(|named| test.is_within(named));
-        (self.packages.contains(&test.package) || is_in(&self.tests)) && !is_in(&self.left_out)
+        (self.packages.contains(&test.package) || is_in(&self.tests)) && !is_in(&self.excluded)
     }
 
     /// Lists what the file names but the suites do not have.
     pub(crate) fn unknown(&self, tests: &[Test], suites: &[Suite]) -> Vec<String> {
         let all = Suite::value_variants().iter();
         let packages: Vec<&str> = all.flat_map(|suite| suite.packages()).copied().collect();
-        let strange = self.packages.iter();
-        let strange = strange.filter(|package| !packages.contains(&package.as_str()));
-        let strange =
-            strange.map(|line| format!("{} names {line:?}, which is not a package", self.file));
-        let named = self.tests.union(&self.left_out);
+        let unknown_packages = self.packages.iter();
+        let unknown_packages =
+            unknown_packages.filter(|package| !packages.contains(&package.as_str()));
+        let unknown_packages = unknown_packages
+            .map(|line| format!("{} names {line:?}, which is not a package", self.file));
+        let named = self.tests.union(&self.excluded);
         let missing = missing(&self.file, named, tests, suites);
-        strange.chain(missing).collect()
+        unknown_packages.chain(missing).collect()
     }
 }
 
@@ -152,14 +153,14 @@ pub(crate) fn missing<'a>(
     suites: &[Suite],
 ) -> Vec<String> {
     named
-        .filter(|test| test.is_of(suites))
+        .filter(|test| test.belongs_to(suites))
         .filter(|test| !tests.iter().any(|known| test.is_within(known)))
         .map(|test| format!("{test} is missing from its suite, but {file} names it"))
         .collect()
 }
 
 /// Whether a line of a test's log may show why the test failed. The servers' own log lines seldom do.
-pub(crate) fn tells(line: &str) -> bool {
+pub(crate) fn is_diagnostic(line: &str) -> bool {
     let line = line.trim_start();
     !line.is_empty() && !line.starts_with('{') && !line.contains(": {\"level\":")
 }
@@ -169,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_selection_names_packages_tests_and_what_is_left_out() {
+    fn selection_includes_and_excludes_tests() {
         let text = "common # all\n- common TestSlow\ne2e TestA\nkitchen\n";
         let selection = Selection::parse("list".into(), text);
         let test = |text| Test::parse(text).expect("a test");

@@ -6,24 +6,24 @@ use std::path::Path;
 use crate::catalog::{Suite, Test, missing};
 
 /// The content of `tests/suites/expected-failures`: `PACKAGE TEST: REASON` on each line; `#` starts a comment.
-pub(crate) struct Expected {
+pub(crate) struct ExpectedFailures {
     file: String,
-    tests: Vec<Listed>,
+    tests: Vec<ExpectedFailure>,
 }
 
 /// A test that is expected to fail.
-pub(crate) struct Listed {
+pub(crate) struct ExpectedFailure {
     test: Test,
     pub(crate) reason: String,
     /// Whether timing decides if it fails: `?` after its name.
     pub(crate) may_pass: bool,
 }
 
-impl Listed {
-    fn parse(line: &str) -> Option<Listed> {
+impl ExpectedFailure {
+    fn parse(line: &str) -> Option<ExpectedFailure> {
         let (test, reason) = line.split_once(": ")?;
         let certain = test.strip_suffix('?');
-        Some(Listed {
+        Some(ExpectedFailure {
             test: Test::parse(certain.unwrap_or(test))?,
             reason: reason.to_owned(),
             may_pass: certain.is_some(),
@@ -31,26 +31,26 @@ impl Listed {
     }
 }
 
-impl Expected {
-    pub(crate) fn read(file: &Path) -> Result<Expected, String> {
+impl ExpectedFailures {
+    pub(crate) fn read(file: &Path) -> Result<ExpectedFailures, String> {
         let name = file.display().to_string();
         let text = fs::read_to_string(file).map_err(|error| format!("{name}: {error}"))?;
-        Expected::parse(name, &text)
+        ExpectedFailures::parse(name, &text)
     }
 
-    fn parse(file: String, text: &str) -> Result<Expected, String> {
+    fn parse(file: String, text: &str) -> Result<ExpectedFailures, String> {
         let lines = text.lines().map(str::trim);
         let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
         let tests = lines.map(|line| {
-            Listed::parse(line)
+            ExpectedFailure::parse(line)
                 .ok_or_else(|| format!("{file}: {line:?} is not of the form PACKAGE TEST: REASON"))
         });
         let tests = tests.collect::<Result<_, _>>()?;
-        Ok(Expected { file, tests })
+        Ok(ExpectedFailures { file, tests })
     }
 
     /// The entry for this test, if it is expected to fail.
-    pub(crate) fn of(&self, test: &Test) -> Option<&Listed> {
+    pub(crate) fn find(&self, test: &Test) -> Option<&ExpectedFailure> {
         let mut tests = self.tests.iter();
         tests.find(|listed| listed.test.package == test.package && listed.test.name == test.name)
     }
@@ -72,7 +72,7 @@ impl Expected {
             let named = self.tests.iter().map(|listed| &listed.test);
             let parts = named.filter(|part| part.is_within(&test) && part.name != test.name);
             let parts: Vec<Test> = parts.cloned().collect();
-            test.without = parts.iter().map(|part| part.name.clone()).collect();
+            test.excluded_subtests = parts.iter().map(|part| part.name.clone()).collect();
             split.push(test);
             split.extend(parts);
         }
@@ -89,9 +89,9 @@ mod tests {
     }
 
     #[test]
-    fn a_subtest_that_is_named_runs_by_itself() {
+    fn listed_subtest_runs_separately() {
         let text = "# why\ne2e TestA/b: no such thing: here\n\ne2e TestB?: never\n";
-        let expected = Expected::parse("list".into(), text).expect("a list");
+        let expected = ExpectedFailures::parse("list".into(), text).expect("a list");
         let all = vec![test("e2e TestA"), test("e2e TestAb"), test("e2e TestB")];
         assert!(expected.unknown(&all, &[Suite::E2e]).is_empty());
         let split = expected.split(all);
@@ -100,10 +100,10 @@ mod tests {
             names,
             ["e2e TestA", "e2e TestA/b", "e2e TestAb", "e2e TestB"]
         );
-        assert_eq!(split[0].without, ["TestA/b"]);
+        assert_eq!(split[0].excluded_subtests, ["TestA/b"]);
         let of = |test| {
             expected
-                .of(test)
+                .find(test)
                 .map(|listed| (&*listed.reason, listed.may_pass))
         };
         assert_eq!(of(&split[0]), None);
@@ -112,8 +112,8 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_no_suite_has_is_reported() {
-        let expected = Expected::parse("list".into(), "e2e TestGone: x\n").expect("a list");
+    fn unknown_test_name_is_reported() {
+        let expected = ExpectedFailures::parse("list".into(), "e2e TestGone: x\n").expect("a list");
         let all = [test("e2e TestThere")];
         let unknown = expected.unknown(&all, &[Suite::E2e]);
         assert_eq!(
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_line_without_a_reason_is_refused() {
-        let refused = Expected::parse("list".into(), "e2e TestA\n").err();
+        let refused = ExpectedFailures::parse("list".into(), "e2e TestA\n").err();
         assert_eq!(
             refused.as_deref(),
             Some("list: \"e2e TestA\" is not of the form PACKAGE TEST: REASON")

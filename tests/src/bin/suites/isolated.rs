@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 
 use crate::catalog::Test;
-use crate::{fresh, now};
+use crate::{now, recreate_dir};
 
 /// The polling interval for a running test.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// At its time limit, Go's test runner stops the test and prints the stack of each thread. A test that is still running
 /// this much later is killed.
@@ -22,7 +22,7 @@ const GRACE: Duration = Duration::from_secs(20);
 
 /// The setup of the new namespaces: their only network devices are the loopback and an interface without a peer, whose
 /// address stands for that of the host.
-const ENTER: &str = "ip link set lo up && ip link add own type veth peer name nowhere && \
+const NAMESPACE_SETUP: &str = "ip link set lo up && ip link add own type veth peer name nowhere && \
     ip addr add 10.77.0.1/24 dev own && ip link set nowhere up && ip link set own up && \
     ip route add default dev own && \"$@\"; exit $?";
 
@@ -34,14 +34,14 @@ pub(crate) enum Outcome {
     Failed,
 }
 
-pub(crate) struct Finished {
+pub(crate) struct TestResult {
     pub(crate) test: Test,
     pub(crate) outcome: Outcome,
     pub(crate) log: PathBuf,
     took: Duration,
 }
 
-impl fmt::Display for Finished {
+impl fmt::Display for TestResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outcome = match self.outcome {
             Outcome::Passed => "ok  ",
@@ -54,7 +54,7 @@ impl fmt::Display for Finished {
 }
 
 /// The environment that tests run in.
-pub(crate) struct Room {
+pub(crate) struct TestEnvironment {
     work: PathBuf,
     programs: PathBuf,
     limit: Duration,
@@ -62,17 +62,17 @@ pub(crate) struct Room {
     is_minimal: bool,
 }
 
-impl Room {
+impl TestEnvironment {
     /// Provides the programs under the names that the suites expect.
     pub(crate) fn prepare(
         work: &Path,
         subject: &Path,
         limit: Duration,
         is_minimal: bool,
-    ) -> Result<Room, String> {
+    ) -> Result<TestEnvironment, String> {
         let programs = work.join("programs");
-        for folder in [&programs, &work.join("failed"), &work.join("running")] {
-            fresh(folder)?;
+        for dir in [&programs, &work.join("failed"), &work.join("running")] {
+            recreate_dir(dir)?;
         }
         let link = |target: &Path, name: &str| {
             symlink(target, programs.join(name)).map_err(|error| format!("{name}: {error}"))
@@ -84,7 +84,7 @@ impl Room {
             &etcd_program(EtcdVersion::V3_6, "etcd"),
             "etcd-last-release",
         )?;
-        Ok(Room {
+        Ok(TestEnvironment {
             work: work.to_path_buf(),
             programs,
             limit,
@@ -93,7 +93,7 @@ impl Room {
     }
 
     /// Runs one test, if there is time left.
-    pub(crate) fn run(&self, test: Test, until: Instant) -> Finished {
+    pub(crate) fn run(&self, test: Test, until: Instant) -> TestResult {
         let name = format!("{}.{}", test.package, test.name.replace('/', "."));
         let log = self.work.join("failed").join(format!("{name}.log"));
         let began = now();
@@ -109,7 +109,7 @@ impl Room {
         if outcome != Outcome::Failed {
             let _ = fs::remove_file(&log);
         }
-        Finished {
+        TestResult {
             test,
             outcome,
             log,
@@ -117,13 +117,13 @@ impl Room {
         }
     }
 
-    fn run_in(&self, folder: &Path, test: &Test, log: &Path) -> Result<Outcome, String> {
+    fn run_in(&self, dir: &Path, test: &Test, log: &Path) -> Result<Outcome, String> {
         let text = |error: std::io::Error| format!("cannot run it: {error}");
-        let here = folder.join("tests").join(&test.package);
-        fresh(&here)?;
+        let here = dir.join("tests").join(&test.package);
+        recreate_dir(&here)?;
         // The path is short, because that of a Unix socket is limited to 107 bytes.
         let temporary = tempfile::tempdir().map_err(text)?;
-        self.lay_files(&here, test).map_err(text)?;
+        self.link_fixtures(&here, test).map_err(text)?;
         let output = File::create(log).map_err(text)?;
         let mut command = self.command(test);
         command.current_dir(&here).env("TMPDIR", temporary.path());
@@ -143,20 +143,20 @@ impl Room {
                 child.kill().and_then(|()| child.wait()).map_err(text)?;
                 break None;
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         };
         // Leftovers of the test do not affect the outcome.
-        let _ = fs::remove_dir_all(folder);
-        let said = fs::read(log).map_err(text)?;
+        let _ = fs::remove_dir_all(dir);
+        let output_bytes = fs::read(log).map_err(text)?;
         Ok(outcome(
             status.is_some_and(|status| status.success()),
-            &String::from_utf8_lossy(&said),
+            &String::from_utf8_lossy(&output_bytes),
             test,
         ))
     }
 
     /// Tests look for files in and next to their folder, and some write there.
-    fn lay_files(&self, here: &Path, test: &Test) -> std::io::Result<()> {
+    fn link_fixtures(&self, here: &Path, test: &Test) -> std::io::Result<()> {
         let source = self.work.join("built").join(&test.package).canonicalize()?;
         let beside = source.parent().unwrap_or(&source).join("fixtures");
         if beside.is_dir() {
@@ -176,13 +176,17 @@ impl Room {
             command.arg("--map-root-user");
         }
         command.args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"]);
-        command.args(["sh", "-c", ENTER, "sh"]);
+        command.args(["sh", "-c", NAMESPACE_SETUP, "sh"]);
         command.arg(self.work.join(format!("built/{}.test", test.package)));
         command.args(["-test.v", "-test.count=1"]);
         command.arg(format!("-test.timeout={}s", self.limit.as_secs()));
         command.arg(format!("-test.run={}", pattern(&test.name)));
-        if !test.without.is_empty() {
-            let without: Vec<String> = test.without.iter().map(|name| pattern(name)).collect();
+        if !test.excluded_subtests.is_empty() {
+            let without: Vec<String> = test
+                .excluded_subtests
+                .iter()
+                .map(|name| pattern(name))
+                .collect();
             command.arg(format!("-test.skip={}", without.join("|")));
         }
         if ["common", "e2e"].contains(&test.package.as_str()) {
@@ -228,12 +232,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_means_one_name() {
+    fn pattern_matches_exactly_one_name() {
         assert_eq!(pattern("TestA/b=c_(1)"), "^TestA$/^b\\=c_\\(1\\)$");
     }
 
     #[test]
-    fn a_run_without_the_test_has_failed() {
+    fn run_that_omits_the_test_counts_as_failed() {
         let test = Test::parse("e2e TestA/b").expect("a test");
         let log = "=== RUN   TestA\n=== RUN   TestA/b\n--- PASS: TestA (0.1s)\n";
         assert_eq!(outcome(true, log, &test), Outcome::Passed);

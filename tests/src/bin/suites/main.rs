@@ -23,8 +23,8 @@ use clap::Parser as _;
 use holdfast_tests::tools::{checkout, holdfast};
 
 use crate::catalog::{Suite, Test};
-use crate::expected::Expected;
-use crate::isolated::{Finished, Outcome, Room};
+use crate::expected::ExpectedFailures;
+use crate::isolated::{Outcome, TestEnvironment, TestResult};
 
 /// Lines of a failed test's log that are printed; the whole log is in a file.
 const LINES_SHOWN: usize = 25;
@@ -74,14 +74,15 @@ fn run(options: &Options) -> Result<bool, String> {
     let top = checkout();
     let work = top.join("target/suites");
     let limit = Duration::from_secs(options.limit);
-    let room = Room::prepare(&work, &holdfast(), limit, options.selection.is_some())?;
-    let expected = Expected::read(&top.join("tests/suites/expected-failures"))?;
+    let environment =
+        TestEnvironment::prepare(&work, &holdfast(), limit, options.selection.is_some())?;
+    let expected = ExpectedFailures::read(&top.join("tests/suites/expected-failures"))?;
     let all = catalog::list(&work.join("built"), &options.suites)?;
-    let mut surprises = expected.unknown(&all, &options.suites);
+    let mut unexpected = expected.unknown(&all, &options.suites);
     let mut tests = expected.split(all);
     if let Some(file) = &options.selection {
         let selection = catalog::Selection::read(file)?;
-        surprises.extend(selection.unknown(&tests, &options.suites));
+        unexpected.extend(selection.unknown(&tests, &options.suites));
         tests.retain(|test| selection.has(test));
     }
     tests.retain(|test| test.name.contains(&options.pattern));
@@ -94,9 +95,9 @@ fn run(options: &Options) -> Result<bool, String> {
 
     let until = now() + Duration::from_secs(options.limit_of_all);
     let (mut again, mut tally) = (Vec::new(), Tally::default());
-    side_by_side(&room, tests, options.jobs, until, |finished| {
+    run_parallel(&environment, tests, options.jobs, until, |finished| {
         // On a busy machine, tests that depend on timing may fail, so failed tests are retried alone.
-        match finished.outcome == Outcome::Failed && expected.of(&finished.test).is_none() {
+        match finished.outcome == Outcome::Failed && expected.find(&finished.test).is_none() {
             true => {
                 println!("{finished}; retried alone");
                 again.push(finished.test);
@@ -104,30 +105,30 @@ fn run(options: &Options) -> Result<bool, String> {
             false => tally.add(&finished, &expected),
         }
     });
-    side_by_side(&room, again, 1, until, |finished| {
+    run_parallel(&environment, again, 1, until, |finished| {
         tally.add(&finished, &expected);
     });
-    surprises.extend(tally.surprises);
-    for surprise in &surprises {
-        println!("\n{surprise}");
+    unexpected.extend(tally.unexpected);
+    for message in &unexpected {
+        println!("\n{message}");
     }
     // The last line has the usual form of test reports.
     println!(
         "\n{} passed, {} failed, {} skipped",
         tally.passed,
-        surprises.len(),
+        unexpected.len(),
         tally.skipped
     );
-    Ok(surprises.is_empty())
+    Ok(unexpected.is_empty())
 }
 
 /// Runs tests, several in parallel, and prints each result.
-fn side_by_side(
-    room: &Room,
+fn run_parallel(
+    environment: &TestEnvironment,
     tests: Vec<Test>,
     jobs: usize,
     until: Instant,
-    mut tell: impl FnMut(Finished),
+    mut on_result: impl FnMut(TestResult),
 ) {
     let waiting = Mutex::new(VecDeque::from(tests));
     let next = || {
@@ -141,12 +142,12 @@ fn side_by_side(
             scope.spawn(move || {
                 while let Some(test) = next() {
                     // The receiver outlives this scope.
-                    let _ = sender.send(room.run(test, until));
+                    let _ = sender.send(environment.run(test, until));
                 }
             });
         }
         drop(sender);
-        finished.into_iter().for_each(&mut tell);
+        finished.into_iter().for_each(&mut on_result);
     });
 }
 
@@ -154,13 +155,13 @@ fn side_by_side(
 struct Tally {
     passed: usize,
     skipped: usize,
-    surprises: Vec<String>,
+    unexpected: Vec<String>,
 }
 
 impl Tally {
     #[expect(clippy::print_stdout, reason = "a program that reports")]
-    fn add(&mut self, finished: &Finished, expected: &Expected) {
-        match (&finished.outcome, expected.of(&finished.test)) {
+    fn add(&mut self, finished: &TestResult, expected: &ExpectedFailures) {
+        match (&finished.outcome, expected.find(&finished.test)) {
             (Outcome::Passed, None) => self.passed += 1,
             (Outcome::Skipped, _) => self.skipped += 1,
             (Outcome::Failed, Some(listed)) => {
@@ -169,25 +170,25 @@ impl Tally {
                 return;
             }
             (Outcome::Passed, Some(listed)) if listed.may_pass => self.passed += 1,
-            (Outcome::Passed, Some(_)) => self.surprises.push(format!(
+            (Outcome::Passed, Some(_)) => self.unexpected.push(format!(
                 "{} passed: remove it from tests/suites/expected-failures",
                 finished.test
             )),
-            (Outcome::Failed, None) => self.surprises.push(failure(finished)),
+            (Outcome::Failed, None) => self.unexpected.push(failure(finished)),
         }
         println!("{finished}");
     }
 }
 
 /// The relevant part of a failed test's log.
-fn failure(finished: &Finished) -> String {
+fn failure(finished: &TestResult) -> String {
     let log = fs::read(&finished.log).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     // After a time-out, the stacks of all threads fill pages.
     let lines = log
         .lines()
         .take_while(|line| !line.starts_with("goroutine "));
-    let lines: Vec<&str> = lines.filter(|line| catalog::tells(line)).collect();
+    let lines: Vec<&str> = lines.filter(|line| catalog::is_diagnostic(line)).collect();
     let mut text = format!(
         "{} FAILED; its log: {}",
         finished.test,
@@ -208,11 +209,11 @@ fn now() -> Instant {
 }
 
 /// Creates an empty folder, and deletes an existing one first.
-fn fresh(folder: &Path) -> Result<(), String> {
-    let cannot = |error| format!("cannot recreate {}: {error}", folder.display());
-    match fs::remove_dir_all(folder) {
+fn recreate_dir(dir: &Path) -> Result<(), String> {
+    let cannot = |error| format!("cannot recreate {}: {error}", dir.display());
+    match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(cannot(error)),
         _ => {}
     }
-    fs::create_dir_all(folder).map_err(cannot)
+    fs::create_dir_all(dir).map_err(cannot)
 }

@@ -8,13 +8,13 @@ fn disk_with_file() -> (SimulatedDisk, Arc<dyn File>) {
     let disk = SimulatedDisk::new();
     disk.create_dir(Path::new("/folder")).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();
-    let file = disk.open(Path::new(FILE), Open::Create).unwrap();
+    let file = disk.open(Path::new(FILE), OpenMode::Create).unwrap();
     disk.sync_dir(Path::new("/folder")).unwrap();
     (disk, file)
 }
 
 fn content(disk: &SimulatedDisk, path: &str) -> Vec<u8> {
-    let file = disk.open(Path::new(path), Open::Read).unwrap();
+    let file = disk.open(Path::new(path), OpenMode::Read).unwrap();
     let mut bytes = vec![0; file.size().unwrap() as usize];
     file.read_at(&mut bytes, 0).unwrap();
     bytes
@@ -51,7 +51,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn what_was_synced_and_not_touched_since_is_always_found(
+    fn synced_untouched_bytes_survive_a_crash(
         steps in prop::collection::vec(step(), 1..30),
         seed in any::<u64>(),
     ) {
@@ -91,8 +91,8 @@ proptest! {
         let found = content(&crashed, FILE);
         prop_assert_eq!(&found, &content(&disk.crash(PowerLoss::Random(seed)), FILE));
         prop_assert!(sizes.contains(&found.len()));
-        for (place, byte) in found.iter().enumerate().filter(|(place, _)| !touched[*place]) {
-            prop_assert_eq!(*byte, synced.get(place).copied().unwrap_or(0), "byte {}", place);
+        for (offset, byte) in found.iter().enumerate().filter(|(place, _)| !touched[*place]) {
+            prop_assert_eq!(*byte, synced.get(offset).copied().unwrap_or(0), "byte {}", offset);
         }
         // Everything on the disk after a crash is durable.
         prop_assert_eq!(content(&crashed.crash(PowerLoss::NothingKept), FILE), found);
@@ -133,11 +133,13 @@ fn a_file_may_grow_without_its_data() {
 }
 
 #[test]
-fn names_are_durable_once_their_folder_is_synced_and_only_then() {
+fn names_are_durable_only_after_dir_sync() {
     let (disk, file) = disk_with_file();
     file.write_at(b"old", 0).unwrap();
     file.sync().unwrap();
-    let new = disk.open(Path::new("/folder/new"), Open::Create).unwrap();
+    let new = disk
+        .open(Path::new("/folder/new"), OpenMode::Create)
+        .unwrap();
     new.write_at(b"new", 0).unwrap();
     new.sync().unwrap();
     disk.rename(Path::new("/folder/new"), Path::new(FILE))
@@ -177,7 +179,7 @@ fn names_are_durable_once_their_folder_is_synced_and_only_then() {
 }
 
 #[test]
-fn a_folder_that_was_renamed_keeps_what_was_synced_in_it() {
+fn renamed_dir_keeps_its_synced_entries() {
     let (disk, _file) = disk_with_file();
     disk.rename(Path::new("/folder"), Path::new("/moved"))
         .unwrap();
@@ -198,7 +200,7 @@ fn a_folder_that_was_renamed_keeps_what_was_synced_in_it() {
 }
 
 #[test]
-fn after_the_stop_every_call_fails_and_the_stopped_call_may_have_happened() {
+fn calls_fail_after_power_loss_and_last_may_persist() {
     let (disk, file) = disk_with_file();
     file.set_size(3).unwrap();
     file.sync().unwrap();
@@ -208,7 +210,7 @@ fn after_the_stop_every_call_fails_and_the_stopped_call_may_have_happened() {
     assert!(file.sync().is_err());
     assert!(file.read_at(&mut [0], 0).is_err());
     assert!(disk.sync_dir(Path::new("/")).is_err());
-    assert!(disk.open(Path::new(FILE), Open::Read).is_err());
+    assert!(disk.open(Path::new(FILE), OpenMode::Read).is_err());
     let found: Vec<_> = losses()
         .map(|loss| content(&disk.crash(loss), FILE))
         .collect();
@@ -221,24 +223,24 @@ fn after_the_stop_every_call_fails_and_the_stopped_call_may_have_happened() {
 }
 
 #[test]
-fn a_killed_process_finds_all_that_it_wrote() {
+fn unsynced_writes_survive_a_process_kill() {
     let (disk, file) = disk_with_file();
     file.write_at(b"abc", 0).unwrap();
-    assert!(file.lock(Lock::Exclusive).unwrap());
+    assert!(file.lock(LockKind::Exclusive).unwrap());
     disk.stop_at(disk.calls() + 1);
     assert!(file.sync().is_err());
     drop(file);
     disk.resume();
     assert_eq!(content(&disk, FILE), b"abc");
-    let again = disk.open(Path::new(FILE), Open::Write).unwrap();
-    assert!(again.lock(Lock::Exclusive).unwrap());
+    let again = disk.open(Path::new(FILE), OpenMode::Write).unwrap();
+    assert!(again.lock(LockKind::Exclusive).unwrap());
 }
 
 #[test]
 fn a_failed_sync_is_reported_once_and_may_lose_data() {
     for (failed, durable) in [
         (FailedSync::DataLost, &b""[..]),
-        (FailedSync::DataWait, b"abc"),
+        (FailedSync::DataPending, b"abc"),
     ] {
         let (disk, file) = disk_with_file();
         file.write_at(b"abc", 0).unwrap();
@@ -268,7 +270,7 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
 }
 
 #[test]
-fn a_map_shows_what_is_written_and_outlives_growth() {
+fn map_sees_writes_after_the_file_grows() {
     let (disk, file) = disk_with_file();
     file.write_at(b"abc", 0).unwrap();
     let map = file.map(1 << 20).unwrap();
@@ -277,7 +279,7 @@ fn a_map_shows_what_is_written_and_outlives_growth() {
     assert_eq!(map.bytes(500_000, 3), Some(&b"far"[..]));
     let found = disk.crash(PowerLoss::AllKept);
     let map = found
-        .open(Path::new(FILE), Open::Read)
+        .open(Path::new(FILE), OpenMode::Read)
         .unwrap()
         .map(1 << 20)
         .unwrap();
@@ -287,11 +289,11 @@ fn a_map_shows_what_is_written_and_outlives_growth() {
 #[test]
 fn locks_of_one_kind_exclude_each_other() {
     let (disk, file) = disk_with_file();
-    let other = disk.open(Path::new(FILE), Open::Write).unwrap();
-    assert!(file.lock(Lock::OpenFileDescription).unwrap());
-    assert!(!other.lock(Lock::OpenFileDescription).unwrap());
-    assert!(other.lock(Lock::Shared).unwrap());
-    assert!(!file.lock(Lock::Exclusive).unwrap());
+    let other = disk.open(Path::new(FILE), OpenMode::Write).unwrap();
+    assert!(file.lock(LockKind::OpenFileDescription).unwrap());
+    assert!(!other.lock(LockKind::OpenFileDescription).unwrap());
+    assert!(other.lock(LockKind::Shared).unwrap());
+    assert!(!file.lock(LockKind::Exclusive).unwrap());
     drop(other);
-    assert!(file.lock(Lock::Exclusive).unwrap());
+    assert!(file.lock(LockKind::Exclusive).unwrap());
 }

@@ -12,7 +12,7 @@ const POINTS_MIN: u64 = 800;
 
 /// The records given to the log, and how many of them were synced.
 #[derive(Default)]
-struct Told {
+struct LogModel {
     /// Whether the log was created.
     created: bool,
     records: Vec<Record>,
@@ -21,8 +21,8 @@ struct Told {
     start: SnapshotPoint,
 }
 
-impl Told {
-    fn tell(&mut self, entries: &[Entry], state: Option<HardState>) {
+impl LogModel {
+    fn record_batch(&mut self, entries: &[Entry], state: Option<HardState>) {
         self.records
             .extend(entries.iter().cloned().map(Record::Entry));
         self.records.extend(state.map(Record::State));
@@ -51,8 +51,8 @@ impl Told {
                 _ => {}
             }
             if number > self.synced {
-                let behind = now.0.iter().filter(|entry| entry.index > start.index);
-                possible.push((behind.cloned().collect(), now.1));
+                let after = now.0.iter().filter(|entry| entry.index > start.index);
+                possible.push((after.cloned().collect(), now.1));
             }
         }
         possible
@@ -60,9 +60,9 @@ impl Told {
 }
 
 /// Deterministic random numbers.
-struct Chance(u64);
+struct Rng(u64);
 
-impl Chance {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self
             .0
@@ -74,33 +74,33 @@ impl Chance {
 
 /// Appends random batches until the end or an error, with new segments, unsynced hard states, replaced entries,
 /// snapshots and purges.
-fn work(disk: &SimulatedDisk, seed: u64, told: &mut Told) -> Result<(), Fault> {
-    let mut chance = Chance(seed);
+fn run_workload(disk: &SimulatedDisk, seed: u64, model: &mut LogModel) -> Result<(), StorageError> {
+    let mut rng = Rng(seed);
     let mut log = create(disk, SMALL)?;
-    told.created = true;
-    let (mut last, mut promise) = (0, HardState::default());
+    model.created = true;
+    let (mut last, mut hard_state) = (0, HardState::default());
     for _ in 0..40 {
-        match chance.below(10) {
+        match rng.below(10) {
             // A new leader replaces uncommitted entries.
             0 => {
-                last = promise.commit.0 + chance.below(last - promise.commit.0 + 1);
-                promise.term.0 += 1;
-                promise.vote = NodeId(chance.below(3));
+                last = hard_state.commit.0 + rng.below(last - hard_state.commit.0 + 1);
+                hard_state.term.0 += 1;
+                hard_state.vote = NodeId(rng.below(3));
             }
             // Only a commit index, not synced.
             1 | 2 => {
-                promise.commit.0 += chance.below(last - promise.commit.0 + 1);
-                promise.term.0 = promise.term.0.max(1);
-                told.tell(&[], Some(promise));
-                log.append(&[], Some(&promise))?;
+                hard_state.commit.0 += rng.below(last - hard_state.commit.0 + 1);
+                hard_state.term.0 = hard_state.term.0.max(1);
+                model.record_batch(&[], Some(hard_state));
+                log.append(&[], Some(&hard_state))?;
                 continue;
             }
-            3 if promise.commit.0 > told.start.index.0 => {
+            3 if hard_state.commit.0 > model.start.index.0 => {
                 log.sync()?;
-                told.synced = told.records.len();
-                let mark = mark(told.term_of(promise.commit), promise.commit.0);
+                model.synced = model.records.len();
+                let mark = mark(model.term_of(hard_state.commit), hard_state.commit.0);
                 log.save_snapshot(&mark)?;
-                told.start = SnapshotPoint {
+                model.start = SnapshotPoint {
                     index: mark.index,
                     term: mark.term,
                 };
@@ -110,58 +110,58 @@ fn work(disk: &SimulatedDisk, seed: u64, told: &mut Told) -> Result<(), Fault> {
             }
             _ => {}
         }
-        promise.term.0 = promise.term.0.max(1);
-        let count = 1 + chance.below(4);
+        hard_state.term.0 = hard_state.term.0.max(1);
+        let count = 1 + rng.below(4);
         let mut new_entry = |index| {
-            let size = [0, 30, 300, 1700][chance.below(4) as usize];
-            let byte = chance.below(4) as u8;
-            entry(promise.term.0, index, vec![byte; size])
+            let size = [0, 30, 300, 1700][rng.below(4) as usize];
+            let byte = rng.below(4) as u8;
+            entry(hard_state.term.0, index, vec![byte; size])
         };
         let entries: Vec<_> = (last + 1..=last + count).map(&mut new_entry).collect();
         last += count;
-        let with_state = chance.below(4) > 0;
+        let with_state = rng.below(4) > 0;
         if with_state {
-            promise.commit.0 += chance.below(last - promise.commit.0 + 1);
+            hard_state.commit.0 += rng.below(last - hard_state.commit.0 + 1);
         }
-        let state = with_state.then_some(promise);
-        told.tell(&entries, state);
+        let state = with_state.then_some(hard_state);
+        model.record_batch(&entries, state);
         log.append(&entries, state.as_ref())?;
-        if chance.below(5) > 0 {
+        if rng.below(5) > 0 {
             log.sync()?;
-            told.synced = told.records.len();
+            model.synced = model.records.len();
         }
     }
     Ok(())
 }
 
 /// Opens the log after a crash, compares it with the records given to it, and continues writing.
-fn check_found(found: &SimulatedDisk, told: &Told, context: &str) {
+fn check_recovery(found: &SimulatedDisk, model: &LogModel, context: &str) {
     if !Log::exists(found, dir()).unwrap() {
-        assert!(!told.created, "{context}: the log is missing");
+        assert!(!model.created, "{context}: the log is missing");
         create(found, SMALL).unwrap();
         return;
     }
-    let possible = told.possible(told.start);
-    let seen = read(found, dir(), told.start).unwrap_or_else(|fault| panic!("{context}: {fault}"));
+    let possible = model.possible(model.start);
+    let seen = read(found, dir(), model.start).unwrap_or_else(|error| panic!("{context}: {error}"));
     assert_eq!(found.calls(), 0, "reading changes nothing");
     let marks = valid_snapshots(found, dir()).unwrap();
     assert!(
-        marks.iter().any(|mark| mark.index == told.start.index),
+        marks.iter().any(|mark| mark.index == model.start.index),
         "{context}"
     );
     let (mut log, recovered) =
-        open_behind(found, told.start, SMALL).unwrap_or_else(|fault| panic!("{context}: {fault}"));
+        open_after(found, model.start, SMALL).unwrap_or_else(|error| panic!("{context}: {error}"));
     assert_eq!(recovered.entries, seen.entries, "{context}");
     assert!(
         possible.contains(&(recovered.entries.clone(), recovered.hard_state)),
         "{context}: {} of {} records were synced, found entries {:?} and {:?}",
-        told.synced,
-        told.records.len(),
+        model.synced,
+        model.records.len(),
         indices(&recovered),
         recovered.hard_state,
     );
     // The recovered records are durable, and so are new ones.
-    let next = log.last_index().0.max(told.start.index.0) + 1;
+    let next = log.last_index().0.max(model.start.index.0) + 1;
     let mut expected = recovered.entries.clone();
     for index in next..next + 3 {
         let entry = entry(99, index, vec![9; 700]);
@@ -175,29 +175,29 @@ fn check_found(found: &SimulatedDisk, told: &Told, context: &str) {
     }
     let again = found.crash(PowerLoss::NothingKept);
     assert_eq!(
-        read(&again, dir(), told.start).unwrap().entries,
+        read(&again, dir(), model.start).unwrap().entries,
         expected,
         "{context}"
     );
 }
 
 /// Simulates a power loss during recovery, then opens the log again.
-fn check_crash_in_recovery(found: &SimulatedDisk, told: &Told, seed: u64, context: &str) {
+fn check_crash_in_recovery(found: &SimulatedDisk, model: &LogModel, seed: u64, context: &str) {
     if !Log::exists(found, dir()).unwrap() {
         return;
     }
-    let seen = read(found, dir(), told.start).unwrap();
+    let seen = read(found, dir(), model.start).unwrap();
     let mut call = 0;
     loop {
         call += 1;
         let copy = found.crash(PowerLoss::AllKept);
         copy.stop_at(call);
-        if open_behind(&copy, told.start, SMALL).is_ok() {
+        if open_after(&copy, model.start, SMALL).is_ok() {
             return;
         }
         let again = copy.crash(PowerLoss::Random(seed));
-        let (_, recovered) = open_behind(&again, told.start, SMALL)
-            .unwrap_or_else(|fault| panic!("{context}, then call {call} of recovery: {fault}"));
+        let (_, recovered) = open_after(&again, model.start, SMALL)
+            .unwrap_or_else(|error| panic!("{context}, then call {call} of recovery: {error}"));
         assert_eq!(
             recovered.entries, seen.entries,
             "{context}, then call {call} of recovery"
@@ -211,12 +211,12 @@ fn crash_at_every_call(seed: u64) -> u64 {
     let mut points = 0;
     let disk = new_disk();
     let before = disk.calls();
-    work(&disk, seed, &mut Told::default()).unwrap();
+    run_workload(&disk, seed, &mut LogModel::default()).unwrap();
     for call in before + 1..=disk.calls() + 1 {
         let disk = new_disk();
         disk.stop_at(call);
-        let mut told = Told::default();
-        let _ = work(&disk, seed, &mut told);
+        let mut model = LogModel::default();
+        let _ = run_workload(&disk, seed, &mut model);
         let losses = [
             PowerLoss::NothingKept,
             PowerLoss::AllKept,
@@ -228,9 +228,9 @@ fn crash_at_every_call(seed: u64) -> u64 {
             let context = format!("seed {seed}, call {call}, {loss:?}");
             let found = disk.crash(loss);
             if matches!(loss, PowerLoss::Random(number) if number % 8 == 0) {
-                check_crash_in_recovery(&found, &told, call, &context);
+                check_crash_in_recovery(&found, &model, call, &context);
             }
-            check_found(&found, &told, &context);
+            check_recovery(&found, &model, &context);
             points += 1;
         }
     }
@@ -245,7 +245,7 @@ fn crash_at_every_call(seed: u64) -> u64 {
     reason = "the clock only ends a soak test; no result depends on it"
 )]
 #[expect(clippy::print_stdout, reason = "reports the number of crash points")]
-fn what_was_synced_survives_a_crash_at_every_call() {
+fn synced_records_survive_a_crash_at_every_call() {
     let number = |name| {
         std::env::var(name)
             .ok()
@@ -268,19 +268,19 @@ fn what_was_synced_survives_a_crash_at_every_call() {
 
 /// After a process is killed, all its writes are found, synced or not, and no torn batch.
 #[test]
-fn a_kill_at_every_call_loses_nothing_that_was_appended() {
+fn appended_records_survive_a_kill_at_every_call() {
     let disk = new_disk();
     let before = disk.calls();
-    work(&disk, 3, &mut Told::default()).unwrap();
+    run_workload(&disk, 3, &mut LogModel::default()).unwrap();
     for call in before + 1..=disk.calls() {
         let disk = new_disk();
         disk.stop_at(call);
-        let mut told = Told::default();
-        let _ = work(&disk, 3, &mut told);
+        let mut model = LogModel::default();
+        let _ = run_workload(&disk, 3, &mut model);
         disk.resume();
-        check_found(
+        check_recovery(
             &disk.crash(PowerLoss::AllKept),
-            &told,
+            &model,
             &format!("kill at call {call}"),
         );
     }
@@ -288,26 +288,29 @@ fn a_kill_at_every_call_loses_nothing_that_was_appended() {
 
 /// [D14]: after a failed sync the log refuses further writes, and all data that a restart recovers is durable.
 #[test]
-fn a_failed_sync_stops_the_log_and_a_restart_syncs_what_it_trusts() {
+fn failed_sync_stops_log_and_recovery_is_durable() {
     let disk = new_disk();
     let before = disk.syncs();
-    work(&disk, 1, &mut Told::default()).unwrap();
+    run_workload(&disk, 1, &mut LogModel::default()).unwrap();
     for sync in before + 1..=disk.syncs() {
-        for failed in [FailedSync::DataWait, FailedSync::DataLost] {
+        for failed in [FailedSync::DataPending, FailedSync::DataLost] {
             let disk = new_disk();
             disk.fail_sync(sync, failed);
-            let mut told = Told::default();
-            let fault = work(&disk, 1, &mut told).expect_err("a failed sync is reported");
-            assert!(fault.to_string().contains("sync"), "{fault}");
-            if !told.created {
+            let mut model = LogModel::default();
+            let error = run_workload(&disk, 1, &mut model).expect_err("a failed sync is reported");
+            assert!(error.to_string().contains("sync"), "{error}");
+            if !model.created {
                 continue;
             }
             disk.resume();
-            let (_, recovered) = open_behind(&disk, told.start, SMALL).unwrap();
+            let (_, recovered) = open_after(&disk, model.start, SMALL).unwrap();
             let expected = (recovered.entries.clone(), recovered.hard_state);
-            assert!(told.possible(told.start).contains(&expected), "sync {sync}");
+            assert!(
+                model.possible(model.start).contains(&expected),
+                "sync {sync}"
+            );
             let found = disk.crash(PowerLoss::NothingKept);
-            let again = read(&found, dir(), told.start).unwrap();
+            let again = read(&found, dir(), model.start).unwrap();
             assert_eq!(
                 (again.entries, again.hard_state),
                 expected,
@@ -318,7 +321,7 @@ fn a_failed_sync_stops_the_log_and_a_restart_syncs_what_it_trusts() {
 }
 
 #[test]
-fn a_log_that_failed_once_refuses_all_further_work() {
+fn failed_log_rejects_all_further_operations() {
     let disk = new_disk();
     let mut log = create(&disk, LARGE).unwrap();
     append_one(&mut log, 1, 10);
@@ -335,21 +338,21 @@ fn a_log_that_failed_once_refuses_all_further_work() {
 
 /// [D19]: the log stops at any write that finds the disk full, and can be opened again once there is space.
 #[test]
-fn a_full_disk_at_every_write_loses_nothing_that_was_synced() {
+fn synced_records_survive_a_full_disk_at_every_write() {
     let disk = new_disk();
     let before = disk.writes();
-    work(&disk, 2, &mut Told::default()).unwrap();
+    run_workload(&disk, 2, &mut LogModel::default()).unwrap();
     for write in before + 1..=disk.writes() {
         let disk = new_disk();
         disk.no_space_from(write);
-        let mut told = Told::default();
-        let worked = work(&disk, 2, &mut told);
+        let mut model = LogModel::default();
+        let worked = run_workload(&disk, 2, &mut model);
         assert!(
             worked.is_err() || write + 3 > disk.writes(),
             "write {write} needed no space"
         );
         disk.resume();
         let found = disk.crash(PowerLoss::AllKept);
-        check_found(&found, &told, &format!("full from write {write} on"));
+        check_recovery(&found, &model, &format!("full from write {write} on"));
     }
 }

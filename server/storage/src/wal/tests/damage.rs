@@ -20,9 +20,9 @@ fn log_of(sizes: &[usize], commit: impl Fn(u64) -> u64) -> (Vec<u8>, Vec<(u64, R
     drop(log);
     let ends = all_records(&disk)
         .into_iter()
-        .map(|located| match located.found {
-            Found::Record { record, size, .. } => (located.offset + size, record),
-            Found::Torn(how) => panic!("{how}"),
+        .map(|located| match located.item {
+            LogItem::Record { record, size, .. } => (located.offset + size, record),
+            LogItem::Torn(reason) => panic!("{reason}"),
         });
     let ends: Vec<_> = ends.collect();
     let (_, mut bytes) = segments_of(&disk).remove(0);
@@ -46,14 +46,14 @@ fn entries_until(ends: &[(u64, Record)], cut: usize) -> Vec<u64> {
 
 /// [D11], [D12]: a log truncated at any byte opens with all complete records, and new records follow them directly.
 #[test]
-fn a_log_cut_at_any_byte_opens_with_the_records_before() {
+fn truncated_log_opens_with_its_complete_records() {
     let (bytes, ends) = log_of(&[3, 700, 40, 1200, 9], |_| 0);
     let head = ends[2].0 as usize;
     for cut in 0..=bytes.len() {
         let disk = first_segment(bytes[..cut].to_vec());
         if cut < head {
             assert!(
-                matches!(open(&disk, LARGE), Err(Fault::Damaged { .. })),
+                matches!(open(&disk, LARGE), Err(StorageError::Damaged { .. })),
                 "cut at {cut}"
             );
             continue;
@@ -84,7 +84,7 @@ fn a_log_cut_at_any_byte_opens_with_the_records_before() {
 
 /// [D11], [D13]: a zeroed sector of the newest batch is a torn write; of an older one it is damage.
 #[test]
-fn a_zeroed_sector_is_repaired_in_the_newest_batch_and_refused_before() {
+fn zeroed_sector_is_repaired_only_in_the_newest_batch() {
     let (bytes, ends) = log_of(&[2000; 6], |index| index - 1);
     let head = ends[2].0 as usize;
     let entry_end = |index: usize| ends[2 * index + 1].0 as usize;
@@ -106,8 +106,8 @@ fn a_zeroed_sector_is_repaired_in_the_newest_batch_and_refused_before() {
             );
             repaired += 1;
         } else if end <= entry_end(4) {
-            let fault = opened.err().expect("lost synced data").to_string();
-            assert!(fault.contains("synced later"), "sector {sector}: {fault}");
+            let error = opened.err().expect("lost synced data").to_string();
+            assert!(error.contains("synced later"), "sector {sector}: {error}");
             refused += 1;
         }
     }
@@ -120,7 +120,7 @@ fn a_zeroed_sector_is_repaired_in_the_newest_batch_and_refused_before() {
 /// If a record starts at a sector boundary and that sector is lost, it looks like the end of the log. Only the data
 /// after it shows the damage.
 #[test]
-fn a_lost_sector_at_the_start_of_a_record_is_no_clean_end() {
+fn lost_sector_at_record_start_is_not_a_clean_end() {
     let starts_a_sector = |size: &usize| log_of(&[*size], |_| 1).0.len().is_multiple_of(512);
     let first = (300..900)
         .find(starts_a_sector)
@@ -140,29 +140,29 @@ fn a_lost_sector_at_the_start_of_a_record_is_no_clean_end() {
     drop(log);
     assert_eq!(indices(&open(&disk, LARGE).unwrap().1), [1, 2]);
 
-    let fault = open(&lose(&[first, 2000, 2000, 2000]), LARGE)
+    let error = open(&lose(&[first, 2000, 2000, 2000]), LARGE)
         .err()
         .expect("synced")
         .to_string();
-    assert!(fault.contains("synced later"), "{fault}");
+    assert!(error.contains("synced later"), "{error}");
 }
 
 #[test]
 fn damage_inside_a_sector_is_refused() {
     let (bytes, ends) = log_of(&[2000; 3], |_| 0);
     let last_start = ends[5].0 as usize + FRAME_HEAD_SIZE as usize;
-    for place in [ends[2].0 as usize + 100, last_start + 600] {
+    for offset in [ends[2].0 as usize + 100, last_start + 600] {
         let mut flipped = bytes.clone();
-        flipped[place] ^= 0x10;
+        flipped[offset] ^= 0x10;
         let disk = first_segment(flipped);
-        let fault = open(&disk, LARGE).err().expect("a flipped bit").to_string();
-        assert!(fault.contains("CRC"), "{fault}");
+        let error = open(&disk, LARGE).err().expect("a flipped bit").to_string();
+        assert!(error.contains("CRC"), "{error}");
         let mut zeroed = bytes.clone();
-        let inside = place.next_multiple_of(512) + 50;
+        let inside = offset.next_multiple_of(512) + 50;
         zeroed[inside..inside + 400].fill(0);
         assert!(matches!(
             open(&first_segment(zeroed), LARGE),
-            Err(Fault::Damaged { .. })
+            Err(StorageError::Damaged { .. })
         ));
     }
 }
@@ -179,7 +179,7 @@ fn a_frame_with_a_wrong_padding_is_refused() {
             damaged[top] = wrong;
             assert!(matches!(
                 open(&first_segment(damaged), LARGE),
-                Err(Fault::Damaged { .. })
+                Err(StorageError::Damaged { .. })
             ));
         }
     }
@@ -187,14 +187,14 @@ fn a_frame_with_a_wrong_padding_is_refused() {
 
 /// [D13]: the last hard state shows that the missing entry was committed.
 #[test]
-fn a_log_that_ends_before_its_own_commit_is_refused() {
+fn log_ending_before_its_commit_index_is_refused() {
     let disk = new_disk();
     let mut log = create(&disk, LARGE).unwrap();
     append_one(&mut log, 1, 10);
     log.append(&[], Some(&state(1, 5))).unwrap();
     drop(log);
-    let fault = open(&disk, LARGE).err().unwrap().to_string();
-    assert!(fault.contains("entry 5 was committed"), "{fault}");
+    let error = open(&disk, LARGE).err().unwrap().to_string();
+    assert!(error.contains("entry 5 was committed"), "{error}");
 }
 
 /// [D13]: a torn record in a segment that is not the newest is damage, because it was synced.
@@ -216,13 +216,13 @@ fn only_the_newest_segment_is_repaired() {
     for by in [1, 9, 300, 2000] {
         assert!(matches!(
             open(&cut(1, by), SMALL),
-            Err(Fault::Damaged { .. })
+            Err(StorageError::Damaged { .. })
         ));
     }
     let mut gap = segments.clone();
     gap.remove(1);
-    let fault = open(&disk_with(&gap), SMALL).err().unwrap().to_string();
-    assert!(fault.contains("is missing"), "{fault}");
+    let error = open(&disk_with(&gap), SMALL).err().unwrap().to_string();
+    assert!(error.contains("is missing"), "{error}");
 }
 
 #[test]
@@ -242,31 +242,31 @@ fn a_segment_of_another_member_is_refused() {
     };
     let (mut ours, theirs) = (of(1), of(2));
     ours[1] = theirs[1].clone();
-    let fault = open(&disk_with(&ours), SMALL).err().unwrap().to_string();
+    let error = open(&disk_with(&ours), SMALL).err().unwrap().to_string();
     assert!(
-        fault.contains("CRC") || fault.contains("another member"),
-        "{fault}"
+        error.contains("CRC") || error.contains("another member"),
+        "{error}"
     );
 }
 
 /// Checks that every way to read the log fails with an error that names the file and the reason.
-fn refused_by_all(disk: &SimulatedDisk, file: &str, why: &str) {
-    let faults = [
+fn assert_all_readers_fail(disk: &SimulatedDisk, file: &str, why: &str) {
+    let errors = [
         open(disk, LARGE).err(),
         read(disk, dir(), SnapshotPoint::default()).err(),
         Records::open(disk, dir())
             .and_then(|mut records| records.try_for_each(|record| record.map(drop)))
             .err(),
     ];
-    for fault in faults {
-        let fault = fault.expect("it is refused").to_string();
-        assert!(fault.contains(file) && fault.contains(why), "{fault}");
+    for error in errors {
+        let error = error.expect("it is refused").to_string();
+        assert!(error.contains(file) && error.contains(why), "{error}");
     }
 }
 
 /// Regression test: a segment with the highest possible number was opened, and starting the next segment panicked.
 #[test]
-fn a_segment_with_a_name_that_no_log_reaches_is_refused() {
+fn segment_name_with_out_of_range_number_is_refused() {
     let (bytes, _) = log_of(&[3], |_| 0);
     for (sequence, index) in [
         (u64::MAX, u64::MAX),
@@ -276,18 +276,18 @@ fn a_segment_with_a_name_that_no_log_reaches_is_refused() {
     ] {
         let name = format!("{sequence:016x}-{index:016x}.wal");
         let disk = disk_with(&[(name.clone(), bytes.clone())]);
-        refused_by_all(&disk, &name, "an impossibly high number");
+        assert_all_readers_fail(&disk, &name, "an impossibly high number");
         assert!(valid_snapshots(&disk, dir()).is_err());
     }
     // The same next to a valid segment: the invalid one would be taken for the newest.
-    let sound = "0000000000000000-0000000000000000.wal".to_owned();
+    let valid = "0000000000000000-0000000000000000.wal".to_owned();
     let impossible = "ffffffffffffffff-0000000000000001.wal".to_owned();
-    let disk = disk_with(&[(sound, bytes.clone()), (impossible.clone(), bytes)]);
-    refused_by_all(&disk, &impossible, "an impossibly high number");
+    let disk = disk_with(&[(valid, bytes.clone()), (impossible.clone(), bytes)]);
+    assert_all_readers_fail(&disk, &impossible, "an impossibly high number");
 }
 
 #[test]
-fn a_record_with_a_number_that_no_log_reaches_is_refused() {
+fn record_with_out_of_range_number_is_refused() {
     let far = |commit, term| HardState {
         term: Term(term),
         vote: NodeId(1),
@@ -313,25 +313,25 @@ fn a_record_with_a_number_that_no_log_reaches_is_refused() {
     ] {
         let disk = new_disk();
         let first = [Record::Entry(entry(1, 1, &b"x"[..])), record];
-        Log::make(&disk, dir(), METADATA, &first, LARGE).unwrap();
+        Log::create_files(&disk, dir(), METADATA, &first, LARGE).unwrap();
         let disk = disk.crash(PowerLoss::AllKept);
-        refused_by_all(&disk, "0000000000000000-0000000000000000.wal", why);
+        assert_all_readers_fail(&disk, "0000000000000000-0000000000000000.wal", why);
     }
 }
 
 #[test]
-fn a_snapshot_beyond_all_numbers_is_not_found() {
+fn snapshot_at_max_index_is_not_found() {
     let disk = first_segment(log_of(&[3, 40], |_| 0).0);
     let start = SnapshotPoint {
         index: Index(u64::MAX),
         term: Term(u64::MAX),
     };
-    let fault = read(&disk, dir(), start).err().unwrap().to_string();
-    assert!(fault.contains("snapshot not found"), "{fault}");
+    let error = read(&disk, dir(), start).err().unwrap().to_string();
+    assert!(error.contains("snapshot not found"), "{error}");
 }
 
 #[test]
-fn an_empty_folder_and_an_empty_segment_are_refused() {
+fn an_empty_dir_and_an_empty_segment_are_refused() {
     let disk = new_disk();
     disk.create_dir(dir()).unwrap();
     assert!(
@@ -342,21 +342,21 @@ fn an_empty_folder_and_an_empty_segment_are_refused() {
             .contains("no log segment")
     );
     for bytes in [Vec::new(), vec![0; 4096]] {
-        let fault = open(&first_segment(bytes), SMALL)
+        let error = open(&first_segment(bytes), SMALL)
             .err()
             .unwrap()
             .to_string();
-        assert!(fault.contains("no record"), "{fault}");
+        assert!(error.contains("no record"), "{error}");
     }
 }
 
 #[test]
-fn a_torn_end_is_shown_to_those_who_only_look() {
+fn records_iterator_reports_a_torn_tail() {
     let (mut bytes, ends) = log_of(&[100, 200], |_| 0);
     bytes.truncate(bytes.len() - 3);
     let found = all_records(&first_segment(bytes));
     assert_eq!(found.len(), ends.len());
-    assert!(matches!(found.last().unwrap().found, Found::Torn(_)));
+    assert!(matches!(found.last().unwrap().item, LogItem::Torn(_)));
 }
 
 /// Reads arbitrary bytes in every way. It must not panic.
@@ -390,9 +390,9 @@ proptest! {
         keep in any::<prop::sample::Index>(),
     ) {
         let (mut bytes, _) = log_of(&[3, 700, 40], |index| index - 1);
-        for (place, byte) in changes {
-            let place = place.index(bytes.len());
-            bytes[place] = byte;
+        for (offset, byte) in changes {
+            let offset = offset.index(bytes.len());
+            bytes[offset] = byte;
         }
         bytes.truncate(keep.index(bytes.len()) + 1);
         read_in_every_way(bytes);

@@ -6,11 +6,11 @@ use super::*;
 
 /// The next step of the member or the tailer.
 #[derive(Debug, Clone)]
-enum Act {
+enum Action {
     /// Appends `entries` entries. A new leader first overwrites the last `replaced` entries, but never committed ones.
     Append { entries: u64, replaced: u64 },
     /// Commits a fraction of the uncommitted entries, and writes the commit index to the log if `persisted`.
-    Commit { of_rest: u64, told: bool },
+    Commit { of_rest: u64, persisted: bool },
     /// Saves a snapshot at the commit index, and removes the segments before it.
     Snapshot,
     /// Reads up to `bytes` bytes.
@@ -19,18 +19,18 @@ enum Act {
     Reopen,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        4 => (1..6_u64, 0..4_u64).prop_map(|(entries, replaced)| Act::Append { entries, replaced }),
-        3 => (1..4_u64, any::<bool>()).prop_map(|(of_rest, told)| Act::Commit { of_rest, told }),
-        1 => Just(Act::Snapshot),
-        4 => (1..3_000_usize).prop_map(|bytes| Act::Read { bytes }),
-        1 => Just(Act::Reopen),
+        4 => (1..6_u64, 0..4_u64).prop_map(|(entries, replaced)| Action::Append { entries, replaced }),
+        3 => (1..4_u64, any::<bool>()).prop_map(|(of_rest, persisted)| Action::Commit { of_rest, persisted }),
+        1 => Just(Action::Snapshot),
+        4 => (1..3_000_usize).prop_map(|bytes| Action::Read { bytes }),
+        1 => Just(Action::Reopen),
     ]
 }
 
-fn follow(disk: &SimulatedDisk, after: SnapshotPoint) -> Result<Follower, FollowError> {
-    Follower::open(Arc::new(disk.clone()), dir(), after)
+fn open_tailer(disk: &SimulatedDisk, after: SnapshotPoint) -> Result<WalTailer, TailError> {
+    WalTailer::open(Arc::new(disk.clone()), dir(), after)
 }
 
 fn point(index: u64, term: u64) -> SnapshotPoint {
@@ -44,16 +44,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn each_committed_entry_is_returned_once(acts in prop::collection::vec(act(), 1..60)) {
+    fn each_committed_entry_is_returned_once(actions in prop::collection::vec(action(), 1..60)) {
         let disk = new_disk();
         let mut log = create(&disk, SMALL).unwrap();
         let mut written: Vec<Entry> = Vec::new();
         let (mut term, mut commit) = (1, 0);
-        let mut follower = follow(&disk, SnapshotPoint::default()).unwrap();
+        let mut tailer = open_tailer(&disk, SnapshotPoint::default()).unwrap();
         let mut read = Vec::new();
-        for act in acts {
-            match act {
-                Act::Append { entries, replaced } => {
+        for action in actions {
+            match action {
+                Action::Append { entries, replaced } => {
                     let kept = (written.len() as u64 - replaced.min(written.len() as u64)).max(commit);
                     if kept < written.len() as u64 {
                         term += 1;
@@ -66,55 +66,55 @@ proptest! {
                     log.sync().unwrap();
                     written.extend(new);
                 }
-                Act::Commit { of_rest, told } => {
+                Action::Commit { of_rest, persisted } => {
                     commit += (written.len() as u64 - commit) / of_rest;
-                    if told {
+                    if persisted {
                         log.append(&[], Some(&state(term, commit))).unwrap();
                     }
                 }
                 // Unread entries must not be purged.
-                Act::Snapshot if commit > 0 && read.len() as u64 >= commit => {
+                Action::Snapshot if commit > 0 && read.len() as u64 >= commit => {
                     log.append(&[], Some(&state(term, commit))).unwrap();
                     let at = written[commit as usize - 1].term.0;
                     log.save_snapshot(&mark(at, commit)).unwrap();
                     log.release_to(Index(commit));
                     log.purge(1).unwrap();
                 }
-                Act::Snapshot => {}
-                Act::Read { bytes } => read.extend(follower.read(Index(commit), bytes).unwrap()),
-                Act::Reopen => follower = follow(&disk, follower.last()).unwrap(),
+                Action::Snapshot => {}
+                Action::Read { bytes } => read.extend(tailer.read(Index(commit), bytes).unwrap()),
+                Action::Reopen => tailer = open_tailer(&disk, tailer.last()).unwrap(),
             }
             prop_assert!(read.len() as u64 <= commit, "{} entries of {commit}", read.len());
             prop_assert_eq!(&read[..], &written[..read.len()]);
         }
-        read.extend(follower.read(Index(commit), usize::MAX).unwrap());
+        read.extend(tailer.read(Index(commit), usize::MAX).unwrap());
         prop_assert_eq!(read, &written[..commit as usize]);
     }
 }
 
 #[test]
-fn entries_that_are_gone_or_different_are_told() {
+fn missing_or_conflicting_entries_are_reported() {
     let disk = new_disk();
     let mut log = create(&disk, SMALL).unwrap();
     for index in 1..=30 {
         append_one(&mut log, index, 400);
     }
-    let differs = follow(&disk, point(5, 2)).unwrap().read(Index(30), 1);
-    assert!(matches!(differs, Err(FollowError::Differs { .. })));
-    let mut early = follow(&disk, point(5, 1)).unwrap();
+    let differs = open_tailer(&disk, point(5, 2)).unwrap().read(Index(30), 1);
+    assert!(matches!(differs, Err(TailError::TermMismatch { .. })));
+    let mut early = open_tailer(&disk, point(5, 1)).unwrap();
     assert_eq!(early.read(Index(30), 1).unwrap()[0].index, Index(6));
 
     log.save_snapshot(&mark(1, 29)).unwrap();
     log.release_to(Index(29));
     log.purge(1).unwrap();
     assert!(matches!(
-        follow(&disk, point(5, 1)),
-        Err(FollowError::Gone(Index(6)))
+        open_tailer(&disk, point(5, 1)),
+        Err(TailError::EntryMissing(Index(6)))
     ));
     // A leader's snapshot, for which the log has no entries.
-    let mut last = follow(&disk, point(30, 1)).unwrap();
+    let mut last = open_tailer(&disk, point(30, 1)).unwrap();
     assert_eq!(last.read(Index(30), 1).unwrap(), []);
     log.save_snapshot(&mark(2, 50)).unwrap();
     let gap = last.read(Index(50), 1);
-    assert!(matches!(gap, Err(FollowError::Gone(Index(31)))));
+    assert!(matches!(gap, Err(TailError::EntryMissing(Index(31)))));
 }

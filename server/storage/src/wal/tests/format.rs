@@ -32,7 +32,7 @@ fn a_new_log_starts_with_the_bytes_that_etcd_writes() {
 }
 
 #[test]
-fn the_default_segment_is_as_large_as_that_of_etcd() {
+fn default_segment_size_matches_etcd() {
     assert_eq!(Options::default().segment_size, 64_000_000);
 }
 
@@ -157,14 +157,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn what_is_written_is_read_again(records in prop::collection::vec(record(), 0..12)) {
+    fn records_round_trip(records in prop::collection::vec(record(), 0..12)) {
         let disk = new_disk();
         Log::create(Arc::new(disk.clone()), dir(), METADATA, &records, LARGE).unwrap();
         let found: Vec<_> = all_records(&disk)
             .into_iter()
-            .map(|located| match located.found {
-                Found::Record { record, .. } => record,
-                Found::Torn(how) => panic!("{how}"),
+            .map(|located| match located.item {
+                LogItem::Record { record, .. } => record,
+                LogItem::Torn(reason) => panic!("{reason}"),
             })
             .collect();
         let head =

@@ -4,7 +4,7 @@ use super::*;
 use crate::disk::real::RealDisk;
 
 #[test]
-fn entries_and_state_come_back() {
+fn entries_and_hard_state_are_recovered() {
     let disk = new_disk();
     assert!(!Log::exists(&disk, dir()).unwrap());
     let mut log = create(&disk, LARGE).unwrap();
@@ -34,7 +34,7 @@ fn entries_and_state_come_back() {
 }
 
 #[test]
-fn what_must_be_durable_asks_for_a_sync_and_a_commit_does_not() {
+fn entries_votes_and_terms_need_sync_but_commits_do_not() {
     let disk = new_disk();
     let mut log = create(&disk, LARGE).unwrap();
     let mut needed = |entries: &[Entry], state: HardState| {
@@ -89,7 +89,7 @@ fn a_later_leader_replaces_entries() {
 /// Found by fuzzing, also present in etcd: a leader replaced entries up to the one that a snapshot then covered, and a
 /// start from that snapshot restored the entries that had followed the old ones.
 #[test]
-fn what_followed_replaced_entries_does_not_follow_the_snapshot_that_covers_them() {
+fn overwritten_suffix_is_not_replayed_after_snapshot() {
     let disk = new_disk();
     let mut log = create(&disk, LARGE).unwrap();
     let old: Vec<_> = (1..6).map(|index| entry(1, index, &b"old"[..])).collect();
@@ -103,13 +103,13 @@ fn what_followed_replaced_entries_does_not_follow_the_snapshot_that_covers_them(
         index: Index(3),
         term: Term(2),
     };
-    let (log, recovered) = open_behind(&disk, start, LARGE).unwrap();
+    let (log, recovered) = open_after(&disk, start, LARGE).unwrap();
     assert_eq!(recovered.entries, []);
     assert_eq!(log.last_index(), Index(3));
 }
 
 #[test]
-fn reading_starts_behind_a_marked_snapshot() {
+fn replay_starts_after_a_marked_snapshot() {
     let disk = new_disk();
     let mut log = create(&disk, SMALL).unwrap();
     for index in 1..=30 {
@@ -127,7 +127,7 @@ fn reading_starts_behind_a_marked_snapshot() {
         index: Index(20),
         term: Term(1),
     };
-    let (log, recovered) = open_behind(&disk, start, SMALL).unwrap();
+    let (log, recovered) = open_after(&disk, start, SMALL).unwrap();
     assert_eq!(indices(&recovered), (21..=30).collect::<Vec<_>>());
     drop(log);
     let refused = |index, term, reason: &str| {
@@ -135,11 +135,11 @@ fn reading_starts_behind_a_marked_snapshot() {
             index: Index(index),
             term: Term(term),
         };
-        let fault = open_behind(&disk, start, SMALL)
+        let error = open_after(&disk, start, SMALL)
             .err()
             .expect("must be refused")
             .to_string();
-        assert!(fault.contains(reason), "{fault}");
+        assert!(error.contains(reason), "{error}");
     };
     refused(15, 1, "snapshot not found");
     refused(20, 2, "term");
@@ -166,14 +166,14 @@ fn a_snapshot_from_the_leader_may_lie_beyond_the_last_entry() {
             .unwrap()
             .contains(&mark(3, 100))
     );
-    let (_, recovered) = open_behind(&disk, start, SMALL).unwrap();
+    let (_, recovered) = open_after(&disk, start, SMALL).unwrap();
     assert_eq!(indices(&recovered), (101..=130).collect::<Vec<_>>());
-    let fault = open(&disk, SMALL).err().unwrap().to_string();
-    assert!(fault.contains("entry 101 follows entry 1"), "{fault}");
+    let error = open(&disk, SMALL).err().unwrap().to_string();
+    assert!(error.contains("entry 101 follows entry 1"), "{error}");
 }
 
 #[test]
-fn segments_carry_on_numbers_names_and_the_running_crc() {
+fn segments_continue_sequence_index_and_crc() {
     let disk = new_disk();
     let mut log = create(&disk, SMALL).unwrap();
     for index in 1..=40 {
@@ -195,9 +195,9 @@ fn segments_carry_on_numbers_names_and_the_running_crc() {
         let here: Vec<_> = records
             .iter()
             .filter(|located| located.file.ends_with(name.file_name()))
-            .map(|located| match &located.found {
-                Found::Record { record, size, .. } => (record, located.offset + size),
-                Found::Torn(how) => panic!("{how}"),
+            .map(|located| match &located.item {
+                LogItem::Record { record, size, .. } => (record, located.offset + size),
+                LogItem::Torn(reason) => panic!("{reason}"),
             })
             .collect();
         assert!(matches!(here[0].0, Record::Crc(crc) if number == 0 || *crc != 0));
@@ -223,7 +223,7 @@ fn segments_carry_on_numbers_names_and_the_running_crc() {
 }
 
 #[test]
-fn a_new_log_holds_its_first_records_from_the_start() {
+fn new_log_contains_its_initial_records() {
     let disk = new_disk();
     let first = [
         Record::Entry(entry(1, 1, &b"member"[..])),
@@ -246,29 +246,35 @@ fn a_new_log_holds_its_first_records_from_the_start() {
 }
 
 #[test]
-fn a_folder_with_files_in_it_is_not_replaced() {
+fn create_refuses_a_non_empty_dir() {
     let disk = new_disk();
     disk.create_dir(dir()).unwrap();
-    disk.open(&dir().join("letter"), Open::Create).unwrap();
-    let fault = create(&disk, LARGE).err().unwrap().to_string();
-    assert!(fault.contains("letter"), "{fault}");
+    disk.open(&dir().join("letter"), OpenMode::Create).unwrap();
+    let error = create(&disk, LARGE).err().unwrap().to_string();
+    assert!(error.contains("letter"), "{error}");
     disk.remove(&dir().join("letter")).unwrap();
     create(&disk, LARGE).unwrap();
 }
 
 #[test]
-fn two_servers_cannot_have_one_log() {
+fn open_log_is_locked_against_other_writers() {
     let disk = new_disk();
     let log = create(&disk, LARGE).unwrap();
-    assert!(matches!(open(&disk, LARGE), Err(Fault::Locked { .. })));
+    assert!(matches!(
+        open(&disk, LARGE),
+        Err(StorageError::Locked { .. })
+    ));
     drop(log);
     let (_log, _) = open(&disk, LARGE).unwrap();
-    assert!(matches!(open(&disk, LARGE), Err(Fault::Locked { .. })));
+    assert!(matches!(
+        open(&disk, LARGE),
+        Err(StorageError::Locked { .. })
+    ));
     read(&disk, dir(), SnapshotPoint::default()).unwrap();
 }
 
 #[test]
-fn purge_removes_the_oldest_segments_that_no_start_needs() {
+fn purge_removes_the_oldest_released_segments() {
     let disk = new_disk();
     let mut log = create(&disk, SMALL).unwrap();
     for index in 1..=60 {
@@ -293,17 +299,17 @@ fn purge_removes_the_oldest_segments_that_no_start_needs() {
         term: Term(1),
     };
     assert_eq!(valid_snapshots(&disk, dir()).unwrap(), [mark(1, 50)]);
-    let (_, recovered) = open_behind(&disk, start, SMALL).unwrap();
+    let (_, recovered) = open_after(&disk, start, SMALL).unwrap();
     assert_eq!(indices(&recovered), (51..=61).collect::<Vec<_>>());
-    let fault = open(&disk, SMALL).err().unwrap().to_string();
+    let error = open(&disk, SMALL).err().unwrap().to_string();
     assert!(
-        fault.contains("so entries after snapshot 0 are missing"),
-        "{fault}"
+        error.contains("so entries after snapshot 0 are missing"),
+        "{error}"
     );
 }
 
 #[test]
-fn a_batch_larger_than_what_may_be_unsynced_is_whole() {
+fn batch_over_the_unsynced_limit_is_fully_written() {
     let disk = new_disk();
     let mut log = create(&disk, LARGE).unwrap();
     let large = vec![7; 20 << 20];
@@ -321,14 +327,14 @@ fn a_batch_larger_than_what_may_be_unsynced_is_whole() {
 
 /// The thread that writes zeros ahead never overwrites records, at any point of its progress.
 #[test]
-fn a_real_log_with_its_thread_keeps_all_that_is_appended() {
-    let folder = tempfile::tempdir().unwrap();
-    let dir = folder.path().join("wal");
+fn background_zero_fill_never_overwrites_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().join("wal");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let options = Options {
         segment_size: 1 << 20,
         zeros_ahead: 512 << 10,
-        preparation: Preparation::Background,
+        fill_mode: ZeroFillMode::Background,
     };
     let mut log = Log::create(Arc::clone(&disk), &dir, METADATA, &[], options).unwrap();
     let mut index = 0;
@@ -357,7 +363,7 @@ fn a_real_log_with_its_thread_keeps_all_that_is_appended() {
 /// A member has entries 1 to 5 of term 1, of which a later leader committed none after 2. It receives that leader's
 /// snapshot at 4. The old entry 5 in its log must not follow the snapshot.
 #[test]
-fn entries_of_a_log_that_a_snapshot_replaced_do_not_come_back() {
+fn leader_snapshot_discards_diverged_entries() {
     let disk = new_disk();
     let mut log = create(&disk, LARGE).unwrap();
     let entries: Vec<Entry> = (1..=5).map(|index| entry(1, index, "x")).collect();
@@ -370,18 +376,18 @@ fn entries_of_a_log_that_a_snapshot_replaced_do_not_come_back() {
         index: Index(4),
         term: Term(3),
     };
-    let (mut log, recovered) = open_behind(&disk, start, LARGE).unwrap();
+    let (mut log, recovered) = open_after(&disk, start, LARGE).unwrap();
     assert_eq!(indices(&recovered), []);
     log.append(&[entry(3, 5, "y")], None).unwrap();
     log.sync().unwrap();
     drop(log);
-    let (_, recovered) = open_behind(&disk, start, LARGE).unwrap();
+    let (_, recovered) = open_after(&disk, start, LARGE).unwrap();
     assert_eq!(recovered.entries, [entry(3, 5, "y")]);
 }
 
 /// A later leader overwrote entries from an index before the snapshot on. The old entries after the snapshot are gone.
 #[test]
-fn entries_overwritten_from_before_the_snapshot_on_do_not_come_back() {
+fn overwrite_before_snapshot_discards_later_entries() {
     let disk = new_disk();
     let mut log = create(&disk, LARGE).unwrap();
     let entries: Vec<Entry> = (1..=5).map(|index| entry(1, index, "x")).collect();
@@ -394,27 +400,27 @@ fn entries_overwritten_from_before_the_snapshot_on_do_not_come_back() {
         index: Index(4),
         term: Term(2),
     };
-    let (_, recovered) = open_behind(&disk, start, LARGE).unwrap();
+    let (_, recovered) = open_after(&disk, start, LARGE).unwrap();
     assert_eq!(indices(&recovered), []);
 }
 
 /// A mount point contains `lost+found`, and an interrupted attempt leaves a temporary file.
 #[test]
-fn a_log_is_made_within_a_folder_that_is_there() {
+fn log_can_be_created_in_an_existing_dir() {
     let disk = new_disk();
     disk.create_dir(dir()).unwrap();
     disk.create_dir(&dir().join("lost+found")).unwrap();
-    disk.open(&dir().join("0.tmp"), Open::Create).unwrap();
+    disk.open(&dir().join("0.tmp"), OpenMode::Create).unwrap();
     drop(create(&disk, LARGE).unwrap());
     assert!(Log::exists(&disk, dir()).unwrap());
     open(&disk, LARGE).unwrap();
 
     let other = new_disk();
     other.create_dir(dir()).unwrap();
-    other.open(&dir().join("passwd"), Open::Create).unwrap();
-    let Err(fault) = create(&other, LARGE) else {
+    other.open(&dir().join("passwd"), OpenMode::Create).unwrap();
+    let Err(error) = create(&other, LARGE) else {
         panic!("a log was created in a directory with other files");
     };
-    assert!(fault.to_string().contains("passwd is in it"), "{fault}");
+    assert!(error.to_string().contains("passwd is in it"), "{error}");
     assert_eq!(other.list(dir()).unwrap(), ["passwd"]);
 }
