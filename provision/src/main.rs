@@ -4,12 +4,12 @@
 //! checked [`spec`] and the gathered [`facts`], and the [`host`] executes it.
 
 mod adopt;
-mod carry_out;
 mod check;
 mod cli;
 mod cluster;
 mod commands;
 mod encryption;
+mod execute;
 mod explain;
 mod facts;
 mod host;

@@ -24,7 +24,6 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 use crate::auth::TokenProvider;
-use crate::chronicle::RevisionLog;
 use crate::clock;
 use crate::compaction_report::CompactionReport;
 use crate::config::SpaceReturnPace;
@@ -35,9 +34,10 @@ use crate::metrics::Metrics;
 use crate::peer::Transport;
 use crate::raft_queue::RaftSender;
 use crate::requests::RequestTracker;
+use crate::revision_log::RevisionLog;
 use crate::slow_request;
-use crate::space_return::VacuumScheduler;
 use crate::trace::{CommittedEntries, EntryTimings};
+use crate::vacuum_scheduler::VacuumScheduler;
 use crate::views::{AppliedState, ConsensusState, Views};
 use crate::watch::WatchHub;
 

@@ -17,7 +17,7 @@ use tonic::Code;
 use crate::caller::Caller;
 use crate::clock;
 use crate::config::AutoCompaction;
-use crate::this_member::LocalMember;
+use crate::local_member::LocalMember;
 
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Longest interval between two compactions in `periodic` mode; a shorter period is its own interval.

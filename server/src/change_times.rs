@@ -12,9 +12,9 @@ use prost::Message;
 use proto::holdfastpb::{PastRevisionResponse, PastUnknown};
 use tonic::Status;
 
-use crate::chronicle::RevisionAt;
+use crate::local_member::LocalMember;
+use crate::revision_log::RevisionAt;
 use crate::status::from_join_error;
-use crate::this_member::LocalMember;
 
 /// The peer route for one member's revision at a time. The body is the second, in decimal.
 pub(crate) const REVISION_ROUTE: &str = "/holdfast/revision";

@@ -19,8 +19,8 @@ use tonic::Status;
 use crate::caller::Caller;
 use crate::config::{CURRENT_ENTRY_FORMAT_SINCE, ETCD_VERSION};
 use crate::http::is_holdfast_header;
+use crate::local_member::LocalMember;
 use crate::member_attributes::{ClusterUpdate, publish_update};
-use crate::this_member::LocalMember;
 use crate::views::AppliedState;
 
 /// How often the leader checks; etcd's value.

@@ -5,10 +5,10 @@ use std::sync::mpsc::{Receiver, Sender};
 
 use storage::{Batch, Committed, StorageError, Store};
 
-use crate::chronicle::RevisionLog;
 use crate::clock;
 use crate::inputs::{ApplyInput, CommitJob, JobResult};
 use crate::metrics::Metrics;
+use crate::revision_log::RevisionLog;
 
 pub struct CommitThread {
     /// The database file.

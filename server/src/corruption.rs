@@ -19,7 +19,7 @@ use state_machine::{Alarm, AlarmKind, MemberId};
 
 use crate::caller::Caller;
 use crate::config::CorruptionChecks;
-use crate::this_member::{HashKv, LocalMember};
+use crate::local_member::{HashKv, LocalMember};
 
 /// A member may have to read its whole history before it responds.
 const HASH_TIMEOUT: Duration = Duration::from_secs(60);

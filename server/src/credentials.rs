@@ -8,7 +8,7 @@ use tonic::{Request, Status};
 
 use crate::caller::Caller;
 use crate::http::ClientCertificate;
-use crate::this_member::LocalMember;
+use crate::local_member::LocalMember;
 use crate::views::AppliedState;
 
 /// The metadata that the server acts on. If a field is repeated, the first value is used.

@@ -18,9 +18,9 @@ use storage::disk::Disk;
 use storage::{StorageError, Store, wal};
 
 use crate::bootstrap::{self, BootstrapState, ClusterQuerier, ForceNewClusterPlan};
-use crate::chronicle::Incarnation;
 use crate::config::{Config, ETCD_VERSION};
 use crate::identity::{ClusterId, NodeIdentity};
+use crate::revision_log::Incarnation;
 use crate::start_error::StartError;
 
 /// Everything that the threads of a member start with.

@@ -15,8 +15,8 @@ use proto::etcdserverpb::{
 };
 use state_machine::{Lease, RequestError};
 
+use crate::local_member::LocalMember;
 use crate::requests::SubmitError;
-use crate::this_member::LocalMember;
 
 /// How often the leader checks for expired leases; etcd's value.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

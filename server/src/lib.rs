@@ -9,48 +9,48 @@ pub mod console;
 pub mod tools;
 
 // Startup and shutdown of a member.
-pub mod asker;
 pub mod bootstrap;
 pub mod data_dir;
 pub mod failure;
 pub mod identity;
 pub mod node;
 pub mod nospace_disarm;
+pub mod peer_query;
 pub mod publish;
 pub mod serve;
-mod settings_line;
+mod settings_log;
 mod sockets;
 pub mod start_error;
 
 // The threads, and the channels between them and the API.
 pub mod apply_thread;
 mod change_times;
-mod chronicle;
 pub mod commit_thread;
 mod compaction_report;
 pub mod compaction_thread;
-pub mod entry;
-mod gathering;
+pub mod encoded_request;
+mod group_commit;
 mod inbox;
 pub mod inputs;
 pub mod lease_expiry;
 pub mod lessor;
+pub mod local_member;
 pub mod peer_handler;
 mod pending_revocations;
 mod prefix;
 mod prefix_sizes;
+mod proposal_batch;
 pub mod raft_queue;
 pub mod raft_thread;
 pub mod requests;
-mod round;
-pub mod this_member;
+mod revision_log;
 mod usage;
 pub mod views;
 pub mod watch;
 
 // Clients of other servers.
 mod client;
-mod registry;
+mod discovery_client;
 
 // Communication between members.
 pub mod cluster_version;
@@ -63,15 +63,15 @@ pub mod api;
 pub mod auth;
 pub mod auto_compaction;
 pub mod caller;
-pub mod calls;
 mod credentials;
-mod found;
 pub mod http;
 pub mod member_pages;
 pub mod metrics;
+mod range_encoding;
 mod read_pool;
+mod request_format;
 pub mod response_memory;
-mod shown_request;
+pub mod rpc_methods;
 mod slow_request;
 pub mod status;
 pub mod trace;
@@ -79,9 +79,9 @@ mod wire;
 
 // Access to the outside: clock, kernel, service manager.
 pub mod clock;
-pub mod fast_commit;
+pub mod ext4_fast_commit;
 pub mod logging;
 pub mod own_address;
 pub mod random;
 pub mod service_notify;
-pub mod space_return;
+pub mod vacuum_scheduler;

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::caller::Caller;
 use crate::config::CURRENT_ENTRY_FORMAT_SINCE;
-use crate::this_member::LocalMember;
+use crate::local_member::LocalMember;
 
 /// An update that is replicated to all members.
 #[derive(Debug, Clone)]

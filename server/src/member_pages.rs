@@ -9,9 +9,9 @@ use state_machine::AlarmKind;
 
 use crate::config::{Config, ListenTls};
 use crate::http::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
+use crate::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::metrics::Metrics;
 use crate::prefix_sizes::PrefixSizes;
-use crate::this_member::{LocalMember, MESSAGE_OVERHEAD};
 
 /// The pages of one member.
 pub struct MemberPages {

@@ -26,33 +26,33 @@ use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 
 use crate::apply_thread::{ApplyChannels, ApplyThread, ApplyThreadInit};
-use crate::asker::NetworkQuerier;
 use crate::auth::TokenProvider;
-use crate::chronicle::stamp::Stamper;
-use crate::chronicle::{RecoveredPosition, RevisionLog};
 use crate::commit_thread::CommitThread;
 use crate::compaction_thread::CompactionThread;
 use crate::config::{Config, KeepFiles, Quota};
 use crate::data_dir::{self, OpenedDataDir, data_paths};
 use crate::failure::NodeFailure;
+use crate::group_commit::GroupCommit;
 use crate::identity::NodeIdentity;
 use crate::inputs::{ApplyInput, RaftInput};
 use crate::lessor::{Lessor, LessorConfig};
+use crate::local_member::{LocalMember, MemberLimits, WalLocation};
 use crate::metrics::Metrics;
 use crate::peer::{self, PeerClient, Transport};
 use crate::peer_handler::PeerHandler;
+use crate::peer_query::NetworkQuerier;
 use crate::raft_queue::{RaftSender, raft_queue};
 use crate::raft_thread::RaftThread;
 use crate::read_pool::ReadPools;
 use crate::requests::{QUEUE_LENGTH_MAX, RequestTracker, first_request_id};
 use crate::response_memory::{self, ResponseMemory};
-use crate::round::GroupCommit;
+use crate::revision_log::stamp::Stamper;
+use crate::revision_log::{RecoveredPosition, RevisionLog};
 use crate::start_error::StartError;
-use crate::this_member::{LocalMember, MemberLimits, WalLocation};
 use crate::trace::UncommittedBatches;
 use crate::views::{AppliedState, ConsensusState, Views};
 use crate::watch::WatchHub;
-use crate::{clock, fast_commit, random};
+use crate::{clock, ext4_fast_commit, random};
 
 /// How long a request may take, in addition to two election timeouts; etcd's value.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,7 +83,7 @@ impl Node {
             ))
         })?;
         let opened = data_dir::open(config, disk, &querier)?;
-        fast_commit::warn_if_affected(&data_paths(config));
+        ext4_fast_commit::warn_if_affected(&data_paths(config));
         let OpenedDataDir {
             identity,
             store,

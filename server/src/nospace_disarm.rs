@@ -9,7 +9,7 @@ use proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use state_machine::{Alarm, AlarmKind};
 
 use crate::caller::Caller;
-use crate::this_member::LocalMember;
+use crate::local_member::LocalMember;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The database must be smaller than this percentage of its quota, so that the alarm does not flap.

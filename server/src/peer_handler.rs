@@ -22,9 +22,9 @@ use crate::config::ETCD_VERSION;
 use crate::failure::NodeFailure;
 use crate::http::SERVER_HEADER;
 use crate::inputs::RaftInput;
+use crate::local_member::LocalMember;
 use crate::peer::{BoxFuture, CLUSTER_ID, PeerRequest, TransportHandler};
 use crate::raft_queue::RaftSender;
-use crate::this_member::LocalMember;
 use crate::views::Views;
 
 pub struct PeerHandler {

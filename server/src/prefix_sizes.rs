@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::clock;
+use crate::local_member::LocalMember;
 use crate::metrics::prefix_metrics;
-use crate::this_member::LocalMember;
 use crate::usage::UsageByDir;
 
 /// Path segments per prefix: `/registry/pods/` has two.

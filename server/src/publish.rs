@@ -7,8 +7,8 @@ use tonic::{Code, Status};
 
 use crate::cluster_version;
 use crate::config::Config;
+use crate::local_member::LocalMember;
 use crate::member_attributes::{ClusterUpdate, publish_update};
-use crate::this_member::LocalMember;
 
 /// Pause between attempts while there is no leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);

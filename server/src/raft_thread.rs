@@ -17,17 +17,17 @@ use state_machine::RequestId;
 use storage::raft_snapshot::{RaftSnapshot, SaveStep};
 use storage::{StorageError, wal};
 
-use crate::chronicle::RevisionLog;
-use crate::chronicle::stamp::Stamper;
 use crate::clock;
 use crate::data_dir::log_removed;
-use crate::entry::EncodedRequest;
+use crate::encoded_request::EncodedRequest;
+use crate::group_commit::GroupCommit;
 use crate::inputs::{ApplyInput, Proposal, RaftInput, ReadIndexSender};
 use crate::metrics::Metrics;
 use crate::peer::Transport;
 use crate::raft_queue::RaftReceiver;
 use crate::requests::{RequestTracker, SubmitError};
-use crate::round::GroupCommit;
+use crate::revision_log::RevisionLog;
+use crate::revision_log::stamp::Stamper;
 use crate::trace::{CommittedEntries, LoggedBatch, Trace, UncommittedBatches};
 use crate::views::ConsensusState;
 

@@ -15,11 +15,11 @@ use state_machine::{AppliedEntry, Identity, RequestId};
 use tokio::sync::oneshot;
 
 use crate::clock;
-use crate::entry::EncodedRequest;
-use crate::gathering::{self, BatchGuard};
+use crate::encoded_request::EncodedRequest;
 use crate::inbox::Inbox;
 use crate::inputs::{Proposal, RaftInput};
 use crate::metrics::{Metrics, RequestKind};
+use crate::proposal_batch::{self, BatchGuard};
 use crate::raft_queue::{EnqueueError, RaftSender};
 use crate::trace::{self, EntryTimings, Trace, TracedRequest};
 
@@ -259,7 +259,7 @@ impl RequestTracker {
             required_leader_term: as_leader_in,
             trace,
         };
-        if let Some(proposal) = gathering::try_defer(proposal) {
+        if let Some(proposal) = proposal_batch::try_defer(proposal) {
             self.send_input(RaftInput::Propose(proposal))?;
         }
         Ok(PendingRequest { guard, receiver })
@@ -313,7 +313,7 @@ impl RequestTracker {
 
     /// Waits for the index that a linearizable read must see applied. Without a leader, none arrives.
     pub(crate) async fn read_index(&self) -> Result<Index, SubmitError> {
-        if let Some(shared) = gathering::join_reads()
+        if let Some(shared) = proposal_batch::join_reads()
             && let Ok(index) = shared.await
         {
             return Ok(index);

@@ -23,6 +23,7 @@ use crate::http::{
     self, ConnectionBudget, ConnectionLimits, ConnectionWorkers, HttpPolicy, Protocols,
     StatusProvider, Tls,
 };
+use crate::local_member::LocalMember;
 use crate::logging::format_size;
 use crate::member_pages::MemberPages;
 use crate::metrics::Metrics;
@@ -32,10 +33,9 @@ use crate::peer;
 use crate::service_notify::ServiceNotify;
 use crate::sockets::{self, Socket, SocketOptions};
 use crate::start_error::StartError;
-use crate::this_member::LocalMember;
 use crate::{
     auto_compaction, change_times, cluster_version, corruption, lease_expiry, logging,
-    nospace_disarm, publish, settings_line,
+    nospace_disarm, publish, settings_log,
 };
 
 /// Exit code if the disk has failed, or if its data is corrupted or not for this server. A restart would not help,
@@ -162,7 +162,7 @@ async fn serve(config: Config, runtimes: &ClientRuntimes) -> Result<(), ServeErr
     ignore_sighup()?;
     let notify =
         ServiceNotify::from_env().map_err(ServeError::system("reach the service manager"))?;
-    settings_line::log(&config);
+    settings_log::log(&config);
 
     // 1. Open the data directory and start the threads.
     notify.status("opening the data directory");

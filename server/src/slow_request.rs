@@ -10,9 +10,9 @@ use proto::etcdserverpb::{InternalRaftRequest, RangeRequest, TxnRequest, TxnResp
 use state_machine::{AppliedEntry, Command};
 
 use crate::clock;
-use crate::found::RangeEncoding;
 use crate::logging;
-use crate::shown_request as shown;
+use crate::range_encoding::RangeEncoding;
+use crate::request_format as shown;
 use crate::trace::{Stage, Trace, TracedRequest};
 use crate::wire;
 

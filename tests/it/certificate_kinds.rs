@@ -3,8 +3,8 @@
 use std::fs;
 
 use holdfast_tests::curl::try_curl;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 
 use crate::tls::{Certificates, TlsMember};

@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::{EtcdVersion, checkout, etcd_program};
 
 /// Runs etcdctl and returns its output, whether it succeeds or not.

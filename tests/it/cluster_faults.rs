@@ -8,7 +8,7 @@ use holdfast_tests::client::Client;
 use holdfast_tests::clocks::FakeClocks;
 use holdfast_tests::cluster::{Cluster, ClusterOptions, retry};
 use holdfast_tests::file_system::FileSystem;
-use holdfast_tests::losing_file_system::LossyFileSystem;
+use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product};
 use proto::etcdserverpb::{
     DefragmentRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, MoveLeaderRequest, PutRequest,

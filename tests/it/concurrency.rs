@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::dice::Rng;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::{WatchSession, watch};
+use holdfast_tests::watch_session::{WatchSession, watch};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{

@@ -5,8 +5,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Product, free_port};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::MemberListRequest;
 

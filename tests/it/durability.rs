@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use holdfast_tests::acknowledged::{WriteLedger, Writers, compact_until_failure};
 use holdfast_tests::cluster::retry;
-use holdfast_tests::dice::{self, Rng};
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::rng::{self, Rng};
 
 const KILLS: u64 = 25;
 /// The maximum number of acknowledged writes before a kill; the actual number is random.
@@ -17,7 +17,7 @@ const VALUE_BYTES_MAX: u64 = 600;
 /// [D2]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_acknowledged_write_survives_kill_9() {
-    let seed = dice::seed(9);
+    let seed = rng::seed(9);
     let mut rng = Rng::new(seed);
     // Small enough for several raft snapshots during the run.
     let flags = [

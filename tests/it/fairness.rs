@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
-use holdfast_tests::watching::watch;
+use holdfast_tests::watch_session::watch;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{

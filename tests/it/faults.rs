@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use holdfast_tests::acknowledged::{WriteLedger, Writers, compact_until_failure};
 use holdfast_tests::client::Client;
-use holdfast_tests::dice::{self, Rng};
 use holdfast_tests::file_system::FileSystem;
-use holdfast_tests::folder::MemberDir;
-use holdfast_tests::losing_disk::Loss;
-use holdfast_tests::losing_file_system::LossyFileSystem;
+use holdfast_tests::lossy_disk::Loss;
+use holdfast_tests::lossy_file_system::LossyFileSystem;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool;
+use holdfast_tests::rng::{self, Rng};
 use proto::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, HashRequest};
 use tonic::Code;
 
@@ -146,7 +146,7 @@ async fn every_acknowledged_write_survives_a_power_loss() {
     let Some(mut disk) = FileSystem::or_skip(made, "a power loss") else {
         return;
     };
-    let seed = dice::seed(2);
+    let seed = rng::seed(2);
     let mut rng = Rng::new(seed);
     let dir = MemberDir::with_data_at(disk.path().join("data"));
     // Small enough for several raft snapshots, which create new files.
@@ -182,7 +182,7 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
     let Some(mut disk) = FileSystem::or_skip(made, "the loss of what was not synced") else {
         return;
     };
-    let seed = dice::seed(4);
+    let seed = rng::seed(4);
     let mut rng = Rng::new(seed);
     let dir = MemberDir::with_data_at(disk.path().join("data"));
     let flags = [
@@ -227,7 +227,7 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
 async fn acknowledged_writes_survive_kill_9_during_defrag() {
     const KILLS: u64 = 8;
     const GARBAGE: i64 = 40;
-    let seed = dice::seed(3);
+    let seed = rng::seed(3);
     let mut rng = Rng::new(seed);
     let mut fixture = Fixture::start(MemberDir::new(), &["--backend-batch-interval", "20ms"]).await;
     let mut defragmented = 0;

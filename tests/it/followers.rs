@@ -7,10 +7,10 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::dice::{self, Rng};
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
 use prost::Message;
 use proto::authpb::Permission;
@@ -20,7 +20,7 @@ use proto::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthenticateRequest, LeaseKeepAliveRequest, PutRequest, TxnRequest,
 };
 
-use crate::conversation::{CallResponse, Request, normalize};
+use crate::differential::{CallResponse, Request, normalize};
 use crate::random_requests::{
     any_auth_call, any_key, any_lease_call, any_request, contains_delete, encoded, revision_of,
 };
@@ -214,7 +214,7 @@ async fn three_members_in_turn_respond_like_etcd() {
         sent: 0,
     };
     servers.enable_auth().await;
-    let mut rng = Rng::new(dice::seed(20_261_225));
+    let mut rng = Rng::new(rng::seed(20_261_225));
     let (mut revision, mut denied) = (1, 0);
     // etcd breaks when it compacts at 0, or at a revision that deleted a key and put it again.
     let mut unsafe_revisions = vec![0];

@@ -15,7 +15,7 @@ use proto::etcdserverpb::{
 use proto::v3lockpb::LockRequest;
 use tonic::Status;
 
-use crate::lease_and_leader::{grant, put_with_lease, renew};
+use crate::lease_failover::{grant, put_with_lease, renew};
 
 const OURS: Product = Product::Holdfast;
 const ETCD: Product = Product::Etcd(EtcdVersion::V3_7);

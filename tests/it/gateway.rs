@@ -5,8 +5,8 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use holdfast_tests::curl::{CurlResponse, curl};
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Protocol behaviour that gRPC libraries expect from a server, beyond the etcd API.
 
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::door::{DynamicClient, framed};
+use holdfast_tests::dynamic_client::{DynamicClient, framed};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::raw_grpc::{DATA, HEADERS, RawGrpc};
 use holdfast_tests::tools::EtcdVersion;

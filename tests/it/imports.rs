@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::tidy::{files, read};
+use crate::project_layout::{files, read};
 
 /// Without cycles, a change to a module affects only the modules above it.
 #[test]

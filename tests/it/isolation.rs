@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member_dir::MemberDir;
 
 use crate::configuration::Server;
 

@@ -10,7 +10,7 @@ use proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::conversation::{Request, ServerPair};
+use crate::differential::{Request, ServerPair};
 
 const EMPTY_KEY: &str = "etcdserver: key is not provided";
 const KEY_NOT_FOUND: &str = "etcdserver: key not found";

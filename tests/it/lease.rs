@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,

@@ -8,9 +8,9 @@ use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry, retry_delete};
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::raft_door::propose_change;
+use holdfast_tests::raft_proposal::propose_change;
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::WatchSession;
+use holdfast_tests::watch_session::WatchSession;
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, LeaseGrantRequest, LeaseKeepAliveRequest,

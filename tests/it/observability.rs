@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_tests::cluster::retry;
-use holdfast_tests::door::{Call, DynamicClient};
+use holdfast_tests::dynamic_client::{Call, DynamicClient};
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use serde_json::{Map, Value, json};
 use tonic::Status;

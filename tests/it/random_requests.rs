@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use holdfast_tests::dice::{self, Rng};
+use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
 use prost::Message;
 use proto::authpb::{Permission, UserAddOptions};
@@ -23,7 +23,7 @@ use proto::etcdserverpb::{
 use proto::v3electionpb::LeaderRequest;
 use proto::v3lockpb::UnlockRequest;
 
-use crate::conversation::{CallResponse, Request, ServerPair};
+use crate::differential::{CallResponse, Request, ServerPair};
 
 /// Requests per run. Each run starts a new pair of servers.
 const REQUESTS: usize = 4_000;
@@ -52,7 +52,7 @@ async fn random_requests_match_etcd() {
     const FIRST: u64 = 20_261_126;
     let worlds = std::env::var("TEST_WORLDS").map(|count| count.parse().expect("a number"));
     let replayed = std::env::var("TEST_SEED").is_ok() && worlds.is_err();
-    let first = dice::seed(FIRST);
+    let first = rng::seed(FIRST);
     let count = if replayed {
         1
     } else {

@@ -6,10 +6,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::dice::{self, Rng};
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::run;
+use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest};
@@ -99,7 +99,7 @@ async fn write_something(client: &Client, rng: &mut Rng) {
 /// the same history. etcd starts on the result.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replay_restores_any_point_in_time() {
-    let mut rng = Rng::new(dice::seed(20_261_222));
+    let mut rng = Rng::new(rng::seed(20_261_222));
     let cluster = Cluster::start(&[Product::Holdfast; 2], &[]).await;
     let clients = cluster.clients();
     let dir = MemberDir::new();

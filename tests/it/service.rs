@@ -4,9 +4,9 @@ use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http::request;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
 use serde_json::Value;
 
 /// If a message of the notification protocol takes longer than this, it will not arrive.

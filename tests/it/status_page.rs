@@ -80,7 +80,7 @@ async fn page_is_served_only_with_its_flag() {
     let member = Member::start(HOLDFAST).await;
     assert_eq!(curl(&[&format!("{}/status", member.url())]).status, 404);
     let flags = ["--status-page"];
-    let dir = holdfast_tests::folder::MemberDir::new();
+    let dir = holdfast_tests::member_dir::MemberDir::new();
     let member = Member::start_on(HOLDFAST, dir, &flags).await;
     for (path, status) in [
         ("/status", 200),

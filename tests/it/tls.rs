@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use holdfast_tests::curl::{CurlResponse, try_curl};
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 
 fn both_products() -> [Product; 2] {

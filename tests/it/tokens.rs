@@ -5,10 +5,10 @@ use std::time::Duration;
 use holdfast_tests::calls::with_token;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::{WatchSession, watch};
+use holdfast_tests::watch_session::{WatchSession, watch};
 use nix::sys::signal::Signal;
 use proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,

@@ -8,11 +8,11 @@ use std::process::{Command, Stdio};
 use bytes::Bytes;
 use holdfast_tests::client::Client;
 use holdfast_tests::cluster::{Cluster, retry};
-use holdfast_tests::dice::{self, Rng};
 use holdfast_tests::etcdctl::etcdctl;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::offline_tool::{CommandOutput, command, run};
+use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::{EtcdVersion, etcd_program};
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
@@ -20,7 +20,7 @@ use proto::etcdserverpb::{
 use serde_json::{Value, json};
 
 use crate::configuration::Server;
-use crate::past::{PRODUCTS, delete, run_tool, without_times};
+use crate::history::{PRODUCTS, delete, run_tool, without_times};
 
 async fn content(client: &Client) -> BTreeMap<Bytes, Bytes> {
     let all = client.all_keys().await.kvs.into_iter();
@@ -79,7 +79,7 @@ fn read_until(terminal: &mut File, end: &str) -> String {
 /// After arbitrary writes, undo restores the keys of any earlier revision.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_restores_any_revision() {
-    let mut rng = Rng::new(dice::seed(20_261_221));
+    let mut rng = Rng::new(rng::seed(20_261_221));
     for product in PRODUCTS {
         let member = Member::start(product).await;
         let client = member.client();

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::dice::{self, Rng};
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::http;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::rng::{self, Rng};
 use holdfast_tests::tools::EtcdVersion;
-use holdfast_tests::watching::{WatchSession, watch};
+use holdfast_tests::watch_session::{WatchSession, watch};
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{
@@ -884,7 +884,7 @@ fn watch_gauges(member: &Member) -> Vec<(String, i64)> {
 async fn watcher_churn_leaks_nothing() {
     const STREAMS: u64 = 200;
     const CONCURRENT_STREAMS: usize = 8;
-    let seed = dice::seed(10);
+    let seed = rng::seed(10);
     let mut rng = Rng::new(seed);
     let member = Member::start(Product::Holdfast).await;
     let (stop, stopped) = tokio::sync::oneshot::channel();

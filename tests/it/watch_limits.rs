@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use holdfast_tests::door::{DynamicClient, framed, read_more};
-use holdfast_tests::folder::MemberDir;
+use holdfast_tests::dynamic_client::{DynamicClient, framed, read_more};
 use holdfast_tests::member::{Member, Product};
-use holdfast_tests::watching::{WatchSession, watch};
+use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::watch_session::{WatchSession, watch};
 use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchRequest, WatchResponse};

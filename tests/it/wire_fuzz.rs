@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use holdfast_tests::calls::call;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::dice::{Rng, seed};
 use holdfast_tests::member::{Member, Product};
 use holdfast_tests::noncanonical::rewrite;
-use holdfast_tests::raft_door::propose_request;
+use holdfast_tests::raft_proposal::propose_request;
+use holdfast_tests::rng::{Rng, seed};
 use holdfast_tests::tools::EtcdVersion;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, message};

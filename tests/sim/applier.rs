@@ -12,14 +12,14 @@ use ::member::{
 };
 use bytes::Bytes;
 use consensus::{Entry, EntryKind, SnapshotReceived};
-use holdfast_tests::dice::Rng;
+use holdfast_tests::rng::Rng;
 use mvcc::{CompactionStep, View};
 use state_machine::{LeaseClocks, MemberChange, StateMachineSettings, schema};
 use storage::{Batch, Committed, StorageError, Store, Vacuum, wal};
 
-use crate::directory::paths;
+use crate::data_dir::paths;
 use crate::member::{Effect, Member};
-use crate::planted::Bug;
+use crate::planted_bugs::Bug;
 use crate::scenario::{CrashPoint, MILLISECOND, Micros, Scenario};
 use crate::watches::Watches;
 use crate::world::{Failure, MemberInstance, World};

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_tests::dice::Rng;
+use holdfast_tests::rng::Rng;
 use member::ProposalContent;
 use mvcc::{KeyRange, KeyValue, RangeQuery, View};
 use prost::Message;
@@ -22,7 +22,7 @@ use state_machine::AppliedEntry;
 use crate::leases::LeaseChecker;
 use crate::member::Member;
 use crate::model::Model;
-use crate::planted::Bug;
+use crate::planted_bugs::Bug;
 use crate::scenario::{MILLISECOND, Micros, SECOND, Scenario};
 use crate::world::{Failure, World};
 

@@ -5,7 +5,7 @@ use consensus::{ConfigurationChangeKind, NodeId};
 use member::ProposalContent;
 use storage::disk::simulated::FailedSync;
 
-use crate::directory::conf_change;
+use crate::data_dir::conf_change;
 use crate::host::{Host, random_power_loss};
 use crate::member::{Member, UNTRACKED_ID};
 use crate::scenario::{CrashPoint, Fault, MILLISECOND, Micros};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use holdfast_tests::dice::Rng;
+use holdfast_tests::rng::Rng;
 use storage::disk::Disk;
 use storage::disk::simulated::{PowerLoss, SimulatedDisk};
 
-use crate::directory;
+use crate::data_dir;
 use crate::member::Member;
 use crate::scenario::{CrashPoint, Micros, Scenario, TICK};
 use crate::world::{Failure, MemberInstance};
@@ -56,7 +56,7 @@ impl Host {
 
     pub(crate) fn start(&mut self, scenario: &Arc<Scenario>) -> Result<(), Failure> {
         self.instance.generation += 1;
-        let member = directory::open(self.shared_disk(), self.instance, self.joins, scenario)?;
+        let member = data_dir::open(self.shared_disk(), self.instance, self.joins, scenario)?;
         self.member = Some(Box::new(member));
         Ok(())
     }

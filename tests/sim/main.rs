@@ -10,14 +10,14 @@
 mod applier;
 mod checks;
 mod clients;
-mod directory;
+mod data_dir;
 mod faults;
 mod host;
 mod leases;
 mod member;
 mod model;
 mod network;
-mod planted;
+mod planted_bugs;
 mod run;
 mod scenario;
 mod seeds;

@@ -17,7 +17,7 @@ use storage::raft_snapshot::RaftSnapshot;
 
 use crate::applier::Applier;
 use crate::clients;
-use crate::planted::Bug;
+use crate::planted_bugs::Bug;
 use crate::scenario::{CrashPoint, MILLISECOND, Micros, Scenario, TICK};
 use crate::world::{Failure, MemberInstance, World};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use holdfast_tests::dice::Rng;
+use holdfast_tests::rng::Rng;
 
 use crate::scenario::{MILLISECOND, Micros, Scenario};
 

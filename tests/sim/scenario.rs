@@ -1,9 +1,9 @@
 //! What a seed determines in advance: the cluster, its load and its faults.
 
 use clap::ValueEnum;
-use holdfast_tests::dice::Rng;
+use holdfast_tests::rng::Rng;
 
-use crate::planted::Bug;
+use crate::planted_bugs::Bug;
 
 /// Simulated time in microseconds.
 pub(crate) type Micros = u64;

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use clap::ValueEnum;
 
-use crate::planted::Bug;
+use crate::planted_bugs::Bug;
 use crate::run::{Report, run};
 use crate::scenario::Scenario;
 

@@ -17,7 +17,7 @@ use proto::etcdserverpb::WatchResponse;
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;
 
-use crate::planted::Bug;
+use crate::planted_bugs::Bug;
 use crate::scenario::Scenario;
 use crate::world::Failure;
 

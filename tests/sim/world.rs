@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{Entry, Envelope, NodeId};
-use holdfast_tests::dice::Rng;
+use holdfast_tests::rng::Rng;
 use storage::Committed;
 
 use crate::checks::Checks;
 use crate::clients::Clients;
-use crate::directory;
+use crate::data_dir;
 use crate::host::{Host, random_power_loss};
 use crate::member::Member;
 use crate::model::Model;
@@ -364,7 +364,7 @@ impl World {
         self.log(|| format!("{to} receives a snapshot at {index}"));
         let disk = self.host(to).shared_disk();
         self.step(instance, |member, _| {
-            directory::receive(disk, index, database, member.scenario.bug)?;
+            data_dir::receive(disk, index, database, member.scenario.bug)?;
             member.enqueue(|member| drop(member.raft.step(message)));
             Ok(())
         })?;

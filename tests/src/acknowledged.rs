@@ -14,8 +14,8 @@ use proto::mvccpb::KeyValue;
 use tokio::task::JoinHandle;
 
 use crate::client::Client;
-use crate::dice::Rng;
 use crate::member::Member;
+use crate::rng::Rng;
 
 /// The writers of a round; each has its own connection.
 const WRITERS: u64 = 8;

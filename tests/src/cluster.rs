@@ -13,8 +13,8 @@ use tonic::{Code, Status};
 use crate::calls::with_token;
 use crate::client::Client;
 use crate::clocks::FakeClocks;
-use crate::folder::MemberDir;
 use crate::member::{Member, NetworkHost, Product, now};
+use crate::member_dir::MemberDir;
 use crate::network::Network;
 use crate::proxy::Proxy;
 

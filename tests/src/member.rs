@@ -13,7 +13,7 @@ use nix::unistd::{Pid, SysconfVar, sysconf};
 
 use crate::client::Client;
 use crate::clocks::FakeClocks;
-use crate::folder::MemberDir;
+use crate::member_dir::MemberDir;
 use crate::offline_tool;
 use crate::tools::{self, EtcdVersion};
 

@@ -4,7 +4,7 @@
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{Kind, MessageDescriptor};
 
-use crate::dice::Rng;
+use crate::rng::Rng;
 
 /// Field numbers that no request has.
 const UNKNOWN_NUMBERS: [u64; 4] = [15, 63, 1_000, (1 << 29) - 1];

@@ -17,8 +17,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::dice::Rng;
 use crate::network::Network;
+use crate::rng::Rng;
 
 /// The largest chunk that is read at once.
 const CHUNK_BYTES: usize = 16 << 10;

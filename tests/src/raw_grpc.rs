@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use prost::Message;
 
-use crate::door::framed;
+use crate::dynamic_client::framed;
 
 /// The type of a frame with a part of a body.
 pub const DATA: u8 = 0;

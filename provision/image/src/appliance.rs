@@ -10,16 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use super::accelerator::Accelerator;
 use super::architecture::Architecture;
+use super::boot_test::make_overlay;
 use super::digest;
-use super::fault::{ImageError, file_error};
+use super::error::{ImageError, file_error};
 use super::guest::{EtcdctlClient, Guest, SshKey};
 use super::health;
 use super::lock::DirLock;
 use super::machine::{Firmware, MachinePlan, PortForward, free_port};
+use super::offline_image::OfflineImage;
 use super::progress::{Step, print_line, skip};
-use super::sealed::OfflineImage;
-use super::tool::Subprocess;
-use super::trial::make_overlay;
+use super::subprocess::Subprocess;
 use ground::builder::AcceleratorChoice;
 use ground::clock;
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::accelerator::Accelerator;
 use super::description::parse_size;
-use super::fault::ImageError;
+use super::error::ImageError;
 
 /// `[budget]` in `image.toml`; an omitted value means no limit.
 #[derive(Debug, Default, Deserialize)]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use include_dir::{Dir, DirEntry, include_dir};
 
-use super::fault::{ImageError, file_error};
+use super::error::{ImageError, file_error};
 
 static IMAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../images");
 static PACKER: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../packer");

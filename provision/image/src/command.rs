@@ -17,17 +17,17 @@ use ground::output::Output;
 use super::appliance::{self, AppliancePlan};
 use super::bake::{self, BakePlan};
 use super::base;
+use super::boot_test::{self, BootTestPlan};
 use super::built_in;
 use super::content::SystemContent;
 use super::description::{BaseSystem, ImageDescription};
-use super::difference::SystemDiff;
-use super::evidence::{ImageArtifacts, VerifiedImage};
-use super::fault::{ImageError, file_error};
+use super::diff::SystemDiff;
+use super::error::{ImageError, file_error};
 use super::guest::find_etcdctl;
 use super::lock::DirLock;
 use super::manifest::ImageFormat;
 use super::progress::Step;
-use super::trial::{self, BootTestPlan};
+use super::provenance::{ImageArtifacts, VerifiedImage};
 
 /// Linkers put the symbol names near the start of a binary, within this many bytes.
 const SYMBOL_SCAN_BYTES: u64 = 16 << 20;
@@ -220,7 +220,7 @@ fn test(arguments: &TestArguments, output: &Output) -> Result<(), ImageError> {
         memory_mib: arguments.memory,
         ci: std::env::var("CI").is_ok_and(|value| value == "true"),
     };
-    let report = trial::run(&plan)?;
+    let report = boot_test::run(&plan)?;
     for (name, text) in [
         ("report.json", report.json()),
         ("report.junit.xml", report.junit()),

@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use ext4_view::{Ext4, Ext4Read};
 
 use super::digest;
-use super::fault::{ImageError, file_error};
+use super::error::{ImageError, file_error};
 use super::manifest::{self, Package};
-use super::sealed::OfflineImage;
+use super::offline_image::OfflineImage;
 
 /// dpkg's database of installed packages.
 const DPKG_STATUS: &str = "/var/lib/dpkg/status";

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::fault::{ImageError, file_error};
-use super::tool::Subprocess;
+use super::error::{ImageError, file_error};
+use super::subprocess::Subprocess;
 
 /// The name and version of a crate, which identify it in a registry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

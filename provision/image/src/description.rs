@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::architecture::Architecture;
 use super::budget::{Budget, RawBudget};
-use super::fault::{ImageError, file_error};
+use super::error::{ImageError, file_error};
 
 /// The smallest disk that holds a system and leaves space for data.
 const DISK_BYTES_MIN: u64 = 1 << 30;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-use super::fault::{ImageError, file_error};
+use super::error::{ImageError, file_error};
 
 /// Bytes read at a time.
 const CHUNK_BYTES: usize = 1 << 20;

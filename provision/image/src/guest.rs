@@ -5,8 +5,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::fault::{ImageError, file_error};
-use super::tool::{CommandOutput, Subprocess};
+use super::error::{ImageError, file_error};
+use super::subprocess::{CommandOutput, Subprocess};
 
 /// An emulated guest responds slowly when the host is busy.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);

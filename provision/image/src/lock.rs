@@ -1,7 +1,7 @@
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-use super::fault::{ImageError, file_error};
+use super::error::{ImageError, file_error};
 
 /// An exclusive lock on a directory, released on drop or when the process exits.
 pub(super) struct DirLock {

@@ -10,9 +10,9 @@ use nix::unistd::{SysconfVar, sysconf};
 
 use super::accelerator::Accelerator;
 use super::architecture::Architecture;
-use super::fault::{ImageError, file_error};
+use super::error::{ImageError, file_error};
 use super::progress::Step;
-use super::tool::Subprocess;
+use super::subprocess::Subprocess;
 use ground::clock;
 
 /// Lines of the serial log that an error shows.

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::fault::{ImageError, file_error};
+use super::error::{ImageError, file_error};
 
 /// Removes a file, or a directory recursively. A missing path is not an error.
 pub(super) fn remove(path: &Path) -> Result<(), ImageError> {

@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::fault::{ImageError, file_error};
-use super::tool::Subprocess;
+use super::error::{ImageError, file_error};
+use super::subprocess::Subprocess;
 
 /// The SSH signature namespace; signatures made for another purpose are rejected.
 const NAMESPACE: &str = "holdfast-image";

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::guest::SshKey;
-use super::tool::{CommandOutput, Subprocess};
+use super::subprocess::{CommandOutput, Subprocess};
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::clock_sync::ClockSync;
+use super::evaluate::{LOW_LATENCY_SCHEDULERS, SLOW_GOVERNORS};
 use super::finding::{Finding, Verdict};
-use super::judge::{LOW_LATENCY_SCHEDULERS, SLOW_GOVERNORS};
 use super::measure::Measurements;
 use crate::host::{ChildCommand, HostError, Ownership, file_error, replace_file};
 use crate::paths;
@@ -289,8 +289,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::super::device::{LeafDevice, LeafKind, Scheduler};
-    use super::super::judge::evaluate;
-    use super::super::judge::tests::healthy_host;
+    use super::super::evaluate::evaluate;
+    use super::super::evaluate::tests::healthy_host;
     use super::super::machine::TimeService;
     use super::*;
     use crate::spec::Profile;

@@ -3,8 +3,8 @@
 
 mod create;
 mod dns;
-mod grow;
 mod identity;
+mod join;
 mod ready;
 #[cfg(test)]
 mod tests;
@@ -13,14 +13,14 @@ pub(crate) use create::{
     BootstrapDecision, BootstrapRefusal, BootstrapSpec, decide_bootstrap, unknown_members,
 };
 pub(crate) use dns::listed_by_dns;
-pub(crate) use grow::{
+pub(crate) use identity::{cluster_id_from_flags, initial_cluster_id};
+pub(crate) use join::{
     DataDirContent, JoinEnvironment, JoinMode, JoinState, JoinStep, check_departure, check_removal,
     join_cluster, plan_steps,
 };
-pub(crate) use identity::{cluster_id_from_flags, initial_cluster_id};
 pub(crate) use ready::ReadyListener;
 
-use crate::carry_out::ApplyError;
+use crate::execute::ApplyError;
 use crate::exit_code::Exit;
 use crate::facts::FactsError;
 use crate::host::HostError;

@@ -112,7 +112,7 @@ fn respond(mut stream: impl Read + Write, body: &str) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::started::path;
+    use crate::member::test_server::path;
     use crate::member::{MemberAddress, ProbeResult, TlsFiles, peer_address, probe_peer};
     use crate::pki::{CertDir, FileOwner};
 

@@ -10,7 +10,7 @@ use super::{
     check_departure, decide_bootstrap, initial_cluster_id, join_cluster, plan_steps,
     unknown_members,
 };
-use crate::carry_out::{execute, record_cluster};
+use crate::execute::{execute, record_cluster};
 use crate::exit_code::Exit;
 use crate::facts::{Facts, recorded_state};
 use crate::host::fake::FakeHost;

@@ -9,10 +9,10 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
+use super::adopt_rollback::{AdoptionRecord, write_private_file};
 use super::confirm::{finish_plan_only, prompt_yes_no, reject_root_flag};
 use super::kubeadm::{self, ConfigUpdate};
 use super::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
-use super::way_back::{AdoptionRecord, write_private_file};
 use super::{CommandError, adopt_back, apply, backup, plan, restart, wait_for_members};
 use crate::adopt::{FileToCopy, Settings};
 use crate::clock;

@@ -8,10 +8,10 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::adopt::{server_tool, to_rolling_error, tool_message};
+use super::adopt_rollback::AdoptionRecord;
 use super::confirm::{PlannedStep, finish_plan_only, prompt_yes_no, show_steps};
 use super::kubeadm::{self, ConfigUpdate};
 use super::prepare::{WhenMissing, configuration, lock_host, prepare};
-use super::way_back::AdoptionRecord;
 use super::{CommandError, apply, backup, plan, restart};
 use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
@@ -266,7 +266,7 @@ impl LocalOperation for ReturnToEtcd<'_> {
 #[cfg(test)]
 mod tests {
     use super::{MemberAddress, holdfast_member, major_minor};
-    use crate::member::started::{TestServer, free_ports};
+    use crate::member::test_server::{TestServer, free_ports};
 
     #[test]
     fn holdfast_member_reports_holdfast_or_down_members() {

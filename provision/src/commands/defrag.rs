@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::CommandError;
-use super::defrag_members;
+use super::defrag_cluster;
 use super::maintenance_lock::{LockAttempt, MAINTENANCE_BUSY, try_lock_maintenance};
 use super::prepare::{WhenMissing, configuration};
 use crate::check;
@@ -103,7 +103,7 @@ fn decide_and_run(
     };
     let view = rolling::inspect_cluster(&spec, &url)?;
     if view.members.len() > 1 || arguments.recover_space {
-        return defrag_members::run(&spec, &url, &view, arguments, output);
+        return defrag_cluster::run(&spec, &url, &view, arguments, output);
     }
     let mut client = MemberClient::connect(&url)?;
     let status = client.status()?;

@@ -1,7 +1,7 @@
 //! Why a command failed, and its exit code.
 
-use crate::carry_out::ApplyError;
 use crate::cluster::ClusterError;
+use crate::execute::ApplyError;
 use crate::exit_code::Exit;
 use crate::facts::FactsError;
 use crate::host::HostError;

@@ -10,7 +10,6 @@ use super::contact::{ClusterContact, contact, contact_any, own_peer};
 use super::prepare::{PreparedTarget, WhenMissing, configuration, lock_host, prepare};
 use super::wait_for_members::has_data;
 use super::{CommandError, apply, backup, check, cluster_lock, first_boot, plan};
-use crate::carry_out::record_cluster;
 use crate::check::{DataState, data_state};
 use crate::clock;
 use crate::cluster::{
@@ -20,6 +19,7 @@ use crate::cluster::{
 use crate::commands::arguments::{
     GlobalArguments, JoinArguments, MembershipArguments, ReplaceArguments,
 };
+use crate::execute::record_cluster;
 use crate::exit_code::Exit;
 use crate::host::{Host, UnitAction, attach_data_disk, set_aside};
 use crate::member::{MemberAddress, MemberClient, MemberError, MembershipClient, health};

@@ -1,18 +1,18 @@
 //! The commands, one file each.
 
 mod adopt_back;
+mod adopt_rollback;
 mod cluster_lock;
 mod confirm;
 mod contact;
-mod defrag_members;
+mod defrag_cluster;
 mod error;
 mod kubeadm;
 mod local_member;
 mod prepare;
 mod recover_space;
 mod rolling_apply;
-mod split_check;
-mod way_back;
+mod split_brain_check;
 
 pub(crate) mod adopt;
 pub(crate) mod apply;

@@ -13,7 +13,7 @@ use super::confirm::{confirm, finish_plan_only};
 use super::local_member::{LocalMember, OwnUrls, ServiceArguments};
 use super::maintenance_lock::lock_maintenance_or_fail;
 use super::prepare::{WhenMissing, configuration};
-use super::split_check;
+use super::split_brain_check;
 use crate::clock::Deadline;
 use crate::commands::arguments::GlobalArguments;
 use crate::exit_code::Exit;
@@ -68,7 +68,7 @@ pub(crate) fn run(
         return inspect(&member, arguments, deadline, output);
     }
     let peers = member.known_peers(&arguments.means.tool())?;
-    split_check::refuse_if_cluster_is_running(&spec, peers, None, output)?;
+    split_brain_check::refuse_if_cluster_is_running(&spec, peers, None, output)?;
     let copies = arguments.place.dir(&spec);
     show_plan(&spec, &member, &copies.display().to_string(), output);
     if arguments.plan {

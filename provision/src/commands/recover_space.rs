@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::CommandError;
 use super::defrag::{PHASE, report_decision};
-use super::defrag_members::{ClusterDefrag, HEADROOM_THRESHOLD_PERCENT, has_headroom};
+use super::defrag_cluster::{ClusterDefrag, HEADROOM_THRESHOLD_PERCENT, has_headroom};
 use crate::clock;
 use crate::exit_code::Exit;
 use crate::member::{Alarm, MemberClient, MemberError, MemberStatus};

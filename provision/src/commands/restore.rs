@@ -13,7 +13,7 @@ use super::local_member::{LocalMember, OwnUrls, ServiceArguments};
 use super::maintenance_lock::lock_maintenance_or_fail;
 use super::point_in_time::{BackupSelection, Recovery, RestoreTarget};
 use super::prepare::{WhenMissing, configuration};
-use super::split_check;
+use super::split_brain_check;
 use crate::clock::Deadline;
 use crate::cluster::cluster_id_from_flags;
 use crate::commands::arguments::GlobalArguments;
@@ -140,13 +140,13 @@ pub(crate) fn run(
     peers.extend(listed.map(|(_, peer)| peer.to_owned()));
     let is_other = |peer: &String| !own.advertised.split(',').any(|own| own == peer);
     let had_others = peers.iter().any(is_other);
-    let new = split_check::NewCluster {
+    let new = split_brain_check::NewCluster {
         id: cluster_id_from_flags(&initial_cluster, &token),
         own: &own.advertised,
     };
     let allowed = match running {
         Some(refusal) => Err(refusal.into()),
-        None => split_check::refuse_if_cluster_is_running(&spec, peers, Some(&new), output),
+        None => split_brain_check::refuse_if_cluster_is_running(&spec, peers, Some(&new), output),
     };
     if arguments.plan {
         show_plan(

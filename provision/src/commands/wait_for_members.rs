@@ -8,13 +8,13 @@ use serde_json::json;
 use super::CommandError;
 use super::local_member::OwnUrls;
 use super::prepare::PreparedTarget;
-use crate::carry_out::record_cluster;
 use crate::check::{DataState, data_state};
 use crate::clock;
 use crate::cluster::{
     BootstrapDecision, BootstrapRefusal, BootstrapSpec, ClusterError, ReadyListener,
     decide_bootstrap, initial_cluster_id, listed_by_dns, unknown_members,
 };
+use crate::execute::record_cluster;
 use crate::facts::{Facts, recorded_state};
 use crate::member::{
     BootstrapReady, MemberAddress, MemberClient, MemberError, MemberStatus, MembershipClient,

@@ -4,19 +4,19 @@
 //! Every change is one call, so that a test can simulate a power failure between any two.
 
 mod account;
+mod binaries;
 mod builder;
 mod child;
+mod config_management;
 mod data_disk;
 mod etcd;
 #[cfg(test)]
 pub(crate) mod fake;
 mod google;
+mod hostname;
 mod image_check;
 pub(crate) mod lock;
-mod managers;
-mod name;
 mod partition;
-mod programs;
 mod real;
 #[cfg(test)]
 mod real_tests;
@@ -35,15 +35,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use account::service_can_read;
+pub(crate) use binaries::{ServerBinary, remove_binaries_except};
 pub(crate) use builder::exec_builder;
 pub(crate) use child::{ChildCommand, ChildError, catch_termination, ignore_hangup};
+pub(crate) use config_management::{ConfigManager, detect_config_managers};
 pub(crate) use data_disk::{attach_data_disk, grow_data_disk};
 pub(crate) use etcd::{RunningEtcd, Supervisor};
 pub(crate) use google::read_google_seed;
+pub(crate) use hostname::set_host_name;
 pub(crate) use image_check::image_verdict;
-pub(crate) use managers::{ConfigManager, detect_config_managers};
-pub(crate) use name::set_host_name;
-pub(crate) use programs::{ServerBinary, remove_binaries_except};
 pub(crate) use real::RealHost;
 pub(crate) use replace::{Ownership, parent_dir, replace_file, sync_parent};
 pub(crate) use scratch_member::{ScratchMember, ScratchOptions};

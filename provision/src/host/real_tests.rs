@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Entry, Host, HostError, RealHost, UnitAction};
-use crate::carry_out::execute;
+use crate::execute::execute;
 use crate::facts::Facts;
 use crate::member::MemberAddress;
 use crate::paths;

@@ -17,7 +17,7 @@ use crate::net::root_cause;
 use crate::spec::ByteSize;
 
 mod log;
-mod reading;
+mod queries;
 
 pub(crate) use log::LogPosition;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::page::{HttpGetError, http_get};
+use super::http_get::{HttpGetError, http_get};
 use super::{MemberAddress, TlsError};
 use crate::net::HttpError;
 

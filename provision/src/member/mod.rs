@@ -4,14 +4,14 @@ mod address;
 mod client;
 mod coordination;
 mod health;
+mod http_get;
 mod membership;
-mod page;
 mod peers;
 
 #[cfg(test)]
 mod hostile_tests;
 #[cfg(test)]
-pub(crate) mod started;
+pub(crate) mod test_server;
 #[cfg(test)]
 mod tls_tests;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::page::{HttpGetError, http_get};
+use super::http_get::{HttpGetError, http_get};
 use super::{MemberAddress, TlsFiles};
 use crate::net::HttpError;
 use crate::spec::{HttpUrl, LeafRole, MEMBERS_MAX, Spec};

@@ -1,6 +1,6 @@
 //! The provisioner's client with a real server that uses TLS.
 
-use super::started::{TestServer, free_ports, path, rendered_env};
+use super::test_server::{TestServer, free_ports, path, rendered_env};
 use super::{MemberAddress, MemberClient, TlsFiles, health};
 use crate::pki::{self, CertDir, FileOwner};
 use crate::spec::{self, HttpUrl, Spec};

@@ -1,11 +1,11 @@
 //! Connections to other hosts, which may be unresponsive, slow, or send endless or unexpected data: each connection has
 //! one timeout for the whole exchange, and a size limit.
 
+mod deadline_socket;
 mod http;
-mod timed;
 
+pub(crate) use deadline_socket::DeadlineSocket;
 pub(crate) use http::{HttpEndpoint, HttpError, HttpRequest, HttpResponse, root_cause, send};
-pub(crate) use timed::DeadlineSocket;
 
 /// A port of this host that refuses connections as long as the socket lives: nobody else can listen on it.
 #[cfg(test)]

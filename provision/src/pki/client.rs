@@ -18,14 +18,14 @@ use rustls::{
 use serde::{Deserialize, Serialize};
 
 use super::authority::{PrivateKey, fingerprint};
-use super::exchange::{
+use super::protocol::{
     Connection, Envelope, LeafCsr, SigningRequest, SigningResponse, TokenProof, provider,
 };
 use super::renewal::{
     IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, install_certificate, key,
 };
 use super::token::Token;
-use super::{CertDir, CertificateSpec, PkiError, TrustedCas, folder};
+use super::{CertDir, CertificateSpec, PkiError, TrustedCas, cert_dir};
 use crate::host::{Ownership, replace_file};
 use crate::member::TlsFiles;
 use crate::spec::{Host, HttpUrl, LeafRole, Spec};
@@ -77,7 +77,7 @@ impl SignerRecord {
     /// The signing host; `None` if this host has not joined one.
     pub(super) fn read(dir: &CertDir) -> Result<Option<SignerRecord>, PkiError> {
         let path = dir.path().join("signer.json");
-        let Some(text) = folder::read(&path)? else {
+        let Some(text) = cert_dir::read(&path)? else {
             return Ok(None);
         };
         let signer = serde_json::from_str(&text).map_err(|error| PkiError::File {

@@ -12,7 +12,7 @@ use super::token::{Token, TokenPolicy, TokenStore};
 use super::*;
 use crate::clock;
 use crate::host::copy_tree;
-use crate::member::started::{TestServer, free_ports, path, rendered_env};
+use crate::member::test_server::{TestServer, free_ports, path, rendered_env};
 use crate::member::{MemberAddress, MemberClient};
 use crate::spec::{self, HttpUrl, LeafRole, Spec};
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertDir, PkiError, folder};
+use super::{CertDir, PkiError, cert_dir};
 
 /// Certificates to remember for each host: if the response to a renewal is lost, the host still uses the previous
 /// one.
@@ -31,7 +31,7 @@ impl JoinedHosts {
     /// Reads the recorded hosts.
     pub(crate) fn read(dir: &CertDir) -> Result<JoinedHosts, PkiError> {
         let path = dir.authority_path("hosts.json");
-        match folder::read(&path)? {
+        match cert_dir::read(&path)? {
             None => Ok(JoinedHosts::default()),
             Some(text) => serde_json::from_str(&text).map_err(|error| PkiError::File {
                 path,

@@ -8,29 +8,30 @@
 //! replaces only one of them: it issues a new certificate for the existing key.
 
 mod authority;
+mod cert_dir;
 mod client;
-mod exchange;
-mod folder;
 mod hosts;
 pub(crate) mod kubeadm;
 mod leaf;
+mod missing;
 mod names;
-mod pace;
 mod probe;
+mod protocol;
+mod rate_limit;
 mod renewal;
 mod rotation;
 mod serve;
 mod status;
 mod token;
-mod wanted;
 
 pub(crate) use authority::{CertificateAuthority, CertificateSpec};
+pub(crate) use cert_dir::{CertDir, FileOwner};
 pub(crate) use client::{JoinTarget, can_renew, join};
-pub(crate) use folder::{CertDir, FileOwner};
 pub(crate) use leaf::{LeafCertificate, TrustedCas, verify_key_pair};
 #[cfg(test)]
 mod cluster_tests;
 
+pub(crate) use missing::{MissingCertificates, missing_certificates};
 pub(crate) use names::{common_name, host_name, names};
 pub(crate) use renewal::{
     IssuedCertificate, KeyPolicy, RenewalReason, certificate_spec, ensure_ca, install_certificate,
@@ -42,7 +43,6 @@ pub(crate) use serve::{Admission, ConnectionOutcome, admission, serve};
 pub(crate) use status::CertificateProblem;
 pub(crate) use status::{CertificateStatus, ProblemKind, certificate_statuses};
 pub(crate) use token::{StoredToken, TokenPolicy, TokenStore};
-pub(crate) use wanted::{MissingCertificates, missing_certificates};
 
 use std::path::PathBuf;
 

@@ -9,7 +9,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
-use super::exchange::provider;
+use super::protocol::provider;
 use crate::net::{HttpEndpoint, HttpError, HttpRequest};
 use crate::spec::{Host, HttpUrl};
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::probe::{self, ProbeError};
 use super::renewal::renew;
-use super::{CertDir, CertificateAuthority, CertificateSpec, PkiError, common_name, folder};
+use super::{CertDir, CertificateAuthority, CertificateSpec, PkiError, cert_dir, common_name};
 use crate::host::file_error;
 use crate::spec::{HttpUrl, LeafRole, Spec, TimeSpan};
 
@@ -75,7 +75,7 @@ impl Rotation {
     /// What is wrong with the file.
     pub(crate) fn read(dir: &CertDir) -> Result<Option<Rotation>, PkiError> {
         let path = dir.authority_path("rotation.json");
-        let Some(text) = folder::read(&path)? else {
+        let Some(text) = cert_dir::read(&path)? else {
             return Ok(None);
         };
         let rotation = serde_json::from_str(&text).map_err(|error| PkiError::File {
@@ -204,7 +204,7 @@ fn reissue(dir: &CertDir, spec: &Spec, host: &str, now: u64) -> Result<(), PkiEr
 }
 
 fn publish_bundle(dir: &CertDir, bundle: &str) -> Result<(), PkiError> {
-    match folder::read(&dir.bundle_path())? {
+    match cert_dir::read(&dir.bundle_path())? {
         Some(text) if text == bundle => Ok(()),
         _ => dir.write_bundle(bundle),
     }
@@ -296,7 +296,7 @@ fn members(dir: &CertDir, spec: &Spec, now: u64) -> Result<Vec<Member>, PkiError
             "this host's member did not return the list of members: {why}"
         ))
     };
-    let bundle = folder::read(&dir.bundle_path())?.unwrap_or_default();
+    let bundle = cert_dir::read(&dir.bundle_path())?.unwrap_or_default();
     let config =
         probe_config(&dir.authority()?, LeafRole::Client, &bundle, now).map_err(list_error)?;
     let url = spec.local_client();

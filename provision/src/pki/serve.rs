@@ -14,11 +14,11 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
 use super::authority::fingerprint;
-use super::exchange::{Connection, Envelope, SigningRequest, SigningResponse, provider};
 use super::hosts::JoinedHosts;
-use super::pace::RateLimiter;
+use super::protocol::{Connection, Envelope, SigningRequest, SigningResponse, provider};
+use super::rate_limit::RateLimiter;
 use super::token::{TokenClaim, TokenStore, allows};
-use super::{CertDir, CertificateSpec, LeafCertificate, PkiError, common_name, folder};
+use super::{CertDir, CertificateSpec, LeafCertificate, PkiError, cert_dir, common_name};
 use crate::clock;
 use crate::host::file_error;
 use crate::render::PEER_COMMON_NAME;
@@ -147,7 +147,7 @@ fn handle_connection(
 /// Reads all files for each connection, as they change during a rotation.
 fn server_config(dir: &CertDir, admission: Admission) -> Result<Arc<ServerConfig>, String> {
     let text = |path: std::path::PathBuf| {
-        folder::read(&path)
+        cert_dir::read(&path)
             .map_err(|error| error.to_string())?
             .ok_or_else(|| format!("{} is missing", path.display()))
     };
@@ -275,7 +275,7 @@ fn handle_request(
         now,
     )?;
     hosts.write(dir).map_err(to_message)?;
-    let bundle = folder::read(&dir.bundle_path())
+    let bundle = cert_dir::read(&dir.bundle_path())
         .map_err(to_message)?
         .unwrap_or_default();
     let roles: Vec<&str> = signing_request

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::authority::{hex, random_bytes};
-use super::{CertDir, PkiError, folder};
+use super::{CertDir, PkiError, cert_dir};
 use crate::clock;
 use crate::host::lock;
 use crate::spec::is_certificate_name;
@@ -154,7 +154,7 @@ impl TokenStore {
     /// Reads the stored tokens.
     pub(crate) fn read(dir: &CertDir) -> Result<TokenStore, PkiError> {
         let path = dir.authority_path("tokens.json");
-        match folder::read(&path)? {
+        match cert_dir::read(&path)? {
             None => Ok(TokenStore::default()),
             Some(text) => serde_json::from_str(&text).map_err(|error| PkiError::File {
                 path,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{ConflictKind, Goal, Plan, PlanOptions, Step, plan};
-use crate::carry_out::{ApplyError, execute};
+use crate::execute::{ApplyError, execute};
 use crate::facts::Facts;
 use crate::host::fake::FakeHost;
 use crate::host::{Entry, FileAttributes, Host, Target};

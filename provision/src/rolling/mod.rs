@@ -4,9 +4,9 @@
 //! Other hosts are only reached through their members' API. Work on a host itself, such as a restart, is done by the
 //! command on that host, which waits for its turn.
 
+mod cluster_ops;
 mod defrag;
 mod error;
-mod fleet;
 mod gate;
 mod lock;
 mod restart;
@@ -14,11 +14,11 @@ mod restart;
 mod tests;
 mod view;
 
+pub(crate) use cluster_ops::{ClusterOps, LiveCluster, LocalOperation, ServiceRestart};
 pub(crate) use defrag::{
     DefragOutcome, DefragResult, DefragRun, DefragStep, next_step, run as defragment,
 };
 pub(crate) use error::RollingError;
-pub(crate) use fleet::{ClusterOps, LiveCluster, LocalOperation, ServiceRestart};
 pub(crate) use gate::{GateStep, find_blockers};
 pub(crate) use lock::{AcquireResult, ClusterLock, LockHolder, acquire_lock, break_lock, holder};
 pub(crate) use restart::{restart_or_roll_back, run as restart};

@@ -448,7 +448,7 @@ mod real {
     use crate::cli;
     use crate::clock;
     use crate::exit_code::Exit;
-    use crate::member::started::{TestServer, free_ports};
+    use crate::member::test_server::{TestServer, free_ports};
     use crate::member::{Alarm, MemberAddress, MemberClient, health, is_holdfast};
     use crate::spec::{self, HttpUrl, Spec};
 

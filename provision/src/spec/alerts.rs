@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::checked::check_service_dir;
 use super::load::Validator;
+use super::validated::check_service_dir;
 use super::{AbsolutePath, ByteSize, TimeSpan};
 
 /// Longest environment, role or pattern; values of labels should stay readable.

@@ -1,13 +1,13 @@
 //! Timer schedules in systemd's calendar notation.
 
-mod habits;
 mod notation;
+mod suggest;
 
 use std::fmt;
 
 use serde::{Deserialize, Deserializer};
 
-use super::wording::from_text;
+use super::error_messages::from_text;
 
 /// Longest expression; the longest useful ones are a few dozen characters.
 const CALENDAR_BYTES_MAX: usize = 128;
@@ -50,7 +50,7 @@ impl TryFrom<String> for Calendar {
         {
             return Ok(Calendar(expression.to_owned()));
         }
-        let instead = match habits::suggest_expression(expression) {
+        let instead = match suggest::suggest_expression(expression) {
             Some(suggestion) => format!("write {suggestion:?} instead"),
             None => "write a time such as \"Sun 03:00\", \"*-*-* 02:00\" or \"daily\" (see: man systemd.time)".to_owned(),
         };

@@ -5,10 +5,10 @@ use std::fmt;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::checked::{AdvertisedUrl, Listen, Spec};
 use super::load::Validator;
+use super::raw::RawSpec;
 use super::tls::{Tls, UrlKind};
-use super::typed::RawSpec;
+use super::validated::{AdvertisedUrl, Listen, Spec};
 use super::{ClusterToken, HttpUrl, MemberName};
 use crate::state::{ClusterRecord, Stage};
 

@@ -3,8 +3,8 @@
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::checked::at_least_a_second;
 use super::load::Validator;
+use super::validated::at_least_a_second;
 use super::{Calendar, TimeSpan};
 
 /// Sufficient to restore, check and read a database of the largest recommended size on a slow disk.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
-use super::checked::Spec;
 use super::load::{ConfigError, ConfigIssue, check_syntax, parse};
-use super::typed::Profile;
+use super::raw::Profile;
+use super::validated::Spec;
 
 /// One configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use super::checked::Spec;
-use super::typed::{Profile, RawSpec};
-use super::wording;
+use super::error_messages;
+use super::raw::{Profile, RawSpec};
+use super::validated::Spec;
 
 /// Largest configuration file; a complete one has about 8 KiB.
 const CONFIG_BYTES_MAX: usize = 1 << 20;
@@ -181,7 +181,7 @@ fn syntax_issue(text: &str, error: &toml::de::Error) -> ConfigIssue {
     let raw = line.and_then(|line| text.lines().nth(line - 1));
     ConfigIssue {
         line,
-        message: wording::explain_error(error.message(), raw.unwrap_or_default()),
+        message: error_messages::explain_error(error.message(), raw.unwrap_or_default()),
     }
 }
 

@@ -4,32 +4,28 @@ mod alerts;
 mod archive;
 mod calendar;
 mod check_id;
-mod checked;
 mod cluster;
 mod day;
 mod drill;
+mod error_messages;
 mod layers;
 mod load;
 mod names;
 mod nearest;
 mod path;
+mod raw;
 mod remote;
 mod secret;
 mod server;
 mod size;
 mod time_span;
 mod tls;
-mod typed;
 mod url;
-mod wording;
+mod validated;
 
 pub(crate) use alerts::Alerts;
 pub(crate) use calendar::Calendar;
 pub(crate) use check_id::{CheckId, Checks};
-pub(crate) use checked::{
-    AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, Resources, Retention,
-    SkippedCheck, Spec,
-};
 pub(crate) use cluster::{Cluster, ListedMember, MEMBERS_MAX, StartMode, quorum, size_warning};
 pub(crate) use day::Day;
 pub(crate) use drill::Drill;
@@ -38,11 +34,15 @@ pub(crate) use load::{ConfigError, ConfigSource, load, parse, text};
 pub(crate) use names::{ClusterToken, DiskLabel, MemberName};
 pub(crate) use nearest::nearest;
 pub(crate) use path::AbsolutePath;
+pub(crate) use raw::{LoadClass, Profile};
 pub(crate) use remote::{KeySource, Remote, RemoteKind};
 pub(crate) use secret::SecretSource;
 pub(crate) use server::is_unreserved_flag;
 pub(crate) use size::ByteSize;
 pub(crate) use time_span::TimeSpan;
 pub(crate) use tls::{API_SERVER_CLIENT, LeafRole, Tls, TlsMode, is_certificate_name};
-pub(crate) use typed::{LoadClass, Profile};
 pub(crate) use url::{Host, HttpUrl};
+pub(crate) use validated::{
+    AdvertisedUrl, Backup, Compaction, DataDisk, Defrag, NodeName, Resources, Retention,
+    SkippedCheck, Spec,
+};

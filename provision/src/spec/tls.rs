@@ -7,7 +7,7 @@ use toml::Spanned;
 
 use super::alerts::Alerts;
 use super::load::Validator;
-use super::typed::RawListen;
+use super::raw::RawListen;
 use super::{AbsolutePath, HttpUrl, TimeSpan};
 use crate::paths;
 

@@ -9,8 +9,8 @@ mod open;
 mod signer;
 #[cfg(test)]
 mod tests;
+mod transport;
 mod upload;
-mod wire;
 
 pub(crate) use error::StoreError;
 pub(crate) use upload::Upload;
@@ -24,7 +24,7 @@ use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt};
 
-use wire::HttpTransport;
+use transport::HttpTransport;
 
 use crate::clock::Deadline;
 use crate::spec::Remote;

@@ -9,7 +9,7 @@ use object_store::{BackoffConfig, RetryConfig};
 
 use super::credentials::{self, AzureKey};
 use super::signer::Md5Signer;
-use super::wire::HttpTransport;
+use super::transport::HttpTransport;
 use super::{Bucket, StoreError};
 use crate::spec::{Remote, RemoteKind};
 

@@ -1,7 +1,7 @@
 //! The client against the S3 server of the backup tests.
 
 #[expect(dead_code, reason = "the backup tests use the rest")]
-#[path = "../../tests/backups/store.rs"]
+#[path = "../../tests/backups/s3_server.rs"]
 mod server;
 
 use std::io::{Read, Write};

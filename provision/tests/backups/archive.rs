@@ -10,8 +10,8 @@ use proto::etcdserverpb::kv_client::KvClient;
 use serde_json::Value;
 
 use crate::disaster::{CLUSTER_TOKEN, run};
-use crate::ground::{Host, Member, call, cluster, holdfast, stop_process, wait_for};
-use crate::store::{S3Server, SECRET, credentials};
+use crate::fixture::{Host, Member, call, cluster, holdfast, stop_process, wait_for};
+use crate::s3_server::{S3Server, SECRET, credentials};
 
 const ARCHIVE: &str = "[backup]\narchive = { enabled = true, interval = \"1s\" }\n";
 
@@ -325,10 +325,10 @@ fn clusters_with_equal_ids_stay_separate_in_a_bucket() {
             ("initial-advertise-peer-urls", peer.to_owned()),
             ("initial-cluster", format!("n1={peer}")),
         ];
-        let member = crate::ground::start(
+        let member = crate::fixture::start(
             &directory.path().join(bytes.to_string()),
             "n1",
-            crate::ground::free_port(),
+            crate::fixture::free_port(),
             &flags,
         );
         member.leader();

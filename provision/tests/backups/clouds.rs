@@ -15,9 +15,9 @@ use aws_lc_rs::signature::KeyPair as _;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-use crate::ground::{Host, free_port, wait_for};
+use crate::fixture::{Host, free_port, wait_for};
 use crate::remote::member;
-use crate::store::{BUCKET, KEY, S3Options, S3Server, SECRET, credentials};
+use crate::s3_server::{BUCKET, KEY, S3Options, S3Server, SECRET, credentials};
 
 /// A mock instance metadata service, whose instance role has the store's keys.
 fn metadata_service() -> String {

@@ -1,6 +1,6 @@
 //! `provision status` with a cluster of three.
 
-use crate::ground::{Host, cluster, wait_for};
+use crate::fixture::{Host, cluster, wait_for};
 
 #[test]
 fn status_fails_while_another_member_is_down() {

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::ground::{CommandOutput, Host, Member, cluster, free_port, holdfast, start, wait_for};
+use crate::fixture::{CommandOutput, Host, Member, cluster, free_port, holdfast, start, wait_for};
 
 /// The default cluster token.
 pub(crate) const CLUSTER_TOKEN: &str = "holdfast-cluster";
@@ -124,7 +124,7 @@ fn a_damaged_backup_is_not_restored() {
     let [name] = &host.names()[..] else {
         panic!("one backup")
     };
-    crate::ground::flip_bit(&host.backups().join(name).join("snapshot.db"));
+    crate::fixture::flip_bit(&host.backups().join(name).join("snapshot.db"));
     let data = member.kill();
     let before = contents(&data);
     run(&host, "restore", &data, &["--confirm", CLUSTER_TOKEN]).expect(9);

@@ -9,7 +9,7 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::disaster::{CLUSTER_TOKEN, run};
-use crate::ground::{Host, free_port, start, tool};
+use crate::fixture::{Host, free_port, start, tool};
 
 #[test]
 fn data_backups_and_archives_of_version_2_open_and_restore() {
@@ -30,7 +30,7 @@ fn data_backups_and_archives_of_version_2_open_and_restore() {
         let as_root =
             |arguments: &[&str]| tool(&member, &[arguments, &["--user=root:root"]].concat());
         let history =
-            crate::ground::wait_for("the member", || as_root(&["history", "signed"]).ok());
+            crate::fixture::wait_for("the member", || as_root(&["history", "signed"]).ok());
         let change = &history["changes"][0];
         assert_eq!(
             (&change["time"], &change["user"]),

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
-use crate::ground::{Host, cluster, flip_bit, holdfast, run_command};
+use crate::fixture::{Host, cluster, flip_bit, holdfast, run_command};
 
 #[test]
 fn backup_is_verified_recorded_and_passes_a_drill() {

@@ -20,8 +20,8 @@ use proto::etcdserverpb::{
 
 use crate::archive::{Archiver, next_second, now};
 use crate::disaster::{CLUSTER_TOKEN, run};
-use crate::ground::{Host, Member, call, cluster, free_port, start, tool, wait_for};
-use crate::store::{S3Server, SECRET, credentials};
+use crate::fixture::{Host, Member, call, cluster, free_port, start, tool, wait_for};
+use crate::s3_server::{S3Server, SECRET, credentials};
 
 /// Seconds that the archive keeps: short enough that it is pruned during the test.
 const KEEP: u64 = 16;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use crate::ground::{Host, Member, cluster, flip_bit, holdfast, peak_memory};
-use crate::store::{S3Options, S3Server, SECRET, credentials, failing_proxy, section};
+use crate::fixture::{Host, Member, cluster, flip_bit, holdfast, peak_memory};
+use crate::s3_server::{S3Options, S3Server, SECRET, credentials, failing_proxy, section};
 
 /// One member, and a folder for it and the credentials.
 pub(crate) fn member(keys: u32, bytes: usize) -> (tempfile::TempDir, Member) {

@@ -1,12 +1,12 @@
 //! TLS certificates with etcd's rules: reads them from files with clear errors, presents them to peers, and verifies
 //! those of peers. The server uses this crate for clients and members, the provisioner for its connections to both.
 
-mod authorities;
-mod cause;
 mod connector;
+mod error_text;
 mod files;
+mod key_pair;
 mod leaf;
-mod pair;
+mod trust_store;
 mod verifier;
 
 use std::path::Path;
@@ -15,12 +15,12 @@ use std::sync::Arc;
 use rustls::ClientConfig;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-pub use authorities::TrustStore;
-pub use cause::describe_handshake_error;
 pub use connector::{Connector, Stream};
+pub use error_text::describe_handshake_error;
 pub use files::{FileError, read_certificates, read_private_key};
+pub use key_pair::{KeyPairError, certified_key, load_key_pair};
 pub use leaf::{LeafCertificate, NotACertificate};
-pub use pair::{KeyPairError, certified_key, load_key_pair};
+pub use trust_store::TrustStore;
 pub use verifier::{CertUsage, CertVerifier};
 
 /// The TLS configuration of a client with these trusted CAs and, if set, a client certificate and its key.

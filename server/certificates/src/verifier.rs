@@ -26,10 +26,10 @@ use webpki::{
     UnknownStatusPolicy, VerifiedPath,
 };
 
-use crate::authorities::TrustStore;
-use crate::cause::to_rustls_error;
+use crate::error_text::to_rustls_error;
 use crate::leaf::LeafCertificate;
 use crate::provider;
+use crate::trust_store::TrustStore;
 
 /// The object identifier of the extended key usage "any".
 const ANY_EKU: [usize; 5] = [2, 5, 29, 37, 0];

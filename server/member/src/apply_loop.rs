@@ -19,7 +19,7 @@ use state_machine::{
 use storage::raft_snapshot::RaftSnapshot;
 use storage::{Batch, Committed, wal};
 
-use crate::log_form::{rebuild_members, to_wal_conf_state};
+use crate::wal_conversion::{rebuild_members, to_wal_conf_state};
 
 /// When to commit, and how fast to compact.
 #[derive(Debug, Clone, Copy)]

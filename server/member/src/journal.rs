@@ -8,7 +8,7 @@ use storage::disk::Disk;
 use storage::raft_snapshot::{self, RaftSnapshot, SaveStep};
 use storage::{StorageError, wal};
 
-use crate::log_form::{to_wal_conf_state, to_wal_entry, to_wal_state};
+use crate::wal_conversion::{to_wal_conf_state, to_wal_entry, to_wal_state};
 
 /// The location and retention of WAL segments and raft snapshots.
 #[derive(Clone)]

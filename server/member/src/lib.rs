@@ -14,34 +14,34 @@
 //! committed to the database.
 
 mod apply_loop;
-mod directory;
+mod data_dir;
 mod in_flight;
 mod journal;
-mod log_form;
 mod raft_loop;
 mod reads;
-mod received;
+mod snapshot_db;
 mod start;
+mod wal_conversion;
 
 pub use apply_loop::{
     AfterCommit, AppliedChanges, ApplyLoop, ApplyOptions, ApplyOutcome, ApplyStartState,
     CompactionAction, CompactionProgress, PendingChange, PendingCommit, ReplacedState,
 };
-pub use directory::{
+pub use data_dir::{
     CreatedDataDir, DataDirError, DataDirPaths, RecoveredDataDir, StartupNotice, create,
     create_dir_durably, reopen,
 };
 pub use journal::{Journal, RetentionOptions};
-pub use log_form::{
-    from_wal_entry, from_wal_state, rebuild_members, to_conf_state, to_snapshot_mark,
-    to_wal_conf_state, to_wal_entry, to_wal_state,
-};
 pub use raft_loop::{
     Effect, Effects, IsWaiting, Proposal, ProposalContent, ProposalFailure, RaftLoop,
 };
 pub use reads::ReadBatcher;
-pub use received::{
+pub use snapshot_db::{
     DEFRAGMENTED_PREFIX, IncomingSnapshot, clean_snapshot_dir, remove_stale_snapshot_dbs,
     snapshot_db_name,
 };
 pub use start::start_consensus;
+pub use wal_conversion::{
+    from_wal_entry, from_wal_state, rebuild_members, to_conf_state, to_snapshot_mark,
+    to_wal_conf_state, to_wal_entry, to_wal_state,
+};

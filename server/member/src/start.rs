@@ -3,7 +3,7 @@
 use consensus::{ConfState, ConsensusError, Index, InitialState, Node, Options};
 use state_machine::StateMachine;
 
-use crate::log_form::to_conf_state;
+use crate::wal_conversion::to_conf_state;
 
 /// Starts consensus after the last entry in the database, whatever `options.applied` is. Also returns the members at
 /// that point.

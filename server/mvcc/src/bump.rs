@@ -8,7 +8,7 @@ use bytes::Bytes;
 use storage::{Batch, Committed};
 
 use crate::compaction::{META_BUCKET, SCHEDULED_MARK};
-use crate::refusal::MvccError;
+use crate::error::MvccError;
 use crate::revision::{ChangePosition, RecordKey, Revision, encode_mark};
 use crate::state::{KEY_BUCKET, decode_record_key};
 

@@ -18,10 +18,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::error::{MvccError, RevisionError};
 use crate::hash::{Digest, HASHES_MAX, KeyHash};
 use crate::history::{KeyChange, record_survives};
 use crate::record::KeyValue;
-use crate::refusal::{MvccError, RevisionError};
 use crate::revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, encode_mark};
 use crate::state::{KEY_BUCKET, StoreState, decode_record_key};
 use crate::store::Store;

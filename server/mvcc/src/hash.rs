@@ -1,9 +1,9 @@
 //! The hash of the records that members compare: a CRC-32C over the bucket's name, then the key and value of each
 //! included record, in order.
 
+use crate::error::{MvccError, ReadError};
 use crate::history::{KeyChange, record_survives};
 use crate::record::KeyValue;
-use crate::refusal::{MvccError, ReadError};
 use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::{KEY_BUCKET, StoreState};
 

@@ -3,20 +3,19 @@
 //! One thread owns the [`Store`] and writes to it through a [`WriteTxn`]. Readers on any thread hold a [`View`].
 //! Nothing here blocks or reads the clock: the owner decides when to commit and when to continue a compaction.
 
+mod error;
 mod range;
 mod record;
-mod refusal;
 mod revision;
 
 // The key index: which keys exist, and the positions of their values.
 mod history;
-mod index;
 mod key_block;
 mod key_index;
+mod shared_index;
 
 // Reading and writing.
 mod bump;
-mod change;
 mod compaction;
 mod hash;
 mod recent;
@@ -26,10 +25,11 @@ mod store;
 mod usage;
 mod versions;
 mod view;
+mod write_txn;
 
 pub use bump::{bump_revision, last_record_revision};
-pub use change::{DeletedKey, Event, EventKind, PutInfo, RevisionEvents, WriteTxn};
 pub use compaction::{CompactionState, CompactionStep, ScanResult};
+pub use error::{MvccError, ReadError, RevisionError};
 pub use hash::KeyHash;
 pub use key_block::KEY_BYTES_MAX;
 pub use range::{
@@ -37,10 +37,10 @@ pub use range::{
     SortBy,
 };
 pub use record::{KeyValue, LeaseId, MalformedRecord};
-pub use refusal::{MvccError, ReadError, RevisionError};
 pub use revision::{
     ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, SUB_MAX, TOMBSTONE_KEY_BYTES,
 };
 pub use store::{BATCH_BYTES, BATCH_OPERATIONS, OpenedStore, RECENT_BYTES_MAX, Store};
 pub use usage::StoredRecord;
 pub use view::View;
+pub use write_txn::{DeletedKey, Event, EventKind, PutInfo, RevisionEvents, WriteTxn};

@@ -15,11 +15,11 @@ use bytes::Bytes;
 use storage::Bucket;
 
 use crate::compaction::META_BUCKET;
+use crate::error::MvccError;
 use crate::history::KeyChange;
 use crate::key_block::KEY_BYTES_MAX;
 use crate::key_index::{IndexRecord, KeyIndex};
 use crate::record::{LeaseId, MalformedRecord, RecordFields};
-use crate::refusal::MvccError;
 use crate::revision::{ChangePosition, RecordKey, Revision};
 use crate::state::{KEY_BUCKET, decode_record_key};
 

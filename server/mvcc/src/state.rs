@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use storage::{Bucket, Committed, ValueRef};
 
+use crate::error::{MvccError, ReadError, RevisionError};
 use crate::hash::KeyHash;
-use crate::index::SharedIndex;
 use crate::key_index::Direction;
 use crate::range::{
     KeyRange, RangeContent, RangeOrder, RangeQuery, RangeResult, RecordList, RevisionFilters,
@@ -16,8 +16,8 @@ use crate::range::{
 };
 use crate::recent::RecentRecords;
 use crate::record::{KeyValue, RecordFields};
-use crate::refusal::{MvccError, ReadError, RevisionError};
 use crate::revision::{ChangePosition, RECORD_KEY_BYTES, RecordKey, Revision, encode_live};
+use crate::shared_index::SharedIndex;
 
 /// The bucket of the records.
 pub(crate) const KEY_BUCKET: &str = "key";

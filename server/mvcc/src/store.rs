@@ -13,17 +13,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use storage::{Batch, Committed};
 
-use crate::change::WriteTxn;
 use crate::compaction::{Compaction, FINISHED_MARK, META_BUCKET, SCHEDULED_MARK};
-use crate::index::SharedIndex;
+use crate::error::{MvccError, ReadError};
 use crate::range::{RangeQuery, RangeResult};
 use crate::recent::RecentRecords;
 use crate::record::{KeyValue, LeaseId};
-use crate::refusal::{MvccError, ReadError};
 use crate::restore::{read_mark, restore};
 use crate::revision::Revision;
+use crate::shared_index::SharedIndex;
 use crate::state::{KEY_BUCKET, StoreState};
 use crate::view::View;
+use crate::write_txn::WriteTxn;
 
 /// A batch with this many operations is committed at once. etcd has the same limit.
 pub const BATCH_OPERATIONS: usize = 10_000;

@@ -1,7 +1,7 @@
 //! The size of each record, for space usage reports.
 
+use crate::error::MvccError;
 use crate::record::RecordFields;
-use crate::refusal::MvccError;
 use crate::revision::{ChangePosition, Revision};
 use crate::view::View;
 

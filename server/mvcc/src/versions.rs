@@ -1,11 +1,11 @@
 //! The versions of keys that can still be read, for history queries.
 
-use crate::change::Event;
+use crate::error::MvccError;
 use crate::history::{KeyChange, record_survives};
 use crate::range::KeyRange;
-use crate::refusal::MvccError;
 use crate::revision::{ChangePosition, Revision};
 use crate::view::View;
+use crate::write_txn::Event;
 
 impl View {
     /// The positions of the changes that [`View::versions`] returns for one key.

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use storage::Committed;
 
-use crate::change::Event;
+use crate::error::{MvccError, ReadError};
 use crate::hash::{self, KeyHash};
 use crate::range::{KeyRange, RangeQuery, RangeResult, RecordList};
 use crate::record::KeyValue;
-use crate::refusal::{MvccError, ReadError};
 use crate::revision::{ChangePosition, Revision};
 use crate::state::StoreState;
+use crate::write_txn::Event;
 
 /// A snapshot of the store: immutable, cheap to clone, and readable from any thread. Later writes, commits and
 /// compactions do not affect it.

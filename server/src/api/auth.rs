@@ -25,9 +25,9 @@ use tonic::{Request, Response, Status, async_trait};
 use crate::auth::{self, SimpleTokens, TokenProvider};
 use crate::caller::Caller;
 use crate::config::CURRENT_ENTRY_FORMAT_SINCE;
+use crate::local_member::LocalMember;
 use crate::requests::SubmitError;
 use crate::status::{BadRequest, from_join_error, from_request_error};
-use crate::this_member::LocalMember;
 use crate::views::AppliedState;
 
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";

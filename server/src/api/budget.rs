@@ -12,8 +12,8 @@ use prost::Message;
 use tonic::Status;
 
 use crate::http::UnaryResponse;
+use crate::local_member::LocalMember;
 use crate::response_memory::MemoryPermit;
-use crate::this_member::LocalMember;
 use crate::trace;
 
 /// Where work runs.

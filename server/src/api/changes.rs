@@ -10,9 +10,9 @@ use state_machine::{ApplyError, key_range};
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
-use crate::chronicle::RevisionLog;
+use crate::local_member::LocalMember;
+use crate::revision_log::RevisionLog;
 use crate::status::from_join_error;
-use crate::this_member::LocalMember;
 use crate::wire;
 
 /// Bytes of the changes in a response. One change may have more.

@@ -20,9 +20,9 @@ use tonic::{Request, Response, Status, async_trait};
 use crate::clock;
 use crate::config::PeerUrl;
 use crate::identity::member_id;
+use crate::local_member::LocalMember as Served;
 use crate::requests::SubmitError;
 use crate::status::{BadRequest, from_request_error};
-use crate::this_member::LocalMember as Served;
 
 /// A connection counts as healthy after this long; etcd's value.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);

@@ -20,11 +20,11 @@ use super::write::{self, WriteRequest};
 use super::{check, txn};
 use crate::clock;
 use crate::credentials::Credentials;
-use crate::found::HeaderCache;
 use crate::http::UnaryResponse;
+use crate::local_member::LocalMember;
+use crate::range_encoding::HeaderCache;
 use crate::slow_request;
 use crate::status::BadRequest;
-use crate::this_member::LocalMember;
 use crate::trace::{self, TracedRequest};
 use crate::wire;
 

@@ -22,7 +22,7 @@ use super::kv::{KvService, decode};
 use super::range_stream::RangeCursor;
 use crate::credentials::{CallMetadata, Credentials};
 use crate::http::{CallBody, Disconnect, PREFIX_BYTES, UnaryResponse};
-use crate::this_member::MESSAGE_OVERHEAD;
+use crate::local_member::MESSAGE_OVERHEAD;
 
 /// Serves one call of `etcdserverpb.KV`.
 pub(super) async fn serve(

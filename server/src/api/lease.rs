@@ -23,9 +23,9 @@ use tonic::{Request, Response, Status, Streaming, async_trait};
 use super::write::unexpected_result;
 use crate::caller::Caller;
 use crate::lease_expiry;
+use crate::local_member::LocalMember;
 use crate::requests::SubmitError;
 use crate::response_memory::MemoryPermit;
-use crate::this_member::LocalMember;
 use crate::trace;
 use crate::views::AppliedState;
 

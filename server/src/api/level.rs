@@ -9,7 +9,7 @@ use state_machine::version_numbers;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::cluster_version::{self, ServerVersion};
-use crate::this_member::LocalMember;
+use crate::local_member::LocalMember;
 
 pub(super) struct LevelService {
     pub(super) member: Arc<LocalMember>,

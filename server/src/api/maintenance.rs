@@ -28,9 +28,9 @@ use crate::clock;
 use crate::cluster_version;
 use crate::config::ETCD_VERSION;
 use crate::inputs::ApplyInput;
+use crate::local_member::LocalMember;
 use crate::requests::SubmitError;
 use crate::status::{BadRequest, from_join_error};
-use crate::this_member::LocalMember;
 
 /// Bytes of a snapshot per message; etcd's value.
 const BLOB_SIZE: usize = 32_768;

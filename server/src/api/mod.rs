@@ -7,12 +7,12 @@ mod budget;
 mod changes;
 pub mod check;
 mod cluster;
-mod desk;
 mod election;
+mod forward;
 mod health;
 mod kv;
+mod kv_handler;
 mod kv_service;
-mod leader;
 mod lease;
 mod level;
 mod lock;
@@ -24,10 +24,10 @@ mod range;
 mod range_stream;
 mod renewal_batches;
 mod renewals;
+mod require_leader;
 mod space;
 mod txn;
 mod unary;
-mod until_no_leader;
 mod watch;
 mod write;
 
@@ -52,13 +52,13 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Status, body::Body};
 use tower_service::Service;
 
-use crate::calls::{self, RpcMethod};
 use crate::credentials::CallMetadata;
 use crate::http::CallBody;
+use crate::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::requests::SubmitError;
+use crate::rpc_methods::{self, RpcMethod};
 use crate::status::BadRequest;
-use crate::this_member::{LocalMember, MESSAGE_OVERHEAD};
-use until_no_leader::RequireLeaderBody;
+use require_leader::RequireLeaderBody;
 
 /// Dispatches each gRPC call to its service.
 #[derive(Clone)]
@@ -253,7 +253,7 @@ fn admit(member: &LocalMember, metadata: &CallMetadata<'_>) -> Result<(), Status
 fn unknown_method(path: &str) -> Status {
     let path = path.trim_start_matches('/');
     let (service, method) = path.split_once('/').unwrap_or((path, ""));
-    Status::unimplemented(match calls::has_service(service) {
+    Status::unimplemented(match rpc_methods::has_service(service) {
         true => format!("unknown method {method} for service {service}"),
         false => format!("unknown service {service}"),
     })

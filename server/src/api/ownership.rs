@@ -25,7 +25,7 @@ use super::lease::LeaseService;
 use super::watch::InProcessWatch;
 use crate::credentials::Credentials;
 use crate::http::PREFIX_BYTES;
-use crate::this_member::LocalMember;
+use crate::local_member::LocalMember;
 
 /// TTL in seconds of a lease granted for a call that names none.
 const LEASE_TTL: i64 = 60;

@@ -10,12 +10,12 @@ use state_machine::range_query;
 use super::budget::{Budget, BudgetError};
 use crate::clock;
 use crate::credentials::Credentials;
-use crate::found::{BorrowedRange, HeaderCache, OwnedRange, RangeEncoding};
 use crate::http::UnaryResponse;
+use crate::local_member::LocalMember;
 use crate::metrics::RequestKind;
+use crate::range_encoding::{BorrowedRange, HeaderCache, OwnedRange, RangeEncoding};
 use crate::response_memory::MemoryPermit;
 use crate::slow_request;
-use crate::this_member::LocalMember;
 use crate::trace;
 use crate::views::AppliedState;
 

@@ -12,11 +12,11 @@ use mvcc::LeaseId;
 use state_machine::LeaseRenewal;
 use tonic::Status;
 
-use super::leader::LeaderReply;
+use super::forward::LeaderReply;
 use super::lease::not_primary;
+use crate::local_member::LocalMember;
 use crate::peer::PeerRequest;
 use crate::requests::SubmitError;
-use crate::this_member::LocalMember;
 
 /// Half of what the peer listener accepts in a request.
 const BATCH_LEASES_MAX: usize = 4096;

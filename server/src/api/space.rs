@@ -10,9 +10,9 @@ use proto::holdfastpb::{
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
+use crate::local_member::LocalMember;
 use crate::prefix::prefix_range;
 use crate::status::from_join_error;
-use crate::this_member::LocalMember;
 use crate::usage::{KeyUsage, UsageByDir, total};
 
 /// Maximum concurrent scans; further callers wait.

@@ -6,18 +6,18 @@ use std::sync::Arc;
 
 use tonic::{Request, Status};
 
-use super::desk::KvHandler;
+use super::kv_handler::KvHandler;
 use super::lease::LeaseService;
 use super::renewals::RenewalStream;
-use super::until_no_leader::await_leader_loss;
+use super::require_leader::await_leader_loss;
 use super::watch::InlineWatch;
 use super::{Api, admit};
-use crate::calls::RpcMethod;
 use crate::credentials::{CallMetadata, Credentials};
 use crate::http::{self, CallHead, FastPathService, StreamHandler, StreamSetup};
+use crate::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::requests::SubmitError;
 use crate::response_memory::MemoryPermit;
-use crate::this_member::{LocalMember, MESSAGE_OVERHEAD};
+use crate::rpc_methods::RpcMethod;
 
 impl FastPathService for Api {
     fn accepts(&self, call: &'static RpcMethod) -> bool {

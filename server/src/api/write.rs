@@ -10,11 +10,11 @@ use super::budget::{Budget, BudgetError};
 use super::check;
 use crate::caller::Caller;
 use crate::credentials::Credentials;
-use crate::entry::RaftRequestField;
+use crate::encoded_request::RaftRequestField;
 use crate::http::UnaryResponse;
+use crate::local_member::LocalMember;
 use crate::metrics::MvccMetrics;
 use crate::status::BadRequest;
-use crate::this_member::LocalMember;
 use crate::{trace, wire};
 
 /// Quota that a put costs in addition to its key and value: etcd's estimate of a record's overhead.

@@ -14,13 +14,13 @@ use state_machine::{LogPosition, StateMachine};
 use super::*;
 use crate::auth::TokenSetting;
 use crate::bootstrap::tests::{FakeQuerier, config};
-use crate::chronicle::{RecoveredPosition, RevisionLog};
 use crate::commit_thread::CommitThread;
 use crate::data_dir::{self, OpenedDataDir, data_paths};
 use crate::lessor::LessorConfig;
 use crate::peer;
 use crate::peer_handler::PeerHandler;
 use crate::raft_queue::{RaftReceiver, raft_queue};
+use crate::revision_log::{RecoveredPosition, RevisionLog};
 
 /// An apply thread that has not run yet, and its dependencies.
 struct Fixture {

@@ -8,7 +8,7 @@ use mvcc::{ReadError, Revision};
 use storage::disk::real::RealDisk;
 use storage::open_read_only;
 
-use super::written::{self, Column, ColumnValue, OutputFormat};
+use super::output_format::{self, Column, ColumnValue, OutputFormat};
 use super::{CommandError, ToolExit, parse};
 use crate::data_dir::DataDirPaths;
 
@@ -75,5 +75,5 @@ pub(super) fn run(arguments: &[OsString]) -> Result<String, ToolExit> {
             compacted,
         ),
     ];
-    Ok(written::format_columns(arguments.write_out, &columns))
+    Ok(output_format::format_columns(arguments.write_out, &columns))
 }

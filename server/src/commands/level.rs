@@ -11,7 +11,7 @@ use serde_json::json;
 use tonic::Code;
 
 use super::client::{ClientArguments, Connection, block_on};
-use super::written::TextOrJson;
+use super::output_format::TextOrJson;
 use super::{CommandError, ToolExit, parse};
 
 /// The member queries all others, each with a timeout of two seconds.

@@ -8,11 +8,11 @@ mod hashkv;
 mod inspect;
 mod keys;
 mod level;
-mod moment;
+mod output_format;
 mod settings;
 mod snapshot;
+mod time_format;
 mod undo;
-mod written;
 
 pub use failure::CommandError;
 pub use snapshot::{HashCheck, check_backup};
@@ -46,7 +46,7 @@ pub fn run(tool: Tool, arguments: &[OsString]) -> ExitCode {
         Tool::History => keys::history::run(arguments),
         Tool::Diff => keys::diff::run(arguments),
         Tool::Undo => undo::run(arguments),
-        Tool::DiskUsage => keys::sizes::run(arguments),
+        Tool::DiskUsage => keys::disk_usage::run(arguments),
         Tool::Level => level::run(arguments),
         Tool::Check => check::run(arguments),
         Tool::Defrag => defrag::run(arguments),

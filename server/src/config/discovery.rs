@@ -4,10 +4,10 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::error::ConfigError;
 use super::flags;
 use super::listen_tls::key_pair;
-use super::refusal::ConfigError;
-use super::typed::RawSettings;
+use super::raw::RawSettings;
 
 /// An existing etcd in which members register under a token.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,12 +9,12 @@ use serde::de::{Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::options::DuplicateKeyPolicy;
 use serde_saphyr::{Spanned, UserMessageFormatter};
 
+use super::error::{ConfigError, Source};
 use super::flag::{FlagSpec, ValueKind};
 use super::flags::{self, FLAGS};
-use super::foreign::{self, UnsupportedKind};
-use super::note::Notice;
-use super::refusal::{ConfigError, Source};
-use super::typed::{NO_PROXY, RawSetting, parse_bool};
+use super::notice::Notice;
+use super::raw::{NO_PROXY, RawSetting, parse_bool};
+use super::unsupported::{self, UnsupportedKind};
 
 /// Maximum size of a configuration file; a larger one is a mistake and would only cost memory.
 pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -178,12 +178,12 @@ impl SettingsCollector {
         value: &Value,
         source: Source,
     ) -> Result<(), ConfigError> {
-        if let Some(gate) = foreign::gate(name) {
+        if let Some(gate) = unsupported::gate(name) {
             let on = parse_bool(&source, name, &value.to_string())?;
             self.add_gate(gate, on, source);
             return Ok(());
         }
-        let name = match foreign::renamed(name) {
+        let name = match unsupported::renamed(name) {
             Some(new) => {
                 self.notes.push(Notice::Renamed {
                     old: raw_key.to_owned(),
@@ -265,9 +265,9 @@ fn unsupported_key(
     if name == DISCOVERY || SECTIONS.iter().any(|(section, _)| *section == name) {
         return reject("expected a mapping of settings".to_owned());
     }
-    match foreign::classify(name) {
-        UnsupportedKind::Rejected => reject(foreign::REJECTED_ADVICE.to_owned()),
-        _ if foreign::enables_proxy(name, &value.to_string()) => reject(NO_PROXY.to_owned()),
+    match unsupported::classify(name) {
+        UnsupportedKind::Rejected => reject(unsupported::REJECTED_ADVICE.to_owned()),
+        _ if unsupported::enables_proxy(name, &value.to_string()) => reject(NO_PROXY.to_owned()),
         UnsupportedKind::Unknown => {
             match nearest(name).filter(|_| !OBSOLETE_KEYS.contains(&name)) {
                 Some(near) => reject(format!(
@@ -295,7 +295,7 @@ fn ignored(key: &str, source: Source) -> Notice {
 fn nearest(name: &str) -> Option<&'static str> {
     let settable = FLAGS.iter().filter(|flag| settable(flag));
     let keys = settable.map(|flag| flag.name);
-    foreign::nearest_of(
+    unsupported::nearest_of(
         name,
         keys.chain(SECTIONS.map(|(section, _)| section))
             .chain([DISCOVERY]),

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::duration;
-use super::note::Notice;
-use super::refusal::{ConfigError, Source};
-use super::typed::{self, RawSetting, RawSettings};
+use super::error::{ConfigError, Source};
+use super::notice::Notice;
+use super::raw::{self, RawSetting, RawSettings};
 
 /// The metadata of a flag, for the help text and the configuration file.
 pub(super) struct FlagSpec {
@@ -167,7 +167,7 @@ impl Flag<Boolean> {
         let source = self
             .get(settings)
             .map_or(&Source::Flag, |setting| &setting.source);
-        typed::parse_bool(source, self.name, self.text(settings))
+        raw::parse_bool(source, self.name, self.text(settings))
     }
 }
 

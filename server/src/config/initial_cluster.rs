@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use super::address::PeerUrl;
-use super::checked::URLS_MAX;
+use super::error::ConfigError;
 use super::flags;
-use super::refusal::ConfigError;
-use super::typed::RawSettings;
+use super::raw::RawSettings;
+use super::validate::URLS_MAX;
 
 /// The maximum length of a DNS name.
 const DNS_NAME_BYTES_MAX: usize = 255;

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use super::error::ConfigError;
 use super::flag::{Flag, List, Text};
 use super::flags;
-use super::note::Notice;
-use super::refusal::ConfigError;
+use super::notice::Notice;
+use super::raw::RawSettings;
 use super::tls::{TlsSettings, cipher_suite};
-use super::typed::RawSettings;
 
 /// TLS settings of a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]

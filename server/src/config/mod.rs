@@ -4,38 +4,38 @@
 //! arguments and environment are passed in as data, so that every rule can be tested.
 
 mod address;
-mod checked;
 mod discovery;
 mod duration;
+mod effective;
+mod error;
 mod file;
 mod flag;
 mod flags;
-mod foreign;
 mod help;
 mod initial_cluster;
 mod listen_tls;
-mod note;
+mod notice;
 mod own_host;
-mod refusal;
+mod raw;
 mod tls;
-mod told;
-mod typed;
+mod unsupported;
+mod validate;
 mod values;
 mod version;
 
 pub use address::{Address, AddressError, BindAddress, ClientUrl, MetricsUrl, PeerUrl, UrlTarget};
-pub use checked::{
+pub use discovery::{Discovery, DiscoveryTls, DiscoveryUser};
+pub use effective::EffectiveSettings;
+pub use error::{ConfigError, Source};
+pub use initial_cluster::{DiscoverySrv, InitialMember, check_own_member, own_index};
+pub use listen_tls::ListenTls;
+pub use notice::Notice;
+pub use tls::TlsSettings;
+pub(crate) use tls::cipher_suite;
+pub use validate::{
     AutoCompaction, Config, CorruptionChecks, InitialClusterState, Invocation, KeepFiles,
     LogFormat, LogLevel, LogOutput, Quota,
 };
-pub use discovery::{Discovery, DiscoveryTls, DiscoveryUser};
-pub use initial_cluster::{DiscoverySrv, InitialMember, check_own_member, own_index};
-pub use listen_tls::ListenTls;
-pub use note::Notice;
-pub use refusal::{ConfigError, Source};
-pub use tls::TlsSettings;
-pub(crate) use tls::cipher_suite;
-pub use told::EffectiveSettings;
 pub use values::{MetricsDetail, SpaceReturnPace};
 pub use version::{CURRENT_ENTRY_FORMAT_SINCE, ETCD_VERSION, HOLDFAST_VERSION};
 

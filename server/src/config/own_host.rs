@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use super::address::{Address, BindAddress, ClientUrl, PeerUrl};
-use super::checked::Config;
 use super::flags;
 use super::initial_cluster::InitialMember;
+use super::validate::Config;
 
 impl Config {
     /// Replaces the default advertised URLs, which are only valid on this host, by URLs with the address `host`, if the

@@ -432,7 +432,7 @@ fn flag_variable_and_file_key_are_equivalent() {
             "-{case}"
         );
 
-        let variable = refusal::environment_name(name);
+        let variable = error::environment_name(name);
         let mut by_variable = config(run(&[], &[(&variable, value)], None));
         let used = Notice::VariableUsed {
             name: variable,
@@ -708,7 +708,7 @@ const REJECTED: &[(&str, &str, &str)] = &[
 #[test]
 fn invalid_value_error_names_setting_and_allowed_values() {
     for (name, value, allowed) in REJECTED {
-        let variable = refusal::environment_name(name);
+        let variable = error::environment_name(name);
         let cases = [
             (
                 format!("--{name}={value}: "),

@@ -1,17 +1,17 @@
 //! HTTP listeners that serve gRPC, the JSON gateway, health checks and metrics.
 
-mod call;
+mod call_metrics;
+mod cancel_throttle;
 mod client_certificate;
+mod connection_workers;
 mod connections;
+mod endpoints;
 mod gateway;
-mod given_up;
 mod half_close;
 mod head_timer;
 mod http2;
-mod lanes;
 mod listener;
-mod only_allowed;
-mod pages;
+mod name_verifier;
 mod peer_address_check;
 mod pending_connections;
 mod protocol_detection;
@@ -21,22 +21,22 @@ mod status_page;
 mod tls;
 mod write_timeout;
 
-pub(crate) use call::PREFIX_BYTES;
-pub use call::{CallBody, CallResponse};
+pub(crate) use call_metrics::PREFIX_BYTES;
+pub use call_metrics::{CallBody, CallResponse};
 pub use client_certificate::ClientCertificate;
+pub use connection_workers::ConnectionWorkers;
 pub use connections::{ConnectionBudget, ConnectionSlots, FileLimitError};
+pub use endpoints::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
+pub(crate) use endpoints::{SERVER_HEADER, is_holdfast_header, redirect};
 pub use gateway::gateway_frame;
 pub(crate) use half_close::HalfClose;
 pub(crate) use http2::Disconnect;
-pub use http2::conversation::{ResponseSink, StreamHandler, StreamSetup};
+pub use http2::inline_stream::{ResponseSink, StreamHandler, StreamSetup};
 pub use http2::unary::{
     CallHead, FastPathService, UnaryHandler, UnaryReply, UnaryRequest, UnaryResponse,
 };
-pub use lanes::ConnectionWorkers;
 pub use listener::Listener;
 pub(crate) use listener::{Connection, dial};
-pub use pages::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
-pub(crate) use pages::{SERVER_HEADER, is_holdfast_header, redirect};
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::accept_all;
 pub use serve::{

@@ -27,18 +27,18 @@ use tonic::Status;
 use tower_service::Service;
 
 use super::BoxError;
-use super::call::{self, BodySource, CallBody, CallOrigin, CallResponse, RemoteAddress};
+use super::call_metrics::{self, BodySource, CallBody, CallOrigin, CallResponse, RemoteAddress};
+use super::cancel_throttle::CancelThrottle;
 use super::client_certificate::ClientCertificate;
+use super::connection_workers::{ConnectionWorkers, WorkerSlot};
 use super::connections::ConnectionSlots;
+use super::endpoints::{self, ListenerKind, StatusProvider};
 use super::gateway::{self, GatewayBody};
-use super::given_up::CancelThrottle;
 use super::half_close::{self, HalfClose};
 use super::head_timer::{HeadTimer, ReceivedBytes};
 use super::http2::unary::{FastPath, FastPathService};
 use super::http2::{self, Http2Server};
-use super::lanes::{ConnectionWorkers, WorkerSlot};
 use super::listener::{Connection, Listener};
-use super::pages::{self, ListenerKind, StatusProvider};
 use super::pending_connections::PendingConnections;
 use super::protocol_detection::SniffedStream;
 use super::request_body::RequestBody;
@@ -218,8 +218,9 @@ where
     if let Some(rejection) = malformed_call(&request) {
         return rejection.map(ResponseBody::Page);
     }
-    let remote = call::remote(request.extensions());
-    let (request, started) = call::start(request.map(BodySource::Client), remote, &*provider);
+    let remote = call_metrics::remote(request.extensions());
+    let (request, started) =
+        call_metrics::start(request.map(BodySource::Client), remote, &*provider);
     let Ok(()) = std::future::poll_fn(|context| grpc.poll_ready(context)).await;
     let Ok(response) = started.traced(grpc.call(request)).await;
     started.wrap_response(response).map(ResponseBody::Call)
@@ -240,17 +241,17 @@ where
     B::Error: Into<BoxError> + Send + Sync,
 {
     if policy.protocols == Protocols::Grpc {
-        return pages::not_found().map(|body| ResponseBody::Page(Full::new(body)));
+        return endpoints::not_found().map(|body| ResponseBody::Page(Full::new(body)));
     }
     let is_plain = request.extensions().get::<Encrypted>().is_none();
     if is_plain && !policy.allows_host(&request) {
         let host = host_of(&request).unwrap_or_default();
-        return pages::misdirected(&host).map(|body| ResponseBody::Page(Full::new(body)));
+        return endpoints::misdirected(&host).map(|body| ResponseBody::Page(Full::new(body)));
     }
     let origin = policy.allowed_origin(request.headers());
     let mut response = if request.method() == Method::OPTIONS {
         Response::new(ResponseBody::Page(Full::default()))
-    } else if let Some(redirect) = pages::redirect(request.uri()) {
+    } else if let Some(redirect) = endpoints::redirect(request.uri()) {
         gateway::drain(request.into_body()).await;
         redirect.map(|body| ResponseBody::Page(Full::new(body)))
     } else if policy.gateway && gateway::is_gateway_path(request.uri().path()) {
@@ -268,7 +269,7 @@ where
         page(&*provider, ListenerKind::Clients, &request).await
     };
     if let Some(origin) = origin {
-        pages::allow_origin(response.headers_mut(), origin);
+        endpoints::allow_origin(response.headers_mut(), origin);
     }
     response
 }
@@ -344,7 +345,7 @@ async fn page<B>(
     listener_kind: ListenerKind,
     request: &Request<RequestBody>,
 ) -> Response<ResponseBody<B>> {
-    let page = pages::handle(provider, listener_kind, request.method(), request.uri()).await;
+    let page = endpoints::handle(provider, listener_kind, request.method(), request.uri()).await;
     page.map(|body| ResponseBody::Page(Full::new(body)))
 }
 

@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::client_certificate::ClientCertificate;
-use super::only_allowed::AllowedNameVerifier;
+use super::name_verifier::AllowedNameVerifier;
 use super::peer_address_check;
 use crate::config::{TlsSettings, cipher_suite};
 

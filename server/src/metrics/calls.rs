@@ -7,9 +7,9 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 use super::catalog::{Labels, register};
-use super::cells::Counter;
-use crate::calls::{self, RpcMethod, StreamingMode};
+use super::sharded::Counter;
 use crate::config::MetricsDetail;
+use crate::rpc_methods::{self, RpcMethod, StreamingMode};
 
 /// Clients report their own version, so the label cardinality is capped; further versions are counted together.
 const CLIENT_VERSIONS_MAX: usize = 64;
@@ -109,7 +109,7 @@ impl GrpcMetrics {
             let help = "Time until RPCs were completed on the server";
             register(registry, name, help, Family::new_with_constructor(buckets))
         });
-        let mut calls: Vec<&RpcMethod> = calls::all().collect();
+        let mut calls: Vec<&RpcMethod> = rpc_methods::all().collect();
         calls.sort_unstable_by_key(|call| call.number);
         let call_metrics = |call: &RpcMethod| {
             // In etcd's order, since scripts match whole lines.
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     fn of_path<'m>(metrics: &'m GrpcMetrics, path: &str) -> &'m CallMetrics {
-        metrics.for_call(calls::find(path).expect("a method"))
+        metrics.for_call(rpc_methods::find(path).expect("a method"))
     }
 
     #[test]

@@ -11,7 +11,6 @@ use prometheus_client::registry::{Metric, Registry};
 use state_machine::AppliedOperation;
 
 use super::calls::GrpcMetrics;
-use super::cells::Counter;
 use super::compaction::CompactionMetrics;
 use super::durations::DurationHistogram;
 use super::exposition;
@@ -19,6 +18,7 @@ use super::lease::LeaseMetrics;
 use super::peer::PeerMetrics;
 use super::process::ProcessCollector;
 use super::requests::RequestMetrics;
+use super::sharded::Counter;
 use super::watch::WatchMetrics;
 use crate::config::{ETCD_VERSION, MetricsDetail};
 

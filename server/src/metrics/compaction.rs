@@ -5,7 +5,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use super::catalog::{counter, gauge, register};
-use super::cells::Counter;
+use super::sharded::Counter;
 
 /// What compactions do, and how long they delay other work.
 #[derive(Debug)]

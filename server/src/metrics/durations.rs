@@ -9,7 +9,7 @@ use std::time::Duration;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
-use super::cells::Sharded;
+use super::sharded::Sharded;
 
 /// A histogram with exponential buckets: up to `FIRST` microseconds, doubling from there, plus an overflow bucket.
 #[derive(Debug)]

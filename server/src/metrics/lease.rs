@@ -4,7 +4,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use super::catalog::{counter, register};
-use super::cells::Counter;
+use super::sharded::Counter;
 
 /// `etcd_debugging_lease_*`, and the expired leases.
 #[derive(Debug)]

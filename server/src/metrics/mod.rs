@@ -2,7 +2,6 @@
 
 mod calls;
 mod catalog;
-mod cells;
 mod compaction;
 mod durations;
 mod exposition;
@@ -11,6 +10,7 @@ mod peer;
 mod prefixes;
 mod process;
 mod requests;
+mod sharded;
 mod watch;
 
 pub(crate) use calls::code_name;
@@ -19,7 +19,6 @@ pub use catalog::{
     DiskMetrics, HealthEndpoint, Metrics, MvccMetrics, NetworkMetrics, OperationDurations,
     ServerMetrics,
 };
-pub use cells::{Counter, Sharded};
 pub use compaction::CompactionMetrics;
 pub use durations::DurationHistogram;
 pub use lease::LeaseMetrics;
@@ -27,4 +26,5 @@ pub(crate) use peer::InFlightGuard;
 pub use peer::PeerMetrics;
 pub(crate) use prefixes::prefix_metrics;
 pub use requests::{RequestKind, RequestMetrics};
+pub use sharded::{Counter, Sharded};
 pub use watch::WatchMetrics;

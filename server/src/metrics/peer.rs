@@ -9,7 +9,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use super::catalog::{Labels, register};
-use super::cells::Counter;
+use super::sharded::Counter;
 
 type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 

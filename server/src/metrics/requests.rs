@@ -10,7 +10,7 @@ use prost::encoding::decode_key;
 
 use super::catalog::{Labels, register};
 use super::durations::DurationHistogram;
-use crate::calls;
+use crate::rpc_methods;
 use crate::trace::{Stage, Trace};
 
 /// From 1 ms to 8 s.
@@ -64,7 +64,7 @@ impl RequestMetrics {
             "Time that requests through the log spend in each stage",
             Family::default(),
         );
-        let entry = calls::message("etcdserverpb.InternalRaftRequest");
+        let entry = rpc_methods::message("etcdserverpb.InternalRaftRequest");
         let entry = entry.expect("a message of ours");
         let mut kinds: Vec<KindMetrics> = entry
             .fields()

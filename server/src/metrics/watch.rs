@@ -5,7 +5,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use super::catalog::{counter, gauge, register};
-use super::cells::Counter;
+use super::sharded::Counter;
 
 /// `etcd_debugging_mvcc_*watch*` and the events.
 #[derive(Debug)]

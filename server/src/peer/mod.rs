@@ -15,7 +15,7 @@ mod client;
 mod clock_correction;
 mod connect;
 mod listener;
-mod posts;
+mod pipeline;
 mod queue;
 mod streams;
 mod transport;

@@ -13,7 +13,7 @@ use tokio::task::AbortHandle;
 
 use super::clock_correction::next_correction;
 use super::connect::Dialer;
-use super::posts::{self, SNAPSHOTS_MAX};
+use super::pipeline::{self, SNAPSHOTS_MAX};
 use super::streams::{self, OutboundStream, StreamKind};
 use super::{TransportHandler, TransportSettings};
 use crate::clock;
@@ -124,7 +124,7 @@ impl Transport {
         let shared = self.shared.clone();
         peer.spawn(
             &self.shared,
-            posts::send_snapshot(shared, peer.clone(), envelope, database),
+            pipeline::send_snapshot(shared, peer.clone(), envelope, database),
         );
     }
 
@@ -145,7 +145,7 @@ impl Transport {
         );
         peer.spawn(
             &self.shared,
-            posts::probe(self.shared.clone(), peer.clone()),
+            pipeline::probe(self.shared.clone(), peer.clone()),
         );
         let remote = peers.insert(id, peer);
         drop(peers);
@@ -283,7 +283,7 @@ impl TransportState {
         for _ in 0..PIPELINE_CONNECTIONS {
             peer.spawn(
                 self,
-                posts::run_pipeline(self.clone(), peer.clone(), queue.clone()),
+                pipeline::run_pipeline(self.clone(), peer.clone(), queue.clone()),
             );
         }
         peer

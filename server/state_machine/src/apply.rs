@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use storage::{Batch, Committed};
 
 use crate::alarm::{AlarmKind, Alarms};
-use crate::answer::CommandResult;
 use crate::auth::{Auth, AuthChange};
 use crate::command::{
     AlarmRequest, AuthRequest, Command, Identity, Operation, Request, RequestId, Txn,
@@ -17,6 +16,7 @@ use crate::error::{ApplyError, RequestError, StateMachineError};
 use crate::kv::KvWriter;
 use crate::lease::{LeaseChange, Leases};
 use crate::members::{LogStart, LoggedEntry, MemberChange, MemberId, Members, go_json};
+use crate::result::CommandResult;
 use crate::{kv, schema, txn};
 
 /// The position of an entry in the log.

@@ -19,7 +19,7 @@ use proto::etcdserverpb as wire;
 use crate::alarm::{Alarm, AlarmKind};
 use crate::auth::NewPassword;
 use crate::members::{Member, MemberChange, MemberId};
-use crate::{foreign_text, nested, usual};
+use crate::{fast_decode, non_utf8, txn_decode};
 
 /// ID of a proposal. The member that made it uses the ID to find the waiting caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -378,7 +378,7 @@ pub enum CommandError {
 impl Command {
     /// Decodes the data of a normal entry.
     pub fn decode(data: &Bytes) -> Result<Command, CommandError> {
-        match usual::try_decode(data) {
+        match fast_decode::try_decode(data) {
             Some(command) => Ok(command),
             None => Command::decode_general(data),
         }
@@ -404,9 +404,9 @@ impl Command {
                 request: request_from_v2(&request)?,
             });
         }
-        let (txn, others) = nested::split_txn(data)?;
+        let (txn, others) = txn_decode::split_txn(data)?;
         let message: wire::InternalRaftRequest =
-            foreign_text::decode(".etcdserverpb.InternalRaftRequest", &others)?;
+            non_utf8::decode(".etcdserverpb.InternalRaftRequest", &others)?;
         let header_id = message.header.as_ref().map_or(0, |header| header.id);
         let id = RequestId(if message.id != 0 {
             message.id
@@ -418,7 +418,7 @@ impl Command {
             identity: message.header.clone().and_then(Identity::from_header),
             is_v2_request: false,
             request: match txn {
-                Some(txn) => Request::Txn(nested::decode_txn(&txn, 0)?),
+                Some(txn) => Request::Txn(txn_decode::decode_txn(&txn, 0)?),
                 None => request_from(message)?,
             },
         })
@@ -524,8 +524,8 @@ fn request_from(message: wire::InternalRaftRequest) -> Result<Request, CommandEr
         let urls = attributes.client_urls.into_iter();
         return Ok(Request::SetMemberAttributes {
             id: MemberId(set.member_id),
-            name: foreign_text::as_json_text(attributes.name),
-            client_urls: urls.map(foreign_text::as_json_text).collect(),
+            name: non_utf8::as_json_text(attributes.name),
+            client_urls: urls.map(non_utf8::as_json_text).collect(),
         });
     }
     if let Some(downgrade) = message.downgrade_info_set {

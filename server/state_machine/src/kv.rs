@@ -3,10 +3,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use mvcc::{DeletedKey, KeyRange, LeaseId, WriteTxn};
 
-use crate::answer::{DeleteRangeResult, PutResult};
 use crate::command::{DeleteRange, Put, PutLease};
 use crate::error::{ApplyError, RequestError};
 use crate::lease::Leases;
+use crate::result::{DeleteRangeResult, PutResult};
 
 /// A write transaction that also maintains the attachment of keys to leases.
 pub(crate) struct KvWriter<'a> {

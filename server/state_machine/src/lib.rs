@@ -4,27 +4,24 @@
 //! which must be equal on all members of a cluster.
 
 mod alarm;
-mod answer;
 mod apply;
 mod auth;
 mod command;
 mod error;
-mod field;
-mod foreign_text;
+mod fast_decode;
 mod kv;
 mod lease;
 mod lease_clocks;
 mod members;
-mod nested;
 mod new_cluster;
+mod non_utf8;
+mod proto_field;
+mod result;
 pub mod schema;
 mod txn;
-mod usual;
+mod txn_decode;
 
 pub use alarm::{Alarm, AlarmKind, Alarms};
-pub use answer::{
-    CommandResult, DeleteRangeResult, OperationResult, PutResult, TXN_PAIRS_MAX, TxnResult,
-};
 pub use apply::{
     AppliedEntry, AppliedOperation, AuthoredRevisions, Downgrade, LogPosition, StateMachine,
     StateMachineSettings, read_position,
@@ -36,12 +33,15 @@ pub use command::{
     RequestId, Txn, TxnRange, decode_member_change, key_range, range_query,
 };
 pub use error::{ApplyError, RequestError, StateMachineError};
+pub use fast_decode::{STAMP_FIELD, stamp_of};
 pub use lease::{LEASE_TTL_MAX, Lease, LeaseChange, Leases};
 pub use lease_clocks::{LeaseClocks, LeaseRenewal};
 pub use members::{
     LogStart, LoggedEntry, Member, MemberChange, MemberId, Members, go_json, version_numbers,
 };
-pub use nested::TXN_STACK_BYTES;
 pub use new_cluster::NewCluster;
+pub use result::{
+    CommandResult, DeleteRangeResult, OperationResult, PutResult, TXN_PAIRS_MAX, TxnResult,
+};
 pub use txn::{precheck as precheck_txn, read as read_txn};
-pub use usual::{STAMP_FIELD, stamp_of};
+pub use txn_decode::TXN_STACK_BYTES;

@@ -10,12 +10,12 @@ use std::num::NonZeroUsize;
 use mvcc::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeResult, ReadError, Revision, View};
 
 use crate::alarm::{AlarmKind, Alarms};
-use crate::answer::{OperationResult, TXN_PAIRS_MAX, TxnResult};
 use crate::apply::has_put;
 use crate::command::{Compare, CompareOperand, CompareOperator, Operation, Put, Txn, TxnRange};
 use crate::error::{ApplyError, RequestError};
 use crate::kv::{self, KvWriter};
 use crate::lease::Leases;
+use crate::result::{OperationResult, TXN_PAIRS_MAX, TxnResult};
 
 /// Number of pairs that the compare of a range reads at a time. This limits memory for large ranges.
 const COMPARE_PAGE: NonZeroUsize = NonZeroUsize::new(1000).expect("not zero");

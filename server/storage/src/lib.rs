@@ -2,16 +2,16 @@
 //! and the disk interface below them.
 
 pub mod disk;
-mod fault;
+mod error;
 pub mod raft_snapshot;
 pub mod wal;
 
 // The database file.
+mod backup_reader;
 mod batch;
+mod batch_lookup;
 mod check;
-mod copy;
 mod free_list;
-mod lookup;
 pub mod page;
 mod reader;
 mod recover;
@@ -19,11 +19,11 @@ mod rewrite;
 mod vacuum;
 mod writer;
 
+pub use backup_reader::BackupReader;
 pub use batch::Batch;
+pub use batch_lookup::ValueRef;
 pub use check::{CheckSummary, check, check_meta_and_free_list, describe_page};
-pub use copy::BackupReader;
-pub use fault::StorageError;
-pub use lookup::ValueRef;
+pub use error::StorageError;
 pub use page::key_prefix;
 pub use reader::{Bucket, BucketRange, Committed};
 pub use vacuum::Vacuum;

@@ -8,17 +8,17 @@
 //! failure names the seed of its input: `FUZZ_INPUT` with that number runs this input alone. `FUZZ_TARGET` selects
 //! the targets whose names contain it.
 
-mod dice;
+mod corpus;
 mod framing;
-mod instruments;
-mod sound;
+mod monitor;
+mod mutate;
 mod targets;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use dice::{Rng, mutated_input};
-use instruments::{monitored, start_watchdog};
+use monitor::{monitored, start_watchdog};
+use mutate::{Rng, mutated_input};
 use targets::{FuzzTarget, targets};
 
 /// Time for all targets in an ordinary test run.

@@ -21,11 +21,11 @@ use storage::raft_snapshot::{self, RaftSnapshotName};
 use storage::{StorageError, Store, check, wal};
 use tempfile::TempDir;
 
+use crate::corpus::{self, LOG_OPTIONS, PAGE_BYTES, SETTINGS};
 use crate::framing::{
     frame_backup, frame_database, frame_log, frame_snapshot, pack_dir, unframe_log,
     unframe_snapshot, unpack_dir,
 };
-use crate::sound::{self, LOG_OPTIONS, PAGE_BYTES, SETTINGS};
 
 /// Reads an input; false if it is rejected.
 type DecodeFn = dyn Fn(&[u8]) -> bool;
@@ -96,7 +96,7 @@ impl ScratchDir {
 
 fn messages() -> Vec<FuzzTarget> {
     vec![
-        FuzzTarget::new("an entry of the log", sound::requests(), |bytes| {
+        FuzzTarget::new("an entry of the log", corpus::requests(), |bytes| {
             Command::decode(&Bytes::copy_from_slice(bytes)).is_ok()
         })
         .with_nested_messages(),
@@ -110,7 +110,7 @@ fn messages() -> Vec<FuzzTarget> {
         ),
         FuzzTarget::new(
             "a change of the members",
-            vec![sound::conf_change().encode().to_vec()],
+            vec![corpus::conf_change().encode().to_vec()],
             |bytes| {
                 let Ok(change) = ConfigurationChange::decode(&Bytes::copy_from_slice(bytes)) else {
                     return false;
@@ -168,7 +168,7 @@ fn http2_frames() -> FuzzTarget {
 }
 
 fn peer_messages(scratch: &ScratchDir) -> Vec<FuzzTarget> {
-    let (_, file) = sound::snapshots(&scratch.path("s-peer")).swap_remove(0);
+    let (_, file) = corpus::snapshots(&scratch.path("s-peer")).swap_remove(0);
     let snapshot = unframe_snapshot(&file);
     let append_reader = || {
         let mut reader = AppendReader::new(NodeId(2), NodeId(1));
@@ -177,7 +177,7 @@ fn peer_messages(scratch: &ScratchDir) -> Vec<FuzzTarget> {
     vec![
         FuzzTarget::new(
             "a message of a member",
-            sound::peer_messages(&snapshot),
+            corpus::peer_messages(&snapshot),
             |bytes| {
                 let Ok(envelope) = Envelope::decode(Bytes::copy_from_slice(bytes)) else {
                     return false;
@@ -191,13 +191,13 @@ fn peer_messages(scratch: &ScratchDir) -> Vec<FuzzTarget> {
         .with_nested_messages(),
         FuzzTarget::new(
             "the stream for entries",
-            sound::append_streams(),
+            corpus::append_streams(),
             move |bytes| read_stream(bytes, append_reader),
         )
         .with_nested_messages(),
         FuzzTarget::new(
             "the stream of messages",
-            sound::message_streams(&snapshot),
+            corpus::message_streams(&snapshot),
             |bytes| read_stream(bytes, || read_length_prefixed),
         )
         .with_nested_messages(),
@@ -315,7 +315,7 @@ fn texts(scratch: &ScratchDir) -> Vec<FuzzTarget> {
 }
 
 fn raft_snapshots(scratch: &ScratchDir) -> Vec<FuzzTarget> {
-    let corpus = sound::snapshots(&scratch.path("s-snap"));
+    let corpus = corpus::snapshots(&scratch.path("s-snap"));
     let in_dir = |frame: fn(&[u8]) -> Vec<u8>| {
         let dir = scratch.path("f-snap");
         move |packed: &[u8]| {
@@ -393,7 +393,7 @@ fn ignore_dir_error<T>(result: Result<T, StorageError>, has_dirs: bool) -> Optio
 }
 
 fn logs(scratch: &ScratchDir) -> Vec<FuzzTarget> {
-    let corpus = sound::log(&scratch.path("s-wal"));
+    let corpus = corpus::log(&scratch.path("s-wal"));
     let segment = corpus[0].1.clone();
     let pack = |content: fn(&[u8]) -> Vec<u8>| {
         let odd = [
@@ -495,7 +495,7 @@ fn read_log(dir: &Path, has_dirs: bool) -> bool {
 }
 
 fn databases(scratch: &ScratchDir) -> Vec<FuzzTarget> {
-    let corpus = sound::database(&scratch.path("s-db"));
+    let corpus = corpus::database(&scratch.path("s-db"));
     let path = scratch.path("f-db");
     let (raw, framed) = (path.clone(), path.clone());
     let (backup, framed_backup) = (path.clone(), path);

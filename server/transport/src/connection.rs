@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use foldhash::fast::RandomState;
 
+use crate::closed_streams::{CloseReason, ClosedStreams};
 use crate::frame::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, ErrorCode, FRAME_HEADER_BYTES, FrameHeader,
     GOAWAY, HAS_PRIORITY, HEADERS, MAX_31_BITS, PADDED, PAYLOAD_BYTES_MAX, PING, PRIORITY,
@@ -14,7 +15,6 @@ use crate::frame::{
 use crate::head::{HeadBuilder, HeadError, RequestHead};
 use crate::hpack::{Decoder, Encoder, HeaderField};
 use crate::output::{OutputBuffer, ZERO_COPY_BYTES_MIN};
-use crate::ring::{CloseReason, ClosedStreams};
 use crate::stream::{QueuedItem, Stream};
 
 /// The initial flow control window of a connection or stream.

@@ -10,12 +10,12 @@
 //! The owner must stop reading while much output is pending: this backpressure is the only bound on the cost of frame
 //! floods.
 
+mod closed_streams;
 mod connection;
 mod frame;
 mod head;
 mod hpack;
 mod output;
-mod ring;
 mod stream;
 
 pub use connection::{Connection, ConnectionError, Event, Limits, OUTPUT_BYTES_MAX};

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mvcc::{Event, MvccError, ReadError, Revision, View};
 
 use crate::event::{EncodedEvents, Encoder, EventField, Recipient};
-use crate::interest::WatchFilter;
+use crate::filter::WatchFilter;
 use crate::key_index::KeyIndex;
 use crate::limits::Limits;
 

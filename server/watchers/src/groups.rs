@@ -8,7 +8,7 @@ use std::task::Waker;
 use mvcc::{Event, MvccError, Revision, RevisionEvents, View};
 
 use crate::event::{Encoder, Recipient};
-use crate::interest::WatchFilter;
+use crate::filter::WatchFilter;
 use crate::key_index::KeyIndex;
 use crate::limits::Limits;
 use crate::queue::{Delivery, DeliveryQueue, ProgressMark};

@@ -15,8 +15,8 @@
 
 mod catch_up;
 mod event;
+mod filter;
 mod groups;
-mod interest;
 mod key_index;
 mod limits;
 mod queue;
@@ -28,7 +28,7 @@ mod watchers;
 
 pub use catch_up::{CatchUp, CatchUpPlan, CatchUpStep};
 pub use event::EncodedEvents;
-pub use interest::{WatchFilter, is_empty_range};
+pub use filter::{WatchFilter, is_empty_range};
 pub use limits::Limits;
 pub use queue::{Delivery, ProgressMark};
 pub use stream::{NewWatcher, OutgoingEvents, Stopped, WatchSink, WatcherStream};

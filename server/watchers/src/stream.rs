@@ -8,8 +8,8 @@ use mvcc::Revision;
 
 use crate::catch_up::{CatchUp, CatchUpStep, UnsyncedWatcher};
 use crate::event::EncodedEvents;
+use crate::filter::WatchFilter;
 use crate::groups::StreamId;
-use crate::interest::WatchFilter;
 use crate::queue::{Delivery, DeliveryQueue, ProgressMark};
 use crate::watchers::Watchers;
 

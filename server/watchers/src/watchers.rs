@@ -7,8 +7,8 @@ use std::task::Waker;
 
 use mvcc::{MvccError, Revision, RevisionEvents, View};
 
+use crate::filter::WatchFilter;
 use crate::groups::{Command, Groups, StreamId};
-use crate::interest::WatchFilter;
 use crate::limits::Limits;
 use crate::queue::{DeliveryQueue, ProgressMark};
 

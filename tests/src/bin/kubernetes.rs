@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use clap::Parser as _;
 use holdfast_tests::cluster::Cluster;
-use holdfast_tests::dice::Rng;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::rng::Rng;
 use holdfast_tests::tools::{EtcdVersion, checkout};
 
 const TOKEN: &str = "token-of-the-test";

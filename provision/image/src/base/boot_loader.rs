@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::super::architecture::Architecture;
-use super::super::fault::{ImageError, file_error};
-use super::super::tool::Subprocess;
+use super::super::error::{ImageError, file_error};
+use super::super::subprocess::Subprocess;
 use super::layout::{SECTOR_BYTES, SectorRange};
 
 /// Boot code that fits before the MBR's disk signature and partition entries.

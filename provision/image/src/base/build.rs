@@ -3,10 +3,10 @@ use std::path::{Path, PathBuf};
 
 use super::super::description::BaseSystem;
 use super::super::digest;
-use super::super::fault::{ImageError, file_error};
+use super::super::error::{ImageError, file_error};
 use super::super::progress::{Step, skip};
 use super::super::remove::remove;
-use super::super::tool::Subprocess;
+use super::super::subprocess::Subprocess;
 use super::{disk, tree};
 
 /// Increment when the disk assembly changes.

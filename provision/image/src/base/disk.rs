@@ -6,8 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::super::architecture::Architecture;
-use super::super::fault::{ImageError, file_error};
-use super::super::tool::Subprocess;
+use super::super::error::{ImageError, file_error};
+use super::super::subprocess::Subprocess;
 use super::boot_loader::{self, BiosLoader};
 use super::layout::Layout;
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::super::description::BaseSystem;
 use super::super::digest;
-use super::super::fault::{ImageError, file_error};
+use super::super::error::{ImageError, file_error};
 use super::super::progress::{Step, skip};
 use super::super::remove::remove;
-use super::super::tool::Subprocess;
+use super::super::subprocess::Subprocess;
 use super::boot_loader;
 use super::sources::AptSources;
 use ground::clock;

@@ -2,8 +2,8 @@
 
 mod bootstrap;
 mod cluster;
-mod company;
 mod member;
 mod members;
+mod multi_node;
 mod pipeline;
 mod restart;

@@ -6,7 +6,7 @@ use mvcc::{
     RecordKey, Revision, RevisionError,
 };
 
-use crate::setup::{Fixture, history_from, pairs_at, single};
+use crate::fixture::{Fixture, history_from, pairs_at, single};
 
 #[test]
 fn compaction_keeps_latest_values_and_boundary_tombstone() {

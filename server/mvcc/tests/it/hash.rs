@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use mvcc::{CompactionState, KeyHash, ReadError, RecordKey, Revision, RevisionError};
 
-use crate::setup::Fixture;
+use crate::fixture::Fixture;
 
 fn hash(member: &Fixture, revision: i64) -> KeyHash {
     let requested = (revision != 0).then_some(Revision(revision));

@@ -1,7 +1,7 @@
 //! Tests of the crate's public interface, with the real storage engine.
 
 mod compaction;
+mod fixture;
 mod hash;
 mod model;
 mod reads;
-mod setup;

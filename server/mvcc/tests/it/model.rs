@@ -11,7 +11,7 @@ use mvcc::{
 };
 use proptest::prelude::*;
 
-use crate::setup::Fixture;
+use crate::fixture::Fixture;
 
 /// A pair in the model.
 #[derive(Debug, Clone, PartialEq, Eq)]

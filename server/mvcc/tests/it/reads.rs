@@ -9,7 +9,7 @@ use mvcc::{
 };
 use storage::Batch;
 
-use crate::setup::{Fixture, history_from, pairs_at, single};
+use crate::fixture::{Fixture, history_from, pairs_at, single};
 
 #[test]
 fn new_store_stays_at_revision_1_until_changed() {

@@ -34,7 +34,7 @@ use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
 use crate::http::{CallBody, ResponseSink, StreamHandler};
-use crate::this_member::{LocalMember, MESSAGE_OVERHEAD};
+use crate::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use frames::{CHUNK_BYTES, FrameBuffer};
 pub(super) use in_process::InProcessWatch;
 use session::WatchSession;

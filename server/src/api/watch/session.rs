@@ -24,11 +24,11 @@ use super::responses::{NO_WATCHER, ResponseWriter};
 use super::{frames, history};
 use crate::clock;
 use crate::http::ResponseSink;
+use crate::local_member::LocalMember;
 use crate::random;
 use crate::requests::SubmitError;
 use crate::response_memory::MemoryPermit;
 use crate::status::{from_join_error, from_request_error};
-use crate::this_member::LocalMember;
 
 /// A watch stream.
 pub(super) struct WatchSession {

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use super::KeySelector;
 use crate::commands::client::Connection;
-use crate::commands::{CommandError, moment};
+use crate::commands::{CommandError, time_format};
 
 /// The history of some keys, as returned by a member.
 pub(super) struct KeyHistory {
@@ -110,7 +110,7 @@ pub(in crate::commands) fn format_time_and_author(change: &PastChange, separator
         let _ = write!(
             text,
             "{separator}{}{bound}",
-            moment::format_utc(change.second)
+            time_format::format_utc(change.second)
         );
     }
     if !change.user.is_empty() {

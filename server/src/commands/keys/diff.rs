@@ -14,12 +14,12 @@ use serde_json::json;
 
 use super::{KeySelector, changes, display, join_by_key, past_read_error, read, resolve_revision};
 use crate::commands::client::{ClientArguments, block_on};
-use crate::commands::written::{TextOrJson, pluralize};
-use crate::commands::{CommandError, ToolExit, moment, parse};
+use crate::commands::output_format::{TextOrJson, pluralize};
+use crate::commands::{CommandError, ToolExit, parse, time_format};
 
 /// Show which keys were created, changed and deleted since a time or revision.
 #[derive(Parser)]
-#[command(name = "holdfast diff", disable_version_flag = true, after_help = moment::EXAMPLES)]
+#[command(name = "holdfast diff", disable_version_flag = true, after_help = time_format::EXAMPLES)]
 struct Arguments {
     /// Key prefix; defaults to all keys.
     #[arg(value_name = "PREFIX", default_value = "")]
@@ -112,7 +112,7 @@ fn format_text(diff: &Diff) -> String {
     let mut text = String::new();
     // Writing to a String cannot fail.
     if let Some(second) = diff.second {
-        let time = moment::format_with_age(second);
+        let time = time_format::format_with_age(second);
         let _ = writeln!(text, "Since {time}, revision {}", diff.since);
     }
     for change in &diff.changes {
@@ -169,12 +169,12 @@ fn format_json(diff: &Diff) -> String {
             "change": change.kind(),
             "old": change.then.as_ref().map(version),
             "new": change.now.as_ref().map(version),
-            "time": last.filter(|last| last.second > 0).map(|last| moment::format_utc(last.second)),
+            "time": last.filter(|last| last.second > 0).map(|last| time_format::format_utc(last.second)),
             "user": last.map(|last| &last.user).filter(|user| !user.is_empty()),
         })
     });
     let object = json!({
-        "time": diff.second.map(moment::format_utc),
+        "time": diff.second.map(time_format::format_utc),
         "since_revision": diff.since,
         "revision": diff.revision,
         "changes": changes.collect::<Vec<_>>(),

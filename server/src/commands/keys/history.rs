@@ -14,15 +14,15 @@ use proto::mvccpb::event::EventType;
 use serde_json::json;
 
 use super::changes::{self, KeyHistory};
-use super::{KeySelector, display, resolve_revision, watched};
+use super::{KeySelector, display, resolve_revision, watch_history};
 use crate::commands::client::{ClientArguments, Connection, block_on};
-use crate::commands::written::{TextOrJson, pluralize};
-use crate::commands::{CommandError, ToolExit, moment, parse};
+use crate::commands::output_format::{TextOrJson, pluralize};
+use crate::commands::{CommandError, ToolExit, parse, time_format};
 use crate::console::print_error;
 
 /// Show the versions of a key that have not been compacted, newest first. Works with etcd, too.
 #[derive(Parser)]
-#[command(name = "holdfast history", disable_version_flag = true, after_help = moment::EXAMPLES)]
+#[command(name = "holdfast history", disable_version_flag = true, after_help = time_format::EXAMPLES)]
 struct Arguments {
     /// The key.
     #[arg(value_name = "KEY")]
@@ -74,7 +74,7 @@ async fn find(arguments: &Arguments) -> Result<(KeyHistory, i64), CommandError> 
     let keys = KeySelector::new(&arguments.name, arguments.prefix);
     let mut found = match changes::find(&connection, &keys, since.saturating_add(1)).await? {
         Some(found) => found,
-        None => watched::find(&connection, &keys).await?,
+        None => watch_history::find(&connection, &keys).await?,
     };
     let is_wanted = |change: &_| changes::pair(change).is_some_and(|it| it.mod_revision > since);
     found.changes.retain(is_wanted);
@@ -174,7 +174,7 @@ pub(in crate::commands) fn json_objects(changes: &[PastChange]) -> Vec<serde_jso
             "version": pair.version,
             "lease": pair.lease,
             "deleted": is_deletion(change),
-            "time": (change.second > 0).then(|| moment::format_utc(change.second)),
+            "time": (change.second > 0).then(|| time_format::format_utc(change.second)),
             "time_is_upper_bound": change.is_upper_bound,
             "user": (!change.user.is_empty()).then_some(&change.user),
         }))

@@ -2,11 +2,11 @@
 
 pub(super) mod changes;
 pub(super) mod diff;
+pub(super) mod disk_usage;
 pub(super) mod display;
 pub(super) mod history;
-pub(super) mod sizes;
 mod times;
-mod watched;
+mod watch_history;
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use state_machine::key_range;
 use tonic::Status;
 
 use super::client::{ClientArguments, Connection};
-use super::{CommandError, moment};
+use super::{CommandError, time_format};
 use crate::prefix::prefix_range;
 
 /// Keys that are read at first, and at most, with one request. The member holds a whole response in memory, so large
@@ -68,7 +68,7 @@ pub(super) async fn resolve_revision(
 ) -> Result<(i64, Option<i64>), CommandError> {
     match (time, revision) {
         (Some(time), _) => {
-            let second = moment::parse(flag, time)?;
+            let second = time_format::parse(flag, time)?;
             Ok((times::revision_at(client, second).await?, Some(second)))
         }
         (None, Some(revision @ 1..)) => Ok((revision, None)),

@@ -6,7 +6,7 @@ use tonic::Code;
 
 use crate::clock;
 use crate::commands::client::{ClientArguments, Connection};
-use crate::commands::{CommandError, moment};
+use crate::commands::{CommandError, time_format};
 
 /// Seconds by which the clocks of this host and of the cluster may differ.
 const CLOCK_DIFFERENCE_MAX: i64 = 2;
@@ -57,8 +57,8 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, CommandErr
     } else if !tolerated.contains(&response.now) {
         format!(
             "the clock of the cluster shows {}, but that of this host {}",
-            moment::format_utc(response.now),
-            moment::format_utc(sent)
+            time_format::format_utc(response.now),
+            time_format::format_utc(sent)
         )
     } else if response.revision > 0 {
         return Ok(response.revision);
@@ -67,7 +67,7 @@ async fn request(connection: &Connection, second: i64) -> Result<i64, CommandErr
     };
     Err(CommandError::environment(format!(
         "the revision at {} is unknown: {why}; give a revision instead, as `holdfast history` shows them",
-        moment::format_utc(second)
+        time_format::format_utc(second)
     )))
 }
 
@@ -75,7 +75,7 @@ fn cause(response: &PastRevisionResponse) -> String {
     match response.unknown() {
         PastUnknown::BeforeRecords if response.known_since > 0 => format!(
             "the recorded times begin after {}",
-            moment::format_utc(response.known_since)
+            time_format::format_utc(response.known_since)
         ),
         PastUnknown::Future => "it is in the future for the cluster".to_owned(),
         PastUnknown::ClockStep => {

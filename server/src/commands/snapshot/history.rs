@@ -11,8 +11,8 @@ use storage::disk::real::RealDisk;
 
 use super::log::{Replay, ReplaySources, ScratchDatabase};
 use crate::commands::keys::{KeySelector, history};
-use crate::commands::written::TextOrJson;
-use crate::commands::{CommandError, moment};
+use crate::commands::output_format::TextOrJson;
+use crate::commands::{CommandError, time_format};
 use crate::wire;
 
 /// Show the changes of a key since a backup, newest first, including those that were compacted later.
@@ -39,7 +39,7 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let parse = |flag, time: &Option<String>, default| match time {
-        Some(time) => moment::parse(flag, time),
+        Some(time) => time_format::parse(flag, time),
         None => Ok(default),
     };
     let since = parse("since", &arguments.since, 0)?;
@@ -58,7 +58,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     replay.run(&archive, cut.or_else(|_| archive.end())?, collect_changes)?;
     Ok(match arguments.write_out {
         TextOrJson::Simple => {
-            let last = replay.second.map(moment::format_utc);
+            let last = replay.second.map(time_format::format_utc);
             let end = last.map_or_else(String::new, |last| format!(", up to {last}"));
             let lines = history::format_lines(&found, arguments.prefix);
             format!(

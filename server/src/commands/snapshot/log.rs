@@ -17,7 +17,7 @@ use storage::{StorageError, Store};
 use super::archive::{LogArchive, ReplayEnd};
 use super::file::SnapshotFile;
 use super::rebuild::copy_database;
-use crate::commands::{CommandError, moment};
+use crate::commands::{CommandError, time_format};
 
 /// Operations per commit.
 const COMMIT_OPERATIONS: u64 = 100_000;
@@ -49,7 +49,7 @@ impl ReplaySources {
             // A backup has the time of the cluster, which may be ahead of this host's clock.
             return match time.strip_prefix('@').and_then(|it| it.parse().ok()) {
                 Some(second) => Ok(second),
-                None => Ok(moment::parse("backup-time", time)?.cast_unsigned()),
+                None => Ok(time_format::parse("backup-time", time)?.cast_unsigned()),
             };
         }
         let modified = fs::metadata(&self.file).and_then(|metadata| metadata.modified());

@@ -10,8 +10,8 @@ use storage::disk::real::RealDisk;
 use super::file::SnapshotWriter;
 use super::log::{Replay, ReplaySources, ScratchDatabase};
 use super::save;
-use crate::commands::written::TextOrJson;
-use crate::commands::{CommandError, moment};
+use crate::commands::output_format::TextOrJson;
+use crate::commands::{CommandError, time_format};
 
 /// Apply the entries of a log archive to a backup, up to a time, and save the result as another backup.
 #[derive(clap::Args)]
@@ -33,7 +33,7 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let until = match arguments.until.as_str() {
         "latest" => None,
-        time => Some(moment::parse("until", time)?.cast_unsigned()),
+        time => Some(time_format::parse("until", time)?.cast_unsigned()),
     };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let new = SnapshotWriter::create(&arguments.output)?;
@@ -59,7 +59,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
             "{} is as of revision {revision}, after {entries} entries of the log{}\n",
             arguments.output.display(),
             match (second, next) {
-                (Some(second), None) => format!(", which ends at {}", moment::format_utc(second)),
+                (Some(second), None) =>
+                    format!(", which ends at {}", time_format::format_utc(second)),
                 _ => String::new(),
             }
         ),

@@ -10,7 +10,7 @@ use storage::{Committed, open_read_only};
 
 use super::file::{ADVICE, SnapshotFile};
 use crate::commands::CommandError;
-use crate::commands::written::{self, Column, ColumnValue, OutputFormat};
+use crate::commands::output_format::{self, Column, ColumnValue, OutputFormat};
 
 /// Show the hash, revision, number of keys and size of a backup or database file. As in etcdutl 3.5, all buckets are
 /// hashed and counted. The storage version follows if the file has one, which is from level 3.6 on. A truncated or
@@ -27,7 +27,7 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<String, CommandError> {
     let status = SnapshotStatus::from_file(&RealDisk, &arguments.file)?;
-    Ok(written::format_columns(
+    Ok(output_format::format_columns(
         arguments.write_out,
         &status.columns(),
     ))

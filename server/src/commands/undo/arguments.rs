@@ -4,14 +4,14 @@ use clap::{ArgGroup, Parser, value_parser};
 
 use crate::commands::client::ClientArguments;
 use crate::commands::keys::KeySelector;
-use crate::commands::moment;
-use crate::commands::written::TextOrJson;
+use crate::commands::output_format::TextOrJson;
+use crate::commands::time_format;
 
 /// Return keys to their state at a time, at a revision or in a snapshot. Shows the plan first; then it asks on a
 /// terminal, and otherwise prints the command that executes this plan. A key that is written after the plan is skipped,
 /// and the exit code is then 1. With a revision or a snapshot, it works with etcd, too.
 #[derive(Parser)]
-#[command(name = "holdfast undo", disable_version_flag = true, after_help = moment::EXAMPLES)]
+#[command(name = "holdfast undo", disable_version_flag = true, after_help = time_format::EXAMPLES)]
 #[command(group = ArgGroup::new("target").required(true))]
 pub(super) struct Arguments {
     /// The key.

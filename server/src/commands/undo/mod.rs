@@ -21,8 +21,8 @@ use proto::mvccpb::KeyValue;
 
 use super::client::block_on;
 use super::keys::{self, KeySelector, changes, display};
+use super::output_format::{TextOrJson, pluralize};
 use super::snapshot::SnapshotKeys;
-use super::written::{TextOrJson, pluralize};
 use super::{CommandError, ToolExit, parse};
 use crate::console::{print, print_error};
 use arguments::Arguments;

@@ -14,7 +14,7 @@ use super::plan::{Plan, Step};
 use super::session::Session;
 use crate::commands::CommandError;
 use crate::commands::client::ClientArguments;
-use crate::commands::written::binary_size;
+use crate::commands::output_format::binary_size;
 use crate::console::print_error;
 
 /// A member that is down must not block the undo.

@@ -10,8 +10,8 @@ use super::Target;
 use super::arguments::Arguments;
 use super::plan::{Plan, State, Step};
 use crate::commands::keys::{changes, display};
-use crate::commands::written::pluralize;
-use crate::commands::{CommandError, moment};
+use crate::commands::output_format::pluralize;
+use crate::commands::{CommandError, time_format};
 
 const WRITTEN_LATER: &str = "written after the plan";
 
@@ -41,7 +41,7 @@ impl<'a> Report<'a> {
 
     /// The target, one line for each key, and the totals.
     pub(super) fn plan(&self, plan: &Plan) -> String {
-        let time = self.target.second.map(moment::format_with_age);
+        let time = self.target.second.map(time_format::format_with_age);
         let mut text = format!(
             "Back to {}revision {}{}; planned at revision {}\n",
             time.map_or_else(String::new, |time| format!("{time}, ")),
@@ -135,7 +135,7 @@ impl<'a> Report<'a> {
         };
         let later = plan.written_later.iter();
         let report = json!({
-            "time": self.target.second.map(moment::format_utc),
+            "time": self.target.second.map(time_format::format_utc),
             "to_revision": self.target.revision,
             "plan_revision": plan.revision,
             "command": self.command,

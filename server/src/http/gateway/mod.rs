@@ -25,11 +25,11 @@ use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::BoxError;
-use super::call::{self, BodySource, CallBody};
+use super::call_metrics::{self, BodySource, CallBody};
 use super::client_certificate::ClientCertificate;
-use super::pages::StatusProvider;
+use super::endpoints::StatusProvider;
 use super::request_body::RequestBody;
-use crate::calls;
+use crate::rpc_methods;
 use messages::FrameDecoder;
 
 /// Maximum size of JSON relative to the limit for its message: base64 adds a third, and field names a little.
@@ -88,13 +88,13 @@ pub(super) fn is_gateway_path(path: &str) -> bool {
 /// Whether a request may wait without a time limit, so that it must end when its client disconnects.
 pub(super) fn waits_indefinitely(request: &Request<RequestBody>) -> bool {
     const WAITING: [&str; 4] = ["Watch", "Observe", "Lock", "Campaign"];
-    let waits = |call: &calls::RpcMethod| WAITING.contains(&call.method.as_str());
+    let waits = |call: &rpc_methods::RpcMethod| WAITING.contains(&call.method.as_str());
     websocket::is_upgrade_request(request.headers()) || call_of(request).is_some_and(waits)
 }
 
-fn call_of(request: &Request<RequestBody>) -> Option<&'static calls::RpcMethod> {
+fn call_of(request: &Request<RequestBody>) -> Option<&'static rpc_methods::RpcMethod> {
     let path = Some(request.uri().path()).filter(|path| is_gateway_path(path))?;
-    calls::find_by_gateway_path(&path.replacen("/v3beta/", "/v3/", 1))
+    rpc_methods::find_by_gateway_path(&path.replacen("/v3beta/", "/v3/", 1))
 }
 
 pub(super) async fn serve<G, B>(
@@ -169,7 +169,7 @@ async fn read_body(body: RequestBody, bytes_max: usize) -> Result<Bytes, Status>
         return Err(too_large(bytes_max));
     }
     let reading = http_body_util::Limited::new(body, bytes_max).collect();
-    match tokio::time::timeout(call::MESSAGE_TIMEOUT, reading).await {
+    match tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, reading).await {
         Ok(Ok(read)) => Ok(read.to_bytes()),
         Ok(Err(error)) if error.is::<http_body_util::LengthLimitError>() => {
             Err(too_large(bytes_max))
@@ -217,11 +217,11 @@ pub fn gateway_frame(
 /// A call that was started but has no response yet.
 struct PreparedCall {
     request: Request<CallBody>,
-    started: call::StartedCall,
+    started: call_metrics::StartedCall,
 }
 
 impl PreparedCall {
-    async fn send<G, B>(self, mut grpc: G) -> Response<call::CallResponse<B>>
+    async fn send<G, B>(self, mut grpc: G) -> Response<call_metrics::CallResponse<B>>
     where
         G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible>,
         B: Body<Data = Bytes> + Unpin,
@@ -247,8 +247,8 @@ impl GatewayCall {
             timeout: head
                 .headers
                 .get("grpc-timeout")
-                .and_then(|value| call::parse_timeout(value.as_bytes())),
-            remote: call::remote(&head.extensions),
+                .and_then(|value| call_metrics::parse_timeout(value.as_bytes())),
+            remote: call_metrics::remote(&head.extensions),
         }
     }
 
@@ -258,7 +258,7 @@ impl GatewayCall {
         grpc: G,
         provider: &dyn StatusProvider,
         body: UnsyncBoxBody<Bytes, BoxError>,
-    ) -> Response<call::CallResponse<B>>
+    ) -> Response<call_metrics::CallResponse<B>>
     where
         G: Service<Request<CallBody>, Response = Response<B>, Error = Infallible>,
         B: Body<Data = Bytes> + Unpin,
@@ -283,7 +283,7 @@ impl GatewayCall {
         *request.headers_mut() = self.metadata.clone();
         let content_type = HeaderValue::from_static("application/grpc");
         request.headers_mut().insert(CONTENT_TYPE, content_type);
-        let (request, started) = call::start(request, self.remote, provider);
+        let (request, started) = call_metrics::start(request, self.remote, provider);
         PreparedCall { request, started }
     }
 
@@ -359,7 +359,7 @@ impl GatewayCall {
 
 /// The messages of a response, followed by the status if the call failed.
 struct ResponseReader<B> {
-    body: call::CallResponse<B>,
+    body: call_metrics::CallResponse<B>,
     frames: FrameDecoder,
     /// The status in the header if the call was rejected immediately.
     early_status: Option<Status>,
@@ -369,7 +369,7 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseReader<B>
 where
     B::Error: Into<BoxError>,
 {
-    fn new(response: Response<call::CallResponse<B>>) -> ResponseReader<B> {
+    fn new(response: Response<call_metrics::CallResponse<B>>) -> ResponseReader<B> {
         let (head, body) = response.into_parts();
         ResponseReader {
             body,
@@ -492,7 +492,7 @@ async fn translate_all(
 async fn next_chunk(body: &mut RequestBody, is_between: bool) -> Result<Option<Bytes>, Status> {
     let next = match is_between {
         true => body.frame().await,
-        false => match tokio::time::timeout(call::MESSAGE_TIMEOUT, body.frame()).await {
+        false => match tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, body.frame()).await {
             Ok(next) => next,
             Err(_) => return Err(Status::deadline_exceeded(TIMEOUT_MESSAGE)),
         },
@@ -640,7 +640,7 @@ mod tests {
         assert_eq!(forwarded.get("hasleader").expect("told"), "true");
         assert_eq!(forwarded.get("grpcgateway-accept").expect("told"), "*/*");
         assert_eq!(forwarded.len(), 3);
-        let of = |text: &str| call::parse_timeout(text.as_bytes());
+        let of = |text: &str| call_metrics::parse_timeout(text.as_bytes());
         assert_eq!(of("5S"), Some(Duration::from_secs(5)));
         assert_eq!(of("10m"), Some(Duration::from_millis(10)));
         assert_eq!((of(""), of("S"), of("5")), (None, None, None));

@@ -5,12 +5,12 @@
 //! its own task, which sends commands to this one.
 
 mod backlog;
-mod begun;
 mod body;
-pub(super) mod conversation;
 mod deadlines;
 mod head;
+pub(super) mod inline_stream;
 mod mailbox;
+mod partial_call;
 mod response;
 pub(super) mod unary;
 
@@ -38,19 +38,19 @@ use tonic::Status;
 use transport::{Connection, ErrorCode, Event, Limits, OUTPUT_BYTES_MAX, RequestHead, StreamId};
 
 use backlog::Backlog;
-use begun::PartialCall;
 pub(crate) use body::StreamBody;
 use body::{BodySender, body};
-use conversation::InlineStream;
 use deadlines::Deadlines;
+use inline_stream::InlineStream;
 use mailbox::{Command, Mailbox};
+use partial_call::PartialCall;
 use unary::{CompletedCall, FastPath, PendingCall, UnaryHandler, UnaryReply, UnaryResponse};
 
-use super::call::UnaryCall;
+use super::call_metrics::UnaryCall;
 use super::client_certificate::ClientCertificate;
 use super::request_body::RequestBody;
-use crate::calls::RpcMethod;
 use crate::response_memory::MemoryPermit;
+use crate::rpc_methods::RpcMethod;
 
 /// Flow control window of a stream: a large value fits without waiting.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -670,7 +670,7 @@ where
         partial.append(bytes);
         if !end_stream
             && partial.awaits_more()
-            && self.partial_calls.len() < begun::BUFFERED_CALLS_MAX
+            && self.partial_calls.len() < partial_call::BUFFERED_CALLS_MAX
         {
             self.stash_newest();
             self.newest = Some((stream, partial));

@@ -8,7 +8,7 @@ use http::header::{
 };
 use http::{HeaderValue, Method, Response};
 
-use super::pages::{self, BufferedResponse, StatusProvider};
+use super::endpoints::{self, BufferedResponse, StatusProvider};
 
 const PATH: &str = "/status";
 
@@ -46,7 +46,7 @@ pub(super) fn handle(
         _ => return None,
     };
     if *method != Method::GET && *method != Method::HEAD {
-        return Some(pages::method_not_allowed());
+        return Some(endpoints::method_not_allowed());
     }
     let mut page = Response::new(body);
     let headers = page.headers_mut();

@@ -21,7 +21,7 @@ use crate::command::{
 };
 use crate::error::{RequestError, StateMachineError};
 use crate::lease::Leases;
-use crate::{foreign_text, schema};
+use crate::{non_utf8, schema};
 use key_set::KeySet;
 
 /// Name of the user and of the role with all permissions.
@@ -640,7 +640,7 @@ impl Auth {
                 no_password: user.no_password,
             }),
         };
-        let record = foreign_text::unescaped_message(USER, record.encode_to_vec());
+        let record = non_utf8::unescaped_message(USER, record.encode_to_vec());
         batch.put(schema::AUTH_USERS, stored_name(&name), record.into());
         self.users.insert(name, Arc::new(user));
     }
@@ -714,18 +714,18 @@ fn sorted<'n>(names: impl Iterator<Item = &'n String>) -> Vec<String> {
 }
 
 fn name_from_key(key: &[u8]) -> String {
-    foreign_text::escape(key)
+    non_utf8::escape(key)
 }
 
 /// A name as stored in the database.
 fn stored_name(name: &str) -> Bytes {
-    Bytes::copy_from_slice(&foreign_text::unescape(name))
+    Bytes::copy_from_slice(&non_utf8::unescape(name))
 }
 
 /// Decodes a user record, whose role names may not be UTF-8. The result does not borrow from `record`.
 fn decode_user(record: &[u8]) -> Result<authpb::User, prost::DecodeError> {
     authpb::User::decode(record).or_else(|error| {
-        let escaped = foreign_text::escaped_message(USER, record).ok_or(error)?;
+        let escaped = non_utf8::escaped_message(USER, record).ok_or(error)?;
         authpb::User::decode(&escaped[..])
     })
 }

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::entry::{Entry, HardState, Index, Metadata, SnapshotMark};
-use super::filling::{ZeroFillMode, ZeroFillOptions, ZeroFiller, tmp_name};
 use super::record::{Encoder, Record};
 use super::records::Scan;
 use super::recovered::{Recovered, Replay, SnapshotPoint, segments_for};
 use super::repair::{self, Tail, UNSYNCED_BYTES_MAX};
 use super::segment::{Segment, SegmentName, list_segments, lock};
+use super::zero_fill::{ZeroFillMode, ZeroFillOptions, ZeroFiller, tmp_name};
 use crate::StorageError;
 use crate::disk::{Disk, OpenMode, parent_dir};
 

@@ -4,8 +4,6 @@
 //! CRC covers the records of all segments. [`Log`] appends and recovers; [`Records`] only reads.
 
 mod entry;
-mod filling;
-mod follower;
 mod log;
 mod protobuf;
 mod record;
@@ -13,16 +11,18 @@ mod records;
 mod recovered;
 mod repair;
 mod segment;
+mod tailer;
+mod zero_fill;
 
 pub use entry::{
     ClusterId, ConfState, Entry, EntryKind, HardState, Index, Metadata, NodeId, SnapshotMark, Term,
 };
-pub use filling::ZeroFillMode;
-pub use follower::{TailError, WalTailer};
 pub use log::{LockedLog, Log, Options};
 pub use record::Record;
 pub use records::{LocatedItem, LogItem, Records, valid_snapshots, valid_snapshots_from};
 pub use recovered::{Recovered, SnapshotPoint, read};
+pub use tailer::{TailError, WalTailer};
+pub use zero_fill::ZeroFillMode;
 
 pub(crate) use protobuf::{Fields, Malformed, put_bytes, put_number};
 pub(crate) use segment::parse_hex;

@@ -1,8 +1,8 @@
 mod crash;
 mod damage;
-mod following;
 mod format;
-mod keeping;
+mod persistence;
+mod tailing;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use proto::etcdserverpb::{
 };
 
 use crate::connection::{self, Caller, ServerAddress};
-use crate::written::{Write, key};
+use crate::verify_writes::{Write, key};
 
 /// The puts cycle through this many keys.
 const KEYS_PUT: u64 = 100_000;

@@ -11,8 +11,8 @@ use holdfast_tests::tools::EtcdVersion;
 
 use crate::calls::Call;
 use crate::housekeeping::fill;
-use crate::measured::{self, Measurement};
-use crate::{CONNECTIONS_MAX, Options, connections, written};
+use crate::measurement::{self, Measurement};
+use crate::{CONNECTIONS_MAX, Options, connections, verify_writes};
 
 /// The number of leaders killed one after the other.
 const FAILOVERS: usize = 20;
@@ -112,7 +112,7 @@ pub(crate) async fn run(options: &Options) {
                 .await;
             }
         }
-        measured::print_load(name, &mut measured);
+        measurement::print_load(name, &mut measured);
     }
 }
 
@@ -172,7 +172,7 @@ async fn measure_once(
     let calls = async |end| call.repeat(&addresses, in_flight, end, &mut written);
     measured.add(&cluster.members, seconds, calls).await;
     let follower = &cluster.members[(leader + 1) % cluster.members.len()];
-    written::check(&follower.client(), written).await;
+    verify_writes::check(&follower.client(), written).await;
 }
 
 fn cpu_time(cluster: &Cluster) -> Duration {

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use holdfast_tests::client::Client;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 use proto::etcdserverpb::request_op::Request as Operation;
 use proto::etcdserverpb::{CompactionRequest, PutRequest, RequestOp, TxnRequest};

@@ -12,21 +12,21 @@ mod connection;
 mod fan_out;
 mod history;
 mod housekeeping;
-mod measured;
+mod measurement;
 mod noisy_neighbour;
 mod prefixes;
 mod tls;
-mod written;
+mod verify_writes;
 
 use clap::Parser as _;
-use holdfast_tests::folder::MemberDir;
 use holdfast_tests::member::{Member, Product, free_port};
+use holdfast_tests::member_dir::MemberDir;
 use holdfast_tests::tools::EtcdVersion;
 
 use crate::calls::Call;
 use crate::connection::ServerAddress;
 use crate::fan_out::FanOut;
-use crate::measured::Measurement;
+use crate::measurement::Measurement;
 use crate::prefixes::WatchLayout;
 
 /// Calls share at most this many connections, as in real clients.
@@ -163,7 +163,7 @@ async fn main() {
     for product in [Product::subject(), Product::Etcd(EtcdVersion::V3_7)] {
         members.push(start(product).await);
     }
-    measured::print_header("etcd 3.7");
+    measurement::print_header("etcd 3.7");
     for load in LOADS
         .iter()
         .filter(|load| load.name().contains(&options.only))
@@ -176,7 +176,7 @@ async fn main() {
                 run(load, &members[which], options.seconds, &mut measured[which]).await;
             }
         }
-        measured::print_load(load.name(), &mut measured);
+        measurement::print_load(load.name(), &mut measured);
     }
     drop(members);
     cluster::run(&options).await;
@@ -236,7 +236,7 @@ async fn run(
             let mut written = Vec::new();
             let calls = async |end| call.repeat(&addresses, in_flight, end, &mut written);
             measured.add(members, seconds, calls).await;
-            written::check(&member.client(), written).await;
+            verify_writes::check(&member.client(), written).await;
         }
         Load::Prefixes(_, in_flight, watched) => {
             let addresses = connections(member, in_flight);

@@ -23,7 +23,7 @@ use tonic::Status;
 use crate::Options;
 use crate::cluster::DEFAULT_TIMING_FLAGS;
 use crate::connection::{self, Caller, ServerAddress};
-use crate::measured::percentile;
+use crate::measurement::percentile;
 
 const NAME: &str = "noisy neighbour";
 const PREFIX: &str = "noise/";

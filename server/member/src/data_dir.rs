@@ -1,0 +1,492 @@
+//! The data directory: created for a new member, otherwise opened as it is.
+//!
+//! ```text
+//! DATA/member/snap/db                     the database
+//! DATA/member/snap/<term>-<index>.snap    raft snapshots
+//! DATA/member/snap/<index>.snap.db        a database received from a leader
+//! DATA/member/wal/                        the log, or --wal-dir
+//! ```
+//!
+//! All checks run before the directory is modified. The only exception is a database received from a leader, which
+//! replaces the old one first: the member cannot start without it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use consensus::{
+    ConfState, ConfigurationChange, Entry, HardState, InitialState, NodeId, SnapshotMark,
+};
+use state_machine::{
+    Command, CommandError, LogPosition, MemberId, StateMachine, StateMachineSettings, schema,
+    version_numbers,
+};
+use storage::disk::{Disk, parent_dir};
+use storage::raft_snapshot;
+use storage::{StorageError, Store, wal};
+
+use crate::snapshot_db;
+use crate::wal_conversion::{
+    from_wal_entry, from_wal_state, rebuild_members, to_snapshot_mark, to_wal_entry, to_wal_state,
+};
+
+/// Why a member cannot start on a data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum DataDirError {
+    /// An I/O error or corrupt data.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The content of the database.
+    #[error("cannot use {}: {source}", path.display())]
+    Database {
+        /// The database file.
+        path: PathBuf,
+        /// What is wrong.
+        source: state_machine::StateMachineError,
+    },
+    /// The directory as a whole.
+    #[error("cannot use the data directory {}: {what}", path.display())]
+    Unusable {
+        /// The directory or file.
+        path: PathBuf,
+        /// The reason, and what to do about it.
+        what: String,
+    },
+}
+
+/// The paths in a data directory.
+#[derive(Debug, Clone)]
+pub struct DataDirPaths {
+    /// The directory itself.
+    pub data: PathBuf,
+    /// The folder of database and raft snapshots.
+    pub snap: PathBuf,
+    /// The database.
+    pub db: PathBuf,
+    /// The folder of the log.
+    pub wal: PathBuf,
+}
+
+impl DataDirPaths {
+    /// The paths in a directory; the log may be elsewhere.
+    #[must_use]
+    pub fn in_dir(data: &Path, wal_dir: Option<&Path>) -> DataDirPaths {
+        let member = data.join("member");
+        let snap = member.join("snap");
+        DataDirPaths {
+            data: data.to_owned(),
+            db: snap.join("db"),
+            snap,
+            wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_owned),
+        }
+    }
+}
+
+/// The freshly created data of a new member.
+pub struct CreatedDataDir {
+    /// The database file.
+    pub store: Store,
+    /// The state in it.
+    pub machine: StateMachine,
+    /// The log.
+    pub log: wal::Log,
+    /// The initial raft state in the log.
+    pub initial: InitialState,
+}
+
+/// Creates the folders, the database and the log of a new member. An earlier start may have been interrupted in this:
+/// then there may be a database, which is empty, but no log.
+///
+/// In a new cluster the log starts with the members: all members write the same `entries`, so these count as committed.
+/// A member that joins a running cluster starts with an empty log, and the leader fills it.
+///
+/// # Errors
+/// If the disk fails.
+pub fn create(
+    disk: &Arc<dyn Disk>,
+    paths: &DataDirPaths,
+    settings: StateMachineSettings,
+    metadata: wal::Metadata,
+    entries: Vec<Entry>,
+    options: wal::Options,
+) -> Result<CreatedDataDir, DataDirError> {
+    let log_parent = paths.wal.parent();
+    let member = paths.data.join("member");
+    let dirs = [&paths.data, &member, &paths.snap].map(PathBuf::as_path);
+    for dir in dirs.into_iter().chain(log_parent) {
+        create_dir_durably(&**disk, dir)?;
+    }
+    let store = open_store(disk, paths)?;
+    let machine = open_machine(&store, settings)?;
+    let hard_state = entries.last().map(|last| HardState {
+        term: last.term,
+        vote: 0,
+        commit: last.index,
+    });
+    let first = entries.iter().map(to_wal_entry).map(wal::Record::Entry);
+    let state = hard_state.map(to_wal_state).map(wal::Record::State);
+    let first: Vec<wal::Record> = first.chain(state).collect();
+    let log = wal::Log::create(disk.clone(), &paths.wal, metadata, &first, options)?;
+    let initial = InitialState {
+        hard_state: hard_state.unwrap_or_default(),
+        snapshot: SnapshotMark::default(),
+        entries,
+    };
+    Ok(CreatedDataDir {
+        store,
+        machine,
+        log,
+        initial,
+    })
+}
+
+fn open_store(disk: &Arc<dyn Disk>, paths: &DataDirPaths) -> Result<Store, StorageError> {
+    if Store::exists(&**disk, &paths.db)? {
+        Store::open(disk.clone(), &paths.db)
+    } else {
+        Store::create(disk.clone(), &paths.db)
+    }
+}
+
+fn open_machine(
+    store: &Store,
+    settings: StateMachineSettings,
+) -> Result<StateMachine, DataDirError> {
+    let machine = StateMachine::open(store.committed().clone(), settings);
+    machine.map_err(|source| DataDirError::Database {
+        path: store.path().to_owned(),
+        source,
+    })
+}
+
+/// The errors from syncing a directory that belongs to another user, or whose file system does not support syncs.
+const IGNORED_SYNC_ERRORS: [io::ErrorKind; 2] =
+    [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidInput];
+
+/// Creates a folder and its parents, unless they exist. Its name is durable afterwards in any case: the process
+/// that created it may have ended before the sync.
+///
+/// # Errors
+/// If the disk fails.
+pub fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+    let Some(parent) = dir.parent() else {
+        return Ok(());
+    };
+    let existed = disk
+        .exists(dir)
+        .map_err(StorageError::io("look for", dir))?;
+    if !existed {
+        create_dir_durably(disk, parent)?;
+        disk.create_dir(dir)
+            .map_err(StorageError::io("create", dir))?;
+    }
+    let parent = parent_dir(dir);
+    match disk.sync_dir(parent) {
+        // If this user may not read the folder above, or it cannot be synced at all, no earlier start has created
+        // this one.
+        Err(error) if existed && IGNORED_SYNC_ERRORS.contains(&error.kind()) => Ok(()),
+        synced => synced.map_err(StorageError::io("sync", parent)),
+    }
+}
+
+/// A startup event to report to the operator.
+#[derive(Debug)]
+pub enum StartupNotice<'n> {
+    /// A raft snapshot was skipped.
+    UnreadableSnapshot {
+        /// Its file.
+        path: &'n Path,
+        /// What is wrong with it.
+        reason: &'n str,
+    },
+    /// The database received from a leader is in use now.
+    AdoptedSnapshotDb(wal::Index),
+    /// The database's members differed from the log's and were corrected.
+    CorrectedMembers,
+}
+
+/// The recovered data of an existing member.
+pub struct RecoveredDataDir {
+    /// The database file.
+    pub store: Store,
+    /// The state in it.
+    pub machine: StateMachine,
+    /// The last raft snapshot, and the configuration there.
+    pub snapshot: SnapshotMark,
+    /// The log after it, not changed yet.
+    pub log: wal::LockedLog,
+}
+
+impl RecoveredDataDir {
+    /// The initial state for consensus.
+    #[must_use]
+    pub fn initial(&self) -> InitialState {
+        let recovered = self.log.recovered();
+        InitialState {
+            hard_state: from_wal_state(recovered.hard_state),
+            snapshot: self.snapshot.clone(),
+            entries: recovered.entries.iter().map(from_wal_entry).collect(),
+        }
+    }
+}
+
+/// Opens the state and the log of a member, and checks that they belong together. `supported` is the newest storage
+/// version that this binary can read.
+pub fn reopen(
+    disk: &Arc<dyn Disk>,
+    paths: &DataDirPaths,
+    settings: StateMachineSettings,
+    supported: &str,
+    mut notify: impl FnMut(&StartupNotice<'_>),
+) -> Result<RecoveredDataDir, DataDirError> {
+    // 1. The start of the log: the newest snapshot that both the log and a file have.
+    let snapshots = raft_snapshot::list(&**disk, &paths.snap)?;
+    let oldest = snapshots.first().map_or(wal::Index(0), |name| name.index);
+    let marks = wal::valid_snapshots_from(&**disk, &paths.wal, oldest)?;
+    let loaded = raft_snapshot::load_newest(&**disk, &paths.snap, &marks)?;
+    for (path, reason) in &loaded.unreadable {
+        notify(&StartupNotice::UnreadableSnapshot { path, reason });
+    }
+    let snapshot = to_snapshot_mark(loaded.snapshot.as_ref());
+    let start = wal::SnapshotPoint {
+        index: wal::Index(snapshot.index.0),
+        term: wal::Term(snapshot.term.0),
+    };
+
+    // 2. Read the log without changing anything.
+    let log = wal::Log::read(disk.clone(), &paths.wal, start)?;
+    let recovered = log.recovered();
+
+    // 3. The database; the one of the snapshot, if it was received and the member stopped before using it.
+    let adopted = snapshot_db::adopt(&**disk, paths, start.index)?;
+    if adopted {
+        notify(&StartupNotice::AdoptedSnapshotDb(start.index));
+    }
+    if !Store::exists(&**disk, &paths.db)? {
+        // Only a log that is complete from its first entry can rebuild the database.
+        if start.index.0 > 0 {
+            return Err(DataDirError::Unusable {
+                path: paths.db.clone(),
+                what: format!(
+                    "the database is missing or empty, and the log starts at entry {}; {RECOVERY_HINT}",
+                    start.index.0
+                ),
+            });
+        }
+        create_dir_durably(&**disk, &paths.snap)?;
+    }
+    let store = open_store(disk, paths)?;
+    let mut machine = open_machine(&store, settings)?;
+    let own_id = NodeId(recovered.metadata.node_id.0);
+    check_storage_version(paths, &store, &machine, supported)?;
+    check_db_matches_wal(paths, &machine, own_id, &snapshot, recovered)?;
+    check_entries_decode(paths, machine.applied(), &recovered.entries)?;
+    recover_applied_term(paths, &mut machine, &snapshot, &recovered.entries)?;
+    let tree = loaded.snapshot.as_ref().map_or(&[][..], |it| &it.data);
+    let applied = machine.applied().index;
+    let applied_entries = recovered.entries.iter();
+    let applied_entries = applied_entries.take_while(|entry| entry.index.0 <= applied);
+    if rebuild_members(&mut machine, &snapshot.conf_state, tree, applied_entries) {
+        notify(&StartupNotice::CorrectedMembers);
+    }
+    if let Some(position) = log_end_if_behind_db(&snapshot, &recovered.entries, applied) {
+        machine.start_at(position);
+    }
+    Ok(RecoveredDataDir {
+        store,
+        machine,
+        snapshot,
+        log,
+    })
+}
+
+/// Advice for a member whose data is incomplete.
+const RECOVERY_HINT: &str = "restore this member from a backup, or remove it from its cluster and add it again \
+                     with an empty data directory";
+
+/// Refuses data of a later version: it may hold records that this version does not know and would leave out.
+fn check_storage_version(
+    paths: &DataDirPaths,
+    store: &Store,
+    machine: &StateMachine,
+    supported: &str,
+) -> Result<(), DataDirError> {
+    let supported_version = version_numbers(supported);
+    let file = store.committed().bucket(schema::META)?;
+    let file = file
+        .map(|meta| meta.get(schema::STORAGE_VERSION))
+        .transpose()?;
+    let file = file.flatten();
+    let file = file
+        .as_deref()
+        .and_then(|text| std::str::from_utf8(text).ok());
+    let cluster = machine.members();
+    let newest = [file, cluster.version()]
+        .into_iter()
+        .flatten()
+        .max_by_key(|text| version_numbers(text));
+    match newest {
+        Some(newest) if version_numbers(newest) > supported_version => {
+            Err(DataDirError::Unusable {
+                path: paths.data.clone(),
+                what: format!(
+                    "its version is {newest}, but this program supports versions up to {supported}; start it with \
+                 the program that was used last, or use that one to downgrade the cluster first \
+                 (etcdctl downgrade enable)"
+                ),
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses a database and a log that belong to different members, or that have a gap between them.
+fn check_db_matches_wal(
+    paths: &DataDirPaths,
+    machine: &StateMachine,
+    own_id: NodeId,
+    snapshot: &SnapshotMark,
+    recovered: &wal::Recovered,
+) -> Result<(), DataDirError> {
+    let refused = |what: String| {
+        Err(DataDirError::Unusable {
+            path: paths.data.clone(),
+            what,
+        })
+    };
+    let members = machine.members();
+    let applied = machine.applied().index;
+    // The raft snapshot is stored with the database, and may be more current: see `rebuild_members`.
+    let ConfState { voters, learners } = &snapshot.conf_state;
+    let known = members.get(MemberId(own_id.0)).is_some()
+        || members.is_removed(MemberId(own_id.0))
+        || voters.contains(&own_id)
+        || learners.contains(&own_id);
+    let added = member_added_index(own_id, snapshot, &recovered.entries);
+    if !known && added.is_some_and(|added| added <= applied) && applied > 0 {
+        return refused(format!(
+            "the log in {} belongs to member {}, which is unknown to the database {}; \
+             they belong to different clusters, so put the matching ones together",
+            paths.wal.display(),
+            MemberId(own_id.0),
+            paths.db.display()
+        ));
+    }
+    if applied < snapshot.index.0 {
+        return refused(format!(
+            "failed to find database snapshot file (snap: snapshot file doesn't exist): the database holds entries \
+             up to {applied}, but the log starts after snapshot {}; {RECOVERY_HINT}",
+            snapshot.index.0
+        ));
+    }
+    let last = recovered
+        .entries
+        .last()
+        .map_or(snapshot.index.0, |entry| entry.index.0);
+    // A database that came with a leader's snapshot may be ahead of the log: see `StateMachine::start_at`. A single
+    // member never receives the missing entries.
+    let can_catch_up = recovered.entries.is_empty() && voters.iter().any(|it| *it != own_id);
+    if applied > last && !can_catch_up {
+        return refused(format!(
+            "the database holds entries up to {applied}, but the log ends at {last} \
+             (etcd says: adjusted commit index is ahead of the last WAL entry); \
+             the log has lost entries: {RECOVERY_HINT}"
+        ));
+    }
+    Ok(())
+}
+
+/// The end of the log, if the database is ahead of it.
+fn log_end_if_behind_db(
+    snapshot: &SnapshotMark,
+    entries: &[wal::Entry],
+    applied: u64,
+) -> Option<LogPosition> {
+    let (index, term) = match entries.last() {
+        Some(last) => (last.index.0, last.term.0),
+        None => (snapshot.index.0, snapshot.term.0),
+    };
+    (applied > index).then_some(LogPosition { index, term })
+}
+
+/// etcd before 3.5 does not store the term of the applied position, which the next raft snapshot needs.
+fn recover_applied_term(
+    paths: &DataDirPaths,
+    machine: &mut StateMachine,
+    snapshot: &SnapshotMark,
+    entries: &[wal::Entry],
+) -> Result<(), DataDirError> {
+    let index = machine.applied().index;
+    let applied_entry = entries.iter().find(|entry| entry.index.0 == index);
+    let term = match applied_entry {
+        Some(entry) => entry.term.0,
+        None if snapshot.index.0 == index => snapshot.term.0,
+        None => return Ok(()),
+    };
+    machine
+        .set_applied(LogPosition { index, term })
+        .map_err(|source| DataDirError::Database {
+            path: paths.db.clone(),
+            source,
+        })
+}
+
+/// The entry that adds this member to the cluster, according to the log. A member that has joined may have applied
+/// entries from before it was added.
+fn member_added_index(
+    own_id: NodeId,
+    snapshot: &SnapshotMark,
+    entries: &[wal::Entry],
+) -> Option<u64> {
+    let ConfState { voters, learners } = &snapshot.conf_state;
+    if voters.contains(&own_id) || learners.contains(&own_id) {
+        return Some(snapshot.index.0);
+    }
+    let adds_it = |entry: &&wal::Entry| {
+        entry.kind == wal::EntryKind::ConfChange
+            && ConfigurationChange::decode(&entry.data).is_ok_and(|change| change.node_id == own_id)
+    };
+    entries.iter().find(adds_it).map(|entry| entry.index.0)
+}
+
+/// Refuses entries that this version does not know: none may be skipped.
+fn check_entries_decode(
+    paths: &DataDirPaths,
+    applied: LogPosition,
+    entries: &[wal::Entry],
+) -> Result<(), DataDirError> {
+    let refused = |index: wal::Index, error: CommandError| DataDirError::Unusable {
+        path: paths.data.clone(),
+        what: format!("entry {} of the log: {error}", index.0),
+    };
+    for entry in entries {
+        let decoded = match entry.kind {
+            wal::EntryKind::Normal if entry.index.0 <= applied.index => Ok(()),
+            wal::EntryKind::Normal => Command::decode(&entry.data).map(drop),
+            wal::EntryKind::ConfChange => ConfigurationChange::decode(&entry.data)
+                .map(drop)
+                .map_err(|error| CommandError::Malformed(error.to_string())),
+            wal::EntryKind::ConfChangeV2 => {
+                Err(CommandError::Unsupported("configuration change V2"))
+            }
+        };
+        decoded.map_err(|error| refused(entry.index, error))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::disk::real::RealDisk;
+
+    use super::*;
+
+    #[test]
+    fn existing_dir_works_if_parent_cannot_be_synced() {
+        let above = Path::new("/proc");
+        let kind = RealDisk.sync_dir(above).unwrap_err().kind();
+        assert!(IGNORED_SYNC_ERRORS.contains(&kind), "{kind:?}");
+        create_dir_durably(&RealDisk, &above.join("self")).unwrap();
+        assert!(create_dir_durably(&RealDisk, &above.join("new")).is_err());
+    }
+}

@@ -1,0 +1,254 @@
+//! Handles the unary KV calls of one connection: short reads immediately, writes once they are applied.
+//!
+//! This is the fast path of [`KvService`], and shares its validation and response code. Writes that arrive together are
+//! proposed as one batch, and their results come back together. A call falls back to a future of [`KvService`] only if
+//! it must wait for something else: ReadIndex, a read pool, memory, or the NOSPACE alarm.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::task::Context;
+use std::time::Instant;
+
+use foldhash::fast::RandomState;
+use proto::etcdserverpb::RangeRequest;
+use state_machine::RequestId;
+use tonic::Status;
+
+use super::budget::{Budget, BudgetError};
+use super::kv::{KvRequest, KvService, is_read_only};
+use super::unary::admit_inline;
+use super::write::{self, WriteRequest};
+use crate::clock;
+use crate::credentials::Credentials;
+use crate::encoded_request::EncodedRequest;
+use crate::http::{UnaryReply, UnaryRequest, UnaryResponse};
+use crate::inputs::Proposal;
+use crate::local_member::LocalMember;
+use crate::metrics::RequestKind;
+use crate::range_encoding::HeaderCache;
+use crate::requests::{OutcomeInbox, RequestOutcome, SubmitError};
+use crate::status;
+use crate::trace::{self, Trace};
+
+/// The calls of one connection.
+pub(super) struct KvHandler {
+    kv: KvService,
+    /// Proposals that have not been submitted yet.
+    unsent: Vec<Proposal>,
+    pending: HashMap<RequestId, PendingWrite, RandomState>,
+    outcomes: Arc<OutcomeInbox>,
+    /// Reused buffer; empty between calls.
+    outcome_buffer: Vec<(RequestId, RequestOutcome)>,
+    /// No later than the earliest deadline in `pending`.
+    deadline: Option<Instant>,
+    headers: HeaderCache,
+}
+
+/// A write that waits to be applied.
+struct PendingWrite {
+    stream: u32,
+    kind: Option<RequestKind>,
+    submitted: Instant,
+    trace: Arc<Trace>,
+    /// Its estimated cost against the quota.
+    cost: u64,
+}
+
+impl KvHandler {
+    pub(super) fn new(member: Arc<LocalMember>) -> KvHandler {
+        KvHandler {
+            kv: KvService::new(member),
+            unsent: Vec::new(),
+            pending: HashMap::default(),
+            outcomes: Arc::default(),
+            outcome_buffer: Vec::new(),
+            deadline: None,
+            headers: HeaderCache::default(),
+        }
+    }
+
+    fn range(
+        &mut self,
+        credentials: Credentials,
+        request: RangeRequest,
+        received: Instant,
+    ) -> Result<UnaryReply, Status> {
+        let member = &*self.kv.member;
+        let read = KvService::prepare_range(credentials, request, received)?;
+        let state = if read.request.serializable {
+            Some(member.views.load())
+        } else {
+            member.try_linearizable_state()
+        };
+        let budget = &mut Budget::inline(member);
+        let attempt = state.map(|state| read.respond(&state, budget, &mut self.headers));
+        let later = || UnaryReply::Pending(Box::pin(self.kv.clone().range(read)));
+        Ok(attempt.and_then(reply_if_done).unwrap_or_else(later))
+    }
+
+    /// Begins a write.
+    fn write<R: WriteRequest>(
+        &mut self,
+        stream: u32,
+        credentials: Credentials,
+        request: R,
+        trace: &Arc<Trace>,
+    ) -> Result<UnaryReply, Status> {
+        let (member, cost) = (&*self.kv.member, request.cost());
+        if !member.has_space_for(cost) || request.txn_to_precheck().is_some() {
+            // Slow path: the quota alarm or a precheck must come before the proposal.
+            let kv = self.kv.clone();
+            return Ok(UnaryReply::Pending(Box::pin(async move {
+                kv.write(credentials, request).await
+            })));
+        }
+        let caller = write::admit(member, &credentials, &request)?;
+        let submitted = clock::monotonic();
+        let entry = EncodedRequest::from(&request);
+        let proposal = member
+            .requests
+            .prepare(caller.identity(), entry, trace.clone())?;
+        let pending = PendingWrite {
+            stream,
+            kind: member.metrics.requests.kind_of_field(R::FIELD),
+            submitted,
+            trace: trace.clone(),
+            cost,
+        };
+        self.deadline
+            .get_or_insert(submitted + member.requests.timeout());
+        self.pending.insert(proposal.id, pending);
+        self.unsent.push(proposal);
+        Ok(UnaryReply::Proposed)
+    }
+
+    /// Completes a write whose outcome has arrived.
+    fn finish(
+        &self,
+        pending: PendingWrite,
+        outcome: RequestOutcome,
+        now: Instant,
+    ) -> Result<UnaryReply, Status> {
+        let (member, cost) = (&*self.kv.member, pending.cost);
+        if let Some(kind) = pending.kind {
+            member
+                .metrics
+                .requests
+                .observe(kind, outcome.is_ok(), now - pending.submitted);
+        }
+        let (applied, timings) = outcome?;
+        if let Some(timings) = timings {
+            pending.trace.record_timings(pending.submitted, &timings);
+        }
+        let (result, revision) = (
+            applied.result.map_err(status::from_request_error)?,
+            applied.revision,
+        );
+        let respond = || write::respond(&result, revision, &mut Budget::inline(member));
+        if member.has_space_for(cost)
+            && let Some(reply) = reply_if_done(trace::CURRENT.sync_scope(pending.trace, respond))
+        {
+            return Ok(reply);
+        }
+        let kv = self.kv.clone();
+        Ok(UnaryReply::Pending(Box::pin(async move {
+            kv.finish_write(cost, result, revision).await
+        })))
+    }
+}
+
+/// The reply, unless the attempt must be repeated with a larger budget.
+fn reply_if_done(attempt: Result<UnaryResponse, BudgetError>) -> Option<UnaryReply> {
+    match attempt {
+        Ok(result) => Some(UnaryReply::Ready(Ok(result))),
+        Err(BudgetError::Failed(status)) => Some(error_reply(status)),
+        Err(BudgetError::NeedsNextTier | BudgetError::NeedsMemory(_)) => None,
+    }
+}
+
+fn error_reply(status: Status) -> UnaryReply {
+    UnaryReply::Ready(Err(status))
+}
+
+impl crate::http::UnaryHandler for KvHandler {
+    fn start(&mut self, stream: u32, unary: UnaryRequest<'_>) -> Option<UnaryReply> {
+        let (_, credentials) = admit_inline(&self.kv.member, &unary.head)?;
+        let trace = unary.trace;
+        let reply = match self.kv.decode(&unary.head.call.method, unary.message) {
+            Ok(KvRequest::Range(request)) => trace::CURRENT.sync_scope(trace.clone(), || {
+                self.range(credentials, request, trace.started())
+            }),
+            Ok(KvRequest::Put(request)) => self.write(stream, credentials, request, trace),
+            Ok(KvRequest::DeleteRange(request)) => self.write(stream, credentials, request, trace),
+            Ok(KvRequest::Txn(request)) if !is_read_only(&request) => {
+                self.write(stream, credentials, request, trace)
+            }
+            Ok(request) => Ok(UnaryReply::Pending(Box::pin(
+                self.kv.clone().execute(credentials, request),
+            ))),
+            Err(status) => Err(status),
+        };
+        Some(reply.unwrap_or_else(error_reply))
+    }
+
+    fn flush(&mut self) {
+        if !self.unsent.is_empty() {
+            let unsent = std::mem::take(&mut self.unsent);
+            // The next batch will probably be of similar size.
+            self.unsent.reserve(unsent.len());
+            self.kv.member.requests.submit_all(unsent, &self.outcomes);
+        }
+    }
+
+    fn poll_replies(&mut self, replies: &mut Vec<(u32, UnaryReply)>, context: &mut Context<'_>) {
+        let mut outcome_buffer = std::mem::take(&mut self.outcome_buffer);
+        self.outcomes.take(&mut outcome_buffer, context.waker());
+        if !outcome_buffer.is_empty() {
+            let now = clock::monotonic();
+            for (id, outcome) in outcome_buffer.drain(..) {
+                if let Some(pending) = self.pending.remove(&id) {
+                    let stream = pending.stream;
+                    let reply = self.finish(pending, outcome, now);
+                    replies.push((stream, reply.unwrap_or_else(error_reply)));
+                }
+            }
+            if self.pending.is_empty() {
+                self.deadline = None;
+            }
+        }
+        self.outcome_buffer = outcome_buffer;
+    }
+
+    fn cancel(&mut self, stream: u32) {
+        let requests = &self.kv.member.requests;
+        let forgotten = self
+            .pending
+            .extract_if(|_, pending| pending.stream == stream);
+        forgotten.for_each(|(id, _)| requests.forget(id));
+        // Drop proposals that are not submitted yet: they no longer have a waiter.
+        self.unsent
+            .retain(|proposal| self.pending.contains_key(&proposal.id));
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    fn expire(&mut self, now: Instant) {
+        let timeout = self.kv.member.requests.timeout();
+        let is_late = |pending: &PendingWrite| pending.submitted + timeout <= now;
+        for (id, _) in self.pending.iter().filter(|(_, pending)| is_late(pending)) {
+            self.kv.member.requests.reject(*id, SubmitError::TimedOut);
+        }
+        let times = self.pending.values().filter(|pending| !is_late(pending));
+        self.deadline = times.map(|pending| pending.submitted + timeout).min();
+    }
+}
+
+impl Drop for KvHandler {
+    fn drop(&mut self) {
+        for id in self.pending.keys() {
+            self.kv.member.requests.forget(*id);
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The settings of a server, for programs that need them without starting it.
+
+use std::ffi::OsString;
+
+use super::error::{ConfigError, Source};
+use super::flag::ValueKind;
+use super::notice::Notice;
+use super::raw::{self, RawInvocation, RawSettings, parse_bool};
+use super::{flags, unsupported};
+
+/// The settings from flags, variables or a file, by flag name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct EffectiveSettings {
+    /// Name and value; booleans are `true` or `false`.
+    pub settings: Vec<(&'static str, String)>,
+    /// Flags, variables and keys that were accepted but have no effect.
+    pub ignored: Vec<String>,
+}
+
+impl EffectiveSettings {
+    /// Reads the settings as the server does at startup, but does not validate the values.
+    ///
+    /// # Errors
+    /// Names the unknown flag, variable or key, or the file that cannot be read.
+    pub fn from_process(
+        arguments: &[OsString],
+        environment: &[(OsString, OsString)],
+    ) -> Result<EffectiveSettings, ConfigError> {
+        match raw::collect(arguments, environment, super::validate::read_bounded)? {
+            RawInvocation::Print(_) => Ok(EffectiveSettings::default()),
+            RawInvocation::Serve(settings) => EffectiveSettings::from_settings(&settings),
+        }
+    }
+
+    fn from_settings(raw: &RawSettings) -> Result<EffectiveSettings, ConfigError> {
+        let mut settings = Vec::new();
+        for (name, setting) in raw.all() {
+            let is_boolean = flags::find(name).is_some_and(|flag| flag.kind == ValueKind::Boolean);
+            let text = match is_boolean {
+                true => parse_bool(&Source::Flag, name, &setting.text)?.to_string(),
+                false => unsupported::display_value(name, &setting.text),
+            };
+            settings.push((name, text));
+        }
+        let ignored = raw.notes.iter().filter_map(|note| match note {
+            Notice::FlagIgnored { name } | Notice::VariableUnknown { name, .. } => {
+                Some(name.clone())
+            }
+            Notice::KeyIgnored { key, .. } => Some(key.clone()),
+            _ => None,
+        });
+        Ok(EffectiveSettings {
+            settings,
+            ignored: ignored.collect(),
+        })
+    }
+}

@@ -1,0 +1,215 @@
+use std::path::PathBuf;
+
+use super::error::Source;
+use super::{flags, unsupported};
+
+/// A warning or remark about valid settings. Notices are collected until logging is initialized.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Notice {
+    /// An environment variable is in effect.
+    VariableUsed {
+        /// Its full name.
+        name: String,
+        value: String,
+    },
+    /// An unknown variable with our prefix.
+    VariableUnknown {
+        /// Its full name.
+        name: String,
+        /// The variable that was probably intended.
+        meant: Option<String>,
+    },
+    /// An environment variable for something that cannot be set.
+    VariableSpecial {
+        /// Its full name.
+        name: String,
+    },
+    /// All settings come from a file.
+    FileLoaded { path: PathBuf },
+    /// A key of the file has no effect.
+    KeyIgnored {
+        key: String,
+        /// The location of its value.
+        source: Source,
+    },
+    /// A key is in the file more than once, and this value is overridden.
+    KeyRepeated {
+        key: String,
+        /// The location of its value.
+        source: Source,
+    },
+    /// A setting of etcd without effect here.
+    FlagIgnored {
+        /// Flag or variable.
+        name: String,
+    },
+    /// `--max-snapshots` is set, which etcd 3.8 removes.
+    MaxSnapshotsDeprecated,
+    /// A setting was renamed.
+    Renamed {
+        /// The old name, of a flag, variable or key.
+        old: String,
+        /// The current flag.
+        new: String,
+    },
+    /// An unsupported cipher suite.
+    CipherSuiteUnknown { name: String },
+    /// A certificate is configured, but a URL does not use TLS.
+    CertificateUnused { url: String },
+    /// A value out of range was replaced.
+    Adjusted {
+        /// The flag's name.
+        name: &'static str,
+        /// The configured value.
+        typed: String,
+        /// The effective value.
+        used: String,
+    },
+    /// An unknown option in `--auth-token`.
+    TokenOptionUnknown { name: String },
+    /// The member has the default name.
+    DefaultName,
+    /// The data directory is the default one.
+    DefaultDataDir { path: PathBuf },
+    /// The quota is so large that the database would be slow to copy and to open.
+    QuotaAboveMaximum {
+        /// The quota in bytes.
+        bytes: u64,
+        /// The largest recommended quota in bytes.
+        recommended: u64,
+    },
+    /// The request limit is so large that one request can block the others.
+    RequestLimitAboveRecommended {
+        /// The limit in bytes.
+        bytes: u64,
+        /// The largest recommended limit in bytes.
+        recommended: u64,
+    },
+}
+
+impl Notice {
+    /// Lists the unknown and misplaced keys of the configuration file, if any. They may explain a failed startup.
+    pub fn unknown_keys(notes: &[Notice]) -> Option<String> {
+        let (mut file, mut keys) = (None, Vec::new());
+        for note in notes {
+            if let Notice::KeyIgnored {
+                key,
+                source: Source::File { path, .. },
+            } = note
+                && unsupported::classify(key) == unsupported::UnsupportedKind::Unknown
+            {
+                file = Some(path);
+                keys.push(match flags::find(key) {
+                    Some(_) => format!("{key} (not valid in its section)"),
+                    None => key.clone(),
+                });
+            }
+        }
+        let file = file?.display();
+        Some(format!(
+            "unknown keys in {file} were ignored: {}",
+            keys.join(", ")
+        ))
+    }
+
+    /// Logs the notice, with etcd's wording where etcd has the message.
+    pub fn log(&self) {
+        match self {
+            Notice::VariableUsed { name, value } => tracing::info!(
+                "variable-name" = name,
+                "variable-value" = value,
+                "recognized and used environment variable"
+            ),
+            Notice::VariableUnknown { name, meant: None } => tracing::warn!(
+                "environment-variable" = name,
+                "unrecognized environment variable"
+            ),
+            Notice::VariableUnknown {
+                name,
+                meant: Some(meant),
+            } => tracing::warn!(
+                "environment-variable" = name,
+                "did-you-mean" = meant,
+                "unrecognized environment variable"
+            ),
+            Notice::VariableSpecial { name } => tracing::warn!(
+                "environment-variable" = name,
+                "cannot set special environment variable"
+            ),
+            Notice::FileLoaded { path } => tracing::info!(
+                path = %path.display(),
+                "loaded server configuration, other configuration command line flags and \
+                 environment variables will be ignored if provided"
+            ),
+            Notice::KeyIgnored { key, source } => {
+                let line = source.line();
+                tracing::warn!(
+                    key,
+                    line,
+                    "ignoring an unknown key in the configuration file"
+                );
+            }
+            Notice::KeyRepeated { key, source } => {
+                let line = source.line();
+                tracing::warn!(
+                    key,
+                    line,
+                    "duplicate key in the configuration file; this value is overridden"
+                );
+            }
+            Notice::MaxSnapshotsDeprecated => tracing::warn!(
+                "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."
+            ),
+            Notice::FlagIgnored { name } if name == "--v2-deprecation" => tracing::warn!(
+                "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default \
+                 value is enforced, ignoring user input."
+            ),
+            Notice::FlagIgnored { name } => tracing::warn!(
+                "flag-name" = name,
+                "ignoring an etcd setting that has no effect in Holdfast"
+            ),
+            Notice::Renamed { old, new } => {
+                tracing::warn!(
+                    old,
+                    new,
+                    "a setting was renamed and its old name is deprecated"
+                );
+            }
+            Notice::CipherSuiteUnknown { name } => tracing::warn!(
+                "cipher-suite" = name,
+                "ignoring an unsupported cipher suite"
+            ),
+            Notice::CertificateUnused { url } => tracing::warn!(
+                url,
+                "a certificate is configured but the URL scheme is http; serving this URL without \
+                 TLS"
+            ),
+            Notice::Adjusted { name, typed, used } => tracing::warn!(
+                "flag-name" = name,
+                typed,
+                used,
+                "a setting is out of range; using another value"
+            ),
+            Notice::TokenOptionUnknown { name } => {
+                tracing::warn!(option = name, "unknown option of --auth-token");
+            }
+            Notice::DefaultName => tracing::warn!(
+                "it isn't recommended to use default name, please set a value for --name"
+            ),
+            Notice::DefaultDataDir { path } => tracing::warn!(
+                "data-dir" = %path.display(),
+                "'data-dir' was empty; using default"
+            ),
+            Notice::QuotaAboveMaximum { bytes, recommended } => tracing::warn!(
+                "quota-size-bytes" = bytes,
+                "quota-maximum-size-bytes" = recommended,
+                "quota exceeds the maximum value"
+            ),
+            Notice::RequestLimitAboveRecommended { bytes, recommended } => tracing::warn!(
+                "max-request-bytes" = bytes,
+                "recommended-request-bytes" = recommended,
+                "exceeded recommended request limit"
+            ),
+        }
+    }
+}

@@ -1,0 +1,423 @@
+//! The raw settings: the unparsed text and the source of each.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::error::{ConfigError, Source, environment_name};
+use super::flag::{FlagSpec, ValueKind};
+use super::flags;
+use super::notice::Notice;
+use super::unsupported::{self, UnsupportedKind};
+use super::{file, help};
+
+/// The prefix of all of etcd's environment variables.
+const ENVIRONMENT_PREFIX: &str = "ETCD_";
+
+/// The error for etcd 3.5's `--proxy`.
+pub(super) const NO_PROXY: &str = "proxy mode is not supported: this host would create a cluster \
+                                   of its own; point clients to the members' URLs, or run `etcd \
+                                   grpc-proxy`";
+
+/// One setting in its original text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct RawSetting {
+    pub(super) text: String,
+    pub(super) source: Source,
+}
+
+/// The requested action.
+pub(super) enum RawInvocation {
+    /// Print this text.
+    Print(String),
+    /// Run a server with these settings.
+    Serve(RawSettings),
+}
+
+/// The effective settings by flag name, and notices for the operator about the others.
+#[derive(Default)]
+pub(super) struct RawSettings {
+    by_name: SettingMap,
+    pub(super) notes: Vec<Notice>,
+}
+
+impl RawSettings {
+    /// Like [`RawSettings::get`], for settings where an empty value has a meaning.
+    pub(super) fn get_even_if_empty(&self, name: &str) -> Option<&RawSetting> {
+        self.by_name.get(name)
+    }
+
+    /// All settings that are not empty.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&'static str, &RawSetting)> {
+        let all = self.by_name.iter().map(|(name, setting)| (*name, setting));
+        all.filter(|(_, setting)| !setting.text.is_empty())
+    }
+
+    /// The setting of the flag `name`. An empty value counts as unset, as in etcd's environment.
+    pub(super) fn get(&self, name: &str) -> Option<&RawSetting> {
+        self.by_name
+            .get(name)
+            .filter(|setting| !setting.text.is_empty())
+    }
+}
+
+/// Reads the arguments (without the program's name), the environment and the configuration file, if one is set.
+///
+/// A file overrides everything else. Without a file, setting both a flag and its variable is an error.
+pub(super) fn collect(
+    arguments: &[OsString],
+    environment: &[(OsString, OsString)],
+    read_file: impl Fn(&Path) -> io::Result<String>,
+) -> Result<RawInvocation, ConfigError> {
+    let Arguments {
+        settings: raw,
+        print,
+        notes: flag_notes,
+    } = parse_arguments(arguments)?;
+    if let Some(text) = print {
+        return Ok(RawInvocation::Print(text));
+    }
+    if let Some(path) = config_file(&raw, environment) {
+        return from_file(path, read_file).map(RawInvocation::Serve);
+    }
+    let (variables, variable_notes) = parse_environment(environment)?;
+    let mut notes = flag_notes;
+    notes.extend(variable_notes);
+    let mut by_name = raw;
+    for (name, variable) in variables {
+        if by_name.contains_key(name) {
+            return Err(ConfigError::new(format!(
+                "conflicting environment variable {} is shadowed by corresponding command-line \
+                 flag --{name} (either unset environment variable or disable flag)",
+                environment_name(name),
+            )));
+        }
+        notes.push(Notice::VariableUsed {
+            name: environment_name(name),
+            value: unsupported::display_value(name, &variable.text),
+        });
+        by_name.insert(name, variable);
+    }
+    reject_stray_characters(&by_name)?;
+    Ok(RawInvocation::Serve(RawSettings { by_name, notes }))
+}
+
+pub(super) type SettingMap = BTreeMap<&'static str, RawSetting>;
+
+fn config_file(raw: &SettingMap, environment: &[(OsString, OsString)]) -> Option<PathBuf> {
+    let variable = environment_name(flags::CONFIG_FILE.name);
+    let raw = raw
+        .get(flags::CONFIG_FILE.name)
+        .map(|setting| PathBuf::from(&setting.text));
+    let set = environment.iter().find(|(name, _)| *name == *variable);
+    raw.filter(|path| !path.as_os_str().is_empty())
+        .or_else(|| set.map(|(_, value)| PathBuf::from(value)))
+        .filter(|path| !path.as_os_str().is_empty())
+}
+
+struct Arguments {
+    settings: SettingMap,
+    print: Option<String>,
+    notes: Vec<Notice>,
+}
+
+/// Parses flags by Go's rules: one dash or two, `--x=v` or `--x v`; the last occurrence wins.
+fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, ConfigError> {
+    let mut settings = BTreeMap::new();
+    let mut notes = Vec::new();
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
+        let argument = text_of(argument)?;
+        let Some(raw) = argument
+            .strip_prefix("--")
+            .or_else(|| argument.strip_prefix('-'))
+        else {
+            return Err(not_a_flag(argument));
+        };
+        let (name, value) = match raw.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (raw, None),
+        };
+        if name.is_empty() || name.starts_with('-') {
+            return Err(not_a_flag(argument));
+        }
+        let name = if name == "h" { flags::HELP.name } else { name };
+        let name = current_name(name, &format!("--{name}"), &mut notes);
+        let Some(flag) = flags::find(name) else {
+            let takes_next = match (unsupported::gate(name), unsupported::classify(name)) {
+                (Some(gate), _) => {
+                    let on = parse_bool(&Source::Flag, name, value.unwrap_or("true"))?;
+                    add_gate(&mut settings, gate, on, Source::Flag);
+                    false
+                }
+                (None, UnsupportedKind::Ignored) => value.is_none(),
+                (None, UnsupportedKind::IgnoredBoolean) => false,
+                (None, UnsupportedKind::Rejected | UnsupportedKind::Unknown) => {
+                    return Err(unknown_flag(name));
+                }
+            };
+            if unsupported::gate(name).is_none() {
+                notes.push(Notice::FlagIgnored {
+                    name: format!("--{name}"),
+                });
+            }
+            let value = match takes_next {
+                true => rest.next().map(text_of).transpose()?,
+                false => Some(value.unwrap_or_default()),
+            };
+            let Some(value) = value else {
+                return Err(ConfigError::new(format!(
+                    "flag needs an argument: --{name}"
+                )));
+            };
+            if unsupported::enables_proxy(name, value) {
+                return Err(ConfigError::invalid_value(
+                    &Source::Flag,
+                    name,
+                    value,
+                    NO_PROXY,
+                ));
+            }
+            continue;
+        };
+        if flag.kind == ValueKind::Switch {
+            if switch(flag, value)? {
+                let print = if flag.name == flags::VERSION.name {
+                    help::version()
+                } else {
+                    help::help()
+                };
+                return Ok(Arguments {
+                    settings,
+                    print: Some(print),
+                    notes,
+                });
+            }
+            continue;
+        }
+        let text = match value {
+            Some(value) => value.to_owned(),
+            None if flag.kind == ValueKind::Boolean => "true".to_owned(),
+            None => match rest.next() {
+                Some(value) => text_of(value)?.to_owned(),
+                None => {
+                    return Err(ConfigError::new(format!(
+                        "flag needs an argument: --{name}"
+                    )));
+                }
+            },
+        };
+        settings.insert(
+            flag.name,
+            RawSetting {
+                text,
+                source: Source::Flag,
+            },
+        );
+    }
+    Ok(Arguments {
+        settings,
+        print: None,
+        notes,
+    })
+}
+
+/// Rejects carriage returns, control characters and quotation marks that a value picked up from a file: they would
+/// change the name of a directory, member or host.
+fn reject_stray_characters(settings: &SettingMap) -> Result<(), ConfigError> {
+    for (name, RawSetting { text, source }) in settings {
+        let is_list = flags::find(name).is_some_and(|flag| flag.kind == ValueKind::List);
+        // JSON values may contain quotation marks and line ends.
+        let parts: Vec<&str> = match is_list {
+            _ if text.starts_with('{') => continue,
+            true => text.split(',').map(str::trim).collect(),
+            false => vec![text],
+        };
+        let reject = |reason| Err(ConfigError::invalid_value(source, name, text, reason));
+        if parts.iter().any(|part| part.ends_with('\r')) {
+            return reject(
+                "it ends in a carriage return, probably from Windows line endings; save the file \
+                 that sets it with Unix line endings",
+            );
+        }
+        if parts.iter().any(|part| part.contains(char::is_control)) {
+            return reject("it contains a line break or another control character");
+        }
+        let has_quotes = |part: &&str| part.contains('"') || part.starts_with('\'');
+        if parts.iter().any(has_quotes) {
+            return reject("the quotation marks would become part of the value; remove them");
+        }
+    }
+    Ok(())
+}
+
+/// The current name of a setting. Adds a notice if `name` is deprecated; `spelling` is how the operator wrote it.
+fn current_name<'n>(name: &'n str, spelling: &str, notes: &mut Vec<Notice>) -> &'n str {
+    let Some(new) = unsupported::renamed(name) else {
+        return name;
+    };
+    notes.push(Notice::Renamed {
+        old: spelling.to_owned(),
+        new: format!("--{new}"),
+    });
+    new
+}
+
+/// Adds a feature gate to the setting `feature-gates`.
+pub(super) fn add_gate(settings: &mut SettingMap, gate: &str, on: bool, source: Source) {
+    let name = flags::FEATURE_GATES.name;
+    let gate = format!("{gate}={on}");
+    settings
+        .entry(name)
+        .and_modify(|setting| setting.text = format!("{},{gate}", setting.text))
+        .or_insert(RawSetting { text: gate, source });
+}
+
+fn text_of(argument: &OsString) -> Result<&str, ConfigError> {
+    argument.to_str().ok_or_else(|| {
+        ConfigError::new(format!(
+            "the argument {} is not UTF-8",
+            argument.to_string_lossy()
+        ))
+    })
+}
+
+fn not_a_flag(argument: &str) -> ConfigError {
+    ConfigError::new(format!(
+        "{argument:?} is not a valid flag; flags are written --name=value"
+    ))
+}
+
+fn unknown_flag(name: &str) -> ConfigError {
+    let hint = match (unsupported::classify(name), unsupported::nearest(name)) {
+        (UnsupportedKind::Rejected, _) => format!("; {}", unsupported::REJECTED_ADVICE),
+        (_, Some(nearest)) => format!("; did you mean --{nearest}?"),
+        (_, None) => "; --help lists the flags".to_owned(),
+    };
+    ConfigError::new(format!("flag provided but not defined: --{name}{hint}"))
+}
+
+/// The spellings of a boolean that Go accepts.
+const TRUE: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
+const FALSE: [&str; 6] = ["0", "f", "F", "false", "FALSE", "False"];
+
+fn switch(flag: &FlagSpec, value: Option<&str>) -> Result<bool, ConfigError> {
+    parse_bool(&Source::Flag, flag.name, value.unwrap_or("true"))
+}
+
+/// Parses a boolean as Go does.
+pub(super) fn parse_bool(source: &Source, name: &str, text: &str) -> Result<bool, ConfigError> {
+    match text {
+        text if TRUE.contains(&text) => Ok(true),
+        text if FALSE.contains(&text) => Ok(false),
+        _ => Err(ConfigError::invalid_value(
+            source,
+            name,
+            text,
+            "expected true or false",
+        )),
+    }
+}
+
+fn parse_environment(
+    environment: &[(OsString, OsString)],
+) -> Result<(SettingMap, Vec<Notice>), ConfigError> {
+    let mut variables = BTreeMap::new();
+    let mut notes = Vec::new();
+    for (variable, value) in environment {
+        let Some(suffix) = variable
+            .to_str()
+            .and_then(|v| v.strip_prefix(ENVIRONMENT_PREFIX))
+        else {
+            continue;
+        };
+        if value.is_empty() || suffix == "UNSUPPORTED_ARCH" {
+            continue;
+        }
+        let variable = format!("{ENVIRONMENT_PREFIX}{suffix}");
+        if suffix == "VERSION" {
+            notes.push(Notice::VariableSpecial { name: variable });
+            continue;
+        }
+        let text = value
+            .to_str()
+            .ok_or_else(|| ConfigError::new(format!("the value of {variable} is not UTF-8")))?
+            .to_owned();
+        let name = suffix.to_lowercase().replace('_', "-");
+        let is_exact = environment_name(&name) == variable;
+        if let Some(gate) = unsupported::gate(&name).filter(|_| is_exact) {
+            let on = parse_bool(&Source::Environment, &name, &text)?;
+            add_gate(&mut variables, gate, on, Source::Environment);
+            continue;
+        }
+        let name = match is_exact {
+            true => current_name(&name, &variable, &mut notes).to_owned(),
+            false => name,
+        };
+        let known = flags::find(&name).filter(|flag| flag.kind != ValueKind::Switch && is_exact);
+        match known {
+            Some(flag) => {
+                variables.insert(
+                    flag.name,
+                    RawSetting {
+                        text,
+                        source: Source::Environment,
+                    },
+                );
+            }
+            None => notes.extend(unsupported_variable(variable, &name, &text)?),
+        }
+    }
+    Ok((variables, notes))
+}
+
+fn unsupported_variable(
+    variable: String,
+    name: &str,
+    text: &str,
+) -> Result<Option<Notice>, ConfigError> {
+    let is_disabled = FALSE.contains(&text) || text == "*";
+    match unsupported::classify(name) {
+        UnsupportedKind::Rejected if is_disabled => Ok(None),
+        UnsupportedKind::Rejected => Err(ConfigError::invalid_value(
+            &Source::Environment,
+            name,
+            text,
+            unsupported::REJECTED_ADVICE,
+        )),
+        _ if unsupported::enables_proxy(name, text) => Err(ConfigError::invalid_value(
+            &Source::Environment,
+            name,
+            text,
+            NO_PROXY,
+        )),
+        UnsupportedKind::Ignored | UnsupportedKind::IgnoredBoolean => {
+            Ok(Some(Notice::FlagIgnored { name: variable }))
+        }
+        UnsupportedKind::Unknown => Ok(Some(Notice::VariableUnknown {
+            name: variable,
+            meant: unsupported::nearest(name).map(environment_name),
+        })),
+    }
+}
+
+fn from_file(
+    path: PathBuf,
+    read_file: impl Fn(&Path) -> io::Result<String>,
+) -> Result<RawSettings, ConfigError> {
+    let text = read_file(&path).map_err(|error| {
+        ConfigError::new(format!(
+            "cannot read --config-file {}: {error}",
+            path.display()
+        ))
+    })?;
+    let (settings, mut notes) = file::parse(&path, &text)?;
+    notes.insert(0, Notice::FileLoaded { path });
+    let by_name = settings
+        .into_iter()
+        .map(|(flag, setting)| (flag.name, setting))
+        .collect();
+    reject_stray_characters(&by_name)?;
+    Ok(RawSettings { by_name, notes })
+}

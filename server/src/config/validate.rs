@@ -1,0 +1,836 @@
+//! Validates the settings and turns them into a [`Config`].
+
+use std::ffi::OsString;
+use std::io::{self, Read};
+use std::net::IpAddr;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::address::{AddressError, ClientUrl, MetricsUrl, PeerUrl};
+use super::discovery::{Discovery, discovery};
+use super::error::{ConfigError, Source};
+use super::file::FILE_BYTES_MAX;
+use super::flag::{Flag, List, Number, parse_number};
+use super::initial_cluster::{DiscoverySrv, InitialMember, discovery_srv, initial_cluster};
+use super::listen_tls::{ListenTls, peer_tls, tls};
+use super::notice::Notice;
+use super::raw::{self, RawInvocation, RawSettings};
+use super::values::{MetricsDetail, SpaceReturnPace};
+use super::{duration, flags};
+use crate::auth::{BCRYPT_COSTS, JwtOptions, TokenSetting};
+
+/// etcd's default quota.
+const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
+/// Above this, etcd warns: such a database is slow to copy and to open.
+const QUOTA_BYTES_RECOMMENDED_MAX: u64 = 8 << 30;
+/// Above this, etcd warns: one such request blocks all others.
+const REQUEST_BYTES_RECOMMENDED_MAX: u64 = 10 << 20;
+/// etcd's limit: a longer timeout would be an outage, not an election.
+const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
+/// With fewer heartbeats per election timeout than this, followers start needless elections.
+const ELECTION_PER_HEARTBEAT_MIN: u64 = 5;
+const JWT_LIFETIME_DEFAULT: Duration = Duration::from_secs(5 * 60);
+/// etcd's limit; more frequent notifications would only be noise.
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The maximum that Go's durations can hold.
+const RETENTION_HOURS_MAX: u64 = i64::MAX as u64 / 3_600_000_000_000;
+/// Maximum number of URLs of one kind; more would only slow down every connection attempt.
+pub(super) const URLS_MAX: usize = 64;
+
+/// The action that the command line requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Invocation {
+    /// Print this text (help or versions) to standard output and exit successfully.
+    Print(String),
+    /// Run a server.
+    Serve(Box<Config>),
+}
+
+/// The validated settings of a server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Config {
+    /// The member's name, not empty.
+    pub name: String,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// The directory of the write-ahead log, if it is not in `data_dir`.
+    pub wal_dir: Option<PathBuf>,
+    /// Addresses that accept client connections, never empty.
+    pub listen_client_urls: Vec<ClientUrl>,
+    /// URLs advertised to clients, never empty.
+    pub advertise_client_urls: Vec<ClientUrl>,
+    /// Addresses that accept connections from other members, never empty.
+    pub listen_peer_urls: Vec<PeerUrl>,
+    /// Whether TCP listeners have the option `SO_REUSEPORT`.
+    pub socket_reuse_port: bool,
+    /// URLs advertised to other members, never empty.
+    pub initial_advertise_peer_urls: Vec<PeerUrl>,
+    /// Whether the operator has set these URLs.
+    pub peer_urls_are_set: bool,
+    /// All members of the cluster; only used while the member has no data.
+    pub initial_cluster: Vec<InitialMember>,
+    /// DNS records that list the members instead.
+    pub discovery_srv: Option<DiscoverySrv>,
+    /// Discovery service that lists the members instead.
+    pub discovery: Option<Discovery>,
+    /// Whether to create or join the cluster; only used while the member has no data.
+    pub initial_cluster_state: InitialClusterState,
+    /// Part of the hash from which the ids of the cluster and its members are derived.
+    pub initial_cluster_token: String,
+    /// Whether to reject membership changes that would lose the quorum.
+    pub strict_reconfig_check: bool,
+    /// Maximum number of learners in the cluster.
+    pub max_learners: usize,
+    /// Whether to remove all other members from this member's data.
+    pub force_new_cluster: bool,
+    /// When the members compare their data.
+    pub corruption_checks: CorruptionChecks,
+    /// The database size at which writes are rejected.
+    pub quota: Quota,
+    /// Maximum size of a request in bytes.
+    pub max_request_bytes: u64,
+    /// Maximum number of operations in one transaction.
+    pub max_txn_ops: u64,
+    /// Memory for responses in flight to clients; `None` is a quarter of the machine's or cgroup's memory.
+    pub response_memory_bytes: Option<u64>,
+    /// Which old revisions are compacted automatically.
+    pub auto_compaction: AutoCompaction,
+    /// TLS settings for clients; `None` without TLS.
+    pub tls: Option<ListenTls>,
+    /// TLS settings between members; `None` without TLS.
+    pub peer_tls: Option<ListenTls>,
+    /// Whether to accept a connecting member whose certificate does not contain its address.
+    pub peer_skip_client_san_verification: bool,
+    /// Local address for connections to other members; `None` is any.
+    pub peer_local_address: Option<IpAddr>,
+    /// Origins allowed to send cross-origin requests from a browser; `*` is any.
+    pub cors: Vec<String>,
+    /// Host names that http listeners accept in requests; `*` is any.
+    pub host_whitelist: Vec<String>,
+    /// Addresses that serve only HTTP; if there are any, the client URLs serve only gRPC.
+    pub listen_client_http_urls: Vec<ClientUrl>,
+    /// Whether to serve the JSON gateway.
+    pub enable_grpc_gateway: bool,
+    /// Whether to serve the status page.
+    pub status_page: bool,
+    /// Maximum number of concurrent calls on one connection.
+    pub max_concurrent_streams: u32,
+    /// Idle time before a keepalive ping to a client; zero disables pings.
+    pub grpc_keepalive_interval: Duration,
+    /// Timeout for the response to a ping.
+    pub grpc_keepalive_timeout: Duration,
+    /// Requests that take longer than this to apply are logged.
+    pub warning_apply_duration: Duration,
+    /// Unary requests that take longer than this are logged.
+    pub warning_unary_request_duration: Duration,
+    /// Whether to checkpoint the remaining time of leases.
+    pub lease_checkpoint: bool,
+    /// Whether checkpoints persist across restarts in clusters before 3.6, too.
+    pub lease_checkpoint_persist: bool,
+    /// The kind of authentication tokens.
+    pub auth_token: TokenSetting,
+    /// The bcrypt cost of password hashes.
+    pub bcrypt_cost: u32,
+    /// Interval of progress notifications to idle watchers.
+    pub watch_progress_notify_interval: Duration,
+    /// The time between the leader's heartbeats.
+    pub heartbeat_interval: Duration,
+    /// How long a follower waits for the leader before it starts an election.
+    pub election_timeout: Duration,
+    /// Applied entries between two raft snapshots.
+    pub snapshot_count: NonZeroU64,
+    /// Entries kept in memory after a raft snapshot, for slow followers.
+    pub snapshot_catchup_entries: u64,
+    /// How many snapshot files to keep.
+    pub max_snapshots: KeepFiles,
+    /// How many write-ahead log files to keep.
+    pub max_wals: KeepFiles,
+    /// Maximum time between commits to the database file.
+    pub backend_batch_interval: Duration,
+    /// Maximum number of changes per commit to the database file.
+    pub backend_batch_limit: NonZeroU64,
+    /// Keys or records scanned in one batch of a compaction.
+    pub compaction_batch_limit: NonZeroU64,
+    /// Pause between two batches of a compaction.
+    pub compaction_sleep_interval: Duration,
+    /// How free space of the database file is returned to the file system.
+    pub space_return: SpaceReturnPace,
+    /// Free bytes at which the database is defragmented at startup; 0 disables.
+    pub defrag_threshold_bytes: u64,
+    /// Whether to disarm the NOSPACE alarm once the database is below its quota again.
+    pub nospace_auto_disarm: bool,
+    /// The minimum severity of log lines.
+    pub log_level: LogLevel,
+    /// The format of log lines.
+    pub log_format: LogFormat,
+    /// The destinations of the log, never empty.
+    pub log_outputs: Vec<LogOutput>,
+    /// How detailed the metrics are.
+    pub metrics: MetricsDetail,
+    /// Whether the metrics include key prefixes even if clients must authenticate.
+    pub metrics_key_prefixes: bool,
+    /// Additional addresses for metrics and health checks.
+    pub listen_metrics_urls: Vec<MetricsUrl>,
+    /// Notices to log as soon as logging is initialized.
+    pub notes: Vec<Notice>,
+}
+
+/// When the members compare their data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CorruptionChecks {
+    /// At startup, before this member serves requests.
+    pub at_start: bool,
+    /// Interval at which the leader compares the members' data.
+    pub interval: Option<Duration>,
+    /// Interval at which the leader compares the hashes that members stored at compactions.
+    pub compactions: Option<Duration>,
+}
+
+/// Whether the cluster already exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum InitialClusterState {
+    /// Its initial members create it when they start.
+    New,
+    /// This member joins a running cluster.
+    Existing,
+}
+
+/// The database size at which writes are rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Quota {
+    /// This number of bytes.
+    Bytes(u64),
+    /// No limit but the disk.
+    Unlimited,
+}
+
+/// Which old revisions are compacted automatically.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AutoCompaction {
+    /// Never.
+    Off,
+    /// Revisions that were superseded longer ago than this.
+    Periodic(Duration),
+    /// All but this number of the newest revisions.
+    Revisions(NonZeroU64),
+}
+
+/// How many files of a kind to keep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeepFiles {
+    /// All of them.
+    All,
+    /// This number of the newest ones.
+    Newest(NonZeroU64),
+}
+
+/// The minimum severity of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LogLevel {
+    /// For developers.
+    Debug,
+    /// Normal events.
+    Info,
+    /// Conditions that need the operator's attention.
+    Warn,
+    /// Failures. etcd's dpanic, panic and fatal map to this level, since Holdfast does not log at those levels.
+    Error,
+}
+
+/// A destination of log lines.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LogOutput {
+    /// Standard error, which under systemd is the journal.
+    Stderr,
+    /// Standard output.
+    Stdout,
+    /// Appends to this file, which is created if it is missing.
+    File(PathBuf),
+}
+
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogFormat {
+    /// One JSON object per line, with etcd's keys.
+    Json,
+    /// Human-readable text.
+    Text,
+}
+
+impl Config {
+    /// The action that `arguments` (without the program's name) and `environment` request. Reads the configuration file
+    /// if one is set, and nothing else.
+    ///
+    /// # Errors
+    /// Names the invalid flag, variable or key, its value and what is allowed.
+    pub fn from_process(
+        arguments: &[OsString],
+        environment: &[(OsString, OsString)],
+    ) -> Result<Invocation, ConfigError> {
+        Config::from_sources(arguments, environment, read_bounded)
+    }
+
+    /// [`Config::from_process`] with the file system as a parameter.
+    pub(super) fn from_sources(
+        arguments: &[OsString],
+        environment: &[(OsString, OsString)],
+        read_file: impl Fn(&Path) -> io::Result<String>,
+    ) -> Result<Invocation, ConfigError> {
+        match raw::collect(arguments, environment, read_file)? {
+            RawInvocation::Print(text) => Ok(Invocation::Print(text)),
+            RawInvocation::Serve(settings) => {
+                let config =
+                    Config::check(&settings).map_err(|error| {
+                        match Notice::unknown_keys(&settings.notes) {
+                            Some(keys) => ConfigError::new(format!("{error}; {keys}")),
+                            None => error,
+                        }
+                    })?;
+                Ok(Invocation::Serve(Box::new(config)))
+            }
+        }
+    }
+
+    /// The directory of the write-ahead log.
+    pub fn wal_path(&self) -> PathBuf {
+        self.wal_dir
+            .clone()
+            .unwrap_or_else(|| self.data_dir.join("member").join("wal"))
+    }
+
+    fn check(settings: &RawSettings) -> Result<Config, ConfigError> {
+        let mut notes = settings.notes.clone();
+        let name = flags::NAME.text(settings).to_owned();
+        if name == flags::NAME.default {
+            notes.push(Notice::DefaultName);
+        }
+        let initial_advertise_peer_urls = urls(
+            settings,
+            flags::INITIAL_ADVERTISE_PEER_URLS,
+            PeerUrl::to_advertise,
+        )?;
+        let (heartbeat_interval, election_timeout) = timeouts(settings)?;
+        let gates = gates(settings)?;
+        let discovery = discovery(settings)?;
+        Ok(Config {
+            data_dir: data_dir(settings, &name, &mut notes),
+            wal_dir: flags::WAL_DIR.path(settings),
+            listen_client_urls: urls(settings, flags::LISTEN_CLIENT_URLS, ClientUrl::to_listen)?,
+            advertise_client_urls: advertise_client_urls(settings)?,
+            listen_peer_urls: urls(settings, flags::LISTEN_PEER_URLS, PeerUrl::to_listen)?,
+            socket_reuse_port: flags::SOCKET_REUSE_PORT.read(settings)?,
+            initial_cluster: initial_cluster(settings, &name, &initial_advertise_peer_urls)?,
+            discovery_srv: discovery_srv(settings)?,
+            peer_local_address: local_address(&initial_advertise_peer_urls, &gates),
+            initial_advertise_peer_urls,
+            peer_urls_are_set: flags::INITIAL_ADVERTISE_PEER_URLS.get(settings).is_some(),
+            initial_cluster_state: initial_cluster_state(settings)?,
+            initial_cluster_token: match &discovery {
+                Some(discovery) => discovery.token.clone(),
+                None => flags::INITIAL_CLUSTER_TOKEN.text(settings).to_owned(),
+            },
+            discovery,
+            strict_reconfig_check: flags::STRICT_RECONFIG_CHECK.read(settings)?,
+            max_learners: flags::MAX_LEARNERS.read_clamped(settings, &mut notes)? as usize,
+            force_new_cluster: flags::FORCE_NEW_CLUSTER.read(settings)?,
+            corruption_checks: corruption_checks(settings, &gates)?,
+            quota: quota(settings, &mut notes)?,
+            max_request_bytes: max_request_bytes(settings, &mut notes)?,
+            max_txn_ops: flags::MAX_TXN_OPS.read(settings)?,
+            response_memory_bytes: Some(flags::ANSWER_MEMORY_BYTES.read(settings)?)
+                .filter(|bytes| *bytes > 0),
+            auto_compaction: auto_compaction(settings)?,
+            tls: tls(settings, &mut notes)?,
+            peer_tls: peer_tls(settings, &mut notes)?,
+            peer_skip_client_san_verification: flags::PEER_SKIP_CLIENT_SAN_VERIFICATION
+                .read(settings)?,
+            cors: allow_list(settings, flags::CORS),
+            host_whitelist: allow_list(settings, flags::HOST_WHITELIST),
+            listen_client_http_urls: urls(
+                settings,
+                flags::LISTEN_CLIENT_HTTP_URLS,
+                ClientUrl::to_listen,
+            )?,
+            enable_grpc_gateway: flags::ENABLE_GRPC_GATEWAY.read(settings)?,
+            status_page: status_page(settings)?,
+            max_concurrent_streams: match flags::MAX_CONCURRENT_STREAMS.read_u32(settings)? {
+                0 => u32::MAX,
+                streams => streams,
+            },
+            grpc_keepalive_interval: flags::GRPC_KEEPALIVE_INTERVAL.read(settings)?,
+            grpc_keepalive_timeout: flags::GRPC_KEEPALIVE_TIMEOUT.read(settings)?,
+            warning_apply_duration: flags::WARNING_APPLY_DURATION.read(settings)?,
+            warning_unary_request_duration: flags::WARNING_UNARY_REQUEST_DURATION.read(settings)?,
+            lease_checkpoint: gates.lease_checkpoint,
+            lease_checkpoint_persist: gates.lease_checkpoint_persist,
+            auth_token: auth_token(settings, &mut notes)?,
+            bcrypt_cost: bcrypt_cost(settings, &mut notes)?,
+            watch_progress_notify_interval: progress_interval(settings, &mut notes)?,
+            heartbeat_interval,
+            election_timeout,
+            snapshot_count: flags::SNAPSHOT_COUNT.read(settings)?,
+            snapshot_catchup_entries: flags::SNAPSHOT_CATCHUP_ENTRIES.read(settings)?.get(),
+            max_snapshots: keep_files(settings, flags::MAX_SNAPSHOTS)?,
+            max_wals: keep_files(settings, flags::MAX_WALS)?,
+            backend_batch_interval: flags::BACKEND_BATCH_INTERVAL.read(settings)?,
+            backend_batch_limit: flags::BACKEND_BATCH_LIMIT.read(settings)?,
+            compaction_batch_limit: flags::COMPACTION_BATCH_LIMIT.read(settings)?,
+            compaction_sleep_interval: flags::COMPACTION_SLEEP_INTERVAL.read(settings)?,
+            space_return: SpaceReturnPace {
+                enabled: flags::SPACE_RETURN.read(settings)?,
+                pages: flags::SPACE_RETURN_PAGES.read(settings)?,
+                disk_percent: flags::SPACE_RETURN_DISK_SHARE.read_u32(settings)?,
+            },
+            defrag_threshold_bytes: flags::BOOTSTRAP_DEFRAG_THRESHOLD.read(settings)? << 20,
+            nospace_auto_disarm: flags::NOSPACE_AUTO_DISARM.read(settings)?,
+            log_level: log_level(settings)?,
+            log_format: log_format(settings)?,
+            log_outputs: log_outputs(settings)?,
+            metrics: metrics_detail(settings),
+            metrics_key_prefixes: flags::METRICS_KEY_PREFIXES.read(settings)?,
+            listen_metrics_urls: urls(settings, flags::LISTEN_METRICS_URLS, MetricsUrl::to_listen)?,
+            name,
+            notes: {
+                let is_set = flags::MAX_SNAPSHOTS.get(settings).is_some();
+                notes.extend(is_set.then_some(Notice::MaxSnapshotsDeprecated));
+                notes
+            },
+        })
+    }
+}
+
+pub(super) fn read_bounded(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path)?
+        .take(FILE_BYTES_MAX + 1)
+        .read_to_end(&mut bytes)?;
+    if read as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!(
+            "the file is larger than {FILE_BYTES_MAX} bytes"
+        )));
+    }
+    decode(bytes).ok_or_else(|| io::Error::other("it is not UTF-8 text; save it as UTF-8"))
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark.
+fn decode(bytes: Vec<u8>) -> Option<String> {
+    let unit: fn([u8; 2]) -> u16 = match bytes[..] {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => {
+            let text = String::from_utf8(bytes).ok();
+            return text.filter(|text| !text.contains('\0'));
+        }
+    };
+    let (units, rest) = bytes[2..].as_chunks::<2>();
+    let units: Vec<u16> = units.iter().copied().map(unit).collect();
+    String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+}
+
+fn data_dir(settings: &RawSettings, name: &str, notes: &mut Vec<Notice>) -> PathBuf {
+    flags::DATA_DIR.path(settings).unwrap_or_else(|| {
+        let path = PathBuf::from(format!("{}.etcd", name.replace('/', "_")));
+        notes.push(Notice::DefaultDataDir { path: path.clone() });
+        path
+    })
+}
+
+/// The URLs of a comma-separated list without duplicates, sorted as in etcd.
+fn urls<U: Ord>(
+    settings: &RawSettings,
+    flag: Flag<List>,
+    check: impl Fn(&str) -> Result<U, AddressError>,
+) -> Result<Vec<U>, ConfigError> {
+    let mut urls = Vec::new();
+    let text = flag.text(settings);
+    if text.is_empty() {
+        return Ok(urls);
+    }
+    for part in text.split(',') {
+        let url = check(part).map_err(|error| flag.invalid(settings, error))?;
+        if urls.contains(&url) {
+            continue;
+        }
+        if urls.len() == URLS_MAX {
+            let reason = format!("expected at most {URLS_MAX} URLs");
+            return Err(flag.invalid(settings, reason));
+        }
+        urls.push(url);
+    }
+    urls.sort();
+    Ok(urls)
+}
+
+fn advertise_client_urls(settings: &RawSettings) -> Result<Vec<ClientUrl>, ConfigError> {
+    let (listen, advertise) = (flags::LISTEN_CLIENT_URLS, flags::ADVERTISE_CLIENT_URLS);
+    match (listen.get(settings), advertise.get(settings)) {
+        // In a file, each setting has its own default.
+        (Some(set), None) if !matches!(set.source, Source::File { .. }) => Err(listen.invalid(
+            settings,
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+        )),
+        _ => urls(settings, advertise, ClientUrl::to_advertise),
+    }
+}
+
+fn metrics_detail(settings: &RawSettings) -> MetricsDetail {
+    match flags::METRICS.text(settings) {
+        "extensive" => MetricsDetail::Extensive,
+        // As in etcd, any other value means basic.
+        _ => MetricsDetail::Basic,
+    }
+}
+
+fn status_page(settings: &RawSettings) -> Result<bool, ConfigError> {
+    let is_on = flags::STATUS_PAGE.read(settings)?;
+    if is_on && !flags::ENABLE_GRPC_GATEWAY.read(settings)? {
+        let reason = "the status page needs the JSON gateway (--enable-grpc-gateway)";
+        return Err(flags::STATUS_PAGE.invalid(settings, reason));
+    }
+    Ok(is_on)
+}
+
+/// The items of a list in which `*` is a wildcard.
+fn allow_list(settings: &RawSettings, flag: Flag<List>) -> Vec<String> {
+    let parts = flag.text(settings).split(',');
+    parts.map(|part| part.trim().to_owned()).collect()
+}
+
+fn corruption_checks(
+    settings: &RawSettings,
+    gates: &FeatureGates,
+) -> Result<CorruptionChecks, ConfigError> {
+    let interval = flags::CORRUPT_CHECK_TIME.read(settings)?;
+    let compactions = flags::COMPACT_HASH_CHECK_TIME.read(settings)?;
+    if compactions.is_zero() {
+        let reason = "--compact-hash-check-time must be >0 (set to 0s)";
+        return Err(flags::COMPACT_HASH_CHECK_TIME.invalid(settings, reason));
+    }
+    Ok(CorruptionChecks {
+        at_start: gates.initial_corrupt_check,
+        interval: Some(interval).filter(|interval| !interval.is_zero()),
+        compactions: Some(compactions).filter(|_| gates.compact_hash_check),
+    })
+}
+
+fn initial_cluster_state(settings: &RawSettings) -> Result<InitialClusterState, ConfigError> {
+    let flag = flags::INITIAL_CLUSTER_STATE;
+    match flag.text(settings) {
+        "new" => Ok(InitialClusterState::New),
+        "existing" => Ok(InitialClusterState::Existing),
+        _ => Err(flag.invalid(settings, "invalid value, expected new or existing")),
+    }
+}
+
+fn keep_files(settings: &RawSettings, flag: Flag<Number>) -> Result<KeepFiles, ConfigError> {
+    let number = NonZeroU64::new(flag.read(settings)?);
+    Ok(number.map_or(KeepFiles::All, KeepFiles::Newest))
+}
+
+fn timeouts(settings: &RawSettings) -> Result<(Duration, Duration), ConfigError> {
+    let heartbeat = flags::HEARTBEAT_INTERVAL.read(settings)?;
+    let election = flags::ELECTION_TIMEOUT.read(settings)?;
+    if heartbeat == 0 {
+        let reason = "--heartbeat-interval must be >0 (set to 0ms)";
+        return Err(flags::HEARTBEAT_INTERVAL.invalid(settings, reason));
+    }
+    if election == 0 {
+        let reason = "--election-timeout must be >0 (set to 0ms)";
+        return Err(flags::ELECTION_TIMEOUT.invalid(settings, reason));
+    }
+    if election > ELECTION_TIMEOUT_MS_MAX {
+        let reason = format!(
+            "--election-timeout[{election}ms] is too long, and should be set less than \
+             {ELECTION_TIMEOUT_MS_MAX}ms"
+        );
+        return Err(flags::ELECTION_TIMEOUT.invalid(settings, reason));
+    }
+    if heartbeat.saturating_mul(ELECTION_PER_HEARTBEAT_MIN) > election {
+        let reason = format!(
+            "--election-timeout[{election}ms] should be at least as \
+             {ELECTION_PER_HEARTBEAT_MIN} times as --heartbeat-interval[{heartbeat}ms]"
+        );
+        let set = match flags::ELECTION_TIMEOUT.get(settings) {
+            Some(_) => flags::ELECTION_TIMEOUT,
+            None => flags::HEARTBEAT_INTERVAL,
+        };
+        return Err(set.invalid(settings, reason));
+    }
+    Ok((
+        Duration::from_millis(heartbeat),
+        Duration::from_millis(election),
+    ))
+}
+
+fn quota(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<Quota, ConfigError> {
+    let flag = flags::QUOTA_BACKEND_BYTES;
+    let bytes = parse_number(flag.text(settings)).and_then(|number| i64::try_from(number).ok());
+    let bytes = bytes.ok_or_else(|| {
+        let reason = "parse error, expected a whole number of bytes; 0 is the default of 2 GiB, a \
+                      negative number disables the quota";
+        flag.invalid(settings, reason)
+    })?;
+    match u64::try_from(bytes) {
+        Err(_) => Ok(Quota::Unlimited),
+        Ok(0) => Ok(Quota::Bytes(QUOTA_BYTES_DEFAULT)),
+        Ok(bytes) => {
+            if bytes > QUOTA_BYTES_RECOMMENDED_MAX {
+                let recommended = QUOTA_BYTES_RECOMMENDED_MAX;
+                notes.push(Notice::QuotaAboveMaximum { bytes, recommended });
+            }
+            Ok(Quota::Bytes(bytes))
+        }
+    }
+}
+
+fn max_request_bytes(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<u64, ConfigError> {
+    let bytes = flags::MAX_REQUEST_BYTES.read_clamped(settings, notes)?;
+    if bytes > REQUEST_BYTES_RECOMMENDED_MAX {
+        let recommended = REQUEST_BYTES_RECOMMENDED_MAX;
+        notes.push(Notice::RequestLimitAboveRecommended { bytes, recommended });
+    }
+    Ok(bytes)
+}
+
+fn auto_compaction(settings: &RawSettings) -> Result<AutoCompaction, ConfigError> {
+    let flag = flags::AUTO_COMPACTION_RETENTION;
+    let unparsed = |reason: String| {
+        let reason = format!("error parsing CompactionRetention: {reason}");
+        flag.invalid(settings, reason)
+    };
+    let text = flag.text(settings);
+    let whole = parse_number(text).and_then(|number| u64::try_from(number).ok());
+    match flags::AUTO_COMPACTION_MODE.text(settings) {
+        "periodic" => {
+            let period = match whole {
+                Some(hours) if hours <= RETENTION_HOURS_MAX => Duration::from_secs(hours * 3600),
+                Some(hours) => {
+                    return Err(unparsed(format!(
+                        "{hours} hours; expected at most {RETENTION_HOURS_MAX} hours, or a time such as 30m"
+                    )));
+                }
+                None => duration::parse(text).map_err(unparsed)?,
+            };
+            Ok(match period.is_zero() {
+                true => AutoCompaction::Off,
+                false => AutoCompaction::Periodic(period),
+            })
+        }
+        "revision" => {
+            let revisions = whole
+                .filter(|number| i64::try_from(*number).is_ok())
+                .ok_or_else(|| {
+                    unparsed("expected a number of revisions to keep, 0 for off".into())
+                })?;
+            Ok(NonZeroU64::new(revisions).map_or(AutoCompaction::Off, AutoCompaction::Revisions))
+        }
+        mode => {
+            let reason =
+                format!("unknown auto-compaction-mode {mode:?}, expected periodic or revision");
+            Err(flags::AUTO_COMPACTION_MODE.invalid(settings, reason))
+        }
+    }
+}
+
+/// The feature gates that have an effect here.
+#[derive(Default)]
+struct FeatureGates {
+    compact_hash_check: bool,
+    initial_corrupt_check: bool,
+    lease_checkpoint: bool,
+    lease_checkpoint_persist: bool,
+    set_member_local_address: bool,
+}
+
+/// The first advertised IP address that is reachable from other hosts, chosen as in etcd.
+fn local_address(advertised: &[PeerUrl], gates: &FeatureGates) -> Option<IpAddr> {
+    let addresses = advertised.iter().filter_map(|url| url.host().parse().ok());
+    let mut others = addresses.filter(|it: &IpAddr| !it.is_loopback() && !it.is_unspecified());
+    others.next().filter(|_| gates.set_member_local_address)
+}
+
+/// etcd's feature gates.
+const GATES: [&str; 11] = [
+    "AllAlpha",
+    "AllBeta",
+    "CompactHashCheck",
+    "FastLeaseKeepAlive",
+    "InitialCorruptCheck",
+    "LeaseCheckpoint",
+    "LeaseCheckpointPersist",
+    "PriorityRequest",
+    "SetMemberLocalAddr",
+    "StopGRPCServiceOnDefrag",
+    "TxnModeWriteWithSharedBuffer",
+];
+
+fn gates(settings: &RawSettings) -> Result<FeatureGates, ConfigError> {
+    let flag = flags::FEATURE_GATES;
+    let mut gates = FeatureGates::default();
+    for part in flag.parts(settings) {
+        let Some((gate, on)) = part.split_once('=') else {
+            let reason = format!("missing bool value for {}", part);
+            return Err(flag.invalid(settings, reason));
+        };
+        let on = raw::parse_bool(&Source::Flag, flag.name, on)
+            .map_err(|_| flag.invalid(settings, format!("invalid value of {gate}={on}")))?;
+        match gate {
+            "CompactHashCheck" => gates.compact_hash_check = on,
+            "InitialCorruptCheck" => gates.initial_corrupt_check = on,
+            "LeaseCheckpoint" => gates.lease_checkpoint = on,
+            "LeaseCheckpointPersist" => gates.lease_checkpoint_persist = on,
+            "SetMemberLocalAddr" => gates.set_member_local_address = on,
+            known if GATES.contains(&known) => {}
+            _ => {
+                let reason = format!("unrecognized feature gate: {gate}");
+                return Err(flag.invalid(settings, reason));
+            }
+        }
+    }
+    if gates.lease_checkpoint_persist && !gates.lease_checkpoint {
+        let reason = "enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
+                      LeaseCheckpoint";
+        return Err(flag.invalid(settings, reason));
+    }
+    Ok(gates)
+}
+
+fn auth_token(
+    settings: &RawSettings,
+    notes: &mut Vec<Notice>,
+) -> Result<TokenSetting, ConfigError> {
+    let flag = flags::AUTH_TOKEN;
+    let ttl = flags::AUTH_TOKEN_TTL;
+    let lifetime = match ttl.read_clamped(settings, notes)? {
+        0 => ttl.default.parse().expect("the default is a number"),
+        seconds => seconds,
+    };
+    let simple = TokenSetting::Simple(Duration::from_secs(lifetime));
+    let Some(setting) = settings.get_even_if_empty(flag.name) else {
+        return Ok(simple);
+    };
+    let mut parts = setting.text.split(',');
+    match parts.next() {
+        Some("") | None => return Ok(TokenSetting::Off),
+        Some("simple") => return Ok(simple),
+        Some("jwt") => {}
+        Some(_) => {
+            let reason = "auth: invalid auth options; expected simple, or jwt with its options";
+            return Err(flag.invalid(settings, reason));
+        }
+    }
+    let mut options = JwtOptions {
+        method: String::new(),
+        public_key: None,
+        private_key: None,
+        lifetime: JWT_LIFETIME_DEFAULT,
+    };
+    for part in parts {
+        let (name, value) = part.split_once('=').unwrap_or((part, ""));
+        match name {
+            "sign-method" => options.method = value.to_owned(),
+            "pub-key" => options.public_key = Some(PathBuf::from(value)),
+            "priv-key" => options.private_key = Some(PathBuf::from(value)),
+            "ttl" => {
+                let parsed = duration::parse(value).map_err(|reason| {
+                    let reason = format!("ttl: {reason}; expected a time such as 10m");
+                    flag.invalid(settings, reason)
+                })?;
+                options.lifetime = parsed;
+            }
+            _ => notes.push(Notice::TokenOptionUnknown {
+                name: name.to_owned(),
+            }),
+        }
+    }
+    Ok(TokenSetting::Jwt(options))
+}
+
+fn bcrypt_cost(settings: &RawSettings, notes: &mut Vec<Notice>) -> Result<u32, ConfigError> {
+    let flag = flags::BCRYPT_COST;
+    let cost = flag.read(settings)?;
+    let allowed = u32::try_from(cost).ok();
+    Ok(allowed
+        .filter(|cost| BCRYPT_COSTS.contains(cost))
+        .unwrap_or_else(|| {
+            notes.push(Notice::Adjusted {
+                name: flag.name,
+                typed: cost.to_string(),
+                used: flag.default.to_owned(),
+            });
+            flag.default.parse().expect("the default is a number")
+        }))
+}
+
+fn progress_interval(
+    settings: &RawSettings,
+    notes: &mut Vec<Notice>,
+) -> Result<Duration, ConfigError> {
+    let flag = flags::WATCH_PROGRESS_NOTIFY_INTERVAL;
+    let interval = flag.read(settings)?;
+    if interval < PROGRESS_INTERVAL_MIN {
+        notes.push(Notice::Adjusted {
+            name: flag.name,
+            typed: flag.text(settings).to_owned(),
+            used: format!("{}ms", PROGRESS_INTERVAL_MIN.as_millis()),
+        });
+    }
+    Ok(interval.max(PROGRESS_INTERVAL_MIN))
+}
+
+fn log_level(settings: &RawSettings) -> Result<LogLevel, ConfigError> {
+    let flag = flags::LOG_LEVEL;
+    match flag.text(settings).to_lowercase().as_str() {
+        "debug" => Ok(LogLevel::Debug),
+        "info" => Ok(LogLevel::Info),
+        "warn" | "warning" => Ok(LogLevel::Warn),
+        "error" | "dpanic" | "panic" | "fatal" => Ok(LogLevel::Error),
+        text => {
+            let reason = format!(
+                "unrecognized level: {text:?}, expected debug, info, warn, error, dpanic, panic \
+                 or fatal"
+            );
+            Err(flag.invalid(settings, reason))
+        }
+    }
+}
+
+/// etcd's rules: names of the standard streams, otherwise files; `/dev/null` disables all other outputs.
+fn log_outputs(settings: &RawSettings) -> Result<Vec<LogOutput>, ConfigError> {
+    let flag = flags::LOG_OUTPUTS;
+    let names: Vec<&str> = flag.text(settings).split(',').map(str::trim).collect();
+    if names.len() > 1 && names.contains(&"default") {
+        let reason = "multi logoutput for \"default\" is not supported yet: name stderr instead";
+        return Err(flag.invalid(settings, reason));
+    }
+    if names.contains(&"/dev/null") {
+        return Ok(vec![LogOutput::File("/dev/null".into())]);
+    }
+    let mut outputs = Vec::new();
+    for name in names {
+        let output = match name {
+            "" => return Err(flag.invalid(settings, "one of the outputs is empty")),
+            "default" | "stderr" | "systemd/journal" => LogOutput::Stderr,
+            "stdout" => LogOutput::Stdout,
+            file => LogOutput::File(file.strip_prefix("file://").unwrap_or(file).into()),
+        };
+        if !outputs.contains(&output) {
+            outputs.push(output);
+        }
+    }
+    Ok(outputs)
+}
+
+fn log_format(settings: &RawSettings) -> Result<LogFormat, ConfigError> {
+    let flag = flags::LOG_FORMAT;
+    match flag.text(settings) {
+        "json" => Ok(LogFormat::Json),
+        "text" | "console" => Ok(LogFormat::Text),
+        text => {
+            let reason =
+                format!("unknown log format: {text}, supported values json, console, text");
+            Err(flag.invalid(settings, reason))
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Calls whose message has not arrived completely.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::Instant;
+use transport::RequestHead;
+
+use crate::http::call_metrics::PREFIX_BYTES;
+use crate::rpc_methods::RpcMethod;
+
+/// A partial message of up to this size is buffered in the connection task. A larger one is streamed to a task of its
+/// own.
+const BUFFERED_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of buffered calls. Their bytes count against the connection's flow control window and must never fill
+/// it.
+pub(super) const BUFFERED_CALLS_MAX: usize = 64;
+
+/// A call with the part of its message that has arrived.
+pub(super) struct PartialCall {
+    pub(super) head: Arc<RequestHead>,
+    pub(super) call: &'static RpcMethod,
+    pub(super) since: Instant,
+    pub(super) body: Bytes,
+}
+
+impl PartialCall {
+    pub(super) fn append(&mut self, part: Bytes) {
+        if self.body.is_empty() {
+            self.body = part;
+        } else if !part.is_empty() {
+            let mut body = BytesMut::with_capacity(self.body.len() + part.len());
+            body.extend_from_slice(&self.body);
+            body.extend_from_slice(&part);
+            self.body = body.freeze();
+        }
+    }
+
+    /// Whether the message is incomplete and small enough to be buffered.
+    pub(super) fn awaits_more(&self) -> bool {
+        let Some(([_, length @ ..], message)) = self.body.split_first_chunk::<PREFIX_BYTES>()
+        else {
+            return true;
+        };
+        (message.len() + 1..=BUFFERED_BYTES_MAX).contains(&(u32::from_be_bytes(*length) as usize))
+    }
+
+    /// Copies the body: a few bytes would otherwise keep the whole read buffer alive.
+    pub(super) fn detach_from_read_buffer(&mut self) {
+        if !self.body.is_empty() {
+            self.body = Bytes::copy_from_slice(&self.body);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_small_partial_messages_are_buffered() {
+        let awaits_more = |announced: usize, received: usize| {
+            let mut partial = PartialCall {
+                head: Arc::default(),
+                call: crate::rpc_methods::find("/etcdserverpb.KV/Put").expect("a method"),
+                since: Instant::now(),
+                body: Bytes::from_static(&[0]),
+            };
+            assert!(partial.awaits_more());
+            partial.append(Bytes::copy_from_slice(&(announced as u32).to_be_bytes()));
+            partial.append(vec![0; received].into());
+            partial.awaits_more()
+        };
+        assert!(awaits_more(10, 9) && awaits_more(BUFFERED_BYTES_MAX, 0));
+        assert!(!awaits_more(0, 0) && !awaits_more(10, 10));
+        assert!(!awaits_more(BUFFERED_BYTES_MAX + 1, 0));
+    }
+}

@@ -1,0 +1,222 @@
+//! Leases in large numbers, and while a slow entry is being applied.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_tests::client::Client;
+use holdfast_tests::cluster::{Cluster, retry};
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
+use nix::sys::signal::Signal;
+use prost::Message;
+use proto::authpb::Permission;
+use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, Compare, InternalRaftRequest,
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
+    RequestHeader, RequestOp, TxnRequest,
+};
+use state_machine::{LogPosition, StateMachine, StateMachineSettings};
+use storage::Store;
+use storage::disk::simulated::SimulatedDisk;
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use crate::lease_failover::{grant, renew};
+
+fn put(key: String) -> RequestOp {
+    let put = PutRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    RequestOp {
+        request: Some(Operation::RequestPut(put)),
+    }
+}
+
+async fn leases(client: &Client) -> Vec<i64> {
+    let mut lease = client.lease.clone();
+    let listed = lease.lease_leases(LeaseLeasesRequest {}).await;
+    let leases = listed.expect("a list").into_inner().leases;
+    leases.iter().map(|lease| lease.id).collect()
+}
+
+/// Grants the leases 1 to `count`.
+async fn grant_all(client: &Client, count: i64, ttl: i64) -> Result<(), Status> {
+    for first in (1..=count).step_by(200) {
+        let mut calls = JoinSet::new();
+        for id in first..first + 200 {
+            let client = client.clone();
+            calls.spawn(async move { grant(&client, id, ttl).await });
+        }
+        calls
+            .join_all()
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
+    }
+    Ok(())
+}
+
+/// [LE-7], [LE-11]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_leader_does_not_extend_ttls_of_many_leases() {
+    const LEASES: i64 = 1_600;
+    let flags = ["--unsafe-no-fsync"];
+    let mut member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    grant_all(&member.client(), LEASES, 600)
+        .await
+        .expect("granted");
+    member.terminate();
+    member.launch();
+    member.wait_until_ready().await;
+    let mut client = member.client();
+    let request = LeaseTimeToLiveRequest {
+        id: LEASES,
+        keys: false,
+    };
+    let left = client.lease.lease_time_to_live(request).await;
+    assert!(left.expect("a response").into_inner().ttl <= 600);
+    assert_eq!(leases(&client).await, Vec::from_iter(1..=LEASES));
+}
+
+/// [LE-4] At 1,000 revocations a second, the expired leases would outlive a new one in every attempt.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mass_expiry_finishes_before_new_lease_expires() {
+    const LEASES: i64 = 6_000;
+    const NEW: i64 = LEASES + 1;
+    let flags = ["--unsafe-no-fsync"];
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let client = member.client();
+    let mut ttl = 2;
+    retry(async || {
+        while !leases(&client).await.is_empty() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        ttl += 1;
+        grant_all(&client, LEASES, ttl).await?;
+        if leases(&client).await.len() < LEASES as usize {
+            return Err(Status::unknown("some expired before all were granted"));
+        }
+        // All expire during the pause.
+        member.signal(Signal::SIGSTOP);
+        tokio::time::sleep(Duration::from_secs(ttl as u64)).await;
+        member.signal(Signal::SIGCONT);
+        grant(&client, NEW, 4).await?;
+        while leases(&client).await.len() > 1 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        match renew(&client, &[NEW]).await?[..] {
+            [0] => Err(Status::unknown("the new lease has expired, too")),
+            _ => Ok(()),
+        }
+    })
+    .await;
+}
+
+#[test]
+fn leases_and_roles_do_not_keep_log_entries_in_memory() {
+    let store = Store::create(Arc::new(SimulatedDisk::new()), Path::new("/db")).expect("a store");
+    let settings = StateMachineSettings {
+        lease_ttl_min: 1,
+        persist_lease_checkpoints: false,
+        learners_max: 1,
+    };
+    let mut machine = StateMachine::open(store.committed().clone(), settings).expect("empty");
+    let requests: [fn(&mut InternalRaftRequest); 4] = [
+        |it| it.lease_grant = Some(LeaseGrantRequest { id: 7, ttl: 60 }),
+        |it| {
+            it.put = Some(PutRequest {
+                key: "key".into(),
+                value: "value".into(),
+                lease: 7,
+                ..Default::default()
+            });
+        },
+        |it| it.auth_role_add = Some(AuthRoleAddRequest { name: "r".into() }),
+        |it| {
+            it.auth_role_grant_permission = Some(AuthRoleGrantPermissionRequest {
+                name: "r".into(),
+                perm: Some(Permission {
+                    perm_type: 2,
+                    key: "a".into(),
+                    range_end: "b".into(),
+                }),
+            });
+        },
+    ];
+    for (index, fill) in (1..).zip(requests) {
+        let mut request = InternalRaftRequest {
+            header: Some(RequestHeader::default()),
+            ..Default::default()
+        };
+        fill(&mut request);
+        let entry = Bytes::from(request.encode_to_vec());
+        let applied = machine.apply(LogPosition { index, term: 1 }, &entry);
+        let result = applied.expect("no fault").expect("new").result;
+        result.expect("not refused");
+        assert!(entry.is_unique(), "{request:?}");
+    }
+}
+
+/// [E3]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keepalive_overtakes_slow_entry_but_not_revocation() {
+    let flags = ["--unsafe-no-fsync", "--election-timeout=1000"];
+    let cluster = Cluster::start(&[Product::Holdfast; 2], &flags).await;
+    let client = cluster.leader().await.client();
+    for batch in 0..40 {
+        let txn = TxnRequest {
+            success: (0..128).map(|n| put(format!("k/{batch}/{n}"))).collect(),
+            ..Default::default()
+        };
+        client.kv.clone().txn(txn).await.expect("a transaction");
+    }
+    // Each compare reads all keys.
+    let compare = Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Value.into(),
+        target_union: Some(TargetUnion::Value("".into())),
+        key: "k/".into(),
+        range_end: "k0".into(),
+    };
+    let long = TxnRequest {
+        compare: vec![compare; 128],
+        success: vec![put("done".into())],
+        failure: Vec::new(),
+    };
+    // The entry may be applied before the keepalives arrive; such an attempt proves nothing and is retried.
+    let mut id = 0;
+    retry(async || {
+        let client = cluster.leader().await.client();
+        let follower = cluster.members[1 - cluster.leader_index().await].client();
+        let (kept, revoked) = (id + 1, id + 2);
+        id += 2;
+        grant(&client, kept, 600).await?;
+        grant(&client, revoked, 600).await?;
+        let before = client.status().await.raft_index;
+        let is_committed = async |index| client.status().await.raft_index >= index;
+        let (mut kv, long) = (client.kv.clone(), long.clone());
+        let applying = tokio::spawn(async move { kv.txn(long).await });
+        while !applying.is_finished() && !is_committed(before + 1).await {}
+        let (mut lease, request) = (client.lease.clone(), LeaseRevokeRequest { id: revoked });
+        let revoking = tokio::spawn(async move { lease.lease_revoke(request).await });
+        while !revoking.is_finished() && !is_committed(before + 2).await {}
+        assert_eq!(renew(&client, &[kept]).await?, [600]);
+        assert_eq!(renew(&follower, &[kept]).await?, [600]);
+        let applied = client.status().await.raft_applied_index;
+        let ids = [revoked];
+        let left = tokio::try_join!(renew(&client, &ids), renew(&follower, &ids))?;
+        applying.await.expect("no panic")?;
+        revoking.await.expect("no panic")?;
+        if applied > before || client.status().await.raft_index != before + 2 {
+            return Err(Status::unknown("the renewal waited for the long entry"));
+        }
+        assert_eq!(left, (vec![0], vec![0]));
+        Ok(())
+    })
+    .await;
+}

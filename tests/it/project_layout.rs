@@ -1,0 +1,298 @@
+//! Checks the rules of the workspace.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use holdfast_tests::tools::checkout;
+
+/// Larger files contain data, not text.
+const TEXT_BYTES_MAX: u64 = 1024 * 1024;
+
+#[test]
+fn crate_dependencies_follow_the_layering() {
+    // server -> all; member -> state_machine, consensus; state_machine -> mvcc -> storage; watchers -> mvcc; the others
+    // use none of our crates.
+    let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
+        ("consensus", &[][..]),
+        ("proto", &[]),
+        ("certificates", &[]),
+        ("moment", &[]),
+        ("storage", &[]),
+        ("transport", &[]),
+        ("mvcc", &["storage"]),
+        ("watchers", &["mvcc"]),
+        ("state_machine", &["mvcc", "storage", "proto"]),
+        ("member", &["consensus", "mvcc", "state_machine", "storage"]),
+        (
+            "holdfast",
+            &[
+                "certificates",
+                "consensus",
+                "member",
+                "moment",
+                "mvcc",
+                "proto",
+                "state_machine",
+                "storage",
+                "transport",
+                "watchers",
+            ],
+        ),
+        ("ground", &[]),
+        ("provision-image", &["ground", "moment"]),
+        ("provision", &["certificates", "ground", "moment", "proto"]),
+        (
+            "holdfast-tests",
+            &[
+                "consensus",
+                "member",
+                "mvcc",
+                "proto",
+                "state_machine",
+                "storage",
+                "watchers",
+            ],
+        ),
+    ]);
+    // The cores never block and have no side effects: no runtime, no network.
+    let pure = [
+        "consensus",
+        "member",
+        "mvcc",
+        "state_machine",
+        "storage",
+        "transport",
+        "watchers",
+    ];
+    let manifests = files(|path| path.ends_with("Cargo.toml"));
+    let mut seen = 0;
+    for manifest in manifests {
+        let text = read(&manifest);
+        let Some(name) = text.lines().find_map(|line| line.strip_prefix("name = \"")) else {
+            continue;
+        };
+        let name = name.trim_end_matches('"');
+        let permitted = allowed.get(name);
+        let permitted =
+            permitted.unwrap_or_else(|| panic!("{} is missing from the list of crates", name));
+        seen += 1;
+        for dependency in dependencies(&text) {
+            let ours = allowed.contains_key(&dependency[..]);
+            assert!(
+                !ours || permitted.contains(&&dependency[..]),
+                "{name} must not use {dependency}"
+            );
+            let is_async_runtime = ["tokio", "tonic", "hyper"].contains(&&dependency[..]);
+            assert!(
+                !is_async_runtime || !pure.contains(&name),
+                "{name} must not use {dependency}"
+            );
+        }
+    }
+    assert_eq!(seen, allowed.len(), "a crate of the list does not exist");
+}
+
+/// The names under `[dependencies]`; dependencies of tests and build scripts are not restricted.
+fn dependencies(manifest: &str) -> Vec<String> {
+    let lines = manifest
+        .lines()
+        .skip_while(|line| *line != "[dependencies]")
+        .skip(1);
+    let section = lines.take_while(|line| !line.starts_with('['));
+    let names = section.filter_map(|line| line.split(['.', ' ', '=']).next());
+    names
+        .filter(|name| !name.is_empty() && !name.starts_with('#'))
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn every_test_file_is_declared() {
+    let mains = files(|path| path.ends_with("main.rs") && !path.starts_with("provision/src"));
+    let mut declared = 0;
+    for main in mains {
+        let dir = main.parent().expect("a file has a folder");
+        let is_test =
+            dir.ends_with("tests/it") || dir.parent().is_some_and(|p| p.ends_with("tests"));
+        if !is_test {
+            continue;
+        }
+        let text = read(&main);
+        for entry in fs::read_dir(checkout().join(dir))
+            .expect("a folder")
+            .flatten()
+        {
+            let path = entry.path();
+            let name = path
+                .file_stem()
+                .and_then(|name| name.to_str())
+                .unwrap_or_default();
+            if path.extension().is_some_and(|extension| extension == "rs") && name != "main" {
+                let found = text.lines().any(|line| line == format!("mod {name};"));
+                assert!(
+                    found,
+                    "{} is not declared in {}",
+                    path.display(),
+                    main.display()
+                );
+                declared += 1;
+            }
+        }
+    }
+    assert!(declared > 5, "the test files were not found");
+}
+
+#[test]
+fn unsafe_code_is_confined_to_one_file() {
+    // The second file is the counting allocator of a test; no released program contains it.
+    let allowed_files = [
+        "server/storage/src/disk/map.rs",
+        "server/tests/fuzz/monitor.rs",
+    ]
+    .map(Path::new);
+    let forms: Vec<String> = ["{", "fn", "impl", "trait", "extern"]
+        .map(|what| ["unsafe", what].join(" "))
+        .into();
+    for (path, number, line) in rust_lines() {
+        if !allowed_files.contains(&&*path) && forms.iter().any(|form| code(&line).contains(form)) {
+            panic!("{}:{number}: {line}", path.display());
+        }
+    }
+}
+
+#[test]
+fn no_test_is_switched_off() {
+    let ignored = format!("#[{}", "ignore");
+    let conditional = format!("{}(test, {}", "cfg_attr", "ignore");
+    for (path, number, line) in rust_lines() {
+        let off = line.contains(&ignored) || line.contains(&conditional);
+        assert!(!off, "{}:{number}: {line}", path.display());
+    }
+}
+
+/// `make test` excludes long tests by name, so a renamed one would run twice.
+#[test]
+fn long_tests_exist() {
+    let lines = rust_lines();
+    let list = read(&checkout().join("tests/long"));
+    let names = list
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    for name in names {
+        let function = format!("fn {}(", name.rsplit("::").next().unwrap_or(name));
+        let exists = lines.iter().any(|(_, _, line)| line.contains(&function));
+        assert!(exists, "tests/long: there is no test {name}");
+    }
+}
+
+#[test]
+fn files_are_named_after_their_subject() {
+    let homeless = [
+        "util", "utils", "common", "helper", "helpers", "manager", "types", "misc",
+    ];
+    for path in files(|path| path.extension().is_some_and(|extension| extension == "rs")) {
+        let parts = path.iter().filter_map(|part| part.to_str());
+        let bad = parts
+            .map(|part| part.trim_end_matches(".rs"))
+            .find(|part| homeless.contains(part));
+        assert_eq!(
+            bad,
+            None,
+            "{} is not named after its subject",
+            path.display()
+        );
+    }
+}
+
+#[test]
+fn no_file_names_the_place_where_it_was_written() {
+    let places = [format!("/{}/", "work")];
+    for path in files(|_| true) {
+        if path.ends_with("Cargo.lock") {
+            continue;
+        }
+        let Ok(text) = String::from_utf8(fs::read(checkout().join(&path)).expect("a file")) else {
+            continue;
+        };
+        for (number, line) in text.lines().enumerate() {
+            let named = places.iter().find(|place| line.contains(&place[..]));
+            assert_eq!(named, None, "{}:{}: {line}", path.display(), number + 1);
+        }
+    }
+}
+
+#[test]
+fn nothing_is_left_unfinished() {
+    let marks = ["TODO", "FIXME", "XXX"].map(|mark| format!("{mark}{}", ":"));
+    let macros = ["todo", "unimplemented", "dbg"].map(|name| format!("{name}!("));
+    for (path, number, line) in rust_lines() {
+        let left = marks
+            .iter()
+            .chain(&macros)
+            .find(|mark| line.contains(&mark[..]));
+        assert_eq!(left, None, "{}:{number}: {line}", path.display());
+    }
+}
+
+/// The line without its comment. This is accurate enough for formatted code.
+fn code(line: &str) -> &str {
+    line.split("//").next().unwrap_or_default()
+}
+
+fn rust_lines() -> Vec<(PathBuf, usize, String)> {
+    let sources = files(|path| path.extension().is_some_and(|extension| extension == "rs"));
+    assert!(sources.len() > 20, "the sources were not found");
+    let lines = sources.into_iter().flat_map(|path| {
+        let text = read(&path);
+        let numbered: Vec<(usize, String)> = text
+            .lines()
+            .map(str::to_owned)
+            .enumerate()
+            .map(|(n, line)| (n + 1, line))
+            .collect();
+        numbered
+            .into_iter()
+            .map(move |(number, line)| (path.clone(), number, line))
+    });
+    lines.collect()
+}
+
+pub(crate) fn read(path: &Path) -> String {
+    let text = fs::read_to_string(checkout().join(path));
+    text.unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+/// The files of the checkout that `wanted` accepts, relative to its root, without build output and hidden files.
+pub(crate) fn files(wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
+    let top = checkout();
+    let mut found = Vec::new();
+    let mut dirs = vec![top.clone()];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).expect("a folder").flatten() {
+            let path = entry.path();
+            let name = entry.file_name();
+            if name == "target" || (name.to_string_lossy().starts_with('.') && name != ".ci") {
+                continue;
+            }
+            let kind = entry.file_type().expect("a file has a type");
+            if kind.is_dir() {
+                dirs.push(path);
+            } else if kind.is_file()
+                && entry
+                    .metadata()
+                    .is_ok_and(|data| data.len() <= TEXT_BYTES_MAX)
+            {
+                let relative = path
+                    .strip_prefix(&top)
+                    .expect("below the top")
+                    .to_path_buf();
+                if wanted(&relative) {
+                    found.push(relative);
+                }
+            }
+        }
+    }
+    found.sort();
+    found
+}

@@ -1,0 +1,330 @@
+//! The database file shrinks automatically while clients continue to work.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_tests::client::Client;
+use holdfast_tests::cluster::retry;
+use holdfast_tests::http;
+use holdfast_tests::member::{Member, Product};
+use holdfast_tests::member_dir::MemberDir;
+use holdfast_tests::tools::EtcdVersion;
+use holdfast_tests::watch_session::{WatchSession, watch};
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::request_op::Request as Operation;
+use proto::etcdserverpb::{
+    AlarmRequest, AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest,
+    RequestOp, StatusResponse, TxnRequest,
+};
+use tonic::Status;
+
+const KEYS: u32 = 2_000;
+const VALUE_BYTES: usize = 4_000;
+/// Calls in flight while the data is written.
+const IN_FLIGHT: usize = 64;
+
+fn key(number: u32) -> String {
+    format!("k/{number:08}")
+}
+
+fn value(number: u32, round: u32) -> Bytes {
+    let mut value = format!("{number} {round} ").into_bytes();
+    value.resize(VALUE_BYTES, b'.');
+    value.into()
+}
+
+/// Writes every key once in each round.
+async fn write(client: &Client, rounds: std::ops::Range<u32>) {
+    for round in rounds {
+        let mut running = tokio::task::JoinSet::new();
+        for number in 0..KEYS {
+            if running.len() == IN_FLIGHT {
+                running.join_next().await.expect("some").expect("no panic");
+            }
+            let mut kv = client.kv.clone();
+            running.spawn(async move {
+                let put = PutRequest {
+                    key: key(number).into(),
+                    value: value(number, round),
+                    ..Default::default()
+                };
+                kv.put(put).await.expect("a put");
+            });
+        }
+        running.join_all().await;
+    }
+}
+
+async fn compact(client: &Client) {
+    let revision = client.all_keys().await.header.expect("a header").revision;
+    let request = CompactionRequest {
+        revision,
+        physical: true,
+    };
+    client.kv.clone().compact(request).await.expect("compacted");
+}
+
+/// Waits until the database file is at most `percent` percent larger than its content.
+async fn wait_until_small(client: &Client, percent: i64) -> StatusResponse {
+    retry(async || match client.status().await {
+        status if status.db_size <= status.db_size_in_use * (100 + percent) / 100 => Ok(status),
+        status => Err(Status::unknown(format!("the file is large: {status:?}"))),
+    })
+    .await
+}
+
+/// Waits until the file on disk is smaller than `size`: freed space at its end is truncated in steps.
+async fn wait_until_truncated(member: &Member, size: u64) {
+    retry(async || {
+        let file = std::fs::metadata(member.dir().database());
+        match file.expect("there").len() {
+            on_disk if on_disk < size => Ok(()),
+            on_disk => Err(Status::unknown(format!("{on_disk} bytes are on disk"))),
+        }
+    })
+    .await;
+}
+
+fn metric(member: &Member, name: &str) -> f64 {
+    let page = http::request("GET", &member.endpoint(), "/metrics");
+    let line = page
+        .body
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    let value = line.unwrap_or_else(|| panic!("no metric {name}"));
+    value.parse().expect("a number")
+}
+
+/// Checks that all keys have the values of a round.
+async fn assert_values(client: &Client, round: u32) {
+    let found = client.all_keys().await.kvs;
+    assert_eq!(found.len(), KEYS as usize);
+    for (number, pair) in (0..).zip(found) {
+        assert_eq!(pair.key, key(number));
+        assert_eq!(pair.value, value(number, round), "{}", key(number));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn file_shrinks_automatically_after_compaction() {
+    let member = Member::start(Product::Holdfast).await;
+    let client = member.client();
+    write(&client, 0..6).await;
+    let large = client.status().await.db_size;
+    // A watcher that reads history, or that waits, does not keep old pages in use for long.
+    let mut watching = WatchSession::open(&client, watch("k/", "k0", 0)).await;
+    watching.created().await;
+    compact(&client).await;
+    let status = wait_until_small(&client, 15).await;
+    assert!(
+        status.db_size < large / 3,
+        "{large} became {}",
+        status.db_size
+    );
+    wait_until_truncated(&member, large as u64).await;
+    assert!(metric(&member, "holdfast_space_return_moved_pages_total") > 0.0);
+    assert!(metric(&member, "holdfast_space_return_cut_bytes_total") >= (large / 2) as f64);
+    assert!(metric(&member, "holdfast_space_return_bytes_to_go") < (large / 8) as f64);
+    assert_values(&client, 5).await;
+    let hash = client.hash_kv(0).await;
+
+    // The result is an intact file that etcd can open, with the same content.
+    member.lower_for_etcd_3_5().await;
+    let dir = member.stop();
+    let etcd = Member::start_on(Product::Etcd(EtcdVersion::V3_5), dir, &[]).await;
+    assert_eq!(etcd.client().hash_kv(0).await.hash, hash.hash);
+    assert_values(&etcd.client(), 5).await;
+}
+
+/// Writes small keys, ten per page, deletes one in `one_in`, and compacts: then no page is free, and none is full.
+/// Returns the file size before the compaction.
+async fn fragment_pages(client: &Client, keys: u32, one_in: usize) -> i64 {
+    const KEYS_IN_A_TXN: usize = 100;
+    let numbers: Vec<u32> = (0..keys).collect();
+    let txn = async |operations: Vec<Operation>| {
+        let success = operations.into_iter().map(|operation| RequestOp {
+            request: Some(operation),
+        });
+        let request = TxnRequest {
+            success: success.collect(),
+            ..Default::default()
+        };
+        client.kv.clone().txn(request).await.expect("a txn");
+    };
+    for some in numbers.chunks(KEYS_IN_A_TXN) {
+        let put = |number: &u32| {
+            Operation::RequestPut(PutRequest {
+                key: key(*number).into(),
+                value: vec![b'v'; 400].into(),
+                ..Default::default()
+            })
+        };
+        txn(some.iter().map(put).collect()).await;
+    }
+    for some in numbers.chunks(KEYS_IN_A_TXN * one_in) {
+        let delete = |number: &u32| {
+            Operation::RequestDeleteRange(DeleteRangeRequest {
+                key: key(*number).into(),
+                ..Default::default()
+            })
+        };
+        txn(some.iter().step_by(one_in).map(delete).collect()).await;
+    }
+    let large = client.status().await.db_size;
+    compact(client).await;
+    large
+}
+
+async fn wait_until_below(client: &Client, bytes: i64) {
+    let started = tokio::time::Instant::now();
+    while client.status().await.db_size > bytes {
+        assert!(started.elapsed().as_secs() < 90, "the file stays large");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn half_empty_pages_are_packed_automatically() {
+    const SMALL_KEYS: u32 = 60_000;
+    let member = Member::start(Product::Holdfast).await;
+    let client = member.client();
+    let large = fragment_pages(&client, SMALL_KEYS, 2).await;
+    wait_until_below(&client, large * 7 / 10).await;
+    assert_eq!(client.all_keys().await.kvs.len() as u32, SMALL_KEYS / 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nospace_alarm_packs_mostly_full_pages() {
+    const SMALL_KEYS: u32 = 119_000;
+    // Including the unusable rest of each page, 22 % of the space is then free; automatic packing starts at 25 %.
+    const ONE_IN: u32 = 7;
+    let member = Member::start(Product::Holdfast).await;
+    let client = member.client();
+    fragment_pages(&client, SMALL_KEYS, ONE_IN as usize).await;
+    // Free pages may be reclaimed at any time, but the size in use shrinks only when pages are packed.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let in_use = client.status().await.db_size_in_use;
+    let request = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: 1,
+        alarm: AlarmType::Nospace.into(),
+    };
+    client
+        .maintenance
+        .clone()
+        .alarm(request)
+        .await
+        .expect("a raised alarm");
+    wait_until_below(&client, in_use * 19 / 20).await;
+    assert_eq!(
+        client.all_keys().await.kvs.len() as u32,
+        SMALL_KEYS / ONE_IN * (ONE_IN - 1)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reclaiming_space_under_load_loses_no_writes() {
+    let member = Member::start(Product::Holdfast).await;
+    let client = member.client();
+    write(&client, 0..4).await;
+    let mut sizes = Vec::new();
+    for round in 4..8 {
+        compact(&client).await;
+        let writer = client.clone();
+        let writing = tokio::spawn(async move { write(&writer, round..round + 1).await });
+        let request = DefragmentRequest {};
+        let mut maintenance = client.maintenance.clone();
+        maintenance.defragment(request).await.expect("defragmented");
+        writing.await.expect("no panic");
+        sizes.push(client.status().await.db_size);
+    }
+    assert_values(&client, 7).await;
+    // [D3]
+    let dir = member.kill();
+    let member = Member::start_on(Product::Holdfast, dir, &[]).await;
+    assert_values(&member.client(), 7).await;
+    let live = i64::from(KEYS) * 4_096;
+    assert!(sizes.iter().all(|size| *size < 8 * live), "{sizes:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn defragment_returns_after_the_file_has_shrunk() {
+    let flags = ["--space-return=false"];
+    let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+    let client = member.client();
+    write(&client, 0..4).await;
+    let large = client.status().await.db_size;
+    compact(&client).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let unchanged = client.status().await;
+    assert!(
+        unchanged.db_size > large * 9 / 10,
+        "the space was reclaimed although that is disabled: {unchanged:?}"
+    );
+    let mut maintenance = client.maintenance.clone();
+    maintenance
+        .defragment(DefragmentRequest {})
+        .await
+        .expect("defragmented");
+    let status = client.status().await;
+    assert!(
+        status.db_size <= status.db_size_in_use * 11 / 10,
+        "{status:?}"
+    );
+    assert!(
+        status.db_size < large / 2,
+        "{large} became {}",
+        status.db_size
+    );
+    assert_values(&client, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nospace_alarm_auto_disarms_only_if_enabled() {
+    for wanted in [true, false] {
+        let quota = (30 << 20).to_string();
+        let disarm = format!("--nospace-auto-disarm={wanted}");
+        let flags = ["--quota-backend-bytes", quota.as_str(), disarm.as_str()];
+        let member = Member::start_on(Product::Holdfast, MemberDir::new(), &flags).await;
+        let client = member.client();
+        let full = loop {
+            let put = PutRequest {
+                key: "big".into(),
+                value: vec![7; 1_000_000].into(),
+                ..Default::default()
+            };
+            if let Err(status) = client.kv.clone().put(put).await {
+                break status;
+            }
+        };
+        assert_eq!(full.message(), "etcdserver: mvcc: database space exceeded");
+        compact(&client).await;
+        wait_until_small(&client, 60).await;
+        let alarms = async || {
+            let response = client
+                .maintenance
+                .clone()
+                .alarm(AlarmRequest::default())
+                .await;
+            response.expect("alarms").into_inner().alarms
+        };
+        let started = tokio::time::Instant::now();
+        while wanted && !alarms().await.is_empty() {
+            assert!(
+                started.elapsed().as_secs() < 30,
+                "the alarm was not cleared"
+            );
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        if wanted {
+            client.put("again", "1").await.expect("a put");
+            assert!(metric(&member, "holdfast_nospace_alarms_cleared_total") >= 1.0);
+            member
+                .wait_for_log_line("the alarm NOSPACE was cleared", 0)
+                .await;
+        } else {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            assert_eq!(alarms().await.len(), 1, "the alarm must stay");
+        }
+    }
+}
