@@ -17,26 +17,28 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::api::Api;
+use crate::api::member_pages::MemberPages;
 use crate::config::{Address, Config, ListenTls, Notice, TlsSettings};
-use crate::failure::NodeFailure;
+use crate::handle::local_member::LocalMember;
+use crate::http::sockets::{self, Socket, SocketOptions};
 use crate::http::{
     self, ConnectionBudget, ConnectionLimits, ConnectionWorkers, HttpPolicy, Protocols,
     StatusProvider, Tls,
 };
-use crate::local_member::LocalMember;
-use crate::logging::format_size;
-use crate::member_pages::MemberPages;
-use crate::metrics::Metrics;
 use crate::node::Node;
-use crate::own_address::own_address;
 use crate::peer;
-use crate::service_notify::ServiceNotify;
-use crate::sockets::{self, Socket, SocketOptions};
-use crate::start_error::StartError;
-use crate::{
-    auto_compaction, change_times, cluster_version, corruption, lease_expiry, logging,
-    nospace_disarm, publish, settings_log,
+use crate::startup::settings_log;
+use crate::startup::start_error::StartError;
+use crate::sys::own_address::own_address;
+use crate::sys::service_notify::ServiceNotify;
+use crate::tasks::{
+    auto_compaction, change_times, cluster_version, corruption, lease_expiry, nospace_disarm,
+    publish,
 };
+use crate::telemetry::logging;
+use crate::telemetry::logging::format_size;
+use crate::telemetry::metrics::Metrics;
+use crate::threads::failure::NodeFailure;
 
 /// Exit code if the disk has failed, or if its data is corrupted or not for this server. A restart would not help,
 /// so a service manager must not attempt one.
@@ -100,7 +102,7 @@ pub fn run(mut config: Config) -> ExitCode {
     let unknown_keys = Notice::unknown_keys(&config.notes);
     if let Err(error) = logging::start(config.log_level, config.log_format, &config.log_outputs) {
         let hint = unknown_keys.map_or_else(String::new, |keys| format!("; {keys}"));
-        crate::console::print_error(&format!("holdfast: {error}{hint}"));
+        crate::sys::console::print_error(&format!("holdfast: {error}{hint}"));
         return ExitCode::from(crate::config::ConfigError::EXIT_CODE);
     }
     for note in &config.notes {

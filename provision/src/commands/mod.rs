@@ -1,57 +1,11 @@
-//! The commands, one file each.
-
-mod adopt_back;
-mod adopt_rollback;
-mod cluster_lock;
-mod confirm;
-mod contact;
-mod defrag_cluster;
-mod error;
-mod kubeadm;
-mod local_member;
-mod prepare;
-mod recover_space;
-mod rolling_apply;
-mod split_brain_check;
+//! The commands, grouped by subject.
 
 pub(crate) mod adopt;
-pub(crate) mod apply;
-mod archiver;
-pub(crate) mod arguments;
 pub(crate) mod backup;
-mod backup_list;
-mod backup_undo;
-pub(crate) mod bootstrap;
-pub(crate) mod check;
-mod cloud_config;
+pub(crate) mod cluster;
 pub(crate) mod defrag;
-pub(crate) mod drill;
-pub(crate) mod explain;
-pub(crate) mod first_boot;
-pub(crate) mod grow_disk;
-mod history;
-pub(crate) mod image;
-pub(crate) mod init_config;
-pub(crate) mod join;
-pub(crate) mod lock;
-mod maintenance_lock;
-pub(crate) mod manual;
-pub(crate) mod members;
-pub(crate) mod metrics;
-pub(crate) mod package;
+pub(crate) mod host;
 pub(crate) mod pki;
-pub(crate) mod plan;
-mod point_in_time;
-pub(crate) mod recover_quorum;
-pub(crate) mod remove;
-pub(crate) mod render;
-pub(crate) mod report;
-pub(crate) mod restart;
-pub(crate) mod restore;
-pub(crate) mod status;
-mod status_archive;
-pub(crate) mod token;
-pub(crate) mod upgrade;
-mod wait_for_members;
+pub(crate) mod shared;
 
-pub(crate) use error::CommandError;
+pub(crate) use shared::error::CommandError;

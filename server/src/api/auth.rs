@@ -23,12 +23,12 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::auth::{self, SimpleTokens, TokenProvider};
-use crate::caller::Caller;
 use crate::config::CURRENT_ENTRY_FORMAT_SINCE;
-use crate::local_member::LocalMember;
-use crate::requests::SubmitError;
-use crate::status::{BadRequest, from_join_error, from_request_error};
-use crate::views::AppliedState;
+use crate::handle::caller::Caller;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::{BadRequest, from_join_error, from_request_error};
+use crate::threads::requests::SubmitError;
+use crate::threads::views::AppliedState;
 
 const NO_PASSWORD: &str = "auth: authentication failed, password was given for no password user";
 

@@ -11,10 +11,10 @@ use mvcc::{KeyRange, RangeContent, RangeOrder, RangeQuery, SortBy, View};
 use prost::Message;
 use tonic::Status;
 
+use crate::handle::local_member::LocalMember;
 use crate::http::UnaryResponse;
-use crate::local_member::LocalMember;
-use crate::response_memory::MemoryPermit;
-use crate::trace;
+use crate::rpc::response_memory::MemoryPermit;
+use crate::telemetry::trace;
 
 /// Where work runs.
 #[derive(Clone, Copy, PartialEq, Eq)]

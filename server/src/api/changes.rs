@@ -10,10 +10,10 @@ use state_machine::{ApplyError, key_range};
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
-use crate::local_member::LocalMember;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::from_join_error;
 use crate::revision_log::RevisionLog;
-use crate::status::from_join_error;
-use crate::wire;
+use crate::rpc::wire;
 
 /// Bytes of the changes in a response. One change may have more.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;

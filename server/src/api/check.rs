@@ -8,7 +8,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
-use crate::status::BadRequest;
+use crate::handle::status::BadRequest;
 
 /// Operations in all lists of a transaction together, unless `--max-txn-ops` allows more. etcd limits each list
 /// only, so nested transactions multiply its limit.

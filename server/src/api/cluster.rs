@@ -17,12 +17,12 @@ use proto::etcdserverpb::{
 use state_machine::{Member, MemberChange, MemberId, Members, RequestError};
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::clock;
 use crate::config::PeerUrl;
-use crate::identity::member_id;
-use crate::local_member::LocalMember as Served;
-use crate::requests::SubmitError;
-use crate::status::{BadRequest, from_request_error};
+use crate::config::identity::member_id;
+use crate::handle::local_member::LocalMember as Served;
+use crate::handle::status::{BadRequest, from_request_error};
+use crate::sys::clock;
+use crate::threads::requests::SubmitError;
 
 /// A connection counts as healthy after this long; etcd's value.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);

@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
 use super::ownership::{OwnershipCall, is_created_at, keys_under, operation};
-use crate::local_member::LocalMember;
+use crate::handle::local_member::LocalMember;
 
 /// Responses queued for a slow observer; further ones wait.
 const OBSERVER_QUEUE_MAX: usize = 16;

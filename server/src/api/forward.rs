@@ -15,10 +15,10 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::lease::NOT_PRIMARY;
-use crate::local_member::LocalMember;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::{BadRequest, from_join_error, from_request_error};
 use crate::peer::PeerRequest;
-use crate::requests::SubmitError;
-use crate::status::{BadRequest, from_join_error, from_request_error};
+use crate::threads::requests::SubmitError;
 
 /// Pause between attempts to reach a leader; etcd's value.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -18,15 +18,15 @@ use super::budget::{self, Budget, BudgetError};
 use super::range::{RangeRead, observe_read};
 use super::write::{self, WriteRequest};
 use super::{check, txn};
-use crate::clock;
-use crate::credentials::Credentials;
+use crate::handle::credentials::Credentials;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::BadRequest;
 use crate::http::UnaryResponse;
-use crate::local_member::LocalMember;
-use crate::range_encoding::HeaderCache;
-use crate::slow_request;
-use crate::status::BadRequest;
-use crate::trace::{self, TracedRequest};
-use crate::wire;
+use crate::rpc::range_encoding::HeaderCache;
+use crate::rpc::wire;
+use crate::sys::clock;
+use crate::telemetry::slow_request;
+use crate::telemetry::trace::{self, TracedRequest};
 
 /// A request that reads or changes keys, and has one response.
 pub(super) enum KvRequest {

@@ -18,17 +18,17 @@ use super::budget::{Budget, BudgetError};
 use super::kv::{KvRequest, KvService, is_read_only};
 use super::unary::admit_inline;
 use super::write::{self, WriteRequest};
-use crate::clock;
-use crate::credentials::Credentials;
-use crate::encoded_request::EncodedRequest;
+use crate::handle::credentials::Credentials;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status;
 use crate::http::{UnaryReply, UnaryRequest, UnaryResponse};
-use crate::inputs::Proposal;
-use crate::local_member::LocalMember;
-use crate::metrics::RequestKind;
-use crate::range_encoding::HeaderCache;
-use crate::requests::{OutcomeInbox, RequestOutcome, SubmitError};
-use crate::status;
-use crate::trace::{self, Trace};
+use crate::rpc::range_encoding::HeaderCache;
+use crate::sys::clock;
+use crate::telemetry::metrics::RequestKind;
+use crate::telemetry::trace::{self, Trace};
+use crate::threads::encoded_request::EncodedRequest;
+use crate::threads::inputs::Proposal;
+use crate::threads::requests::{OutcomeInbox, RequestOutcome, SubmitError};
 
 /// The calls of one connection.
 pub(super) struct KvHandler {

@@ -20,9 +20,9 @@ use tonic::{Code, Status};
 use super::budget;
 use super::kv::{KvService, decode};
 use super::range_stream::RangeCursor;
-use crate::credentials::{CallMetadata, Credentials};
+use crate::handle::credentials::{CallMetadata, Credentials};
+use crate::handle::local_member::MESSAGE_OVERHEAD;
 use crate::http::{CallBody, Disconnect, PREFIX_BYTES, UnaryResponse};
-use crate::local_member::MESSAGE_OVERHEAD;
 
 /// Serves one call of `etcdserverpb.KV`.
 pub(super) async fn serve(

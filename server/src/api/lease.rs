@@ -21,13 +21,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::write::unexpected_result;
-use crate::caller::Caller;
-use crate::lease_expiry;
-use crate::local_member::LocalMember;
-use crate::requests::SubmitError;
-use crate::response_memory::MemoryPermit;
-use crate::trace;
-use crate::views::AppliedState;
+use crate::handle::caller::Caller;
+use crate::handle::local_member::LocalMember;
+use crate::rpc::response_memory::MemoryPermit;
+use crate::tasks::lease_expiry;
+use crate::telemetry::trace;
+use crate::threads::requests::SubmitError;
+use crate::threads::views::AppliedState;
 
 /// Quota that a lease costs: etcd's estimate of its record.
 const LEASE_COST: u64 = 64;

@@ -8,8 +8,8 @@ use proto::holdfastpb::{
 use state_machine::version_numbers;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::cluster_version::{self, ServerVersion};
-use crate::local_member::LocalMember;
+use crate::handle::local_member::LocalMember;
+use crate::tasks::cluster_version::{self, ServerVersion};
 
 pub(super) struct LevelService {
     pub(super) member: Arc<LocalMember>,

@@ -9,7 +9,7 @@ use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status, async_trait};
 
 use super::ownership::OwnershipCall;
-use crate::local_member::LocalMember;
+use crate::handle::local_member::LocalMember;
 
 pub(super) struct LockService {
     member: Arc<LocalMember>,

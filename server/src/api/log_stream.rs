@@ -10,11 +10,11 @@ use proto::holdfastpb::{PastEntry, PastLogRequest, PastLogResponse, PastMoment};
 use storage::wal::{self, EntryKind, SnapshotPoint, TailError, Term, WalTailer};
 use tonic::Status;
 
-use crate::clock;
-use crate::local_member::LocalMember;
-use crate::requests::SubmitError;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::from_join_error;
 use crate::revision_log::stamp;
-use crate::status::from_join_error;
+use crate::sys::clock;
+use crate::threads::requests::SubmitError;
 
 /// Bytes of entries in a message. One entry may have more. Writes wait while a message is encoded, so it is small.
 const MESSAGE_BYTES: usize = 128 << 10;

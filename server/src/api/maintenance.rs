@@ -23,14 +23,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::caller::Caller;
-use crate::clock;
-use crate::cluster_version;
 use crate::config::ETCD_VERSION;
-use crate::inputs::ApplyInput;
-use crate::local_member::LocalMember;
-use crate::requests::SubmitError;
-use crate::status::{BadRequest, from_join_error};
+use crate::handle::caller::Caller;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::{BadRequest, from_join_error};
+use crate::sys::clock;
+use crate::tasks::cluster_version;
+use crate::threads::inputs::ApplyInput;
+use crate::threads::requests::SubmitError;
 
 /// Bytes of a snapshot per message; etcd's value.
 const BLOB_SIZE: usize = 32_768;

@@ -18,8 +18,10 @@ mod level;
 mod lock;
 mod log_stream;
 mod maintenance;
+pub(crate) mod member_pages;
 mod ownership;
 mod past;
+pub(crate) mod peer_handler;
 mod range;
 mod range_stream;
 mod renewal_batches;
@@ -52,12 +54,12 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Status, body::Body};
 use tower_service::Service;
 
-use crate::credentials::CallMetadata;
+use crate::handle::credentials::CallMetadata;
+use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
+use crate::handle::status::BadRequest;
 use crate::http::CallBody;
-use crate::local_member::{LocalMember, MESSAGE_OVERHEAD};
-use crate::requests::SubmitError;
-use crate::rpc_methods::{self, RpcMethod};
-use crate::status::BadRequest;
+use crate::rpc::methods::{self, RpcMethod};
+use crate::threads::requests::SubmitError;
 use require_leader::RequireLeaderBody;
 
 /// Dispatches each gRPC call to its service.
@@ -253,7 +255,7 @@ fn admit(member: &LocalMember, metadata: &CallMetadata<'_>) -> Result<(), Status
 fn unknown_method(path: &str) -> Status {
     let path = path.trim_start_matches('/');
     let (service, method) = path.split_once('/').unwrap_or((path, ""));
-    Status::unimplemented(match rpc_methods::has_service(service) {
+    Status::unimplemented(match methods::has_service(service) {
         true => format!("unknown method {method} for service {service}"),
         false => format!("unknown service {service}"),
     })

@@ -23,9 +23,9 @@ use tonic::{Code, Extensions, Request, Status};
 use super::kv::{self, KvRequest, KvService};
 use super::lease::LeaseService;
 use super::watch::InProcessWatch;
-use crate::credentials::Credentials;
+use crate::handle::credentials::Credentials;
+use crate::handle::local_member::LocalMember;
 use crate::http::PREFIX_BYTES;
-use crate::local_member::LocalMember;
 
 /// TTL in seconds of a lease granted for a call that names none.
 const LEASE_TTL: i64 = 60;

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status, async_trait};
 
 use super::changes::ChangeFinder;
 use super::log_stream;
-use crate::local_member::LocalMember;
+use crate::handle::local_member::LocalMember;
 
 pub(super) struct PastService {
     member: Arc<LocalMember>,

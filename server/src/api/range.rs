@@ -8,16 +8,16 @@ use proto::etcdserverpb::RangeRequest;
 use state_machine::range_query;
 
 use super::budget::{Budget, BudgetError};
-use crate::clock;
-use crate::credentials::Credentials;
+use crate::handle::credentials::Credentials;
+use crate::handle::local_member::LocalMember;
 use crate::http::UnaryResponse;
-use crate::local_member::LocalMember;
-use crate::metrics::RequestKind;
-use crate::range_encoding::{BorrowedRange, HeaderCache, OwnedRange, RangeEncoding};
-use crate::response_memory::MemoryPermit;
-use crate::slow_request;
-use crate::trace;
-use crate::views::AppliedState;
+use crate::rpc::range_encoding::{BorrowedRange, HeaderCache, OwnedRange, RangeEncoding};
+use crate::rpc::response_memory::MemoryPermit;
+use crate::sys::clock;
+use crate::telemetry::metrics::RequestKind;
+use crate::telemetry::slow_request;
+use crate::telemetry::trace;
+use crate::threads::views::AppliedState;
 
 /// A valid range request.
 pub(super) struct RangeRead {

@@ -11,9 +11,9 @@ use tonic::Status;
 use super::budget::{Budget, BudgetError};
 use super::check;
 use super::kv::KvService;
-use crate::credentials::Credentials;
+use crate::handle::credentials::Credentials;
 use crate::http::UnaryResponse;
-use crate::wire;
+use crate::rpc::wire;
 
 /// Keys in the first chunk; the size of each chunk determines the number of keys in the next. etcd's value.
 const FIRST_CHUNK_KEYS: usize = 10;

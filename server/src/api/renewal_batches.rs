@@ -14,9 +14,9 @@ use tonic::Status;
 
 use super::forward::LeaderReply;
 use super::lease::not_primary;
-use crate::local_member::LocalMember;
+use crate::handle::local_member::LocalMember;
 use crate::peer::PeerRequest;
-use crate::requests::SubmitError;
+use crate::threads::requests::SubmitError;
 
 /// Half of what the peer listener accepts in a request.
 const BATCH_LEASES_MAX: usize = 4096;

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::requests::SubmitError;
+use crate::threads::requests::SubmitError;
 
 /// Election timeouts without a leader after which a stream ends; etcd's value.
 const ELECTIONS_MAX: u32 = 3;

@@ -10,10 +10,10 @@ use proto::holdfastpb::{
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::local_member::LocalMember;
-use crate::prefix::prefix_range;
-use crate::status::from_join_error;
-use crate::usage::{KeyUsage, UsageByDir, total};
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::from_join_error;
+use crate::rpc::prefix::prefix_range;
+use crate::telemetry::usage::{KeyUsage, UsageByDir, total};
 
 /// Maximum concurrent scans; further callers wait.
 const CONCURRENT_SCANS_MAX: usize = 1;

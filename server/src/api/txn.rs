@@ -8,7 +8,7 @@ use proto::etcdserverpb::TxnRequest;
 use tonic::Status;
 
 use super::check::{DEPTH_MAX, total_operations_max};
-use crate::status::BadRequest;
+use crate::handle::status::BadRequest;
 
 /// Field numbers of `TxnRequest` and `RequestOp`.
 const COMPARE: u32 = 1;

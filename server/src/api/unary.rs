@@ -12,12 +12,12 @@ use super::renewals::RenewalStream;
 use super::require_leader::await_leader_loss;
 use super::watch::InlineWatch;
 use super::{Api, admit};
-use crate::credentials::{CallMetadata, Credentials};
+use crate::handle::credentials::{CallMetadata, Credentials};
+use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::http::{self, CallHead, FastPathService, StreamHandler, StreamSetup};
-use crate::local_member::{LocalMember, MESSAGE_OVERHEAD};
-use crate::requests::SubmitError;
-use crate::response_memory::MemoryPermit;
-use crate::rpc_methods::RpcMethod;
+use crate::rpc::methods::RpcMethod;
+use crate::rpc::response_memory::MemoryPermit;
+use crate::threads::requests::SubmitError;
 
 impl FastPathService for Api {
     fn accepts(&self, call: &'static RpcMethod) -> bool {

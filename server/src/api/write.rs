@@ -8,14 +8,15 @@ use tonic::Status;
 
 use super::budget::{Budget, BudgetError};
 use super::check;
-use crate::caller::Caller;
-use crate::credentials::Credentials;
-use crate::encoded_request::RaftRequestField;
+use crate::handle::caller::Caller;
+use crate::handle::credentials::Credentials;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::BadRequest;
 use crate::http::UnaryResponse;
-use crate::local_member::LocalMember;
-use crate::metrics::MvccMetrics;
-use crate::status::BadRequest;
-use crate::{trace, wire};
+use crate::rpc::wire;
+use crate::telemetry::metrics::MvccMetrics;
+use crate::telemetry::trace;
+use crate::threads::encoded_request::RaftRequestField;
 
 /// Quota that a put costs in addition to its key and value: etcd's estimate of a record's overhead.
 const PUT_OVERHEAD: u64 = 256;

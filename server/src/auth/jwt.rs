@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use state_machine::Identity;
 
 use super::{InvalidToken, keys};
-use crate::clock;
+use crate::sys::clock;
 
 /// How tokens are signed, as configured.
 #[derive(Debug, Clone, PartialEq, Eq)]

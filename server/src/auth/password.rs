@@ -27,7 +27,7 @@ pub(crate) fn hash(password: &str, cost: u32) -> Result<String, PasswordError> {
         return Err(PasswordError::TooLong);
     }
     let mut salt = [0; 16];
-    crate::random::fill_secure(&mut salt)?;
+    crate::sys::random::fill_secure(&mut salt)?;
     let parts = bcrypt::hash_with_salt(password, cost, salt).map_err(|_| PasswordError::Hash)?;
     Ok(parts.format_for_version(bcrypt::Version::TwoA))
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use state_machine::AuthChange;
 
-use crate::{clock, random};
+use crate::sys::{clock, random};
 
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const LENGTH: usize = 16;

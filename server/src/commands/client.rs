@@ -14,8 +14,8 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::CommandError;
-use crate::client::{ClientTimeouts, DialTarget, error_chain};
 use crate::config::DiscoveryTls;
+use crate::startup::client::{ClientTimeouts, DialTarget, error_chain};
 
 /// Timeouts for connecting, and for keepalive pings while a call is in flight.
 const TIMEOUTS: ClientTimeouts = ClientTimeouts {

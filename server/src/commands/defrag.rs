@@ -10,7 +10,7 @@ use storage::disk::{Disk, OpenMode};
 use storage::{StorageError, Store};
 
 use super::{CommandError, ToolExit, parse};
-use crate::data_dir::DataDirPaths;
+use crate::startup::data_dir::DataDirPaths;
 use member::DEFRAGMENTED_PREFIX;
 
 /// Rewrite the database of a stopped member without the free space that deleted keys left. This needs as much free disk

@@ -10,7 +10,7 @@ use storage::open_read_only;
 
 use super::output_format::{self, Column, ColumnValue, OutputFormat};
 use super::{CommandError, ToolExit, parse};
-use crate::data_dir::DataDirPaths;
+use crate::startup::data_dir::DataDirPaths;
 
 /// Print the hash of all keys and their history up to a revision. Members with the same hash, hash revision and compact
 /// revision have the same data. Entries that are only in the write-ahead log, as after a crash, are not included.

@@ -15,7 +15,7 @@ use storage::wal::{LogItem, Record, Records};
 use storage::{Committed, StorageError, open_read_only, raft_snapshot};
 
 use super::{CommandError, ToolExit, parse};
-use crate::data_dir::DataDirPaths;
+use crate::startup::data_dir::DataDirPaths;
 
 /// Maximum bytes of a key or value in a line.
 const DISPLAY_BYTES_MAX: usize = 64;

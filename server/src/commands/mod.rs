@@ -22,8 +22,8 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::console::{exit_code, print, print_error};
-use crate::tools::Tool;
+use crate::sys::console::{exit_code, print, print_error};
+use crate::sys::tools::Tool;
 
 /// Why a tool ended without a result.
 enum ToolExit {

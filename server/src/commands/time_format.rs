@@ -2,7 +2,7 @@
 
 use super::CommandError;
 use super::output_format::pluralize;
-use crate::clock;
+use crate::sys::clock;
 
 /// For the help of the tools that take a time.
 pub(super) const EXAMPLES: &str = "Examples of TIME: 10m, \"an hour ago\", \"14:03:10 UTC\", \"yesterday 14:03 +01:00\", \

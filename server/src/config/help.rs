@@ -3,7 +3,7 @@ use std::fmt::Write;
 use super::flag::FlagSpec;
 use super::flags::FLAGS;
 use super::version::{ETCD_VERSION, HOLDFAST_VERSION};
-use crate::tools::Tool;
+use crate::sys::tools::Tool;
 
 /// The column in which the explanations of all flags begin.
 const EXPLANATION_COLUMN: usize = 42;

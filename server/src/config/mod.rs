@@ -12,6 +12,7 @@ mod file;
 mod flag;
 mod flags;
 mod help;
+pub(crate) mod identity;
 mod initial_cluster;
 mod listen_tls;
 mod notice;

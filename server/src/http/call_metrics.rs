@@ -19,12 +19,12 @@ use tonic::Status;
 use super::BoxError;
 use super::endpoints::{CallLimits, StatusProvider};
 use super::request_body::RequestBody;
-use crate::clock;
-use crate::metrics::{CallMetrics, Counter, RequestMetrics, code_name};
-use crate::response_memory::MemoryPermit;
-use crate::rpc_methods::{self, RpcMethod, StreamingMode};
-use crate::slow_request;
-use crate::trace::{self, Trace};
+use crate::rpc::methods::{self, RpcMethod, StreamingMode};
+use crate::rpc::response_memory::MemoryPermit;
+use crate::sys::clock;
+use crate::telemetry::metrics::{CallMetrics, Counter, RequestMetrics, code_name};
+use crate::telemetry::slow_request;
+use crate::telemetry::trace::{self, Trace};
 
 /// The gRPC code for a call that the client canceled.
 const CANCELED: u32 = 1;
@@ -87,7 +87,7 @@ pub(super) fn start(
     provider: &dyn StatusProvider,
 ) -> (Request<CallBody>, StartedCall) {
     let metrics = provider.metrics();
-    let call = rpc_methods::find(request.uri().path());
+    let call = methods::find(request.uri().path());
     let counts = call.map(|call| metrics.grpc.for_call(call));
     if let (Some(call), Some(counts)) = (call, counts) {
         let version = request.headers().get("client-api-version");

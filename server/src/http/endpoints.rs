@@ -12,7 +12,7 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Uri};
 
 use crate::config::ETCD_VERSION;
-use crate::metrics::{HealthEndpoint, Metrics};
+use crate::telemetry::metrics::{HealthEndpoint, Metrics};
 
 /// The future result of a health check; the error is the reason for the failure.
 pub type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;

@@ -42,7 +42,7 @@ impl Timer for HeadTimer {
     }
 
     fn now(&self) -> Instant {
-        crate::clock::monotonic()
+        crate::sys::clock::monotonic()
     }
 }
 

@@ -17,6 +17,7 @@ mod pending_connections;
 mod protocol_detection;
 mod request_body;
 mod serve;
+pub(crate) mod sockets;
 mod status_page;
 mod tls;
 mod write_timeout;

@@ -45,8 +45,8 @@ use super::request_body::RequestBody;
 use super::status_page;
 use super::tls::Tls;
 use super::write_timeout::WriteTimeout;
-use crate::clock;
-use crate::response_memory::{MemoryPermit, detect_slow_reader};
+use crate::rpc::response_memory::{MemoryPermit, detect_slow_reader};
+use crate::sys::clock;
 
 /// Maximum size of the headers of a request; tokens are the largest.
 const HEADER_BYTES_MAX: u32 = 64 << 10;

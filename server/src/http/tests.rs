@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::Stream;
 
 use super::*;
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// Timeout for every step; all of them normally take much less.
 const DEADLINE: Duration = Duration::from_secs(20);

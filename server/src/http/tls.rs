@@ -295,7 +295,7 @@ pub fn self_signed(dir: &Path, hosts: Vec<String>, years: u64) -> io::Result<(Pa
     }
     let generated = (|| {
         let mut parameters = rcgen::CertificateParams::new(hosts)?;
-        let now = time::OffsetDateTime::from(crate::clock::wall());
+        let now = time::OffsetDateTime::from(crate::sys::clock::wall());
         parameters.not_before = now;
         parameters.not_after = now + time::Duration::days(365 * i64::try_from(years).unwrap_or(1));
         let pair = rcgen::KeyPair::generate()?;

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::connect::{DialError, Dialer, authority};
 use super::{BoxBody, CLUSTER_ID, full_body};
 use crate::config::ListenTls;
-use crate::identity::ClusterId;
+use crate::config::identity::ClusterId;
 
 /// Maximum size of a response; the largest one is a list of members. The keys of a lease are never requested.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;

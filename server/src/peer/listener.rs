@@ -22,10 +22,10 @@ use super::{
     BoxBody, BoxError, CLUSTER_ID, MIN_CLUSTER_VERSION, PEER_URLS, RAFT_TO, SERVER_FROM,
     SERVER_VERSION, TransportSettings, full_body,
 };
-use crate::clock;
 use crate::config::ETCD_VERSION;
 use crate::http::{HalfClose, ListenerConfig, RequestBody, accept_all, redirect};
-use crate::logging::format_size;
+use crate::sys::clock;
+use crate::telemetry::logging::format_size;
 
 /// Maximum size of a posted message; other members may accept larger requests than this one.
 const POST_BYTES_MAX: usize = 512 << 20;
@@ -126,7 +126,7 @@ async fn handle_non_raft(
 }
 
 fn handle_probe() -> Response<BoxBody> {
-    let now = crate::clock::rfc3339();
+    let now = crate::sys::clock::rfc3339();
     let mut response = Response::new(full_body(format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n")));
     // etcd sends this content type, too, although the body is JSON.
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");

@@ -41,7 +41,7 @@ pub(crate) use connect::client_config;
 pub use listener::serve;
 
 use crate::config::ListenTls;
-use crate::metrics::Metrics;
+use crate::telemetry::metrics::Metrics;
 
 /// Settings of the transport.
 #[derive(Clone)]

@@ -19,9 +19,9 @@ use super::connect::{DialError, DialFailure, authority};
 use super::streams::{describe_error, next_backoff, with_raft_headers};
 use super::transport::{Peer, TransportState};
 use super::{BoxBody, BoxError, full_body};
-use crate::clock;
-use crate::logging::format_size;
-use crate::metrics::InFlightGuard;
+use crate::sys::clock;
+use crate::telemetry::logging::format_size;
+use crate::telemetry::metrics::InFlightGuard;
 
 /// Timeout for a POST request; etcd's value for connections.
 const POST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -16,8 +16,8 @@ use super::connect::Dialer;
 use super::pipeline::{self, SNAPSHOTS_MAX};
 use super::streams::{self, OutboundStream, StreamKind};
 use super::{TransportHandler, TransportSettings};
-use crate::clock;
-use crate::logging::json_list;
+use crate::sys::clock;
+use crate::telemetry::logging::json_list;
 
 /// Maximum number of messages queued for POST requests; etcd's value.
 const PIPELINE_QUEUE_MAX: usize = 64;

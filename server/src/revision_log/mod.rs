@@ -24,7 +24,7 @@ pub(crate) use incarnation::Incarnation;
 pub(crate) use times::RevisionAt;
 use times::{RevisionTimes, TimeRecord};
 
-use crate::clock;
+use crate::sys::clock;
 
 /// The times and authors of a member's changes. `apply_thread` records them, `commit_thread` writes them.
 pub(crate) struct RevisionLog {

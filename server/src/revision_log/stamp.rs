@@ -84,7 +84,7 @@ impl Stamper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
+    use crate::sys::clock;
 
     #[test]
     fn clock_steps_are_counted_but_pauses_are_not() {

@@ -13,7 +13,7 @@ use consensus::{
 };
 use holdfast::commands::{HashCheck, check_backup};
 use holdfast::config::Config;
-use holdfast::http::gateway_frame;
+use holdfast::gateway_frame;
 use mvcc::KeyValue;
 use state_machine::{Command, StateMachine};
 use storage::disk::real::RealDisk;

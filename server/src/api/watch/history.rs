@@ -10,9 +10,9 @@ use tokio::sync::Notify;
 use tonic::Status;
 use watchers::{CatchUp, CatchUpStep};
 
-use crate::local_member::LocalMember;
-use crate::response_memory::{MemoryPermit, UNCOUNTED_BYTES_MAX};
-use crate::status::{from_join_error, from_memory_error};
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::{from_join_error, from_memory_error};
+use crate::rpc::response_memory::{MemoryPermit, UNCOUNTED_BYTES_MAX};
 
 /// A step, and the memory that its events hold.
 pub(super) type HistoryStep = (CatchUpStep, MemoryPermit);

@@ -13,7 +13,7 @@ use tonic::{Request, Status};
 use super::frames::{FrameBuffer, PREFIX_BYTES};
 use super::session::WatchSession;
 use super::{CHUNK_QUEUE_MAX, ResponseChunk, run};
-use crate::local_member::LocalMember;
+use crate::handle::local_member::LocalMember;
 
 /// One watcher, which ends when this is dropped.
 pub(in crate::api) struct InProcessWatch {

@@ -33,8 +33,8 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
+use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::http::{CallBody, ResponseSink, StreamHandler};
-use crate::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use frames::{CHUNK_BYTES, FrameBuffer};
 pub(super) use in_process::InProcessWatch;
 use session::WatchSession;

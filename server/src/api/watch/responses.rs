@@ -5,8 +5,8 @@ use proto::etcdserverpb::WatchResponse;
 use watchers::WatchSink;
 
 use super::frames::{self, WatchHeader};
+use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
 use crate::http::ResponseSink;
-use crate::local_member::{LocalMember, MESSAGE_OVERHEAD};
 
 /// The watch id in responses about the stream as a whole, or about a watcher that was not created.
 pub(super) const NO_WATCHER: i64 = -1;

@@ -22,13 +22,13 @@ use watchers::{
 
 use super::responses::{NO_WATCHER, ResponseWriter};
 use super::{frames, history};
-use crate::clock;
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::{from_join_error, from_request_error};
 use crate::http::ResponseSink;
-use crate::local_member::LocalMember;
-use crate::random;
-use crate::requests::SubmitError;
-use crate::response_memory::MemoryPermit;
-use crate::status::{from_join_error, from_request_error};
+use crate::rpc::response_memory::MemoryPermit;
+use crate::sys::clock;
+use crate::sys::random;
+use crate::threads::requests::SubmitError;
 
 /// A watch stream.
 pub(super) struct WatchSession {
@@ -240,7 +240,7 @@ impl WatchSession {
     fn check(
         &mut self,
         request: &WatchCreateRequest,
-        state: &crate::views::AppliedState,
+        state: &crate::threads::views::AppliedState,
     ) -> Result<(i64, WatchFilter), String> {
         if request.start_revision < 0 {
             let status = from_request_error(state_machine::RequestError::Compacted);

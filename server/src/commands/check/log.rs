@@ -11,7 +11,7 @@ use storage::wal::{self, EntryKind, LogItem, Records, SnapshotMark, SnapshotPoin
 
 use super::{ADVICE, advise_if_damaged};
 use crate::commands::CommandError;
-use crate::data_dir::DataDirPaths;
+use crate::startup::data_dir::DataDirPaths;
 
 /// Summary of an undamaged log.
 #[derive(Default)]

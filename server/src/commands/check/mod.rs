@@ -14,7 +14,7 @@ use storage::disk::real::RealDisk;
 use storage::{StorageError, open_read_only};
 
 use super::{CommandError, ToolExit, parse};
-use crate::data_dir::DataDirPaths;
+use crate::startup::data_dir::DataDirPaths;
 
 /// The next step after damage of one member.
 const ADVICE: &str =

@@ -16,7 +16,7 @@ use super::{KeySelector, display, for_each};
 use crate::commands::client::{ClientArguments, Connection, block_on};
 use crate::commands::output_format::{TextOrJson, binary_size};
 use crate::commands::{CommandError, ToolExit, parse};
-use crate::usage::{KeyUsage, UsageByDir, total};
+use crate::telemetry::usage::{KeyUsage, UsageByDir, total};
 
 /// Maximum number of users to show.
 const WRITERS_MAX: usize = 10;

@@ -18,7 +18,7 @@ use super::{KeySelector, display, resolve_revision, watch_history};
 use crate::commands::client::{ClientArguments, Connection, block_on};
 use crate::commands::output_format::{TextOrJson, pluralize};
 use crate::commands::{CommandError, ToolExit, parse, time_format};
-use crate::console::print_error;
+use crate::sys::console::print_error;
 
 /// Show the versions of a key that have not been compacted, newest first. Works with etcd, too.
 #[derive(Parser)]

@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::client::{ClientArguments, Connection};
 use super::{CommandError, time_format};
-use crate::prefix::prefix_range;
+use crate::rpc::prefix::prefix_range;
 
 /// Keys that are read at first, and at most, with one request. The member holds a whole response in memory, so large
 /// values are read in smaller groups.

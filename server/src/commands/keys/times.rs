@@ -4,9 +4,9 @@ use proto::holdfastpb::past_client::PastClient;
 use proto::holdfastpb::{PastRevisionRequest, PastRevisionResponse, PastUnknown};
 use tonic::Code;
 
-use crate::clock;
 use crate::commands::client::{ClientArguments, Connection};
 use crate::commands::{CommandError, time_format};
+use crate::sys::clock;
 
 /// Seconds by which the clocks of this host and of the cluster may differ.
 const CLOCK_DIFFERENCE_MAX: i64 = 2;

@@ -13,9 +13,9 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::changes::KeyHistory;
 use super::{KeySelector, read};
-use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::client::Connection;
+use crate::sys::clock;
 
 /// A watcher reports its progress only when it has all events, so the request is repeated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);

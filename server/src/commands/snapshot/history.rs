@@ -13,7 +13,7 @@ use super::log::{Replay, ReplaySources, ScratchDatabase};
 use crate::commands::keys::{KeySelector, history};
 use crate::commands::output_format::TextOrJson;
 use crate::commands::{CommandError, time_format};
-use crate::wire;
+use crate::rpc::wire;
 
 /// Show the changes of a key since a backup, newest first, including those that were compacted later.
 #[derive(clap::Args)]

@@ -10,7 +10,7 @@ use storage::open_read_only;
 
 use super::file::{ADVICE, SnapshotFile};
 use crate::commands::CommandError;
-use crate::wire;
+use crate::rpc::wire;
 
 /// A verified backup, open for reading.
 pub(in crate::commands) struct SnapshotKeys {

@@ -21,10 +21,10 @@ use storage::wal::{self, HardState, Index, NodeId, Record, Term};
 use storage::{Committed, StorageError, Store, open_read_only};
 
 use super::file::{ADVICE, SnapshotFile, parent_dir};
-use crate::bootstrap::bootstrap_entries;
 use crate::commands::CommandError;
-use crate::data_dir::DataDirPaths;
-use crate::identity::NodeIdentity;
+use crate::config::identity::NodeIdentity;
+use crate::startup::bootstrap::bootstrap_entries;
+use crate::startup::data_dir::DataDirPaths;
 
 /// Suffix of the directory until it is complete.
 const SUFFIX: &str = ".restoring";
@@ -416,7 +416,7 @@ mod tests {
 
     use super::*;
     use crate::commands::check;
-    use crate::identity::ClusterId;
+    use crate::config::identity::ClusterId;
 
     const BACKUP: &str = "/backup";
     const DATA: &str = "/data";

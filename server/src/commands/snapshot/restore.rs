@@ -9,10 +9,10 @@ use storage::disk::Disk;
 use storage::disk::real::RealDisk;
 
 use super::rebuild::{HashCheck, RestorePlan, RevisionBump, rebuild};
-use crate::bootstrap::{QueryError, first_members, own_member};
 use crate::commands::CommandError;
+use crate::config::identity::{NodeIdentity, cluster_id};
 use crate::config::{InitialMember, PeerUrl};
-use crate::identity::{NodeIdentity, cluster_id};
+use crate::startup::bootstrap::{QueryError, first_members, own_member};
 
 /// Restore a backup to the data directory of a member of a new cluster. Run it once for each member, with the same
 /// backup, --initial-cluster and --initial-cluster-token. If it fails, no partial directory remains.

@@ -10,7 +10,7 @@ use super::fetch;
 use super::file::{SnapshotWriter, is_standard_output};
 use crate::commands::CommandError;
 use crate::commands::client::ClientArguments;
-use crate::data_dir::DataDirPaths;
+use crate::startup::data_dir::DataDirPaths;
 
 /// Bytes per read from a database.
 const CHUNK_BYTES: usize = 1 << 20;

@@ -16,7 +16,7 @@ use super::session::Session;
 use crate::commands::CommandError;
 use crate::commands::client::Connection;
 use crate::commands::keys::{self, KeySelector, display};
-use crate::console::print_error;
+use crate::sys::console::print_error;
 
 /// Keys and bytes per transaction, below etcd's default limits. The quota must have capacity for one extra batch.
 pub(super) const BATCH_KEYS_MAX: usize = 100;

@@ -24,7 +24,7 @@ use super::keys::{self, KeySelector, changes, display};
 use super::output_format::{TextOrJson, pluralize};
 use super::snapshot::SnapshotKeys;
 use super::{CommandError, ToolExit, parse};
-use crate::console::{print, print_error};
+use crate::sys::console::{print, print_error};
 use arguments::Arguments;
 use plan::{Plan, State};
 use report::Report;

@@ -15,7 +15,7 @@ use super::session::Session;
 use crate::commands::CommandError;
 use crate::commands::client::ClientArguments;
 use crate::commands::output_format::binary_size;
-use crate::console::print_error;
+use crate::sys::console::print_error;
 
 /// A member that is down must not block the undo.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);

@@ -6,10 +6,10 @@ use std::time::Duration;
 use proto::mvccpb::KeyValue;
 use tonic::{Code, Status};
 
-use crate::clock;
 use crate::commands::CommandError;
 use crate::commands::client::{ClientArguments, Connection};
 use crate::commands::keys::{self, KeySelector};
+use crate::sys::clock;
 
 /// How long a call is retried: enough for several elections.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,7 +7,7 @@ use prost_reflect::{
 };
 use serde_json::Value;
 
-use crate::rpc_methods;
+use crate::rpc::methods;
 
 /// The gRPC message prefix: a flag and the length.
 const PREFIX_BYTES: usize = 5;
@@ -17,7 +17,7 @@ const VALUES_MAX: usize = 200_000;
 
 /// The descriptor of an existing method.
 pub(super) fn method(service: &str, method: &str) -> MethodDescriptor {
-    let call = rpc_methods::find(&format!("/{service}/{method}"));
+    let call = methods::find(&format!("/{service}/{method}"));
     let call = call.expect("the caller knows the service");
     call.descriptor().clone()
 }

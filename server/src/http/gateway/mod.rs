@@ -29,7 +29,7 @@ use super::call_metrics::{self, BodySource, CallBody};
 use super::client_certificate::ClientCertificate;
 use super::endpoints::StatusProvider;
 use super::request_body::RequestBody;
-use crate::rpc_methods;
+use crate::rpc::methods;
 use messages::FrameDecoder;
 
 /// Maximum size of JSON relative to the limit for its message: base64 adds a third, and field names a little.
@@ -88,13 +88,13 @@ pub(super) fn is_gateway_path(path: &str) -> bool {
 /// Whether a request may wait without a time limit, so that it must end when its client disconnects.
 pub(super) fn waits_indefinitely(request: &Request<RequestBody>) -> bool {
     const WAITING: [&str; 4] = ["Watch", "Observe", "Lock", "Campaign"];
-    let waits = |call: &rpc_methods::RpcMethod| WAITING.contains(&call.method.as_str());
+    let waits = |call: &methods::RpcMethod| WAITING.contains(&call.method.as_str());
     websocket::is_upgrade_request(request.headers()) || call_of(request).is_some_and(waits)
 }
 
-fn call_of(request: &Request<RequestBody>) -> Option<&'static rpc_methods::RpcMethod> {
+fn call_of(request: &Request<RequestBody>) -> Option<&'static methods::RpcMethod> {
     let path = Some(request.uri().path()).filter(|path| is_gateway_path(path))?;
-    rpc_methods::find_by_gateway_path(&path.replacen("/v3beta/", "/v3/", 1))
+    methods::find_by_gateway_path(&path.replacen("/v3beta/", "/v3/", 1))
 }
 
 pub(super) async fn serve<G, B>(

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use super::unary::FastPathService;
-use crate::response_memory::UNCOUNTED_BYTES_MAX;
+use crate::rpc::response_memory::UNCOUNTED_BYTES_MAX;
 
 /// About the size of a connection's other buffers.
 const ALLOWANCE_BYTES: usize = 1 << 20;

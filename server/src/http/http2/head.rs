@@ -9,7 +9,7 @@ use tonic::Status;
 use transport::RequestHead;
 
 use crate::http::call_metrics::parse_timeout;
-use crate::rpc_methods;
+use crate::rpc::methods;
 
 pub(super) fn field<'h>(head: &'h RequestHead, name: &str) -> Option<&'h Bytes> {
     let field = head.fields.iter().find(|field| field.name == name)?;
@@ -61,6 +61,6 @@ pub(super) fn to_request(head: RequestHead) -> Option<Request<()>> {
 /// Whether the response to a request is a stream of messages.
 pub(super) fn is_stream<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
-    let call = rpc_methods::find(path).or_else(|| rpc_methods::find_by_gateway_path(path));
-    call.is_some_and(rpc_methods::RpcMethod::is_stream)
+    let call = methods::find(path).or_else(|| methods::find_by_gateway_path(path));
+    call.is_some_and(methods::RpcMethod::is_stream)
 }

@@ -433,7 +433,7 @@ mod tests {
             message_bytes_max: 10,
         };
         let method =
-            crate::rpc_methods::find("/etcdserverpb.Lease/LeaseKeepAlive").expect("a method");
+            crate::rpc::methods::find("/etcdserverpb.Lease/LeaseKeepAlive").expect("a method");
         let call = StreamCall::start(
             method,
             None,

@@ -6,7 +6,7 @@ use http::response::Parts;
 use tonic::Status;
 use transport::{ErrorCode, StreamId};
 
-use crate::inbox::Inbox;
+use crate::sys::inbox::Inbox;
 
 /// A command for the connection task.
 pub(super) enum Command {

@@ -49,8 +49,8 @@ use unary::{CompletedCall, FastPath, PendingCall, UnaryHandler, UnaryReply, Unar
 use super::call_metrics::UnaryCall;
 use super::client_certificate::ClientCertificate;
 use super::request_body::RequestBody;
-use crate::response_memory::MemoryPermit;
-use crate::rpc_methods::RpcMethod;
+use crate::rpc::methods::RpcMethod;
+use crate::rpc::response_memory::MemoryPermit;
 
 /// Flow control window of a stream: a large value fits without waiting.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;

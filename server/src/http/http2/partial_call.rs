@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use transport::RequestHead;
 
 use crate::http::call_metrics::PREFIX_BYTES;
-use crate::rpc_methods::RpcMethod;
+use crate::rpc::methods::RpcMethod;
 
 /// A partial message of up to this size is buffered in the connection task. A larger one is streamed to a task of its
 /// own.
@@ -62,7 +62,7 @@ mod tests {
         let awaits_more = |announced: usize, received: usize| {
             let mut partial = PartialCall {
                 head: Arc::default(),
-                call: crate::rpc_methods::find("/etcdserverpb.KV/Put").expect("a method"),
+                call: crate::rpc::methods::find("/etcdserverpb.KV/Put").expect("a method"),
                 since: Instant::now(),
                 body: Bytes::from_static(&[0]),
             };

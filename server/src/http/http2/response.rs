@@ -14,8 +14,8 @@ use transport::{ErrorCode, StreamId};
 
 use super::backlog::{Backlog, BytesWithPermit};
 use super::mailbox::{Command, Mailbox};
-use crate::clock;
-use crate::response_memory::MemoryPermit;
+use crate::rpc::response_memory::MemoryPermit;
+use crate::sys::clock;
 
 /// Maximum bytes of a response that are queued for the client to read.
 const QUEUED_BYTES_MAX: usize = 1 << 20;

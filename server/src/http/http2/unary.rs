@@ -17,9 +17,9 @@ use super::head::{field, is_grpc};
 use super::inline_stream::StreamSetup;
 use crate::http::call_metrics::{CallOrigin, PREFIX_BYTES, StreamCall, UnaryCall};
 use crate::http::client_certificate::ClientCertificate;
-use crate::response_memory::MemoryPermit;
-use crate::rpc_methods::RpcMethod;
-use crate::trace::{self, Trace};
+use crate::rpc::methods::RpcMethod;
+use crate::rpc::response_memory::MemoryPermit;
+use crate::telemetry::trace::{self, Trace};
 
 /// Maximum number of calls that wait inline for something other than the raft log. Further ones get a task of their
 /// own, as do calls whose message is slow to arrive.
@@ -169,7 +169,7 @@ impl FastPath {
     /// The method of a request, if it is eligible for the fast path.
     pub(super) fn find(&self, head: &RequestHead) -> Option<&'static RpcMethod> {
         let path = std::str::from_utf8(&head.path).ok()?;
-        let call = crate::rpc_methods::find(path).filter(|_| is_grpc(head))?;
+        let call = crate::rpc::methods::find(path).filter(|_| is_grpc(head))?;
         self.service.accepts(call).then_some(call)
     }
 

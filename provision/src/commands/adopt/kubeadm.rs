@@ -1,0 +1,213 @@
+//! kubeadm's `ClusterConfiguration`. After an adoption etcd is no longer a static pod; `kubeadm upgrade` and `kubeadm
+//! join --control-plane` fail until the configuration reflects that.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::clock;
+use crate::host::{ChildCommand, ChildError};
+
+const ADMIN_KUBECONFIG: &str = "/etc/kubernetes/admin.conf";
+const KUBECTL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The API server needs some seconds to reconnect after its member has restarted.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The `ConfigMap` with the `ClusterConfiguration`.
+const CONFIG_MAP: &str = "kubeadm-config";
+/// The `ConfigMap` with the configuration from before the adoption. It is stored in the cluster, because any host may
+/// be the last to return to etcd.
+pub(crate) const SAVED_CONFIG_MAP: &str = "kubeadm-config-before-holdfast";
+
+/// The outcome of updating kubeadm's configuration.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ConfigUpdate {
+    Changed,
+    /// It already had that kind of etcd.
+    Unchanged,
+    /// The update failed for this reason; an operator must make it.
+    Failed(String),
+}
+
+/// Records the members with these client URLs as an external etcd, and saves the old configuration.
+pub(crate) fn set_external_etcd(endpoints: &[String]) -> ConfigUpdate {
+    let change = || {
+        let current = get(CONFIG_MAP)?;
+        let Some(changed) = with_external(&current, endpoints) else {
+            return Ok(ConfigUpdate::Unchanged);
+        };
+        kubectl(&[
+            "delete",
+            "configmap",
+            SAVED_CONFIG_MAP,
+            "--ignore-not-found",
+        ])?;
+        let content = format!("--from-literal=ClusterConfiguration={current}");
+        kubectl(&["create", "configmap", SAVED_CONFIG_MAP, &content])?;
+        patch(&changed)?;
+        Ok(ConfigUpdate::Changed)
+    };
+    change().unwrap_or_else(ConfigUpdate::Failed)
+}
+
+/// Restores the saved `etcd` section. The rest of the configuration stays, as upgrades may have changed it.
+pub(crate) fn restore() -> ConfigUpdate {
+    let change = || {
+        let current = get(CONFIG_MAP)?;
+        let (rest, section) = split(&current);
+        if !is_external(&section) {
+            return Ok(ConfigUpdate::Unchanged);
+        }
+        let saved = get(SAVED_CONFIG_MAP)?;
+        if saved.is_empty() {
+            return Err("it has an external etcd, and no earlier section was saved".to_owned());
+        }
+        patch(&(rest + &saved_section(&saved, &current)?))?;
+        // A leftover is harmless: the next adoption replaces it.
+        let _ = kubectl(&[
+            "delete",
+            "configmap",
+            SAVED_CONFIG_MAP,
+            "--ignore-not-found",
+        ]);
+        Ok(ConfigUpdate::Changed)
+    };
+    change().unwrap_or_else(ConfigUpdate::Failed)
+}
+
+fn run(arguments: &[&str]) -> Result<String, ChildError> {
+    let child = ChildCommand::new("kubectl").limit(KUBECTL_TIMEOUT);
+    let child = child.args(["--kubeconfig", ADMIN_KUBECONFIG, "--namespace=kube-system"]);
+    Ok(child.args(arguments).run_checked()?.stdout)
+}
+
+fn kubectl(arguments: &[&str]) -> Result<String, String> {
+    run(arguments).map_err(|error| error.to_string())
+}
+
+/// The `ClusterConfiguration` in a `ConfigMap`; empty if that does not exist.
+fn get(name: &str) -> Result<String, String> {
+    let path = "jsonpath={.data.ClusterConfiguration}";
+    let arguments = ["get", "configmap", name, "--ignore-not-found", "-o", path];
+    let found = clock::wait_for(RECONNECT_TIMEOUT, || match run(&arguments) {
+        Err(ChildError::Failed { .. }) if std::path::Path::new(ADMIN_KUBECONFIG).exists() => None,
+        result => Some(result.map_err(|error| error.to_string())),
+    });
+    let found = found.unwrap_or_else(|| kubectl(&arguments))?;
+    if found.is_empty() && name == CONFIG_MAP {
+        return Err(format!(
+            "the ConfigMap {CONFIG_MAP} has no ClusterConfiguration"
+        ));
+    }
+    Ok(found)
+}
+
+fn patch(configuration: &str) -> Result<(), String> {
+    let patch = json!({ "data": { "ClusterConfiguration": configuration } }).to_string();
+    kubectl(&[
+        "patch",
+        "configmap",
+        CONFIG_MAP,
+        "--type=merge",
+        "--patch",
+        &patch,
+    ])
+    .map(drop)
+}
+
+/// The section for an external etcd, with the certificates that kubeadm made for the API server.
+pub(crate) fn section(endpoints: &[String]) -> String {
+    let endpoints = endpoints.iter().map(|url| format!("    - {url}\n"));
+    format!(
+        "etcd:\n  external:\n    caFile: /etc/kubernetes/pki/etcd/ca.crt\n    certFile: /etc/kubernetes/pki/apiserver-etcd-client.crt\n    keyFile: /etc/kubernetes/pki/apiserver-etcd-client.key\n    endpoints:\n{}",
+        endpoints.collect::<String>()
+    )
+}
+
+/// Replaces the `etcd` section; `None` if it already describes an external etcd.
+fn with_external(configuration: &str, endpoints: &[String]) -> Option<String> {
+    let (rest, old) = split(configuration);
+    (!is_external(&old)).then(|| rest + &section(endpoints))
+}
+
+/// Everything but the section `etcd`, and that section.
+fn split(configuration: &str) -> (String, String) {
+    let (mut rest, mut section) = (String::new(), String::new());
+    let mut is_in_section = false;
+    for line in configuration.lines() {
+        if !line.starts_with([' ', '-', '#']) && !line.trim().is_empty() {
+            is_in_section = line.trim_end() == "etcd:" || line.starts_with("etcd: ");
+        }
+        let part = if is_in_section {
+            &mut section
+        } else {
+            &mut rest
+        };
+        part.push_str(line);
+        part.push('\n');
+    }
+    (rest, section)
+}
+
+fn is_external(section: &str) -> bool {
+    parse(section).is_ok_and(|parsed| parsed["etcd"]["external"].is_object())
+}
+
+fn parse(yaml: &str) -> Result<Value, String> {
+    serde_saphyr::from_str(yaml).map_err(|error| format!("it is not valid YAML: {error}"))
+}
+
+/// The `etcd` section of the `saved` configuration, in the API version of the `current` one.
+fn saved_section(saved: &str, current: &str) -> Result<String, String> {
+    let version = |record: &Value| record["apiVersion"].as_str().unwrap_or_default().to_owned();
+    let mut old = parse(saved)?;
+    let (from, to) = (version(&old), version(&parse(current)?));
+    if from == to {
+        return Ok(split(saved).1);
+    }
+    if (from.as_str(), to.as_str()) != ("kubeadm.k8s.io/v1beta3", "kubeadm.k8s.io/v1beta4") {
+        return Err(format!("it is in {to}, but the saved section in {from}"));
+    }
+    // The only difference in this section: the map of arguments became a list.
+    if let Some(arguments) = old.pointer_mut("/etcd/local/extraArgs") {
+        let pairs = arguments.as_object().into_iter().flatten();
+        let list = pairs.map(|(name, value)| json!({ "name": name, "value": value }));
+        *arguments = list.collect();
+    }
+    // JSON is valid YAML.
+    Ok(format!("etcd: {}\n", old["etcd"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_etcd_section_is_replaced() {
+        let before = "apiVersion: kubeadm.k8s.io/v1beta4\ndns: {}\netcd:\n  local:\n    dataDir: /var/lib/etcd\n    extraArgs:\n    - name: quota-backend-bytes\n      value: \"8589934592\"\nkind: ClusterConfiguration\nkubernetesVersion: v1.37.3\n";
+        let endpoints = ["https://10.0.0.1:2379".to_owned()];
+        let after = with_external(before, &endpoints).expect("it was local");
+        assert!(after.starts_with("apiVersion: kubeadm.k8s.io/v1beta4\ndns: {}\nkind: ClusterConfiguration\nkubernetesVersion: v1.37.3\netcd:\n  external:\n"), "{after}");
+        assert!(after.ends_with("    endpoints:\n    - https://10.0.0.1:2379\n"));
+        assert_eq!(with_external(&after, &endpoints), None);
+    }
+
+    #[test]
+    fn saved_section_is_restored_in_the_current_api_version() {
+        let section = "etcd:\n  local:\n    dataDir: /srv/etcd\n    extraArgs:\n      snapshot-count: \"5\"\n    serverCertSANs:\n    - db.example\n";
+        let record = |version: &str, section: &str| {
+            format!("apiVersion: kubeadm.k8s.io/{version}\n{section}kind: ClusterConfiguration\n")
+        };
+        let saved = record("v1beta3", section);
+        let restored =
+            |version: &str| saved_section(&saved, &record(version, "etcd:\n  external: {}\n"));
+        assert_eq!(restored("v1beta3").as_deref(), Ok(section));
+        let converted = parse(&restored("v1beta4").expect("converted")).expect("YAML");
+        let expected = json!({
+            "dataDir": "/srv/etcd",
+            "extraArgs": [{ "name": "snapshot-count", "value": "5" }],
+            "serverCertSANs": ["db.example"],
+        });
+        assert_eq!(converted, json!({ "etcd": { "local": expected } }));
+        restored("v2").expect_err("an unknown version");
+    }
+}

@@ -1,0 +1,152 @@
+//! `provision apply`: makes the plan and executes it.
+
+use serde_json::json;
+
+use super::rolling_apply::{self, ReadyPlan, RestartPolicy};
+use super::{bootstrap, metrics, plan};
+use crate::check;
+use crate::commands::CommandError;
+use crate::commands::cluster::wait_for_members;
+use crate::commands::shared::arguments::{ApplyArguments, GlobalArguments};
+use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
+use crate::execute::{ApplyError, ExecutedStep, execute};
+use crate::exit_code::Exit;
+use crate::host::attach_data_disk;
+use crate::member::{MemberAddress, MemberClient, MemberStatus, peer_address};
+use crate::output::{Output, StepLine, StepStatus};
+use crate::plan::{Goal, Plan};
+use crate::spec::CheckId;
+use crate::state::Stage;
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &ApplyArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    // A tree can be prepared before it has a configuration.
+    let when_missing = if global.root.is_some() {
+        WhenMissing::Defaults
+    } else {
+        WhenMissing::Refuse
+    };
+    if arguments.plan {
+        let prepared = prepare(global, when_missing)?;
+        let plan = plan::make(&prepared, Goal::Configured, arguments.overwrite_drift);
+        return Ok(plan::show(&plan, output, "provision apply"));
+    }
+    if global.root.is_none() {
+        attach_data_disk(&configuration(global, when_missing)?.spec)?;
+    }
+    let make = || {
+        let prepared = prepare(global, when_missing)?;
+        let plan = plan::make(&prepared, Goal::Configured, arguments.overwrite_drift);
+        Ok((prepared, plan))
+    };
+    let when = match arguments.now {
+        true => RestartPolicy::Now,
+        false => RestartPolicy::InTurn(arguments.wait.as_duration()),
+    };
+    let mut ready = rolling_apply::prepare_plan(global, when, &make, output)?;
+    if !ready.plan.conflicts.is_empty() {
+        return Ok(plan::show(&ready.plan, output, "provision apply"));
+    }
+    refuse_taken_port(&ready)?;
+    ready.execute(output)?;
+    record_bootstrapped_member(&mut ready.prepared, output)?;
+    let plan = &ready.plan;
+    output.result(json!({ "changed": plan.steps.len(), "in_sync": true }));
+    if plan.is_empty() {
+        output.line("In sync: nothing changed.");
+    } else {
+        let next = match &global.root {
+            None => "provision status",
+            Some(_) => "boot the tree, or the image made from it",
+        };
+        output.line(&format!("{} steps done. Next: {next}", plan.steps.len()));
+    }
+    if global.root.is_none() {
+        let spec = &ready.prepared.configuration.spec;
+        if !plan::is_server_running_if_enabled(&ready.prepared) {
+            output.line("The server is not running, and apply does not start it. To start it: provision bootstrap");
+        } else if plan.restarts_server() {
+            output.line(&bootstrap::client_usage_hint(&MemberAddress::local(spec)));
+        }
+        if let Some(status) = status_with_leader(&MemberAddress::local(spec)) {
+            wait_for_members::update_peer_urls(spec, &status, output);
+        }
+        if let Some(missing) = metrics::missing_dir(spec) {
+            output.progress(&missing);
+        }
+    }
+    Ok(Exit::Done)
+}
+
+/// Do not stop a running server if the new one could not listen.
+fn refuse_taken_port(ready: &ReadyPlan) -> Result<(), CommandError> {
+    let spec = &ready.prepared.configuration.spec;
+    let mut skipped_ids = spec.skipped_checks.iter().map(|skipped| skipped.id);
+    let matters = ready.plan.restarts_server() && !skipped_ids.any(|id| id == CheckId::NetPorts);
+    match check::taken_port(spec).filter(|_| matters) {
+        Some(taken) => Err(CommandError::Usage(format!(
+            "{taken}, so the server could not start again; nothing was changed. Choose another port in [listen], or stop the process that uses this one"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// An interrupted bootstrap may have left a running member without recording it. If that member lost its data, it
+/// would start again as an empty member.
+fn record_bootstrapped_member(
+    prepared: &mut PreparedTarget,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let record = prepared.facts.state.cluster.as_ref();
+    if record.is_none_or(|record| record.stage != Stage::Founding) {
+        return Ok(());
+    }
+    let endpoint = MemberAddress::local(&prepared.configuration.spec);
+    if let Some(status) = status_with_leader(&endpoint) {
+        wait_for_members::record_member(prepared, &status, output)?;
+    }
+    Ok(())
+}
+
+/// The member's status, if it has a leader.
+fn status_with_leader(endpoint: &MemberAddress) -> Option<MemberStatus> {
+    let status = MemberClient::connect(endpoint).and_then(|mut client| client.status());
+    status.ok().filter(|status| status.leader_id.is_some())
+}
+
+/// Executes a plan that has no conflicts, and prints each step.
+pub(crate) fn execute_plan(
+    prepared: &mut PreparedTarget,
+    plan: &Plan,
+    output: &Output,
+) -> Result<(), ApplyError> {
+    if plan.resumes && !plan.steps.is_empty() {
+        output.progress("An earlier run was interrupted; resuming it.");
+    }
+    let spec = &prepared.configuration.spec;
+    let others = spec
+        .cluster
+        .listed()
+        .iter()
+        .filter(|member| Some(member.name.as_str()) != spec.fixed_name())
+        .map(|member| peer_address(spec, member.peer.clone()));
+    let others = others.collect();
+    prepared.host.enable_progress(output, others);
+    let mut report = |executed: &ExecutedStep<'_>| {
+        output.step(&StepLine {
+            status: if executed.failed {
+                StepStatus::Failed
+            } else {
+                StepStatus::Changed
+            },
+            phase: executed.step.phase().name(),
+            detail: &executed.step.to_string(),
+            elapsed: Some(executed.elapsed),
+            facts: executed.step.to_json(),
+        });
+    };
+    execute(&mut prepared.host, &prepared.desired, plan, &mut report)
+}

@@ -1,0 +1,222 @@
+//! `provision bootstrap`: turns a fresh host into a running member.
+
+use serde_json::json;
+
+use super::rolling_apply::{self, RestartPolicy};
+use super::{apply, check, plan};
+use crate::clock;
+use crate::commands::CommandError;
+use crate::commands::cluster::wait_for_members;
+use crate::commands::pki::token;
+use crate::commands::shared::arguments::{BootstrapArguments, GlobalArguments};
+use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, configuration, prepare};
+use crate::exit_code::Exit;
+use crate::host::{Host, HostError, UnitAction, attach_data_disk};
+use crate::member::{self, MemberAddress, MemberClient};
+use crate::output::{Output, StepLine, StepStatus};
+use crate::paths::SERVER_UNIT;
+use crate::pki::{self, CertDir};
+use crate::plan::{Goal, Plan};
+use crate::spec::TlsMode;
+use crate::{paths, spec};
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &BootstrapArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if global.root.is_some() {
+        let message =
+            "bootstrap works on this host only; for a directory tree use apply --root".to_owned();
+        return Err(CommandError::Usage(message));
+    }
+    if arguments.plan {
+        let prepared = prepare(global, WhenMissing::Defaults)?;
+        let plan = plan::make(&prepared, Goal::Serving, arguments.overwrite_drift);
+        show_notes(&prepared, output);
+        show_check(&prepared, &plan, output);
+        return Ok(plan::show(&plan, output, "provision bootstrap"));
+    }
+    let make = || {
+        // Before any step looks for data.
+        attach_data_disk(&configuration(global, WhenMissing::Defaults)?.spec)?;
+        let prepared = prepare(global, WhenMissing::Defaults)?;
+        let plan = plan::make(&prepared, Goal::Serving, arguments.overwrite_drift);
+        Ok((prepared, plan))
+    };
+    let mut ready = rolling_apply::prepare_plan(
+        global,
+        RestartPolicy::InTurn(arguments.wait.as_duration()),
+        &make,
+        output,
+    )?;
+    require_binary(&ready.prepared)?;
+    show_notes(&ready.prepared, output);
+    let must_bootstrap = wait_for_members::must_bootstrap(&ready.prepared)?;
+    if !ready.plan.conflicts.is_empty() {
+        return Ok(plan::show(&ready.plan, output, "provision bootstrap"));
+    }
+    if !ready.plan.is_empty() {
+        output.progress("Checking this host (the disk probe takes up to ten seconds)");
+        if check::has_failed(&check::findings(
+            &ready.prepared.configuration.spec,
+            output,
+        )?) {
+            output.error(
+                "a check failed, so nothing was changed; fix what is named above, or override the check in [preflight] skip, or use --profile dev on a test machine",
+            );
+            output.result(json!({ "failed": "check" }));
+            return Ok(Exit::CheckFailed);
+        }
+        if must_bootstrap {
+            let prepared = &mut ready.prepared;
+            wait_for_members::resolve_srv_members(prepared)?;
+            ensure_certificates(prepared, arguments.overwrite_drift, output)?;
+            wait_for_members::wait_for_others(prepared, arguments.wait.as_duration(), output)?;
+            ready.plan = plan::make(prepared, Goal::Serving, arguments.overwrite_drift);
+        }
+        ready.execute(output)?;
+    }
+    verify_serving(&mut ready.prepared, &ready.plan, output)
+}
+
+/// Hosts authenticate each other by certificate when they report that they are ready. The others may get theirs from
+/// this host, so everything but the server is installed before waiting for them.
+fn ensure_certificates(
+    prepared: &mut PreparedTarget,
+    overwrite_drift: bool,
+    output: &Output,
+) -> Result<(), CommandError> {
+    let spec = &prepared.configuration.spec;
+    if spec.tls.mode != TlsMode::ClusterCa {
+        return Ok(());
+    }
+    let dir = CertDir::for_host(&spec.tls);
+    if !dir.has_authority() {
+        let (host, now) = (pki::host_name(), clock::unix_seconds());
+        if pki::missing_certificates(spec, &dir, &host, now).is_some() {
+            pki::issue_missing(&dir, spec, &host, now)?;
+        }
+        return Ok(());
+    }
+    wait_for_members::refuse_existing_cluster(spec)?;
+    let plan = plan::make(prepared, Goal::Configured, overwrite_drift);
+    apply::execute_plan(prepared, &plan, output)?;
+    token::start_signing(&prepared.configuration.spec, output);
+    Ok(prepared.refresh()?)
+}
+
+/// The check runs first and is part of the plan; a host in sync is not checked.
+fn show_check(prepared: &PreparedTarget, plan: &Plan, output: &Output) {
+    if plan.is_empty() {
+        return;
+    }
+    output.step(&StepLine {
+        status: StepStatus::Pending,
+        phase: "check",
+        detail: &format!(
+            "run {} checks of this host with profile {}",
+            spec::CheckId::ALL.len(),
+            prepared.configuration.spec.profile
+        ),
+        elapsed: None,
+        facts: json!({ "action": "check" }),
+    });
+}
+
+/// Shows the warnings about the configuration.
+fn show_notes(prepared: &PreparedTarget, output: &Output) {
+    for note in &prepared.configuration.spec.notes {
+        output.step(&StepLine {
+            status: StepStatus::Warning,
+            phase: "config",
+            detail: note,
+            elapsed: None,
+            facts: json!({ "note": note }),
+        });
+    }
+}
+
+fn require_binary(prepared: &PreparedTarget) -> Result<(), CommandError> {
+    use crate::host::Entry;
+    match prepared.host.entry(paths::SERVER_BINARY)? {
+        Entry::Missing => Err(CommandError::Usage(format!(
+            "{} is missing; install the package or copy the binary there first",
+            paths::SERVER_BINARY
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// An example of how clients connect to the member.
+pub(crate) fn client_usage_hint(url: &MemberAddress) -> String {
+    format!(
+        "Clients connect like this: etcdctl {} put hello world",
+        url.etcdctl_flags()
+    )
+}
+
+/// Verifies that the server is healthy, even if nothing was changed.
+fn verify_serving(
+    prepared: &mut PreparedTarget,
+    plan: &Plan,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let url = MemberAddress::local(&prepared.configuration.spec);
+    let health = member::health(&url).map_err(|error| {
+        HostError::NotServing(format!(
+            "everything is installed, but {error}; see: systemctl status {SERVER_UNIT}, journalctl -u {SERVER_UNIT}"
+        ))
+    })?;
+    if !health.is_healthy() {
+        let text = format!("{url} answers, {}", health.problem());
+        return Err(HostError::NotServing(text).into());
+    }
+    let mut client = MemberClient::connect(&url)?;
+    let status = client.status()?;
+    if let Err(refusal) = wait_for_members::require_own_cluster(prepared, &mut client, &status) {
+        if plan.starts_server() {
+            // Restore the state before this run: the server must not be mistaken for a member of the configured
+            // cluster.
+            prepared.host.act_on_unit(SERVER_UNIT, UnitAction::Stop)?;
+            prepared
+                .host
+                .act_on_unit(SERVER_UNIT, UnitAction::Disable)?;
+            prepared.host.reload_manager()?;
+        }
+        return Err(refusal.into());
+    }
+    wait_for_members::record_member(prepared, &status, output)?;
+    wait_for_members::update_peer_urls(&prepared.configuration.spec, &status, output);
+    let spec = &prepared.configuration.spec;
+    output.result(json!({
+        "changed": plan.steps.len(),
+        "in_sync": true,
+        "url": url.to_string(),
+        "member_id": format!("{:x}", status.member_id),
+        "cluster_id": format!("{:x}", status.cluster_id),
+        "revision": status.revision,
+    }));
+    if plan.is_empty() {
+        output.line(
+            "Nothing changed: the host matches the configuration, and the server is healthy.",
+        );
+    } else {
+        output.line(&format!(
+            "{} steps done, and the server is healthy.",
+            plan.steps.len()
+        ));
+    }
+    output.line(&format!(
+        "  member {:x} of cluster {:x}, etcd {} at {url}, revision {}",
+        status.member_id, status.cluster_id, status.version, status.revision
+    ));
+    output.line(&format!(
+        "  data in {}, configuration in {}",
+        spec.data_dir,
+        paths::CONFIG_FILE
+    ));
+    output.line("Next: provision status");
+    output.line(&client_usage_hint(&url));
+    Ok(Exit::Done)
+}

@@ -1,0 +1,183 @@
+//! Applies a configuration that restarts this host's member, when it is its turn. Applied on all hosts at once, it
+//! would take the cluster down.
+
+use std::time::Duration;
+
+use super::apply;
+use crate::commands::CommandError;
+use crate::commands::cluster::restart;
+use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::maintenance_lock::lock_maintenance_or_fail;
+use crate::commands::shared::prepare::{PreparedTarget, lock_host};
+use crate::execute::ApplyError;
+use crate::host::{Entry, lock};
+use crate::member::{MemberAddress, MemberClient};
+use crate::output::Output;
+use crate::paths;
+use crate::paths::SERVER_UNIT;
+use crate::plan::Plan;
+use crate::rolling::{self, ClusterLock, LiveCluster, LocalOperation, RollingError};
+use crate::spec::{Cluster, HttpUrl};
+
+/// The operation that the cluster's lock names.
+const OPERATION: &str = "apply";
+
+/// A plan that may be applied now.
+pub(crate) struct ReadyPlan {
+    pub(crate) prepared: PreparedTarget,
+    pub(crate) plan: Plan,
+    /// Held while the member is restarted.
+    turn: Option<(MemberAddress, ClusterLock)>,
+    _host: lock::FileLock,
+}
+
+/// When the member may be restarted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RestartPolicy {
+    /// At once, regardless of the other members.
+    Now,
+    /// When it is this host's turn, which must come within this time.
+    InTurn(Duration),
+}
+
+/// Makes a plan. If it restarts one of several members, first waits for this host's turn.
+///
+/// # Errors
+/// When the plan cannot be made, or the turn does not come.
+pub(crate) fn prepare_plan(
+    global: &GlobalArguments,
+    policy: RestartPolicy,
+    make: &dyn Fn() -> Result<(PreparedTarget, Plan), CommandError>,
+    output: &Output,
+) -> Result<ReadyPlan, CommandError> {
+    let mut turn = None;
+    loop {
+        let host = lock_host(global)?;
+        let (prepared, plan) = make()?;
+        let endpoint = match policy {
+            RestartPolicy::InTurn(limit) if turn.is_none() => {
+                member_to_restart(&prepared, &plan).map(|it| (it, limit))
+            }
+            _ => None,
+        };
+        let Some((endpoint, limit)) = endpoint else {
+            return Ok(ReadyPlan {
+                prepared,
+                plan,
+                turn,
+                _host: host,
+            });
+        };
+        // Waiting must not block other commands on this host; the plan is made again afterwards.
+        drop(host);
+        let spec = &prepared.configuration.spec;
+        let taken = restart::wait_for_turn(spec, &endpoint, limit, OPERATION, output)
+            .map_err(suggest_now_flag)?;
+        turn = Some((endpoint, taken));
+    }
+}
+
+/// The address of the member that the plan would restart, if other members depend on it.
+fn member_to_restart(prepared: &PreparedTarget, plan: &Plan) -> Option<MemberAddress> {
+    // A member that never served, or fails to start, is down already.
+    if !plan.conflicts.is_empty()
+        || !plan.restarts_server()
+        || !prepared.facts.unit(SERVER_UNIT).ready
+    {
+        return None;
+    }
+    let spec = &prepared.configuration.spec;
+    let alone = spec.cluster == Cluster::Single && prepared.facts.state.cluster.is_none();
+    let endpoint = running_endpoint(prepared);
+    let members = MemberClient::connect(&endpoint).and_then(|mut own| own.members());
+    let others = members.map_or(!alone, |members| members.len() > 1);
+    others.then_some(endpoint)
+}
+
+/// The client address of the running server; the new configuration may have another one.
+fn running_endpoint(prepared: &PreparedTarget) -> MemberAddress {
+    let spec = &prepared.configuration.spec;
+    let listens = |content: &[u8]| {
+        let text = String::from_utf8_lossy(content);
+        let list = text
+            .lines()
+            .find_map(|line| line.strip_prefix("ETCD_LISTEN_CLIENT_URLS="))?;
+        let first = list.trim_matches('"').split(',').next()?;
+        first.parse::<HttpUrl>().ok()
+    };
+    match prepared.facts.entries.get(paths::ENVIRONMENT_FILE) {
+        Some(Entry::File { content, .. }) => match listens(content) {
+            Some(url) if url != spec.listen.client[0] => {
+                MemberAddress::new(spec, url.for_local_connect())
+            }
+            _ => MemberAddress::local(spec),
+        },
+        _ => MemberAddress::local(spec),
+    }
+}
+
+fn suggest_now_flag(error: CommandError) -> CommandError {
+    match error {
+        CommandError::Rolling(RollingError::Deferred(mut blockers)) => {
+            blockers.push("nothing was changed. To restart this member without waiting for the others: provision apply --now".to_owned());
+            RollingError::Deferred(blockers).into()
+        }
+        other => other,
+    }
+}
+
+/// Applies the plan while the other members continue without this one.
+struct ApplyWork<'a> {
+    prepared: &'a mut PreparedTarget,
+    plan: &'a Plan,
+    output: &'a Output,
+    failed: Option<ApplyError>,
+}
+
+impl LocalOperation for ApplyWork<'_> {
+    fn execute(&mut self) -> Result<(), RollingError> {
+        apply::execute_plan(self.prepared, self.plan, self.output).map_err(|error| {
+            let why = vec![error.to_string()];
+            self.failed = Some(error);
+            RollingError::Deferred(why)
+        })
+    }
+}
+
+impl ReadyPlan {
+    /// Applies the plan. In a cluster, leadership is handed over first, and all members are healthy afterwards.
+    ///
+    /// # Errors
+    /// When a step fails, or another member is unhealthy.
+    pub(crate) fn execute(&mut self, output: &Output) -> Result<(), CommandError> {
+        let Some((endpoint, lock)) = &self.turn else {
+            return Ok(apply::execute_plan(&mut self.prepared, &self.plan, output)?);
+        };
+        let _maintenance = lock_maintenance_or_fail(paths::MAINTENANCE_DIR.as_ref())?;
+        let spec = self.prepared.configuration.spec.clone();
+        let mut work = ApplyWork {
+            prepared: &mut self.prepared,
+            plan: &self.plan,
+            output,
+            failed: None,
+        };
+        let mut fleet = LiveCluster {
+            spec: &spec,
+            endpoint,
+            new_endpoint: Some(&MemberAddress::local(&spec)),
+            lock,
+            output,
+            work: &mut work,
+        };
+        let result = rolling::restart(&mut fleet, spec.defrag.settle.as_duration());
+        match (work.failed, result) {
+            (Some(error), _) => Err(error.into()),
+            (None, result) => {
+                if let Some(name) = result?.new_leader {
+                    output.progress(&format!("Leadership moved to {name} before the restart"));
+                }
+                Ok(())
+            }
+        }
+    }
+}

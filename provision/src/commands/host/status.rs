@@ -1,0 +1,455 @@
+//! `provision status`: shows configuration, units, member, backups and maintenance at a glance.
+
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use super::plan;
+use crate::clock;
+use crate::commands::CommandError;
+use crate::commands::shared::arguments::GlobalArguments;
+use crate::commands::shared::contact::other_peer_urls;
+use crate::commands::shared::prepare::{PreparedTarget, WhenMissing, prepare, spec_and_record};
+use crate::exit_code::Exit;
+use crate::host::{ChildCommand, Host, HostError, unit_failure};
+use crate::live_status::{self, ClusterQuery, leader_name, responding_summary};
+use crate::maintenance::{self, fragmentation};
+use crate::member::{self, MemberAddress, MemberClient, MemberStatus};
+use crate::output::{Output, StepLine, StepStatus};
+use crate::paths;
+use crate::paths::SERVER_UNIT;
+use crate::plan::Goal;
+use crate::render::{
+    ARCHIVE_UNIT, BACKUP_TIMER, CERT_RENEW_TIMER, CHECK_TIMER, DEFRAG_TIMER, DRILL_TIMER,
+    METRICS_TIMER,
+};
+use crate::spec::{ByteSize, HttpUrl, Spec, TimeSpan};
+
+/// How long each member may take to respond.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Args)]
+pub(crate) struct StatusArguments {
+    /// Refresh continuously, for all members: redrawn on a terminal, otherwise one line each time
+    #[arg(long)]
+    watch: bool,
+    /// Time between two refreshes
+    #[arg(long, requires = "watch", value_name = "TIME", default_value = "2s")]
+    every: TimeSpan,
+    /// Exit after this many refreshes; by default only Ctrl-C ends it
+    #[arg(long, requires = "watch", value_name = "NUMBER")]
+    times: Option<u64>,
+}
+
+pub(crate) fn run(
+    global: &GlobalArguments,
+    arguments: &StatusArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if global.root.is_some() {
+        let message = "status works on this host only and does not accept --root".to_owned();
+        return Err(CommandError::Usage(message));
+    }
+    let prepared = match prepare(global, WhenMissing::Refuse) {
+        Err(CommandError::Host(HostError::NoSystemd)) => {
+            return without_systemd(global, arguments, output);
+        }
+        prepared => prepared?,
+    };
+    if arguments.watch {
+        return watch(&prepared, arguments, output);
+    }
+    let spec = &prepared.configuration.spec;
+    let in_sync = show_sync(&prepared, output);
+    let units = show_units(&prepared, output)?;
+    let healthy = show_member(spec, output);
+    let cluster_healthy = show_cluster(spec, &other_peer_urls(spec, prepared.record()), output);
+    show_backups(spec, output);
+    let restorable = show_archive(spec, output);
+    show_defrag(output);
+    output.result(json!({
+        "in_sync": in_sync,
+        "units": units,
+        "healthy": healthy,
+        "cluster_healthy": cluster_healthy,
+        "archive_healthy": restorable,
+    }));
+    Ok(
+        match (healthy && cluster_healthy && restorable && units, in_sync) {
+            (false, _) => Exit::Unhealthy,
+            (true, false) => Exit::ChangesPending,
+            (true, true) => Exit::Done,
+        },
+    )
+}
+
+/// The status on a host without systemd, such as a container, where a server may still run.
+fn without_systemd(
+    global: &GlobalArguments,
+    arguments: &StatusArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    if arguments.watch {
+        let text = "status --watch also shows units, but systemd is not running on this host; run: provision status, or: provision members";
+        return Err(CommandError::Usage(text.to_owned()));
+    }
+    let (spec, record) = spec_and_record(global)?;
+    let text = "systemd is not running on this host, so there are no units";
+    show(output, false, "units", text, json!({ "systemd": false }));
+    let healthy = show_member(&spec, output);
+    let cluster_healthy = show_cluster(&spec, &other_peer_urls(&spec, record.as_ref()), output);
+    show_backups(&spec, output);
+    let restorable = show_archive(&spec, output);
+    show_defrag(output);
+    output.result(json!({
+        "in_sync": null,
+        "units": null,
+        "healthy": healthy,
+        "cluster_healthy": cluster_healthy,
+        "archive_healthy": restorable,
+    }));
+    Ok(if healthy && cluster_healthy && restorable {
+        Exit::Done
+    } else {
+        Exit::Unhealthy
+    })
+}
+
+/// Refreshes until the given number is reached; the last state determines the exit code.
+fn watch(
+    prepared: &PreparedTarget,
+    arguments: &StatusArguments,
+    output: &Output,
+) -> Result<Exit, CommandError> {
+    let spec = &prepared.configuration.spec;
+    let is_drawn = output.is_interactive();
+    let every = arguments.every.as_duration();
+    let peers = other_peer_urls(spec, prepared.record());
+    let query = ClusterQuery {
+        spec,
+        peers: &peers,
+        // Half of the interval, as there are two rounds of queries: for the list of members, then to each member.
+        timeout: (every / 2).clamp(Duration::from_secs(1), QUERY_TIMEOUT),
+    };
+    let mut refreshes = 0;
+    loop {
+        let start_time = clock::now();
+        let snapshot =
+            live_status::gather(query, &prepared.host, &wanted_units(spec), next_elapse)?;
+        refreshes += 1;
+        output.event(live_status::render_json(&snapshot));
+        if is_drawn {
+            let lines =
+                live_status::render_table(&snapshot, &|code, text| output.paint(code, text));
+            output.redraw(&lines);
+        } else {
+            output.line(&live_status::render_line(&snapshot));
+        }
+        // A closed pipe ends the loop too.
+        if arguments.times.is_some_and(|times| refreshes >= times) || output.has_write_error() {
+            return Ok(match snapshot.is_healthy() {
+                true => Exit::Done,
+                false => Exit::Unhealthy,
+            });
+        }
+        std::thread::sleep(every.saturating_sub(start_time.elapsed()));
+    }
+}
+
+/// The units of this host, and whether each should run.
+fn wanted_units(spec: &Spec) -> Vec<(&'static str, bool)> {
+    let mut wanted = vec![
+        (SERVER_UNIT, true),
+        (DEFRAG_TIMER, spec.defrag.enabled),
+        (BACKUP_TIMER, spec.backup.enabled),
+        (DRILL_TIMER, spec.drill.enabled),
+        (CHECK_TIMER, spec.checks.enabled),
+        (METRICS_TIMER, spec.alerts.textfile_dir.is_some()),
+    ];
+    if spec.backup.archive.enabled {
+        wanted.push((ARCHIVE_UNIT, true));
+    }
+    if spec.tls.is_renewed() {
+        wanted.push((CERT_RENEW_TIMER, true));
+    }
+    wanted
+}
+
+fn show(output: &Output, good: bool, phase: &str, detail: &str, facts: serde_json::Value) {
+    let status = if good {
+        StepStatus::Ok
+    } else {
+        StepStatus::Warning
+    };
+    output.step(&StepLine {
+        status,
+        phase,
+        detail,
+        elapsed: None,
+        facts,
+    });
+}
+
+/// Returns whether the bucket and the log archive work, as far as they are configured.
+fn show_archive(spec: &Spec, output: &Output) -> bool {
+    let rows = super::status_archive::rows(spec);
+    for (name, row) in &rows {
+        let (Ok(text) | Err(text)) = row;
+        show(output, row.is_ok(), name, text, json!({}));
+    }
+    rows.iter().all(|(_, row)| row.is_ok())
+}
+
+fn show_sync(prepared: &PreparedTarget, output: &Output) -> bool {
+    let plan = plan::make(prepared, Goal::Configured, false);
+    let detail = match (plan.steps.len(), plan.conflicts.len()) {
+        (0, 0) => "in sync with the configuration".to_owned(),
+        (steps, 0) => format!("{steps} steps pending; see: provision plan"),
+        (_, conflicts) => format!("{conflicts} files edited by hand; see: provision plan"),
+    };
+    let facts = json!({ "pending": plan.steps.len(), "conflicts": plan.conflicts.len() });
+    show(output, plan.is_empty(), "config", &detail, facts);
+    plan.is_empty()
+}
+
+fn show_units(prepared: &PreparedTarget, output: &Output) -> Result<bool, CommandError> {
+    let spec = &prepared.configuration.spec;
+    let mut good = true;
+    for (name, wanted) in wanted_units(spec) {
+        let unit = prepared.host.unit(name)?;
+        let next = next_elapse(name)
+            .map(|next| format!(", next {next}"))
+            .unwrap_or_default();
+        let problem = unit_failure(name);
+        let detail = format!(
+            "{name}: {}, {}{next}{}",
+            if unit.active { "active" } else { "not active" },
+            if unit.enabled { "enabled" } else { "disabled" },
+            problem
+                .as_ref()
+                .map(|problem| format!("; {problem}"))
+                .unwrap_or_default()
+        );
+        let as_wanted = unit.active == wanted && unit.enabled == wanted && problem.is_none();
+        let facts = json!({
+            "unit": name,
+            "active": unit.active,
+            "enabled": unit.enabled,
+            "trouble": problem,
+        });
+        show(output, as_wanted, "units", &detail, facts);
+        good &= as_wanted;
+    }
+    Ok(good)
+}
+
+fn next_elapse(name: &str) -> Option<String> {
+    if !name.ends_with(".timer") {
+        return None;
+    }
+    let command = ChildCommand::new("systemctl").args([
+        "--no-pager",
+        "show",
+        "--property=NextElapseUSecRealtime",
+        "--value",
+        name,
+    ]);
+    let next = command.run_checked().ok()?.stdout.trim().to_owned();
+    (!next.is_empty()).then_some(next)
+}
+
+fn show_member(spec: &Spec, output: &Output) -> bool {
+    let url = MemberAddress::local(spec);
+    let health = match member::health(&url) {
+        Ok(health) => health,
+        Err(error) => {
+            show(
+                output,
+                false,
+                "member",
+                &error.to_string(),
+                json!({ "healthy": false }),
+            );
+            return false;
+        }
+    };
+    let status = MemberClient::connect(&url).and_then(|mut client| client.status());
+    let healthy = health.is_healthy();
+    match status {
+        Ok(status) => {
+            let text = match healthy {
+                true => format!("{url} healthy, {}", describe(&status)),
+                false => format!("{url} {}; {}", describe(&status), health.problem()),
+            };
+            show(
+                output,
+                healthy,
+                "member",
+                &text,
+                json!({ "healthy": healthy }),
+            );
+            show_database(spec, &status, output);
+            healthy
+        }
+        Err(error) => {
+            show(
+                output,
+                false,
+                "member",
+                &error.to_string(),
+                json!({ "healthy": false }),
+            );
+            false
+        }
+    }
+}
+
+/// Returns whether all members respond and one is the leader. A single member has only its own row.
+fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
+    let query = ClusterQuery {
+        spec,
+        peers,
+        timeout: QUERY_TIMEOUT,
+    };
+    let members = query.run().members;
+    if members.len() < 2 {
+        return true;
+    }
+    let leader = leader_name(&members);
+    let unreachable = members.iter().filter(|member| member.response.is_err());
+    let unreachable: Vec<&str> = unreachable.map(|member| &*member.name).collect();
+    let unreachable_note = match unreachable.is_empty() {
+        true => String::new(),
+        false => format!("; no response from {}", unreachable.join(", ")),
+    };
+    let leads = match leader {
+        Some(leader) => format!("{leader} is the leader"),
+        None => "no leader, so writes are blocked".to_owned(),
+    };
+    let text = format!(
+        "{}, {leads}{unreachable_note}",
+        responding_summary(&members)
+    );
+    let facts = json!({
+        "members": members.len(),
+        "answering": members.len() - unreachable.len(),
+        "leader": leader,
+    });
+    let healthy = unreachable.is_empty() && leader.is_some();
+    show(output, healthy, "cluster", &text, facts);
+    healthy
+}
+
+fn describe(status: &MemberStatus) -> String {
+    let role = match status.leader_id {
+        Some(leader) if leader == status.member_id => "leader",
+        Some(_) if status.is_learner => "learner",
+        Some(_) => "follower",
+        None => "without a leader",
+    };
+    let errors = match status.errors.is_empty() {
+        true => String::new(),
+        false => format!(", reports: {}", status.errors.join("; ")),
+    };
+    format!(
+        "member {:x} of cluster {:x}, {role}, etcd {}, term {}, applied {}, revision {}{errors}",
+        status.member_id,
+        status.cluster_id,
+        status.version,
+        status.term,
+        status.applied_index,
+        status.revision
+    )
+}
+
+fn show_database(spec: &Spec, status: &MemberStatus, output: &Output) {
+    let quota = status.quota.unwrap_or(spec.quota);
+    let share = status.size.bytes() as f64 / quota.bytes().max(1) as f64 * 100.0;
+    let detail = format!(
+        "file size {}, {} in use ({:.0} % free), {share:.1} % of the quota of {}",
+        status.size.rounded(),
+        status.in_use.rounded(),
+        fragmentation(status) * 100.0,
+        quota.rounded()
+    );
+    let facts = json!({ "size": status.size.bytes(), "in_use": status.in_use.bytes() });
+    show(output, share < 80.0, "database", &detail, facts);
+}
+
+fn show_backups(spec: &Spec, output: &Output) {
+    if !spec.backup.enabled {
+        show(
+            output,
+            true,
+            "backup",
+            "disabled in the configuration",
+            json!({}),
+        );
+        return;
+    }
+    let runs = maintenance::last_runs(Path::new(paths::BACKUP_RUNS))
+        .ok()
+        .flatten();
+    let has_failed = runs
+        .and_then(|runs| runs.result)
+        .is_some_and(|code| code != 0);
+    let failed = match has_failed {
+        true => "; the last run failed, see: journalctl -u holdfast-backup",
+        false => "",
+    };
+    match maintenance::list(spec.backup.dir.as_path()) {
+        Ok(backups) => match backups.last() {
+            Some(newest) => {
+                let age = clock::unix_seconds().saturating_sub(newest.unix_seconds());
+                let is_old = age > spec.alerts.backup_warning.as_duration().as_secs();
+                let size = ByteSize::from_bytes(newest.size).rounded();
+                let text = format!(
+                    "{}, the newest from {} ({size}, revision {}){}{failed}",
+                    crate::commands::backup::list::pluralize(backups.len(), "backup"),
+                    newest.time,
+                    newest.revision,
+                    if is_old { ", which is too old" } else { "" }
+                );
+                show(
+                    output,
+                    !is_old && failed.is_empty(),
+                    "backup",
+                    &text,
+                    json!({ "count": backups.len() }),
+                );
+            }
+            None => {
+                let text = format!(
+                    "none yet; create one with: systemctl start holdfast-backup.service{failed}"
+                );
+                show(
+                    output,
+                    failed.is_empty(),
+                    "backup",
+                    &text,
+                    json!({ "count": 0 }),
+                );
+            }
+        },
+        Err(error) => show(output, false, "backup", &error.to_string(), json!({})),
+    }
+}
+
+fn show_defrag(output: &Output) {
+    match maintenance::last_defrag(Path::new(paths::DEFRAG_HISTORY)) {
+        Ok(Some(last)) => {
+            let text = format!(
+                "last run {}: {} to {}, took {:.3} s",
+                moment::format_utc(last.unix_seconds),
+                ByteSize::from_bytes(last.size_before).rounded(),
+                ByteSize::from_bytes(last.size_after).rounded(),
+                std::time::Duration::from_millis(last.took_ms).as_secs_f64()
+            );
+            show(output, true, "defrag", &text, json!({ "last": last }));
+        }
+        Ok(None) => show(output, true, "defrag", "not needed so far", json!({})),
+        Err(error) => show(output, false, "defrag", &error.to_string(), json!({})),
+    }
+}

@@ -1,0 +1,35 @@
+//! The cluster's lock, for work that must also be possible in a cluster that is out of space.
+
+use crate::commands::CommandError;
+use crate::member::MemberAddress;
+use crate::rolling::{self, AcquireResult, ClusterLock, RollingError};
+use crate::spec::Spec;
+
+/// Checks that the lock is still held.
+///
+/// # Errors
+/// When it was lost.
+pub(crate) fn ensure_held(lock: Option<&ClusterLock>) -> Result<(), RollingError> {
+    lock.map_or(Ok(()), ClusterLock::still_held)
+        .map_err(RollingError::LockLost)
+}
+
+/// Takes the lock through the member at `endpoint`. Returns `None` if the cluster is out of space and cannot grant a
+/// lock, because this work may be part of the recovery.
+///
+/// # Errors
+/// When another host holds it, or the cluster does not respond.
+pub(crate) fn acquire(
+    spec: &Spec,
+    endpoint: &MemberAddress,
+    operation: &str,
+) -> Result<Option<ClusterLock>, CommandError> {
+    let view = rolling::inspect_cluster(spec, endpoint)?;
+    match rolling::acquire_lock(&view, endpoint, operation)? {
+        AcquireResult::Acquired(lock) => Ok(Some(lock)),
+        AcquireResult::NotLeader => Ok(None),
+        AcquireResult::HeldBy(holder) => {
+            Err(RollingError::Deferred(vec![holder.to_string()]).into())
+        }
+    }
+}

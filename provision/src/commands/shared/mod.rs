@@ -1,0 +1,11 @@
+//! Arguments, locks and steps that several commands use.
+
+pub(crate) mod arguments;
+pub(crate) mod cluster_lock;
+pub(crate) mod confirm;
+pub(crate) mod contact;
+pub(crate) mod error;
+pub(crate) mod local_member;
+pub(crate) mod maintenance_lock;
+pub(crate) mod prepare;
+pub(crate) mod split_brain_check;

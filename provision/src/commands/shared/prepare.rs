@@ -1,0 +1,274 @@
+//! The common start of most commands: read the configuration, open the target, gather its state.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use crate::commands::CommandError;
+use crate::commands::shared::arguments::GlobalArguments;
+use crate::facts::{Facts, recorded_state};
+use crate::host::{self, RealHost};
+use crate::paths;
+use crate::render::{self, DesiredState, RenderError};
+use crate::spec::{self, ConfigSource, Layer, Origin, Spec, StartMode};
+use crate::state::ClusterRecord;
+
+/// A configuration and its text.
+pub(crate) struct Configuration {
+    pub(crate) spec: Spec,
+    pub(crate) text: String,
+    pub(crate) source: ConfigSource,
+    /// The file that sets each value.
+    pub(crate) origins: BTreeMap<String, Origin>,
+    /// Paths on the target of the files in `provision.d` that override it.
+    pub(crate) drop_ins: Vec<String>,
+}
+
+impl Configuration {
+    /// The desired state of the target.
+    pub(crate) fn desired(&self) -> Result<DesiredState, RenderError> {
+        Ok(render::desired(&self.spec, &self.text)?.with_drop_ins(&self.drop_ins))
+    }
+}
+
+/// What to do without a configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WhenMissing {
+    /// Fail: there is nothing to derive the host from.
+    Refuse,
+    /// Use the profile's defaults and write them out with their comments.
+    Defaults,
+}
+
+/// Reads the configuration that `global` names.
+pub(crate) fn configuration(
+    global: &GlobalArguments,
+    when_missing: WhenMissing,
+) -> Result<Configuration, CommandError> {
+    let path = config_path(global);
+    let name = path.display().to_string();
+    let bytes = match std::fs::read(&path) {
+        Ok(bytes) => bytes,
+        Err(error)
+            if error.kind() == std::io::ErrorKind::NotFound
+                && is_default(global)
+                && (when_missing == WhenMissing::Defaults
+                    // The files in this host's `provision.d` are a configuration on their own.
+                    || !read_drop_ins(global, paths::CONFIG_LAYERS)?.is_empty()) =>
+        {
+            let text = render::commented_out_config(global.profile)?;
+            return layered(global, ConfigSource::Defaults.to_string(), text);
+        }
+        Err(source) => {
+            let hint = match source.kind() {
+                std::io::ErrorKind::NotFound => "; write one with: provision init-config",
+                _ => "",
+            };
+            return Err(CommandError::ConfigUnreadable {
+                path: name,
+                source,
+                hint,
+            });
+        }
+    };
+    let text = spec::text(&ConfigSource::File(name.clone()), &bytes)?.to_owned();
+    layered(global, name, text)
+}
+
+/// Merges the files of `provision.d` into the configuration, if it is the target's own.
+fn layered(
+    global: &GlobalArguments,
+    name: String,
+    text: String,
+) -> Result<Configuration, CommandError> {
+    let base = Layer {
+        name: name.clone(),
+        text: text.clone(),
+    };
+    let mut layers = vec![base];
+    let mut names = Vec::new();
+    if is_default(global) {
+        let below = read_drop_ins(global, paths::IMAGE_LAYERS)?;
+        layers.splice(0..0, below);
+        let above = read_drop_ins(global, paths::CONFIG_LAYERS)?;
+        let file_name = |layer: &Layer| Some(Path::new(&layer.name).file_name()?.to_owned());
+        names.extend(above.iter().filter_map(file_name));
+        layers.extend(above);
+    }
+    let path = |name: std::ffi::OsString| format!("{}/{}", paths::CONFIG_LAYERS, name.display());
+    let source = match name == ConfigSource::Defaults.to_string() {
+        true => ConfigSource::Defaults,
+        false => ConfigSource::File(name),
+    };
+    if layers.len() == 1 {
+        // A single file is checked on its own, so that every error has its line.
+        spec::load(&source, text.as_bytes(), global.profile)?;
+    }
+    let (spec, origins) = spec::parse_layers(&layers, global.profile)?;
+    Ok(Configuration {
+        spec,
+        text,
+        source,
+        origins,
+        drop_ins: names.into_iter().map(path).collect(),
+    })
+}
+
+/// The `*.toml` files in a folder of the target, ordered by name.
+fn read_drop_ins(global: &GlobalArguments, dir: &str) -> Result<Vec<Layer>, CommandError> {
+    let root = global.root.as_deref().unwrap_or(Path::new("/"));
+    let dir = root.join(dir.trim_start_matches('/'));
+    let Ok(entries) = std::fs::read_dir(&dir) else {
+        return Ok(Vec::new());
+    };
+    let mut files: Vec<PathBuf> = entries
+        .filter_map(|entry| Some(entry.ok()?.path()))
+        .filter(|path| path.extension().is_some_and(|end| end == "toml"))
+        .collect();
+    files.sort();
+    files
+        .into_iter()
+        .map(|path| {
+            let name = path.display().to_string();
+            let not_read = |source| CommandError::ConfigUnreadable {
+                path: name.clone(),
+                source,
+                hint: "",
+            };
+            let bytes = std::fs::read(&path).map_err(not_read)?;
+            let text = spec::text(&ConfigSource::File(name.clone()), &bytes)?.to_owned();
+            Ok(Layer { name, text })
+        })
+        .collect()
+}
+
+/// The default path is inside the target; a path given with `--config` is on this machine.
+fn config_path(global: &GlobalArguments) -> PathBuf {
+    match &global.root {
+        Some(root) if is_default(global) => root.join(paths::CONFIG_FILE.trim_start_matches('/')),
+        _ => global.config.clone(),
+    }
+}
+
+fn is_default(global: &GlobalArguments) -> bool {
+    global.config == Path::new(paths::CONFIG_FILE)
+}
+
+/// A target, the state it should have, and the state it has.
+pub(crate) struct PreparedTarget {
+    pub(crate) host: RealHost,
+    pub(crate) desired: DesiredState,
+    pub(crate) facts: Facts,
+    pub(crate) configuration: Configuration,
+}
+
+impl PreparedTarget {
+    /// The recorded cluster membership.
+    pub(crate) fn record(&self) -> Option<&ClusterRecord> {
+        self.facts.state.cluster.as_ref()
+    }
+}
+
+/// The configuration and the recorded cluster membership, whether or not systemd runs here.
+pub(crate) fn spec_and_record(
+    global: &GlobalArguments,
+) -> Result<(Spec, Option<ClusterRecord>), CommandError> {
+    let configuration = configuration(global, WhenMissing::Refuse)?;
+    let root = global.root.as_deref().unwrap_or(Path::new("/"));
+    let record = recorded_state(&RealHost::open(Some(root))?)?.cluster;
+    Ok((configuration.spec, record))
+}
+
+/// Gathers everything that a plan needs.
+pub(crate) fn prepare(
+    global: &GlobalArguments,
+    when_missing: WhenMissing,
+) -> Result<PreparedTarget, CommandError> {
+    let mut configuration = configuration(global, when_missing)?;
+    let host = RealHost::open(global.root.as_deref())?;
+    let record = recorded_state(&host)?.cluster;
+    configuration.spec.start = StartMode::from_record(record.as_ref(), &configuration.spec);
+    let desired = configuration.desired()?;
+    let facts = Facts::gather(&host, &desired)?;
+    Ok(PreparedTarget {
+        host,
+        desired,
+        facts,
+        configuration,
+    })
+}
+
+/// Locks the target against other commands that change it. From here on this command also survives the loss of its
+/// terminal, because it must restart the services that it stops.
+pub(crate) fn lock_host(global: &GlobalArguments) -> Result<host::lock::FileLock, CommandError> {
+    host::ignore_hangup().map_err(host::file_error("handle", "signals"))?;
+    let (lock, name) = match &global.root {
+        // Locks the tree's own folder, to leave no file in it.
+        Some(root) => (host::lock::try_lock_dir(root)?, root.display().to_string()),
+        None => {
+            let path = Path::new(paths::HOST_LOCK);
+            let dir = path.parent().unwrap_or(Path::new("/"));
+            std::fs::create_dir_all(dir).map_err(host::file_error("create", dir.display()))?;
+            (host::lock::try_lock(path)?, paths::HOST_LOCK.to_owned())
+        }
+    };
+    lock.ok_or(CommandError::Locked(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn global(root: &Path) -> GlobalArguments {
+        GlobalArguments {
+            json: false,
+            config: paths::CONFIG_FILE.into(),
+            profile: None,
+            root: Some(root.to_owned()),
+        }
+    }
+
+    fn put(root: &Path, path: &str, text: &str) {
+        let path = root.join(path.trim_start_matches('/'));
+        std::fs::create_dir_all(path.parent().expect("a folder")).expect("folder");
+        std::fs::write(path, text).expect("file");
+    }
+
+    #[test]
+    fn image_drop_ins_still_apply_after_first_run() {
+        let root = tempfile::tempdir().expect("temporary folder");
+        let (root, global) = (root.path(), global(root.path()));
+        let drop_in = format!("{}/50-image.toml", paths::IMAGE_LAYERS);
+        put(
+            root,
+            &drop_in,
+            "profile = \"dev\"\n[storage]\nquota = \"3GiB\"\n",
+        );
+        let first = configuration(&global, WhenMissing::Defaults).expect("good");
+        assert_eq!(first.spec.quota.to_string(), "3GiB");
+        // As the first run leaves it.
+        put(root, paths::CONFIG_FILE, &first.text);
+        let second = configuration(&global, WhenMissing::Refuse).expect("good");
+        assert_eq!(second.spec, first.spec);
+        assert_eq!(second.text, first.text);
+    }
+
+    #[test]
+    fn host_drop_ins_suffice_but_image_drop_ins_do_not() {
+        let root = tempfile::tempdir().expect("temporary folder");
+        let (root, global) = (root.path(), global(root.path()));
+        let text = "[node]\nname = \"n7\"\n";
+        put(
+            root,
+            &format!("{}/50-image.toml", paths::IMAGE_LAYERS),
+            text,
+        );
+        assert!(configuration(&global, WhenMissing::Refuse).is_err());
+        put(
+            root,
+            &format!("{}/60-credential.toml", paths::CONFIG_LAYERS),
+            text,
+        );
+        let known = configuration(&global, WhenMissing::Refuse).expect("good");
+        assert_eq!(known.spec.fixed_name(), Some("n7"));
+    }
+}

@@ -1,0 +1,208 @@
+//! Provides the data for this member's HTTP endpoints: metrics, health checks and version.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use consensus::NodeId;
+use mvcc::{KeyRange, RangeQuery};
+use state_machine::AlarmKind;
+
+use crate::config::{Config, ListenTls};
+use crate::handle::local_member::{LocalMember, MESSAGE_OVERHEAD};
+use crate::http::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
+use crate::tasks::prefix_sizes::PrefixSizes;
+use crate::telemetry::metrics::Metrics;
+
+/// The pages of one member.
+pub struct MemberPages {
+    pub member: Arc<LocalMember>,
+    prefix_sizes: Arc<PrefixSizes>,
+    prefix_metrics: PrefixMetrics,
+}
+
+/// When `/metrics`, which is unauthenticated, may expose key prefixes.
+#[derive(Debug, Clone, Copy)]
+enum PrefixMetrics {
+    Always,
+    WhileAuthIsOff,
+    Never,
+}
+
+impl MemberPages {
+    /// The pages for the listeners that also serve keys.
+    pub fn new(member: Arc<LocalMember>, config: &Config) -> MemberPages {
+        MemberPages {
+            member,
+            prefix_sizes: Arc::default(),
+            prefix_metrics: if config.metrics_key_prefixes {
+                PrefixMetrics::Always
+            } else {
+                PrefixMetrics::WhileAuthIsOff
+            },
+        }
+    }
+
+    /// The pages for the separate metrics and HTTP listeners, whose callers may lack the certificate that clients need.
+    pub fn for_separate_listeners(&self, config: &Config) -> MemberPages {
+        let needs_certificate = matches!(
+            &config.tls,
+            Some(ListenTls::Files(tls)) if tls.client_auth || tls.ca_file.is_some()
+        );
+        MemberPages {
+            member: self.member.clone(),
+            prefix_sizes: self.prefix_sizes.clone(),
+            prefix_metrics: match self.prefix_metrics {
+                PrefixMetrics::WhileAuthIsOff if needs_certificate => PrefixMetrics::Never,
+                same => same,
+            },
+        }
+    }
+
+    fn read(&self) -> Result<(), String> {
+        // Any key will do; it need not exist.
+        let query = RangeQuery::new(KeyRange::Single("health".into()));
+        let result = self.member.state().view.range(&query);
+        result.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+impl StatusProvider for MemberPages {
+    fn metrics(&self) -> &Metrics {
+        self.member.metrics()
+    }
+
+    fn refresh_metrics(&self) {
+        let metrics = self.member.metrics();
+        let state = self.member.state();
+        let leads = self.member.leader() == self.member.identity().member.0;
+        metrics.server.has_leader.set(i64::from(self.has_leader()));
+        metrics.server.is_leader.set(i64::from(leads));
+        metrics
+            .server
+            .is_learner
+            .set(i64::from(self.member.is_learner()));
+        metrics
+            .server
+            .proposals_committed
+            .set(self.member.commit_index());
+        metrics.server.proposals_applied.set(state.applied.index);
+        let pending = i64::try_from(self.member.pending_requests()).unwrap_or(i64::MAX);
+        metrics.server.proposals_pending.set(pending);
+        let gauge = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+        let view = &state.view;
+        metrics.mvcc.keys.set(gauge(view.live_keys()));
+        metrics.mvcc.current_revision.set(view.revision().0);
+        let compacted = view.compact_revision().map_or(-1, |revision| revision.0);
+        metrics.mvcc.compact_revision.set(compacted);
+        metrics.mvcc.auth_revision.set(gauge(state.auth.revision()));
+        metrics.mvcc.db_total_size_in_bytes.set(state.size);
+        metrics
+            .mvcc
+            .db_total_size_in_use_in_bytes
+            .set(state.size_in_use);
+        if let Some((major, minor)) = state.members.version_numbers() {
+            let version = format!("{major}.{minor}");
+            metrics.server.set_cluster_version(&version);
+        }
+    }
+
+    fn prefix_metrics(&self) -> Option<String> {
+        let is_allowed = match self.prefix_metrics {
+            PrefixMetrics::Always => true,
+            PrefixMetrics::WhileAuthIsOff => !self.is_auth_enabled(),
+            PrefixMetrics::Never => false,
+        };
+        is_allowed.then(|| self.prefix_sizes.metrics(&self.member))
+    }
+
+    fn connected_peers(&self) -> Vec<u64> {
+        let (state, transport) = (self.member.state(), self.member.transport());
+        let ids = state.members.iter().map(|member| member.id.0);
+        ids.filter(|id| transport.active_for(NodeId(*id)).is_some())
+            .collect()
+    }
+
+    fn has_leader(&self) -> bool {
+        self.member.leader() != 0
+    }
+
+    fn call_limits(&self) -> CallLimits {
+        let limits = self.member.limits();
+        CallLimits {
+            message_bytes: limits.request_bytes + MESSAGE_OVERHEAD,
+            slow_threshold: limits.slow_request,
+        }
+    }
+
+    fn is_auth_enabled(&self) -> bool {
+        self.member.state().auth.is_enabled()
+    }
+
+    fn is_learner(&self) -> bool {
+        self.member.is_learner()
+    }
+
+    fn alarms(&self) -> Alarms {
+        let state = self.member.state();
+        Alarms {
+            no_space: state.alarms.any(AlarmKind::NoSpace),
+            corrupt: state.alarms.any(AlarmKind::Corrupt),
+        }
+    }
+
+    fn serializable_read(&self) -> CheckFuture<'_> {
+        Box::pin(ready(self.read()))
+    }
+
+    fn linearizable_read(&self) -> CheckFuture<'_> {
+        Box::pin(async {
+            let state = self.member.linearizable_state().await;
+            state.map_err(|status| status.message().to_owned())?;
+            self.read()
+        })
+    }
+
+    fn variables(&self) -> String {
+        let member = &self.member;
+        let state = member.state();
+        let leads = member.leader() == member.identity().member.0;
+        let status = serde_json::json!({
+            "id": member.identity().member.to_string(),
+            "term": member.consensus.term(),
+            "vote": format!("{:x}", member.consensus.vote()),
+            "commit": member.commit_index(),
+            "lead": format!("{:x}", member.leader()),
+            "raftState": if leads { "StateLeader" } else { "StateFollower" },
+            "applied": state.applied.index,
+            "progress": {},
+            "leadtransferee": "0",
+        });
+        let arguments: Vec<String> = std::env::args_os()
+            .map(|argument| argument.to_string_lossy().into_owned())
+            .collect();
+        let files = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
+        let members = [
+            ("cmdline", serde_json::json!(arguments)),
+            (
+                "file_descriptor_limit",
+                serde_json::json!(files.map_or(0, |(soft, _)| soft)),
+            ),
+            ("memstats", serde_json::json!({})),
+            ("raft.status", status),
+        ];
+        let lines: Vec<String> = members
+            .into_iter()
+            .map(|(name, value)| format!("{:?}: {value}", name))
+            .collect();
+        format!("{{\n{}\n}}\n", lines.join(",\n"))
+    }
+
+    fn versions(&self) -> Versions {
+        let version = self.member.state().members.version().map(str::to_owned);
+        // The storage version follows the cluster version.
+        Versions {
+            cluster: version.clone(),
+            storage: version,
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! Handles messages and requests from other members.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use consensus::{Envelope, NodeId};
+use http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, SERVER};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use mvcc::{LeaseId, Revision};
+use prost::Message;
+use proto::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
+};
+use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
+use serde_json::json;
+use state_machine::MemberId;
+use tokio::sync::mpsc::UnboundedSender;
+use tonic::{Code, Status};
+
+use crate::config::ETCD_VERSION;
+use crate::handle::local_member::LocalMember;
+use crate::http::SERVER_HEADER;
+use crate::peer::{BoxFuture, CLUSTER_ID, PeerRequest, TransportHandler};
+use crate::tasks::change_times;
+use crate::threads::failure::NodeFailure;
+use crate::threads::inputs::RaftInput;
+use crate::threads::raft_queue::RaftSender;
+use crate::threads::views::Views;
+
+pub struct PeerHandler {
+    /// To `raft_thread`.
+    pub raft: RaftSender,
+    /// Reports the removal of this member.
+    pub failure: UnboundedSender<NodeFailure>,
+    /// The published state, which has the members.
+    pub views: Arc<Views>,
+    /// Set once the member is constructed. Weak, because the member holds the transport, which holds this handler.
+    pub member: OnceLock<Weak<LocalMember>>,
+}
+
+impl PeerHandler {
+    /// Drops the input if the queue is full, as a network would.
+    fn enqueue(&self, input: RaftInput) {
+        let _ = self.raft.try_send(input);
+    }
+
+    async fn route(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let path = request.uri().path().to_owned();
+        let member = self.member.get().and_then(Weak::upgrade);
+        let member = member.ok_or(HttpError::text(StatusCode::SERVICE_UNAVAILABLE, "starting"))?;
+        if let Some(id) = path.strip_prefix("/members/promote/") {
+            require_method(&request, &Method::POST, Some("POST"))?;
+            return promote(&member, id, &request).await;
+        }
+        match path.as_str() {
+            "/version" => {
+                require_method(&request, &Method::GET, Some("GET"))?;
+                Ok(version(&member))
+            }
+            "/members" => {
+                require_method(&request, &Method::GET, Some("GET"))?;
+                Ok(json_response(member.members_json()))
+            }
+            "/downgrade/enabled" => {
+                require_method(&request, &Method::GET, Some("GET"))?;
+                let state = member.linearizable_state().await?;
+                let enabled = state.downgrade.enabled.to_string();
+                Ok(ok_response("text/plain", enabled.into()))
+            }
+            "/members/hashkv" => {
+                require_method(&request, &Method::GET, Some("GET"))?;
+                hash_kv(&member, &request).await
+            }
+            change_times::REVISION_ROUTE => {
+                require_method(&request, &Method::GET, Some("GET"))?;
+                let found = member.own_revision_at(parse_number(&request)?).await?;
+                Ok(ok_response(
+                    "application/protobuf",
+                    found.encode_to_vec().into(),
+                ))
+            }
+            change_times::TIMES_ROUTE => {
+                require_method(&request, &Method::GET, Some("GET"))?;
+                let records = member.export_times(parse_number(&request)?).await?;
+                Ok(ok_response("application/octet-stream", records))
+            }
+            PeerRequest::RENEWAL_BATCH => {
+                require_method(&request, &Method::POST, None)?;
+                let ttls = member.renew_batch(request.body()).await?;
+                Ok(ok_response("application/octet-stream", ttls))
+            }
+            PeerRequest::RENEWAL => {
+                require_method(&request, &Method::POST, None)?;
+                renew(&member, request.into_body()).await
+            }
+            "/leases/internal" => {
+                require_method(&request, &Method::POST, None)?;
+                time_to_live(&member, request.into_body()).await
+            }
+            _ => Err(HttpError::text(StatusCode::NOT_FOUND, "404 page not found")),
+        }
+    }
+}
+
+impl TransportHandler for PeerHandler {
+    fn step(&self, envelopes: Vec<Envelope>) {
+        self.raft
+            .send_lossy(envelopes.into_iter().map(RaftInput::Step));
+    }
+
+    fn report_unreachable(&self, id: NodeId) {
+        self.enqueue(RaftInput::Unreachable(id));
+    }
+
+    fn report_down(&self, id: NodeId) {
+        self.enqueue(RaftInput::PeerDown(id));
+    }
+
+    fn report_snapshot(&self, id: NodeId, success: bool) {
+        // Without this the leader would wait forever; `raft_thread` always empties its queue.
+        self.raft.send(RaftInput::SnapshotSent(id, success));
+    }
+
+    fn report_removed(&self) {
+        // The receiver is dropped only when the member stops anyway.
+        let _ = self.failure.send(NodeFailure::Removed);
+    }
+
+    fn is_removed(&self, id: NodeId) -> bool {
+        self.views.load().members.is_removed(MemberId(id.0))
+    }
+
+    fn handle_request(&self, request: Request<Bytes>) -> BoxFuture<'_, Response<Bytes>> {
+        Box::pin(async {
+            let mut response = match self.route(request).await {
+                Ok(response) => response,
+                Err(error) => error.into_response(),
+            };
+            let member = self.member.get().and_then(Weak::upgrade);
+            if let Some(member) = member {
+                let cluster = format!("{:x}", member.identity().cluster.0);
+                let cluster = HeaderValue::try_from(cluster).expect("digits");
+                response.headers_mut().insert(CLUSTER_ID, cluster);
+            }
+            response
+        })
+    }
+}
+
+/// An error response.
+struct HttpError {
+    status: StatusCode,
+    text: String,
+    allow: Option<&'static str>,
+}
+
+impl HttpError {
+    fn text(status: StatusCode, text: impl Into<String>) -> HttpError {
+        HttpError {
+            status,
+            text: text.into(),
+            allow: None,
+        }
+    }
+
+    fn into_response(self) -> Response<Bytes> {
+        let mut response = ok_response(
+            "text/plain; charset=utf-8",
+            format!("{}\n", self.text).into(),
+        );
+        *response.status_mut() = self.status;
+        let headers = response.headers_mut();
+        headers.insert(
+            "x-content-type-options",
+            HeaderValue::from_static("nosniff"),
+        );
+        if let Some(allow) = self.allow {
+            headers.insert(ALLOW, HeaderValue::from_static(allow));
+        }
+        response
+    }
+}
+
+impl From<Status> for HttpError {
+    fn from(status: Status) -> HttpError {
+        let text = status.message();
+        let code = match status.code() {
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::Unavailable if text.contains("applied index") => {
+                let text = "waiting for node to catch up its applied index has timed out";
+                return HttpError::text(StatusCode::REQUEST_TIMEOUT, text);
+            }
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        HttpError::text(code, text)
+    }
+}
+
+fn require_method(
+    request: &Request<Bytes>,
+    expected: &Method,
+    allow: Option<&'static str>,
+) -> Result<(), HttpError> {
+    let is_expected = request.method() == expected;
+    match is_expected || *expected == Method::GET && *request.method() == Method::HEAD {
+        true => Ok(()),
+        false => Err(HttpError {
+            allow,
+            ..HttpError::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")
+        }),
+    }
+}
+
+/// The body of a request that is one decimal number.
+fn parse_number(request: &Request<Bytes>) -> Result<u64, HttpError> {
+    let number = serde_json::from_slice(request.body());
+    number.map_err(|_| HttpError::text(StatusCode::BAD_REQUEST, "expected a number"))
+}
+
+fn ok_response(content_type: &'static str, body: Bytes) -> Response<Bytes> {
+    let mut response = Response::new(body);
+    let content_type = HeaderValue::from_static(content_type);
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
+}
+
+fn json_response(body: Vec<u8>) -> Response<Bytes> {
+    ok_response("application/json", body.into())
+}
+
+fn version(member: &LocalMember) -> Response<Bytes> {
+    let cluster = member.cluster_version();
+    let versions = json!({
+        "etcdserver": ETCD_VERSION,
+        "etcdcluster": cluster.as_deref().unwrap_or("not_decided"),
+        "storage": cluster.as_deref().unwrap_or("unknown"),
+    });
+    let mut page = json_response(versions.to_string().into_bytes());
+    page.headers_mut().insert(SERVER, SERVER_HEADER);
+    page
+}
+
+async fn promote(
+    member: &Arc<LocalMember>,
+    id: &str,
+    request: &Request<Bytes>,
+) -> Result<Response<Bytes>, HttpError> {
+    let Ok(id) = id.parse() else {
+        let text = format!("member {id} not found in cluster");
+        return Err(HttpError::text(StatusCode::NOT_FOUND, text));
+    };
+    let token = request.headers().get(AUTHORIZATION);
+    let token = token.and_then(|token| token.to_str().ok());
+    let status = match member.promote_for_peer(MemberId(id), token).await {
+        Ok(members) => return Ok(json_response(members)),
+        Err(status) => status,
+    };
+    let error = match (status.code(), status.message()) {
+        (Code::NotFound, _) => HttpError::text(StatusCode::NOT_FOUND, "membership: ID not found"),
+        (Code::FailedPrecondition, "etcdserver: can only promote a learner member") => {
+            let text = "membership: can only promote a learner member";
+            HttpError::text(StatusCode::PRECONDITION_FAILED, text)
+        }
+        (Code::FailedPrecondition, text) => HttpError::text(StatusCode::PRECONDITION_FAILED, text),
+        _ => {
+            let text = r#"{"message":"Internal Server Error"}"#;
+            HttpError::text(StatusCode::INTERNAL_SERVER_ERROR, text)
+        }
+    };
+    let mut response = error.into_response();
+    // etcd's format cannot represent most errors, so add the gRPC status. A Holdfast follower returns it instead of
+    // retrying, which is correct unless the leader has changed.
+    if member.is_leader() {
+        // Only details can fail to be encoded, and there are none.
+        let _ = status.add_header(response.headers_mut());
+    }
+    Ok(response)
+}
+
+async fn renew(member: &LocalMember, body: Bytes) -> Result<Response<Bytes>, HttpError> {
+    let request = LeaseKeepAliveRequest::decode(body).map_err(|_| malformed())?;
+    let ttl = member.renew_as_leader(LeaseId(request.id)).await?;
+    if ttl == 0 {
+        return Err(HttpError::text(StatusCode::NOT_FOUND, "lease not found"));
+    }
+    let reply = LeaseKeepAliveResponse {
+        header: None,
+        id: request.id,
+        ttl,
+    };
+    Ok(ok_response(
+        "application/protobuf",
+        reply.encode_to_vec().into(),
+    ))
+}
+
+async fn time_to_live(member: &LocalMember, body: Bytes) -> Result<Response<Bytes>, HttpError> {
+    let request = LeaseInternalRequest::decode(body).map_err(|_| malformed())?;
+    let params = request.lease_time_to_live_request.ok_or_else(malformed)?;
+    let id = LeaseId(params.id);
+    let Some((ttl, granted_ttl)) = member.time_to_live_as_leader(id).await? else {
+        return Err(HttpError::text(StatusCode::NOT_FOUND, "lease not found"));
+    };
+    // Only etcd members request the keys.
+    let (keys, permit) = if params.keys {
+        member.keys_of_lease(id, |_| Ok(())).await?
+    } else {
+        Default::default()
+    };
+    let reply = LeaseInternalResponse {
+        lease_time_to_live_response: Some(LeaseTimeToLiveResponse {
+            header: Some(ResponseHeader::default()),
+            id: params.id,
+            ttl,
+            granted_ttl,
+            keys,
+        }),
+    };
+    let encode = move || reply.encode_to_vec();
+    let body = member.build_response(&permit, encode).await?;
+    let mut response = ok_response("application/protobuf", permit.attach_to(body.into()));
+    response.extensions_mut().insert(permit);
+    Ok(response)
+}
+
+fn malformed() -> HttpError {
+    HttpError::text(StatusCode::BAD_REQUEST, "error unmarshalling request")
+}
+
+async fn hash_kv(
+    member: &LocalMember,
+    request: &Request<Bytes>,
+) -> Result<Response<Bytes>, HttpError> {
+    #[derive(serde::Deserialize)]
+    struct HashKvParams {
+        #[serde(default)]
+        revision: i64,
+    }
+    let own = format!("{:x}", member.identity().cluster.0);
+    if request
+        .headers()
+        .get(CLUSTER_ID)
+        .is_some_and(|cluster| cluster.as_bytes() != own.as_bytes())
+    {
+        let text = "cluster ID mismatch";
+        return Err(HttpError::text(StatusCode::PRECONDITION_FAILED, text));
+    }
+    let params: HashKvParams = serde_json::from_slice(request.body()).map_err(|_| malformed())?;
+    let hash = member.hash_kv(Revision(params.revision)).await;
+    let hash = hash.map_err(|status| {
+        let text = status.message().replacen("etcdserver: ", "", 1);
+        HttpError::text(StatusCode::BAD_REQUEST, text)
+    })?;
+    let mut body = json!({
+        "header": { "revision": hash.current.0 },
+        "hash": hash.hash,
+    });
+    // Zeros are absent, as in etcd.
+    for (name, value) in [
+        ("compact_revision", hash.compact_revision),
+        ("hash_revision", hash.revision.0),
+    ] {
+        if value != 0 {
+            body[name] = value.into();
+        }
+    }
+    Ok(json_response(body.to_string().into_bytes()))
+}

@@ -1,0 +1,96 @@
+//! The caller of a request, and its permissions.
+
+use bytes::Bytes;
+use mvcc::LeaseId;
+use state_machine::{Identity, RequestError, Txn, key_range};
+use tonic::Status;
+
+use crate::handle::status::from_request_error;
+use crate::threads::views::AppliedState;
+
+/// The caller of a request. Handlers take it from the request's metadata first, and check its permissions before
+/// they act on its behalf.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Caller {
+    identity: Option<Identity>,
+}
+
+impl Caller {
+    /// This member itself, for internal requests that need no permission.
+    pub(crate) fn member() -> Caller {
+        Caller::default()
+    }
+
+    /// A client with this identity; `None` is anonymous.
+    pub(crate) fn identified(identity: Option<Identity>) -> Caller {
+        Caller { identity }
+    }
+
+    /// The identity that the log records, so that every member checks the same one.
+    pub(crate) fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
+    /// Accepts any user, and any caller while auth is off. A signed token or a certificate may name a user that no
+    /// longer exists: etcd accepts it, Holdfast does not.
+    pub(crate) fn require_user(&self, state: &AppliedState) -> Result<(), Status> {
+        state
+            .auth
+            .check_user(self.identity())
+            .map_err(from_request_error)?;
+        match self.identity() {
+            Some(identity) if state.auth.get_user(&identity.user).is_none() => {
+                Err(from_request_error(RequestError::PermissionDenied))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Accepts users with the role `root`, and any caller while auth is off.
+    pub(crate) fn require_root(&self, state: &AppliedState) -> Result<(), Status> {
+        state
+            .auth
+            .check_root(self.identity())
+            .map_err(from_request_error)
+    }
+
+    /// Accepts callers that may read `key`, or all of `key..range_end` in the wire's form.
+    pub(crate) fn require_read(
+        &self,
+        state: &AppliedState,
+        key: &Bytes,
+        end: &Bytes,
+    ) -> Result<(), Status> {
+        let keys = key_range(key.clone(), end.clone());
+        let checked = state.auth.check_read(self.identity(), &keys);
+        checked.map_err(from_request_error)
+    }
+
+    /// Accepts callers that may write all keys of a lease, if the lease exists.
+    pub(crate) fn require_lease_write(
+        &self,
+        state: &AppliedState,
+        id: LeaseId,
+    ) -> Result<(), Status> {
+        let (identity, leases) = (self.identity(), &state.leases);
+        let checked = state.auth.check_lease(identity, leases, id);
+        checked.map_err(from_request_error)
+    }
+
+    /// Accepts callers that may read all keys of a lease, if the lease exists.
+    pub(crate) fn require_lease_read(
+        &self,
+        state: &AppliedState,
+        id: LeaseId,
+    ) -> Result<(), Status> {
+        let (identity, leases) = (self.identity(), &state.leases);
+        let checked = state.auth.check_lease_read(identity, leases, id);
+        checked.map_err(from_request_error)
+    }
+
+    /// Accepts callers that may perform every operation of a transaction.
+    pub(crate) fn require_txn(&self, state: &AppliedState, txn: &Txn) -> Result<(), Status> {
+        let checked = state.auth.check_txn(self.identity(), &state.leases, txn);
+        checked.map_err(from_request_error)
+    }
+}

@@ -1,0 +1,170 @@
+//! The metadata of a call, and how its credentials become a [`Caller`].
+
+use std::borrow::Cow;
+
+use http::HeaderMap;
+use state_machine::{Identity, PasswordCheck};
+use tonic::{Request, Status};
+
+use crate::handle::caller::Caller;
+use crate::handle::local_member::LocalMember;
+use crate::http::ClientCertificate;
+use crate::threads::views::AppliedState;
+
+/// The metadata that the server acts on. If a field is repeated, the first value is used.
+#[derive(Default)]
+pub(crate) struct CallMetadata<'a> {
+    token: Option<&'a [u8]>,
+    authorization: Option<&'a [u8]>,
+    has_leader: Option<&'a [u8]>,
+    is_from_gateway: bool,
+    pub(crate) encoding: Option<&'a [u8]>,
+    pub(crate) client_version: Option<&'a [u8]>,
+}
+
+impl<'a> CallMetadata<'a> {
+    pub(crate) fn parse(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> CallMetadata<'a> {
+        let mut metadata = CallMetadata::default();
+        for (name, value) in fields {
+            let field = match name {
+                b"token" => &mut metadata.token,
+                b"authorization" => &mut metadata.authorization,
+                b"hasleader" => &mut metadata.has_leader,
+                b"grpc-encoding" => &mut metadata.encoding,
+                b"client-api-version" => &mut metadata.client_version,
+                _ => {
+                    metadata.is_from_gateway |= name == b"grpcgateway-accept";
+                    continue;
+                }
+            };
+            field.get_or_insert(value);
+        }
+        metadata
+    }
+
+    pub(crate) fn from_headers(headers: &'a HeaderMap) -> CallMetadata<'a> {
+        let headers = headers.iter();
+        CallMetadata::parse(
+            headers.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())),
+        )
+    }
+
+    /// Whether the client wants an error while there is no leader.
+    pub(crate) fn requires_leader(&self) -> bool {
+        self.has_leader == Some(b"true")
+    }
+
+    /// Whether the client compresses its messages, and so gets compressed responses.
+    pub(crate) fn is_gzip(&self) -> bool {
+        self.encoding == Some(b"gzip")
+    }
+
+    /// The credentials of the call, on a connection with this certificate.
+    pub(crate) fn credentials(&self, certificate: Option<&ClientCertificate>) -> Credentials {
+        let token = self.token.or(self.authorization);
+        let token = token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token));
+        Credentials {
+            token: token.map(|token| String::from_utf8_lossy(token).into_owned()),
+            // The gateway forwards the client's metadata; the certificate of its connection does not identify the client.
+            certificate: certificate.filter(|_| !self.is_from_gateway).cloned(),
+            login: None,
+        }
+    }
+}
+
+/// The credentials of a call. If present as a request extension, they override the metadata.
+#[derive(Clone)]
+pub(crate) struct Credentials {
+    token: Option<String>,
+    certificate: Option<ClientCertificate>,
+    /// The token's user and that user's password, as of the start of a long-lived call.
+    login: Option<(String, PasswordCheck)>,
+}
+
+impl Credentials {
+    pub(crate) fn from_request<T>(request: &Request<T>) -> Cow<'_, Credentials> {
+        let extensions = request.extensions();
+        extensions.get().map_or_else(
+            || {
+                Cow::Owned(
+                    CallMetadata::from_headers(request.metadata().as_ref())
+                        .credentials(extensions.get()),
+                )
+            },
+            Cow::Borrowed,
+        )
+    }
+}
+
+impl LocalMember {
+    /// The caller of a request, by its token or certificate. Both are ignored while auth is off.
+    pub(crate) fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        self.caller_in(&self.views.load(), &Credentials::from_request(request))
+    }
+
+    /// The caller with these credentials, as of `state`.
+    pub(crate) fn caller_in(
+        &self,
+        state: &AppliedState,
+        credentials: &Credentials,
+    ) -> Result<Caller, Status> {
+        let auth = &state.auth;
+        if !auth.is_enabled() {
+            return Ok(Caller::default());
+        }
+        let current = |user: &String| Identity {
+            user: user.clone(),
+            auth_revision: auth.revision(),
+        };
+        let identity = match (&credentials.token, &credentials.login) {
+            (Some(token), Some((user, password))) if auth.password_check(user) == *password => {
+                self.tokens.refresh(token);
+                Some(current(user))
+            }
+            (Some(token), _) => {
+                let invalid = |_| Status::unauthenticated("etcdserver: invalid auth token");
+                Some(self.tokens.identity(token, auth).map_err(invalid)?)
+            }
+            (None, _) => credentials
+                .certificate
+                .as_ref()
+                .map(|it| current(&it.common_name)),
+        };
+        Ok(Caller::identified(identity))
+    }
+
+    /// The credentials for a long-lived call, whose client cannot replace its token. If the token is valid now, the
+    /// call stays logged in, with the user's current permissions, until the user is deleted or the password changes.
+    pub(crate) fn pin_login(&self, credentials: Credentials) -> Credentials {
+        let auth = &self.views.load().auth;
+        let token = credentials.token.as_ref().filter(|_| auth.is_enabled());
+        let login = token
+            .and_then(|token| self.tokens.identity(token, auth).ok())
+            .filter(|identity| identity.auth_revision == auth.revision())
+            .map(|identity| (auth.password_check(&identity.user), identity.user))
+            .filter(|(password, _)| *password != PasswordCheck::NoUser)
+            .map(|(password, user)| (user, password));
+        Credentials {
+            login,
+            ..credentials
+        }
+    }
+
+    /// Whether the token may come from a log entry that this member has not applied yet.
+    pub(crate) fn is_token_ahead(&self, credentials: &Credentials) -> bool {
+        credentials.token.as_ref().is_some_and(|token| {
+            let state = self.views.load();
+            self.tokens
+                .is_ahead(token, &state.auth, state.applied.index)
+        })
+    }
+
+    /// Waits until this member has applied the login entry of every existing token. Uses ReadIndex rather than the
+    /// index in the token, which a client could forge.
+    pub(crate) async fn await_logins(&self) -> Result<(), Status> {
+        match self.linearizable_state().await {
+            Err(status) if self.views.load().auth.is_enabled() => Err(status),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,540 @@
+//! The handle to this member, shared by all services and background tasks.
+
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::Sender;
+use std::time::Duration;
+
+use arc_swap::Guard;
+use consensus::{NodeId, Progress, Term};
+use mvcc::Revision;
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::{
+    AlarmRequest, CompactionRequest, InternalRaftRequest, Request as OldRequest, ResponseHeader,
+};
+use state_machine::{Alarm, AlarmKind, ApplyError, CommandResult, MemberId};
+use storage::disk::Disk;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
+use tokio_util::task::TaskTracker;
+use tonic::{Response, Status};
+
+use crate::auth::TokenProvider;
+use crate::config::identity::NodeIdentity;
+use crate::handle::caller::Caller;
+use crate::handle::status;
+use crate::peer::{PeerClient, Transport};
+use crate::revision_log::RevisionLog;
+use crate::rpc::response_memory::{MemoryPermit, ResponseMemory};
+use crate::sys::clock;
+use crate::sys::read_pool::ReadPools;
+use crate::telemetry::logging::format_size;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::trace::{self, Stage};
+use crate::threads::encoded_request::EncodedRequest;
+use crate::threads::failure::NodeFailure;
+use crate::threads::inputs::{ApplyInput, RaftInput};
+use crate::threads::lessor::Lessor;
+use crate::threads::requests::{RequestTracker, SubmitError};
+use crate::threads::views::{AppliedState, ConsensusState, Views};
+use crate::threads::watch::WatchHub;
+
+/// Bytes that a client may send in addition to the request itself: etcd's allowance.
+pub(crate) const MESSAGE_OVERHEAD: usize = 512 << 10;
+
+/// Limits set by the operator.
+#[derive(Debug, Clone, Copy)]
+pub struct MemberLimits {
+    /// Database size in bytes at which writes are refused; `None` for no limit.
+    pub quota: Option<u64>,
+    /// Maximum size of one request.
+    pub request_bytes: usize,
+    /// Maximum operations in one list of a transaction.
+    pub txn_operations: usize,
+    /// Calls that take longer are logged.
+    pub slow_request: Duration,
+    /// Reads that take longer are logged.
+    pub slow_apply: Duration,
+    /// bcrypt cost of password hashes.
+    pub bcrypt_cost: u32,
+    /// Whether to refuse membership changes that could cost the cluster its quorum.
+    pub strict_reconfiguration: bool,
+    /// How long followers wait for the leader before they start an election.
+    pub election_timeout: Duration,
+    /// Interval of progress notifications to watchers that request them.
+    pub progress_interval: Duration,
+}
+
+/// The hash of a history, for comparison between members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct HashKv {
+    /// The store's newest revision.
+    pub(crate) current: Revision,
+    /// The last revision that the hash covers.
+    pub(crate) revision: Revision,
+    pub(crate) hash: u32,
+    /// The revision of the last compaction, -1 for none.
+    pub(crate) compact_revision: i64,
+}
+
+/// The location of the WAL, for readers other than the thread that writes it.
+#[derive(Clone)]
+pub(crate) struct WalLocation {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) dir: PathBuf,
+}
+
+/// The interfaces to this member's threads, and its identity.
+pub struct LocalMember {
+    pub(crate) identity: NodeIdentity,
+    pub(crate) views: Arc<Views>,
+    pub(crate) consensus: Arc<ConsensusState>,
+    pub(crate) requests: Arc<RequestTracker>,
+    pub(crate) transport: Transport,
+    pub(crate) peer_client: Arc<PeerClient>,
+    pub(crate) apply: Sender<ApplyInput>,
+    pub(crate) lessor: Arc<Lessor>,
+    pub(crate) watches: Arc<WatchHub>,
+    pub(crate) tokens: Arc<TokenProvider>,
+    pub(crate) limits: MemberLimits,
+    /// The keys of waiting `Lock` and `Campaign` calls, until they are kept or deleted.
+    pub(crate) queued_keys: TaskTracker,
+    pub(crate) read_pools: ReadPools,
+    pub(crate) response_memory: ResponseMemory,
+    pub(crate) failure: UnboundedSender<NodeFailure>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) revision_log: Arc<RevisionLog>,
+    pub(crate) stopping: AtomicBool,
+    pub(crate) wal_location: WalLocation,
+}
+
+impl LocalMember {
+    /// The ids of the member and its cluster.
+    pub fn identity(&self) -> NodeIdentity {
+        self.identity
+    }
+
+    /// The connections to the other members.
+    pub(crate) fn transport(&self) -> &Transport {
+        &self.transport
+    }
+
+    /// The client for requests to other members.
+    pub(crate) fn peer_client(&self) -> &PeerClient {
+        &self.peer_client
+    }
+
+    /// The limits set by the operator.
+    pub fn limits(&self) -> MemberLimits {
+        self.limits
+    }
+
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    /// Fails all current and future calls that wait for an entry, because the member can no longer apply any.
+    pub(crate) fn fail_calls(&self) {
+        self.requests.stop();
+        self.views.close();
+    }
+
+    /// Waits until the `Lock` and `Campaign` calls that a shutdown has canceled have deleted their keys. Otherwise the
+    /// next waiters would wait until those keys' leases expire.
+    pub(crate) async fn release_queued_keys(&self) {
+        self.queued_keys.close();
+        // Without a quorum, the keys stay.
+        let _ = tokio::time::timeout(self.limits.election_timeout, self.queued_keys.wait()).await;
+    }
+
+    /// The leader's id, 0 if none is known.
+    pub fn leader(&self) -> u64 {
+        self.consensus.leader()
+    }
+
+    /// The highest committed index.
+    pub fn commit_index(&self) -> u64 {
+        self.consensus.commit()
+    }
+
+    /// Number of requests that wait for a response.
+    pub fn pending_requests(&self) -> usize {
+        self.requests.pending()
+    }
+
+    /// The newest state applied by this member; others may be ahead.
+    pub(crate) fn state(&self) -> Arc<AppliedState> {
+        self.views.load_full()
+    }
+
+    /// A state that includes every write acknowledged before this call.
+    ///
+    /// Fast path: the only member of a cluster publishes a state before it responds, so its newest state is current if
+    /// [`ConsensusState::can_read_locally`] holds. Otherwise the member gets the commit index confirmed by a quorum
+    /// (ReadIndex), and waits until that entry is applied here.
+    pub(crate) async fn linearizable_state(&self) -> Result<Arc<AppliedState>, Status> {
+        if let Some(state) = self.try_linearizable_state() {
+            return Ok(Guard::into_inner(state));
+        }
+        let confirmed = async {
+            let requested = clock::monotonic();
+            let index = self.requests.read_index().await?;
+            let confirmed_at = clock::monotonic();
+            trace::with_current(|trace| trace.add(Stage::Quorum, confirmed_at - requested));
+            let state = self.views.wait_applied(index).await;
+            let state = state.ok_or(SubmitError::Stopped)?;
+            trace::with_current(|trace| trace.add(Stage::Apply, clock::monotonic() - confirmed_at));
+            Ok::<_, SubmitError>(state)
+        };
+        match tokio::time::timeout(self.requests.timeout(), confirmed).await {
+            Ok(Ok(state)) => Ok(state),
+            Ok(Err(reason)) => Err(reason.into()),
+            Err(_) => {
+                self.metrics.server.read_indexes_failed.inc();
+                Err(SubmitError::TimedOut.into())
+            }
+        }
+    }
+
+    /// A linearizable state, if one is available without waiting.
+    pub(crate) fn try_linearizable_state(&self) -> Option<Guard<Arc<AppliedState>>> {
+        let state = self.consensus.is_sole_leader().then(|| self.views.load())?;
+        self.consensus
+            .can_read_locally(state.applied)
+            .then_some(state)
+    }
+
+    /// Returns the response to a read, of size `bytes`, if `permit` covers it or memory is available. Otherwise the
+    /// response is dropped, and must be read again under the returned permit, so that a waiting request holds no
+    /// memory.
+    pub(crate) async fn response_with_permit<M>(
+        &self,
+        permit: MemoryPermit,
+        message: M,
+        bytes: usize,
+    ) -> Result<ControlFlow<Response<M>, MemoryPermit>, Status> {
+        if let Some(permit) = self.try_reserve_memory(permit, bytes)? {
+            return Ok(Break(attach_permit(message, permit)));
+        }
+        drop(message);
+        Ok(Continue(self.reserve_memory(bytes).await?))
+    }
+
+    /// Returns `permit` if it covers `bytes`; otherwise a new permit, if memory is available.
+    pub(crate) fn try_reserve_memory(
+        &self,
+        permit: MemoryPermit,
+        bytes: usize,
+    ) -> Result<Option<MemoryPermit>, Status> {
+        let bytes = bytes as u64;
+        if permit.covers(bytes, &self.response_memory) {
+            return Ok(Some(permit));
+        }
+        drop(permit);
+        let acquired = self.response_memory.try_acquire(bytes);
+        acquired.map_err(status::from_memory_error)
+    }
+
+    /// Waits for memory for a response of size `bytes`.
+    pub(crate) async fn reserve_memory(&self, bytes: usize) -> Result<MemoryPermit, Status> {
+        let acquired = self.response_memory.acquire(bytes as u64).await;
+        acquired.map_err(status::from_memory_error)
+    }
+
+    /// The status for a failed read. Corruption stops the member: nothing else it sent to clients or members could
+    /// be trusted.
+    pub(crate) fn handle_read_error(&self, error: impl Into<ApplyError>) -> Status {
+        match error.into() {
+            ApplyError::Rejected(refusal) => status::from_request_error(refusal),
+            ApplyError::Fatal(fault) => {
+                let data_loss = Status::data_loss(fault.to_string());
+                // The receiver is gone if the member is already stopping.
+                let _ = self.failure.send(fault.into());
+                data_loss
+            }
+        }
+    }
+
+    /// Marks the member as shutting down.
+    pub(crate) fn begin_shutdown(&self) {
+        self.stopping.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_learner(&self) -> bool {
+        let own = self.identity.member;
+        // Fast path: the leader is never a learner.
+        self.consensus.leader() != own.0
+            && self
+                .views
+                .load()
+                .members
+                .get(own)
+                .is_some_and(|own| own.learner)
+    }
+
+    /// Whether this member leads and has applied everything committed in earlier terms.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.consensus.leader() == self.identity.member.0
+            && self.state().applied.term == self.consensus.term()
+    }
+
+    /// The version that the members have agreed on.
+    pub(crate) fn cluster_version(&self) -> Option<String> {
+        self.views.load().members.version().map(str::to_owned)
+    }
+
+    /// The members, in the JSON that members exchange.
+    pub(crate) fn members_json(&self) -> Vec<u8> {
+        self.views.load().members.to_json()
+    }
+
+    /// The hash of the history up to a revision; 0 stands for the newest.
+    pub(crate) async fn hash_kv(&self, revision: Revision) -> Result<HashKv, Status> {
+        let view = self.state().view.clone();
+        let current = view.revision();
+        let requested = (revision != Revision(0)).then_some(revision);
+        let metrics = self.metrics.clone();
+        let hash = tokio::task::spawn_blocking(move || {
+            let started = clock::monotonic();
+            let hash = view.hash(requested);
+            let took = clock::monotonic() - started;
+            metrics.mvcc.hash_rev_duration.observe(took.as_secs_f64());
+            hash
+        });
+        let hash = hash
+            .await
+            .map_err(|lost| status::from_join_error(&lost))?
+            .map_err(|error| self.handle_read_error(error))?;
+        Ok(HashKv {
+            current,
+            revision: hash.revision,
+            hash: hash.hash,
+            compact_revision: hash.compact_revision.map_or(-1, |revision| revision.0),
+        })
+    }
+
+    /// The replication progress of all members, if this one leads.
+    pub(crate) async fn progress(&self) -> Result<Vec<Progress>, SubmitError> {
+        let (reply, progress) = oneshot::channel();
+        self.requests.send_input(RaftInput::Progress(reply))?;
+        progress.await.map_err(|_| SubmitError::Stopped)
+    }
+
+    /// Transfers leadership, and waits until this member sees the new leader.
+    pub(crate) async fn transfer_leadership(&self, to: MemberId) -> Result<(), SubmitError> {
+        let mut leaders = self.consensus.watch_leader();
+        self.requests
+            .send_input(RaftInput::TransferLeadership(NodeId(to.0)))?;
+        let transferred = leaders.wait_for(|leader| *leader == to.0);
+        match tokio::time::timeout(self.requests.timeout(), transferred).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(SubmitError::Stopped),
+            Err(_) => Err(SubmitError::TransferTimedOut),
+        }
+    }
+
+    /// Transfers leadership before the leader stops, so that the cluster is never without one.
+    pub(crate) async fn transfer_leadership_on_shutdown(&self) {
+        let own = self.identity.member;
+        if self.consensus.leader() != own.0 || self.consensus.is_sole_leader() {
+            return;
+        }
+        let state = self.state();
+        let others = state
+            .members
+            .iter()
+            .filter(|member| !member.learner && member.id != own);
+        let longest = others
+            .filter_map(|member| Some((self.transport.active_for(NodeId(member.id.0))?, member.id)))
+            .max();
+        let Some((_, to)) = longest else {
+            return;
+        };
+        match self.transfer_leadership(to).await {
+            Ok(()) => tracing::info!(%to, "transferred leadership"),
+            Err(reason) => tracing::warn!(%to, ?reason, "cannot transfer leadership"),
+        }
+    }
+
+    /// Promotes or demotes the lessor to match leadership; returns whether this member is the primary lessor.
+    pub(crate) fn refresh_lessor_role(&self) -> bool {
+        match self.is_leader() {
+            true => self.lessor.promote(Term(self.consensus.term())),
+            false => self.lessor.demote(),
+        }
+        self.lessor.is_primary()
+    }
+
+    /// The header of a response that reflects `revision`.
+    pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: self.identity.cluster.0,
+            member_id: self.identity.member.0,
+            revision: revision.0,
+            raft_term: self.consensus.term(),
+        })
+    }
+
+    /// Submits a request to the log; returns its result and the revision after it.
+    pub(crate) fn submit(
+        &self,
+        caller: &Caller,
+        request: impl Into<EncodedRequest>,
+    ) -> impl Future<Output = Result<(CommandResult, Revision), Status>> {
+        let request = request.into();
+        async move {
+            let applied = self.requests.submit(caller.identity(), request).await?;
+            let result = applied.result.map_err(status::from_request_error)?;
+            Ok((result, applied.revision))
+        }
+    }
+
+    /// Submits a request of etcd's v2 API to the log.
+    pub(crate) async fn submit_v2(&self, request: OldRequest) -> Result<(), Status> {
+        let applied = self.requests.submit_v2(request).await?;
+        applied
+            .result
+            .map(|_| ())
+            .map_err(status::from_request_error)
+    }
+
+    /// Like [`LocalMember::submit`], for a request that passed [`LocalMember::check_quota`] with the same `cost`. If other
+    /// writes have used up the space meanwhile, the change stands, but the caller gets an error and the alarm is
+    /// raised.
+    pub(crate) fn submit_with_quota(
+        &self,
+        caller: &Caller,
+        cost: u64,
+        request: impl Into<EncodedRequest>,
+    ) -> impl Future<Output = Result<(CommandResult, Revision), Status>> {
+        let submitted = self.submit(caller, request);
+        async move {
+            let result = submitted.await?;
+            self.check_quota(cost).await?;
+            Ok(result)
+        }
+    }
+
+    /// Whether `cost` more bytes do not exceed the quota.
+    pub(crate) fn has_space_for(&self, cost: u64) -> bool {
+        let is_full = |quota| cost > 0 && self.views.load().size_against_quota() + cost >= quota;
+        !self.limits.quota.is_some_and(is_full)
+    }
+
+    /// Returns an error and raises the alarm if `cost` more bytes would exceed the quota.
+    pub(crate) async fn check_quota(&self, cost: u64) -> Result<(), Status> {
+        if self.has_space_for(cost) {
+            return Ok(());
+        }
+        let alarm = Alarm {
+            member: self.identity.member,
+            kind: AlarmKind::NoSpace,
+        };
+        if !self
+            .views
+            .load()
+            .alarms
+            .iter()
+            .any(|active| active == alarm)
+        {
+            tracing::warn!(
+                "quota-size-bytes" = self.limits.quota,
+                "quota-size" = self.limits.quota.map(format_size),
+                size = self.views.load().size,
+                advice = "writes are refused until compaction and defragmentation have freed space \
+                          and the alarm is disarmed",
+                "message exceeded backend quota; raising alarm"
+            );
+            let alarm = AlarmRequest {
+                action: AlarmAction::Activate.into(),
+                member_id: alarm.member.0,
+                alarm: alarm.kind.to_wire(),
+            };
+            let request = InternalRaftRequest {
+                alarm: Some(alarm),
+                ..Default::default()
+            };
+            self.submit(&Caller::member(), request).await?;
+        }
+        Err(status::from_request_error(
+            state_machine::RequestError::NoSpace,
+        ))
+    }
+
+    /// Makes `revision` the oldest readable one; returns the store's revision after that.
+    pub(crate) async fn compact(
+        &self,
+        caller: &Caller,
+        request: CompactionRequest,
+    ) -> Result<Revision, Status> {
+        let physical = request.physical;
+        let at = Revision(request.revision);
+        let log_request = InternalRaftRequest {
+            compaction: Some(request),
+            ..Default::default()
+        };
+        let (_, revision) = self.submit(caller, log_request).await?;
+        if physical {
+            let (sender, done) = oneshot::channel();
+            self.send_to_apply(ApplyInput::AwaitCompaction(at, sender))?;
+            done.await.map_err(|_| SubmitError::Stopped)?;
+        }
+        Ok(revision)
+    }
+
+    /// Shrinks the database file as far as possible.
+    pub(crate) async fn defragment(&self) -> Result<(), Status> {
+        let before = self.state().size;
+        let (sender, done) = oneshot::channel();
+        self.send_to_apply(ApplyInput::Shrink(sender))?;
+        done.await.map_err(|_| SubmitError::Stopped)?;
+        let state = self.state();
+        let after = state.size;
+        tracing::info!(
+            "current-db-size-bytes-diff" = after.wrapping_sub(before).cast_signed(),
+            "current-db-size-bytes" = after,
+            "current-db-size" = format_size(after),
+            "current-db-size-in-use-bytes" = state.size_in_use,
+            "current-db-size-in-use" = format_size(state.size_in_use),
+            "finished defragmenting directory"
+        );
+        Ok(())
+    }
+
+    /// Whether this member's threads respond.
+    pub async fn ping(&self) -> bool {
+        self.requests.ping().await
+    }
+
+    /// Waits until etcd of the cluster's version can start on this member's log.
+    pub(crate) async fn truncate_log(&self) {
+        let (waiting, truncated) = oneshot::channel();
+        if self.send_to_apply(ApplyInput::TruncateLog(waiting)).is_ok() {
+            // The sender is dropped if there is nothing to truncate.
+            let _ = truncated.await;
+        }
+        // When consensus responds, it has saved the snapshot.
+        self.ping().await;
+    }
+
+    pub(crate) fn send_to_apply(&self, input: ApplyInput) -> Result<(), Status> {
+        self.apply
+            .send(input)
+            .map_err(|_| SubmitError::Stopped.into())
+    }
+}
+
+/// A response that carries its memory permit, if it needs one.
+fn attach_permit<M>(message: M, permit: MemoryPermit) -> Response<M> {
+    let mut response = Response::new(message);
+    if permit.is_reserved() {
+        response.extensions_mut().insert(permit);
+    }
+    response
+}

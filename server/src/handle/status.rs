@@ -1,0 +1,273 @@
+//! Maps request errors to gRPC codes and etcd's error texts, which clients match on.
+
+use state_machine::RequestError;
+use tokio::task::JoinError;
+use tonic::{Code, Status};
+
+use crate::rpc::response_memory::ResponseMemoryError;
+use crate::threads::requests::SubmitError;
+
+/// A request rejected for its content, before it is processed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BadRequest {
+    /// A key needs at least one byte.
+    EmptyKey,
+    /// `ignore_value` excludes a value.
+    ValueProvided,
+    /// `ignore_lease` excludes a lease.
+    LeaseProvided,
+    /// A transaction has more operations than are allowed.
+    TooManyOperations,
+    /// A transaction sets a key twice, or sets and deletes it.
+    DuplicateKey,
+    /// An unknown sort order or target.
+    InvalidSortOption,
+    /// An operation of a transaction is empty.
+    EmptyOperation,
+    /// Peer URLs that cannot be dialed, or none at all.
+    InvalidMemberUrls,
+    /// A learner must have nearly the whole log before it is promoted.
+    LearnerNotReady,
+    /// After the change, the members that have started would not be a quorum.
+    NotEnoughStarted,
+    /// This member has lost its connection to too many others.
+    Unhealthy,
+    /// Learners do not support this request.
+    NotSupportedForLearner,
+    /// Leadership can only be transferred to a voting member.
+    BadTransferee,
+    /// Only the leader can transfer leadership.
+    NotLeader,
+    /// A version must read `X.Y` or `X.Y.Z`.
+    InvalidDowngradeFormat,
+    /// A cluster can only be downgraded by one minor version.
+    InvalidDowngradeTarget,
+    /// Members of etcd 3.4 do not read password hashes in the form that the log carries.
+    PasswordBefore3_5,
+    /// A downgrade is already in progress.
+    DowngradeInProgress,
+    /// The cluster has not agreed on a version yet.
+    NoClusterVersion,
+    /// An unknown action.
+    UnknownAction,
+}
+
+impl From<BadRequest> for Status {
+    fn from(bad: BadRequest) -> Status {
+        use Code::{FailedPrecondition, InvalidArgument, Unavailable, Unknown};
+        let (code, text) = match bad {
+            BadRequest::EmptyKey => (InvalidArgument, "etcdserver: key is not provided"),
+            BadRequest::ValueProvided => (InvalidArgument, "etcdserver: value is provided"),
+            BadRequest::LeaseProvided => (InvalidArgument, "etcdserver: lease is provided"),
+            BadRequest::TooManyOperations => (
+                InvalidArgument,
+                "etcdserver: too many operations in txn request",
+            ),
+            BadRequest::DuplicateKey => (
+                InvalidArgument,
+                "etcdserver: duplicate key given in txn request",
+            ),
+            BadRequest::InvalidSortOption => (InvalidArgument, "etcdserver: invalid sort option"),
+            BadRequest::EmptyOperation => (InvalidArgument, "etcdserver: key not found"),
+            BadRequest::InvalidMemberUrls => {
+                (InvalidArgument, "etcdserver: given member URLs are invalid")
+            }
+            BadRequest::LearnerNotReady => (
+                FailedPrecondition,
+                "etcdserver: can only promote a learner member which is in sync with leader",
+            ),
+            // etcd's own table lists another code for this text, but this one is on the wire.
+            BadRequest::NotEnoughStarted => (
+                Unknown,
+                "etcdserver: re-configuration failed due to not enough started members",
+            ),
+            BadRequest::NotSupportedForLearner => (
+                FailedPrecondition,
+                "etcdserver: rpc not supported for learner",
+            ),
+            BadRequest::Unhealthy => (Unavailable, "etcdserver: unhealthy cluster"),
+            BadRequest::BadTransferee => (FailedPrecondition, "etcdserver: bad leader transferee"),
+            BadRequest::NotLeader => (FailedPrecondition, "etcdserver: not leader"),
+            BadRequest::InvalidDowngradeFormat => (
+                InvalidArgument,
+                "etcdserver: wrong downgrade target version format",
+            ),
+            BadRequest::InvalidDowngradeTarget => (
+                InvalidArgument,
+                "etcdserver: invalid downgrade target version",
+            ),
+            BadRequest::DowngradeInProgress => (
+                FailedPrecondition,
+                "etcdserver: cluster has a downgrade job in progress",
+            ),
+            BadRequest::NoClusterVersion => (
+                FailedPrecondition,
+                "etcdserver: cluster version not found during downgrade",
+            ),
+            BadRequest::PasswordBefore3_5 => (
+                FailedPrecondition,
+                "etcdserver: passwords cannot be set before cluster version 3.5: upgrade all \
+                 members of etcd 3.4 first",
+            ),
+            BadRequest::UnknownAction => (Unknown, "etcdserver: unknown method"),
+        };
+        Status::new(code, text)
+    }
+}
+
+/// The error for a call whose task has ended without a result.
+pub(crate) fn from_join_error(error: &JoinError) -> Status {
+    match error.is_panic() {
+        true => Status::internal("internal error; see the server log"),
+        false => SubmitError::Stopped.into(),
+    }
+}
+
+/// The error for a response that gets no memory.
+pub(crate) fn from_memory_error(error: ResponseMemoryError) -> Status {
+    Status::new(Code::ResourceExhausted, error.to_string())
+}
+
+/// Maps a request error of the state machine to the status that the client receives.
+pub fn from_request_error(refusal: RequestError) -> Status {
+    let (code, text) = match refusal {
+        RequestError::Compacted => (
+            Code::OutOfRange,
+            "etcdserver: mvcc: required revision has been compacted",
+        ),
+        RequestError::FutureRevision => (
+            Code::OutOfRange,
+            "etcdserver: mvcc: required revision is a future revision",
+        ),
+        RequestError::KeyNotFound => (Code::InvalidArgument, "etcdserver: key not found"),
+        RequestError::LeaseNotFound => (Code::NotFound, "etcdserver: requested lease not found"),
+        RequestError::UserEmpty => (Code::InvalidArgument, "etcdserver: user name is empty"),
+        RequestError::UserNotFound => (Code::FailedPrecondition, "etcdserver: user name not found"),
+        RequestError::UserExists => (
+            Code::FailedPrecondition,
+            "etcdserver: user name already exists",
+        ),
+        RequestError::RoleEmpty => (Code::InvalidArgument, "etcdserver: role name is empty"),
+        RequestError::RoleNotFound => (Code::FailedPrecondition, "etcdserver: role name not found"),
+        RequestError::RoleExists => (
+            Code::FailedPrecondition,
+            "etcdserver: role name already exists",
+        ),
+        RequestError::RoleNotGranted => (
+            Code::FailedPrecondition,
+            "etcdserver: role is not granted to the user",
+        ),
+        RequestError::PermissionNotGiven => {
+            (Code::InvalidArgument, "etcdserver: permission not given")
+        }
+        RequestError::PermissionNotGranted => (
+            Code::FailedPrecondition,
+            "etcdserver: permission is not granted to the role",
+        ),
+        RequestError::PermissionDenied => (Code::PermissionDenied, "etcdserver: permission denied"),
+        RequestError::AuthOldRevision => (
+            Code::InvalidArgument,
+            "etcdserver: revision of auth store is old",
+        ),
+        RequestError::AuthFailed => (
+            Code::InvalidArgument,
+            "etcdserver: authentication failed, invalid user ID or password",
+        ),
+        RequestError::AuthNotEnabled => (
+            Code::FailedPrecondition,
+            "etcdserver: authentication is not enabled",
+        ),
+        RequestError::NoPasswordUser => (
+            Code::InvalidArgument,
+            "etcdserver: authentication failed, password was given for no password user",
+        ),
+        RequestError::InvalidAuthMgmt => {
+            (Code::InvalidArgument, "etcdserver: invalid auth management")
+        }
+        RequestError::NoRootUser => (
+            Code::FailedPrecondition,
+            "etcdserver: root user does not exist",
+        ),
+        RequestError::NoRootRole => (
+            Code::FailedPrecondition,
+            "etcdserver: root user does not have root role",
+        ),
+        RequestError::LeaseExists => (Code::FailedPrecondition, "etcdserver: lease already exists"),
+        RequestError::LeaseTtlTooLarge => (Code::OutOfRange, "etcdserver: too large lease TTL"),
+        RequestError::NoSpace => (
+            Code::ResourceExhausted,
+            "etcdserver: mvcc: database space exceeded",
+        ),
+        RequestError::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
+        RequestError::MemberExists => (
+            Code::FailedPrecondition,
+            "etcdserver: member ID already exist",
+        ),
+        RequestError::MemberNotFound => (Code::NotFound, "etcdserver: member not found"),
+        RequestError::LastVoter => (
+            Code::Unknown,
+            "etcdserver: re-configuration failed due to not enough started members",
+        ),
+        RequestError::MemberNotLearner => (
+            Code::FailedPrecondition,
+            "etcdserver: can only promote a learner member",
+        ),
+        RequestError::TooManyLearners => (
+            Code::FailedPrecondition,
+            "etcdserver: too many learner members in cluster",
+        ),
+        RequestError::PeerUrlExists => (
+            Code::FailedPrecondition,
+            "etcdserver: Peer URLs already exists",
+        ),
+    };
+    Status::new(code, text)
+}
+
+impl From<SubmitError> for Status {
+    fn from(reason: SubmitError) -> Status {
+        let (code, text) = match reason {
+            SubmitError::TooLarge => (Code::InvalidArgument, "etcdserver: request is too large"),
+            // etcd's own table lists another code for this text, but this one is on the wire.
+            SubmitError::TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
+            // etcd silently drops such a change and leaves the caller waiting for it.
+            SubmitError::MembersChanging => (
+                Code::Unavailable,
+                "etcdserver: another membership change is not applied yet",
+            ),
+            SubmitError::NoLeader => (Code::Unavailable, "etcdserver: no leader"),
+            SubmitError::TimedOut => (Code::Unavailable, "etcdserver: request timed out"),
+            SubmitError::LeaderFailed => (
+                Code::Unavailable,
+                "etcdserver: request timed out, possibly due to previous leader failure",
+            ),
+            SubmitError::TransferTimedOut => (
+                Code::Unknown,
+                "etcdserver: request timed out, leader transfer took too long",
+            ),
+            SubmitError::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
+            SubmitError::NotAppliedInTime => (
+                Code::Unavailable,
+                "etcdserver: request timed out, waiting for the applied index took too long",
+            ),
+        };
+        Status::new(code, text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn join_error_distinguishes_shutdown_from_panic() {
+        let stopped = tokio::spawn(std::future::pending::<()>());
+        stopped.abort();
+        let stopped = from_join_error(&stopped.await.expect_err("aborted"));
+        assert_eq!(stopped.code(), Code::Unavailable);
+        let failed = tokio::spawn(async { panic!("of interest to nobody else") });
+        let failed = from_join_error(&failed.await.expect_err("a panic"));
+        assert_eq!(failed.code(), Code::Internal);
+        assert!(!failed.message().contains("of interest"), "{failed}");
+    }
+}

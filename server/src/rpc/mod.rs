@@ -1,0 +1,7 @@
+//! The gRPC methods, and the encoding and memory of their responses.
+
+pub(crate) mod methods;
+pub(crate) mod prefix;
+pub(crate) mod range_encoding;
+pub(crate) mod response_memory;
+pub(crate) mod wire;

@@ -1,0 +1,186 @@
+//! Compacts old history automatically, as often and as far as the operator has configured.
+//!
+//! Both modes work like etcd's. `periodic` keeps everything that was current within the last period. It compacts
+//! once a period, at least once an hour, and is late by a tenth of that at most. `revision` keeps a number of
+//! revisions, and checks every five minutes. The leader compacts for the whole cluster; every member keeps track,
+//! so that a new leader continues at once. A failed compaction is retried at the next check.
+
+use std::collections::VecDeque;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use mvcc::Revision;
+use proto::etcdserverpb::CompactionRequest;
+use tonic::Code;
+
+use crate::config::AutoCompaction;
+use crate::handle::caller::Caller;
+use crate::handle::local_member::LocalMember;
+use crate::sys::clock;
+
+const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// Longest interval between two compactions in `periodic` mode; a shorter period is its own interval.
+const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
+/// Checks of the revision per interval.
+const SAMPLES_PER_INTERVAL: u32 = 10;
+
+/// Runs until it is dropped.
+pub async fn run(mode: AutoCompaction, member: Arc<LocalMember>) {
+    match mode {
+        AutoCompaction::Off => std::future::pending().await,
+        AutoCompaction::Periodic(period) => periodic(period, &member).await,
+        AutoCompaction::Revisions(keep) => by_revisions(keep, &member).await,
+    }
+}
+
+async fn periodic(period: Duration, member: &LocalMember) {
+    let sample_interval = period.min(PERIODIC_INTERVAL_MAX) / SAMPLES_PER_INTERVAL;
+    let mut history = RevisionSamples::new(period);
+    loop {
+        tokio::time::sleep(sample_interval).await;
+        let revision = member.state().view.revision();
+        if let Some(old) = history.sample(clock::monotonic(), revision)
+            && compact(old, member).await
+        {
+            history.record_compaction(clock::monotonic(), old);
+        }
+    }
+}
+
+async fn by_revisions(keep: NonZeroU64, member: &LocalMember) {
+    let keep = i64::try_from(keep.get()).unwrap_or(i64::MAX);
+    let mut done = Revision(0);
+    loop {
+        tokio::time::sleep(REVISION_INTERVAL).await;
+        let old = Revision(member.state().view.revision().0.saturating_sub(keep));
+        if old > Revision(0) && old != done && compact(old, member).await {
+            done = old;
+        }
+    }
+}
+
+/// Compacts, if this member leads; returns whether history before `revision` is now compacted.
+async fn compact(revision: Revision, member: &LocalMember) -> bool {
+    if !member.is_leader() {
+        return false;
+    }
+    let request = CompactionRequest {
+        revision: revision.0,
+        physical: false,
+    };
+    match member.compact(&Caller::member(), request).await {
+        Ok(_) => {
+            tracing::info!(revision = revision.0, "completed auto compaction");
+            true
+        }
+        // History is already compacted at this revision or a later one.
+        Err(status) if status.code() == Code::OutOfRange => true,
+        Err(status) => {
+            let error = status.message();
+            tracing::warn!(
+                revision = revision.0,
+                error,
+                "auto compaction failed; will retry"
+            );
+            false
+        }
+    }
+}
+
+/// Past revisions, and when each was current.
+struct RevisionSamples {
+    period: Duration,
+    interval: Duration,
+    samples: VecDeque<(Instant, Revision)>,
+    /// The last compaction, and when it succeeded.
+    last: Option<(Instant, Revision)>,
+}
+
+impl RevisionSamples {
+    fn new(period: Duration) -> RevisionSamples {
+        let interval = period.min(PERIODIC_INTERVAL_MAX);
+        RevisionSamples {
+            period,
+            interval,
+            samples: VecDeque::new(),
+            last: None,
+        }
+    }
+
+    /// Records the current revision. Returns the revision to compact at, if an interval has passed and the
+    /// revision of one period ago is not the one compacted last.
+    fn sample(&mut self, now: Instant, revision: Revision) -> Option<Revision> {
+        self.samples.push_back((now, revision));
+        let old_enough = |sample: &(Instant, Revision)| now.duration_since(sample.0) >= self.period;
+        while self.samples.get(1).is_some_and(old_enough) {
+            self.samples.pop_front();
+        }
+        let (at, old) = *self.samples.front().filter(|sample| old_enough(sample))?;
+        let due = self
+            .last
+            .is_none_or(|last| now.duration_since(last.0) >= self.interval);
+        let new = self.last.is_none_or(|last| last.1 != old);
+        if !due || !new {
+            return None;
+        }
+        debug_assert!(at <= now);
+        Some(old)
+    }
+
+    /// Records a successful compaction. Otherwise the next check retries it.
+    fn record_compaction(&mut self, now: Instant, at: Revision) {
+        self.last = Some((now, at));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn periodic_mode_retains_one_period_of_history() {
+        let start = clock::monotonic();
+        let minutes = |count: u64| start + Duration::from_secs(60 * count);
+        let mut history = RevisionSamples::new(Duration::from_secs(60 * 60));
+        let mut compacted = Vec::new();
+        for sample in 0..40 {
+            let now = minutes(6 * sample);
+            if let Some(at) = history.sample(now, Revision(100 + i64::try_from(sample).unwrap())) {
+                history.record_compaction(now, at);
+                compacted.push((sample, at.0));
+            }
+        }
+        // After an hour the revision of an hour ago, then once an hour.
+        assert_eq!(compacted, [(10, 100), (20, 110), (30, 120)]);
+    }
+
+    #[test]
+    fn an_idle_store_is_not_compacted_again() {
+        let start = clock::monotonic();
+        let mut history = RevisionSamples::new(Duration::from_secs(10));
+        let mut compactions = 0;
+        for second in 0..1000 {
+            let now = start + Duration::from_secs(second);
+            if let Some(at) = history.sample(now, Revision(7)) {
+                history.record_compaction(now, at);
+                compactions += 1;
+            }
+        }
+        assert_eq!(compactions, 1);
+    }
+
+    /// For example because another member led, or the cluster had no leader.
+    #[test]
+    fn failed_compaction_is_retried_at_next_sample() {
+        let start = clock::monotonic();
+        let minutes = |count: u64| start + Duration::from_secs(60 * count);
+        let mut history = RevisionSamples::new(Duration::from_secs(60 * 60));
+        for sample in 0..30 {
+            let due = history.sample(minutes(6 * sample), Revision(7));
+            assert_eq!(due.is_some(), sample >= 10, "look {sample}");
+        }
+        history.record_compaction(minutes(180), Revision(7));
+        assert_eq!(history.sample(minutes(250), Revision(7)), None);
+    }
+}

@@ -1,0 +1,208 @@
+//! Maps a time to a revision, using this member's records or those of its peers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::StatusCode;
+use moment::timeline::LocateError;
+use mvcc::Revision;
+use prost::Message;
+use proto::holdfastpb::{PastRevisionResponse, PastUnknown};
+use tonic::Status;
+
+use crate::handle::local_member::LocalMember;
+use crate::handle::status::from_join_error;
+use crate::revision_log::RevisionAt;
+
+/// The peer route for one member's revision at a time. The body is the second, in decimal.
+pub(crate) const REVISION_ROUTE: &str = "/holdfast/revision";
+/// The peer route that exports change times up to an entry. The body is the entry's index, in decimal.
+pub(crate) const TIMES_ROUTE: &str = "/holdfast/times";
+/// Maximum records per response, to stay below the peer client's size limit. Covers a day of continuous writes.
+const EXPORTED_RECORDS_MAX: u64 = 86_400;
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Rounds in which a member requests the times of a snapshot, and the pause between them.
+const IMPORT_ROUNDS: u32 = 10;
+const IMPORT_PAUSE: Duration = Duration::from_secs(2);
+
+/// The outcome of a request to another member.
+enum PeerResponse {
+    Body(Bytes),
+    /// It runs etcd or an earlier release.
+    Unsupported,
+    Failed,
+}
+
+impl LocalMember {
+    /// The revision that the store had when a second began.
+    pub(crate) async fn revision_at(&self, second: u64) -> Result<PastRevisionResponse, Status> {
+        let own = self.own_revision_at(second).await?;
+        if own.revision > 0 && !own.is_lower_bound {
+            return Ok(own);
+        }
+        let state = self.state();
+        let others = state
+            .members
+            .iter()
+            .filter(|it| it.id != self.identity.member);
+        let requests = others.map(|other| self.get(&other.peer_urls, REVISION_ROUTE, second));
+        let responses = join_all(requests).await;
+        let mut bounds = Vec::from_iter(own.is_lower_bound.then_some(own.revision));
+        for response in &responses {
+            let PeerResponse::Body(body) = response else {
+                continue;
+            };
+            match PastRevisionResponse::decode(&body[..]).unwrap_or_default() {
+                other if other.is_lower_bound => bounds.push(other.revision),
+                PastRevisionResponse { revision: 0, .. } => {}
+                PastRevisionResponse { revision, .. } => return Ok(own.with_outcome(Ok(revision))),
+            }
+        }
+        // Without stamps, the highest lower bound is correct. Any member may hold it, so all must respond, and the
+        // members with records must intersect every quorum.
+        let all_responded = !responses
+            .iter()
+            .any(|it| matches!(it, PeerResponse::Failed));
+        let is_majority = bounds.len() * 2 > responses.len() + 1;
+        Ok(match bounds.into_iter().max() {
+            Some(revision) if all_responded && is_majority => own.with_outcome(Ok(revision)),
+            Some(_) => own.with_outcome(Err(PastUnknown::TooFewMembers)),
+            None => own,
+        })
+    }
+
+    /// Like [`Self::revision_at`], but uses only this member's records.
+    pub(crate) async fn own_revision_at(
+        &self,
+        second: u64,
+    ) -> Result<PastRevisionResponse, Status> {
+        let now = self.transport.cluster_time().as_secs();
+        let newest = self.linearizable_state().await?.view.revision();
+        let revision_log = self.revision_log.clone();
+        let (found, first) = run_blocking(move || {
+            let found = revision_log.times.revision_at(second, now, newest.0)?;
+            Ok((found, revision_log.times.first_second()?))
+        })
+        .await?;
+        let response = PastRevisionResponse {
+            header: self.header(newest),
+            known_since: first.unwrap_or_default().cast_signed(),
+            now: now.cast_signed(),
+            ..Default::default()
+        };
+        Ok(match found {
+            RevisionAt::Exact(revision) => response.with_outcome(Ok(revision)),
+            RevisionAt::AtLeast(revision) => PastRevisionResponse {
+                is_lower_bound: true,
+                ..response.with_outcome(Ok(revision))
+            },
+            RevisionAt::Unknown(why) => response.with_outcome(Err(match why {
+                LocateError::Before => PastUnknown::BeforeRecords,
+                LocateError::After => PastUnknown::Future,
+                LocateError::Gap => PastUnknown::Gap,
+                LocateError::ClockStep => PastUnknown::ClockStep,
+            })),
+        })
+    }
+
+    /// The approximate revision of a minute ago; `None` if this member does not know it.
+    pub(crate) fn revision_a_minute_ago(&self) -> Option<Revision> {
+        let now = self.transport.cluster_time().as_secs();
+        let newest = self.state().view.revision().0;
+        let found = self
+            .revision_log
+            .times
+            .revision_at(now.saturating_sub(60), now, newest);
+        match found.ok()? {
+            RevisionAt::Exact(revision) | RevisionAt::AtLeast(revision) => Some(Revision(revision)),
+            RevisionAt::Unknown(_) => None,
+        }
+    }
+
+    /// The body of a response of [`TIMES_ROUTE`].
+    pub(crate) async fn export_times(&self, index: u64) -> Result<Bytes, Status> {
+        let revision_log = self.revision_log.clone();
+        let records = run_blocking(move || revision_log.times.export(index, EXPORTED_RECORDS_MAX));
+        Ok(records.await?.into())
+    }
+
+    async fn get(&self, urls: &[String], route: &str, number: u64) -> PeerResponse {
+        for url in urls {
+            let (cluster, body) = (self.identity.cluster, number.to_string().into());
+            let response =
+                self.peer_client
+                    .get_from_member(url, route, cluster, body, PEER_TIMEOUT);
+            match response.await.map(|it| (it.status(), it.into_body())) {
+                Ok((StatusCode::OK, body)) => return PeerResponse::Body(body),
+                Ok((StatusCode::NOT_FOUND, _)) => return PeerResponse::Unsupported,
+                _ => {}
+            }
+        }
+        PeerResponse::Failed
+    }
+
+    /// Requests the times of the entries that a snapshot has replaced; returns whether a member had them.
+    async fn import_times(&self, index: u64, revision: i64) -> bool {
+        let state = self.state();
+        for other in state
+            .members
+            .iter()
+            .filter(|it| it.id != self.identity.member)
+        {
+            if let PeerResponse::Body(body) = self.get(&other.peer_urls, TIMES_ROUTE, index).await {
+                let revision_log = self.revision_log.clone();
+                match run_blocking(move || revision_log.times.import(&body, index, revision)).await
+                {
+                    Ok(true) => return true,
+                    Ok(false) => {}
+                    Err(status) => tracing::warn!("{}", status.message()),
+                }
+            }
+        }
+        false
+    }
+}
+
+/// After each snapshot, fetches the times of its changes, so that they outlive the replacement of all members. Runs until
+/// it is dropped.
+pub(crate) async fn run(member: Arc<LocalMember>) {
+    let mut snapshots = member.revision_log.watch_snapshots();
+    loop {
+        let received = *snapshots.borrow_and_update();
+        if let Some((index, revision)) = received {
+            for _ in 0..IMPORT_ROUNDS {
+                if member.import_times(index, revision).await {
+                    break;
+                }
+                tokio::time::sleep(IMPORT_PAUSE).await;
+            }
+        }
+        // The sender belongs to `member`.
+        let _ = snapshots.changed().await;
+    }
+}
+
+trait WithOutcome {
+    fn with_outcome(self, outcome: Result<i64, PastUnknown>) -> Self;
+}
+
+impl WithOutcome for PastRevisionResponse {
+    fn with_outcome(self, outcome: Result<i64, PastUnknown>) -> PastRevisionResponse {
+        PastRevisionResponse {
+            revision: outcome.unwrap_or_default(),
+            unknown: outcome.err().unwrap_or_default().into(),
+            is_lower_bound: false,
+            ..self
+        }
+    }
+}
+
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> Result<T, Status> {
+    let done = tokio::task::spawn_blocking(work).await;
+    let done = done.map_err(|lost| from_join_error(&lost))?;
+    done.map_err(|error| Status::internal(format!("cannot access the times of changes: {error}")))
+}

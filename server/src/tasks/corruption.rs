@@ -1,0 +1,326 @@
+//! Detects corruption by comparing this member's data with that of the others.
+//!
+//! All members apply the same entries, so their histories have the same hashes; a difference means that one of
+//! them is corrupted. As in etcd, a member may compare before it serves, and the leader may compare periodically:
+//! either whole histories, which must be read for that, or only the hashes that compactions leave on every member
+//! anyway. A difference raises the alarm CORRUPT.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use mvcc::Revision;
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::{AlarmRequest, InternalRaftRequest};
+use serde::Deserialize;
+use state_machine::{Alarm, AlarmKind, MemberId};
+
+use crate::config::CorruptionChecks;
+use crate::handle::caller::Caller;
+use crate::handle::local_member::{HashKv, LocalMember};
+
+/// A member may have to read its whole history before it responds.
+const HASH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Another member's response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+struct PeerHash {
+    header: PeerHashHeader,
+    #[serde(default)]
+    hash: u32,
+    #[serde(default)]
+    compact_revision: i64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+struct PeerHashHeader {
+    #[serde(default)]
+    revision: i64,
+}
+
+/// Compares once, before this member serves.
+///
+/// # Errors
+/// Names the member that differs.
+pub async fn check_at_start(member: &LocalMember) -> Result<(), String> {
+    let own = member.hash_kv(Revision(0)).await;
+    let own = own.map_err(|status| status.message().to_owned())?;
+    for (id, response) in fetch_peer_hashes(member, own.current).await {
+        let is_comparable = response.compact_revision == own.compact_revision;
+        if is_comparable && response.hash != own.hash {
+            return Err(format!(
+                "{} found data inconsistency with peers: its history up to revision {} has hash {}, that of member \
+                 {id} has {}: one of the two is corrupted; compare with the other members \
+                 (etcdctl endpoint hashkv --cluster), and replace the corrupted one",
+                member.identity().member,
+                own.current.0,
+                own.hash,
+                response.hash
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Compares as often as configured, until it is dropped.
+pub async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
+    let whole = async {
+        let Some(interval) = checks.interval else {
+            return std::future::pending().await;
+        };
+        loop {
+            tokio::time::sleep(interval).await;
+            if member.is_leader() {
+                compare_full_history(&member).await;
+            }
+        }
+    };
+    let compactions = async {
+        let Some(interval) = checks.compactions else {
+            return std::future::pending().await;
+        };
+        let mut compared = Revision(0);
+        loop {
+            tokio::time::sleep(interval).await;
+            if member.is_leader() {
+                compare_compactions(&member, &mut compared).await;
+            }
+        }
+    };
+    tokio::join!(whole, compactions);
+}
+
+/// Compares whole histories.
+async fn compare_full_history(member: &LocalMember) {
+    let Ok(before) = member.hash_kv(Revision(0)).await else {
+        return;
+    };
+    let responses = fetch_peer_hashes(member, before.current).await;
+    // After a linearizable read, a peer can only have been ahead if it is corrupted.
+    if member.linearizable_state().await.is_err() {
+        return;
+    }
+    let Ok(after) = member.hash_kv(before.current).await else {
+        // Compacted in the meantime; leave it to the next check.
+        return;
+    };
+    let view = member.state().view.clone();
+    let newest = LatestPosition {
+        revision: view.revision().0,
+        compacted: view.compact_revision().map_or(-1, |revision| revision.0),
+    };
+    let own = member.identity().member;
+    for suspect in suspects(own, (before, after), newest, &responses) {
+        raise_alarm(member, suspect).await;
+    }
+}
+
+/// The position of this member after all responses.
+#[derive(Debug, Clone, Copy)]
+struct LatestPosition {
+    revision: i64,
+    compacted: i64,
+}
+
+/// The members that are corrupted by etcd's rules: their hash of a past revision has changed, they are ahead of the
+/// leader, or their hash differs at the same compact revision. `hashes` are this member's, before and after the
+/// responses.
+fn suspects(
+    own: MemberId,
+    hashes: (HashKv, HashKv),
+    newest: LatestPosition,
+    responses: &[(MemberId, PeerHash)],
+) -> Vec<MemberId> {
+    let (before, after) = hashes;
+    let has_changed =
+        before.compact_revision == after.compact_revision && before.hash != after.hash;
+    let others = responses.iter().filter(|(_, response)| {
+        let is_ahead = response.header.revision > newest.revision
+            || response.compact_revision > newest.compacted;
+        let differs =
+            response.compact_revision == before.compact_revision && response.hash != before.hash;
+        is_ahead || differs
+    });
+    let own = has_changed.then_some(own);
+    own.into_iter().chain(others.map(|(id, _)| *id)).collect()
+}
+
+/// Compares the hashes that compactions have left, from the newest down to the last one compared.
+async fn compare_compactions(member: &LocalMember, compared: &mut Revision) {
+    let view = member.state().view.clone();
+    let hashes = view.compaction_hashes();
+    let unchecked = hashes.iter().rev();
+    let unchecked = unchecked.take_while(|own| own.revision > *compared);
+    let mut checked = 0;
+    for own in unchecked.collect::<Vec<_>>() {
+        checked += 1;
+        let responses = fetch_peer_hashes(member, own.revision).await;
+        let before = own.compact_revision.map_or(-1, |revision| revision.0);
+        let comparable: Vec<(MemberId, u32)> = responses
+            .iter()
+            .filter(|(_, response)| response.compact_revision.max(0) == before.max(0))
+            .map(|(id, response)| (*id, response.hash))
+            .chain([(member.identity().member, own.hash)])
+            .collect();
+        let members = member.state().members.iter().count();
+        let suspects = minority(&comparable, members);
+        if !suspects.is_empty() {
+            // Compared again as long as they differ: the alarm may not have been raised, or may be disarmed too
+            // early.
+            for suspect in suspects {
+                raise_alarm(member, suspect).await;
+            }
+            break;
+        }
+        if comparable.len() == members {
+            *compared = own.revision;
+            break;
+        }
+    }
+    tracing::info!(
+        "number-of-hashes-checked" = checked,
+        "finished compaction hash check"
+    );
+}
+
+/// The members whose hash differs from that of the majority of all members. Id 0 stands for all members if no hash
+/// has a majority: members corrupted in the same way may outnumber the others that responded.
+fn minority(hashes: &[(MemberId, u32)], members: usize) -> Vec<MemberId> {
+    let mut groups: BTreeMap<u32, usize> = BTreeMap::new();
+    for (_, hash) in hashes {
+        *groups.entry(*hash).or_default() += 1;
+    }
+    if groups.len() < 2 {
+        return Vec::new();
+    }
+    let majority = groups
+        .iter()
+        .find(|(_, count)| **count > members / 2)
+        .map(|(hash, _)| *hash);
+    match majority {
+        None => vec![MemberId(0)],
+        Some(majority) => {
+            let others = hashes.iter().filter(|(_, hash)| *hash != majority);
+            others.map(|(id, _)| *id).collect()
+        }
+    }
+}
+
+/// The hashes of all other members that respond, at `revision`.
+async fn fetch_peer_hashes(member: &LocalMember, revision: Revision) -> Vec<(MemberId, PeerHash)> {
+    let state = member.state();
+    let own = member.identity();
+    let request = Bytes::from(format!("{{\"revision\":{}}}", revision.0));
+    let mut responses = Vec::new();
+    for other in state.members.iter().filter(|other| other.id != own.member) {
+        for url in &other.peer_urls {
+            let request = request.clone();
+            let result = member
+                .peer_client()
+                .get_from_member(url, "/members/hashkv", own.cluster, request, HASH_TIMEOUT)
+                .await;
+            match result {
+                Ok(response) if response.status() == StatusCode::OK => {
+                    if let Ok(answer) = serde_json::from_slice(response.body()) {
+                        responses.push((other.id, answer));
+                    }
+                    break;
+                }
+                // Compacted there, or not applied yet.
+                Ok(response) => {
+                    let text = String::from_utf8_lossy(response.body()).trim().to_owned();
+                    tracing::debug!(member = %other.id, text, "no hash to compare with");
+                    break;
+                }
+                Err(error) => {
+                    tracing::warn!(member = %other.id, url, error, "cannot compare with a member");
+                }
+            }
+        }
+    }
+    responses
+}
+
+async fn raise_alarm(member: &LocalMember, suspect: MemberId) {
+    let alarm = Alarm {
+        member: suspect,
+        kind: AlarmKind::Corrupt,
+    };
+    if member.state().alarms.iter().any(|active| active == alarm) {
+        return;
+    }
+    tracing::error!(
+        member = %suspect,
+        "a member's data differs from the others: raising the alarm CORRUPT; replace the member"
+    );
+    let request = InternalRaftRequest {
+        alarm: Some(AlarmRequest {
+            action: AlarmAction::Activate.into(),
+            member_id: suspect.0,
+            alarm: AlarmKind::Corrupt.to_wire(),
+        }),
+        ..Default::default()
+    };
+    if let Err(status) = member.submit(&Caller::member(), request).await {
+        tracing::error!(error = status.message(), "cannot raise the alarm CORRUPT");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_ahead_or_with_different_hash_are_suspects() {
+        let hash = |hash, compact_revision| HashKv {
+            current: Revision(100),
+            revision: Revision(100),
+            hash,
+            compact_revision,
+        };
+        let response = |revision, hash, compact_revision| PeerHash {
+            header: PeerHashHeader { revision },
+            hash,
+            compact_revision,
+        };
+        let newest = LatestPosition {
+            revision: 110,
+            compacted: 50,
+        };
+        let check = |after, response, expected: &[u64]| {
+            let responses = [(MemberId(2), response)];
+            let found = suspects(MemberId(1), (hash(7, 50), after), newest, &responses);
+            let found: Vec<u64> = found.into_iter().map(|id| id.0).collect();
+            assert_eq!(found, expected);
+        };
+        check(hash(7, 50), response(105, 7, 50), &[]);
+        check(hash(8, 50), response(105, 7, 50), &[1]);
+        check(hash(7, 50), response(105, 8, 50), &[2]);
+        check(hash(7, 50), response(111, 7, 50), &[2]);
+        check(hash(7, 50), response(105, 7, 51), &[2]);
+        // It has not compacted yet.
+        check(hash(7, 50), response(105, 8, 40), &[]);
+    }
+
+    #[test]
+    fn members_differing_from_majority_are_suspects() {
+        fn of_members(hashes: &[u32], members: usize) -> Vec<u64> {
+            let numbered = hashes.iter().zip(1..);
+            let hashes: Vec<_> = numbered.map(|(hash, id)| (MemberId(id), *hash)).collect();
+            let found = minority(&hashes, members);
+            found.into_iter().map(|id| id.0).collect::<Vec<_>>()
+        }
+        let of = |hashes: &[u32]| of_members(hashes, hashes.len());
+        assert_eq!(of(&[7, 7, 7]), [0_u64; 0]);
+        assert_eq!(of(&[7, 8, 7]), [2]);
+        assert_eq!(of(&[7, 8, 7, 9, 7]), [2, 4]);
+        assert_eq!(of(&[7, 8]), [0]);
+        assert_eq!(of(&[7, 8, 9]), [0]);
+        assert_eq!(of(&[7]), [0_u64; 0]);
+        // Two of five did not respond.
+        assert_eq!(of_members(&[7, 8, 8], 5), [0]);
+        assert_eq!(of_members(&[7, 8, 8, 8], 5), [1]);
+    }
+}

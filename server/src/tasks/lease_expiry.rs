@@ -1,0 +1,148 @@
+//! Revokes expired leases: checks the clocks of [`crate::threads::lessor`] every 500 ms.
+//!
+//! An expired lease exists until its revocation has gone through the log like any other request. Revocations are
+//! submitted in batches, one at a time: they run as fast as the log allows, and a client's write waits for one batch
+//! at most.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use consensus::Term;
+use futures_util::future::join_all;
+use mvcc::LeaseId;
+use proto::etcdserverpb::{
+    InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest,
+};
+use state_machine::{Lease, RequestError};
+
+use crate::handle::local_member::LocalMember;
+use crate::threads::requests::SubmitError;
+
+/// How often the leader checks for expired leases; etcd's value.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A batch of revocations ends with the lease that brings it to this many keys: a few milliseconds to apply.
+const BATCH_KEYS: usize = 2048;
+
+/// Revokes expired leases and writes checkpoints while this member leads. Runs until it is dropped.
+pub async fn run(member: Arc<LocalMember>) {
+    tokio::join!(revoke_expired(&member), write_checkpoints(&member));
+}
+
+async fn revoke_expired(member: &LocalMember) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        while member.refresh_lessor_role()
+            && let Some((term, expired)) = member.lessor.expired()
+        {
+            if !revoke(member, term, &expired).await {
+                break;
+            }
+            // A step may find only leases that were renewed.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+async fn write_checkpoints(member: &LocalMember) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        while let Some((term, checkpoints)) = member.lessor.checkpoints() {
+            if checkpoints.is_empty() {
+                tokio::task::yield_now().await;
+            } else if let Err(reason) = checkpoint(member, term, &checkpoints).await {
+                tracing::warn!(?reason, "cannot checkpoint leases");
+            }
+        }
+    }
+}
+
+/// Revokes leases that have expired by the clocks of the leader of `term`. The clocks of the next leader may
+/// differ, so it stops as soon as there is one. Returns whether all leases are gone.
+async fn revoke(member: &LocalMember, term: Term, mut leases: &[LeaseId]) -> bool {
+    let mut all_revoked = true;
+    while !leases.is_empty() && member.lessor.is_primary_in(term) {
+        let batch;
+        (batch, leases) = leases.split_at(batch_length(member, leases));
+        // As root, the member may delete all keys attached to a lease.
+        let root = member.state().auth.root_identity();
+        let requests = &member.requests;
+        let mut pending = Vec::new();
+        requests.batch(&mut || {
+            let submit =
+                |id| requests.enqueue_as_leader(term, root.as_ref(), revocation(id).into());
+            pending.extend(batch.iter().copied().map(submit));
+        });
+        let results = join_all(pending.into_iter().map(|it| async { it?.wait().await })).await;
+        for (id, result) in batch.iter().zip(results) {
+            all_revoked &= report(member, *id, result.map(|applied| applied.result.map(drop)));
+        }
+    }
+    all_revoked && leases.is_empty()
+}
+
+/// How many of the leases form the next batch.
+fn batch_length(member: &LocalMember, leases: &[LeaseId]) -> usize {
+    let state = member.state();
+    let mut keys = 0;
+    let last = leases.iter().position(|id| {
+        keys += state.leases.get(*id).map_or(0, Lease::key_count);
+        keys >= BATCH_KEYS
+    });
+    last.map_or(leases.len(), |last| last + 1)
+}
+
+/// Logs and counts the result of a revocation; returns whether the lease is gone.
+fn report(
+    member: &LocalMember,
+    id: LeaseId,
+    result: Result<Result<(), RequestError>, SubmitError>,
+) -> bool {
+    match result {
+        // Another caller may have revoked it first.
+        Ok(Ok(()) | Err(RequestError::LeaseNotFound)) => {
+            member.metrics.lease.expired.inc();
+            tracing::debug!(lease = format!("{:016x}", id.0), "lease expired");
+            return true;
+        }
+        Ok(Err(refusal)) => tracing::warn!(
+            lease = format!("{:016x}", id.0),
+            %refusal,
+            "an expired lease and its keys remain; the leader will retry"
+        ),
+        Err(reason) => tracing::warn!(
+            lease = format!("{:016x}", id.0),
+            ?reason,
+            "cannot revoke an expired lease; the leader will retry"
+        ),
+    }
+    false
+}
+
+fn revocation(id: LeaseId) -> InternalRaftRequest {
+    InternalRaftRequest {
+        lease_revoke: Some(LeaseRevokeRequest { id: id.0 }),
+        ..Default::default()
+    }
+}
+
+/// Stores the remaining time of leases by the clocks of the leader of `term`; 0 removes a checkpoint.
+pub(crate) async fn checkpoint(
+    member: &LocalMember,
+    term: Term,
+    leases: &[(LeaseId, i64)],
+) -> Result<(), SubmitError> {
+    let checkpoints = leases.iter().map(|&(id, remaining)| LeaseCheckpoint {
+        id: id.0,
+        remaining_ttl: remaining,
+    });
+    let request = InternalRaftRequest {
+        lease_checkpoint: Some(LeaseCheckpointRequest {
+            checkpoints: checkpoints.collect(),
+        }),
+        ..Default::default()
+    };
+    let pending = member
+        .requests
+        .enqueue_as_leader(term, None, request.into())?;
+    pending.wait().await.map(drop)
+}

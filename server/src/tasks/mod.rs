@@ -1,0 +1,11 @@
+//! Background tasks of a running member.
+
+pub(crate) mod auto_compaction;
+pub(crate) mod change_times;
+pub(crate) mod cluster_version;
+pub(crate) mod corruption;
+pub(crate) mod lease_expiry;
+pub(crate) mod member_attributes;
+pub(crate) mod nospace_disarm;
+pub(crate) mod prefix_sizes;
+pub(crate) mod publish;

@@ -1,0 +1,55 @@
+//! After startup, publishes the member's name and client URLs to the cluster, and the cluster version if there is none
+//! yet.
+
+use std::time::Duration;
+
+use tonic::{Code, Status};
+
+use crate::config::Config;
+use crate::handle::local_member::LocalMember;
+use crate::tasks::cluster_version;
+use crate::tasks::member_attributes::{ClusterUpdate, publish_update};
+
+/// Pause between attempts while there is no leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Returns once everything is published, which requires a leader.
+pub async fn publish(config: &Config, member: &LocalMember) -> Result<(), Status> {
+    let urls: Vec<String> = config
+        .advertise_client_urls
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    let id = member.identity().member;
+    loop {
+        let members = member.state().members.clone();
+        let update = match members.get(id) {
+            Some(own) if own.name != config.name || own.client_urls != urls => {
+                ClusterUpdate::Attributes {
+                    id,
+                    name: config.name.clone(),
+                    client_urls: urls.clone(),
+                }
+            }
+            Some(_) if member.linearizable_state().await.is_ok() => {
+                if member.is_leader() && member.cluster_version().is_none() {
+                    cluster_version::reconcile(member).await;
+                }
+                return Ok(());
+            }
+            _ => {
+                // The addition of this member is not applied yet, or there is no leader.
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        };
+        match publish_update(member, update, members.version_numbers()).await {
+            // No leader, or the existing log is still being applied ("too many requests").
+            Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            Err(status) => return Err(status),
+            Ok(()) => {}
+        }
+    }
+}

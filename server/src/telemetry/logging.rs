@@ -1,0 +1,563 @@
+//! The log: one line per event, as JSON with etcd's keys or as text, to standard error by default.
+//!
+//! Each line is written in one call. Line breaks inside values are escaped, so that a line of the log is a line of
+//! the journal. If standard error is the journal itself, lines start with their priority (`<6>`), which the
+//! journal removes, and text has no time of its own.
+
+use std::borrow::Cow;
+use std::fmt::{self, Write as _};
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tracing::field::{Field, Visit};
+use tracing::level_filters::LevelFilter;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Context, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+
+use crate::config::{LogFormat, LogLevel, LogOutput};
+use crate::sys::clock;
+
+/// The crates whose debug lines are logged; those of libraries would drown them.
+const OWN_CRATES: [&str; 5] = ["holdfast", "consensus", "state_machine", "mvcc", "storage"];
+
+/// Why the log could not be started.
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    /// Logging is already initialized.
+    #[error("the log of this process is already running")]
+    AlreadyStarted,
+    /// An output cannot be opened.
+    #[error("--log-outputs: cannot write the log to {}: {source}", path.display())]
+    Output {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+}
+
+/// Starts the log of this process: every line goes to each of `outputs`.
+///
+/// # Errors
+/// If the log is already running, or a file cannot be opened.
+pub fn start(level: LogLevel, format: LogFormat, outputs: &[LogOutput]) -> Result<(), LogError> {
+    let outputs = outputs.iter().map(|output| {
+        let (target, to_journal) = open(output)?;
+        let lines = LineLayer {
+            format,
+            to_journal,
+            target: Mutex::new(target),
+        };
+        Ok(lines.with_filter(targets(level)))
+    });
+    tracing_subscriber::registry()
+        .with(outputs.collect::<Result<Vec<_>, _>>()?)
+        .try_init()
+        .map_err(|_| LogError::AlreadyStarted)
+}
+
+type LogWriter = Box<dyn Write + Send>;
+
+/// Opens an output; returns whether it is the journal.
+fn open(output: &LogOutput) -> Result<(LogWriter, bool), LogError> {
+    match output {
+        LogOutput::Stderr => {
+            let stderr = io::stderr();
+            let journal = std::env::var("JOURNAL_STREAM").ok();
+            let identity = nix::sys::stat::fstat(stderr.as_fd())
+                .ok()
+                .map(|stat| (stat.st_dev, stat.st_ino));
+            let to_journal = is_journal(journal.as_deref(), identity);
+            Ok((Box::new(stderr), to_journal))
+        }
+        LogOutput::Stdout => Ok((Box::new(io::stdout()), false)),
+        LogOutput::File(path) => {
+            let directory = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+            let file =
+                directory.and_then(|()| File::options().create(true).append(true).open(path));
+            let file = file.map_err(|source| LogError::Output {
+                path: path.clone(),
+                source,
+            })?;
+            Ok((Box::new(file), false))
+        }
+    }
+}
+
+/// systemd sets `JOURNAL_STREAM` to the device and inode of the journal's socket. Child processes that write
+/// elsewhere inherit the variable, so the numbers must match.
+fn is_journal(variable: Option<&str>, stderr: Option<(u64, u64)>) -> bool {
+    let Some((device, inode)) = variable.and_then(|text| text.split_once(':')) else {
+        return false;
+    };
+    match (device.parse(), inode.parse()) {
+        (Ok(device), Ok(inode)) => stderr == Some((device, inode)),
+        _ => false,
+    }
+}
+
+fn targets(level: LogLevel) -> Targets {
+    let (own, libraries) = match level {
+        LogLevel::Debug => (LevelFilter::DEBUG, LevelFilter::INFO),
+        LogLevel::Info => (LevelFilter::INFO, LevelFilter::INFO),
+        LogLevel::Warn => (LevelFilter::WARN, LevelFilter::WARN),
+        LogLevel::Error => (LevelFilter::ERROR, LevelFilter::ERROR),
+    };
+    OWN_CRATES
+        .iter()
+        .fold(Targets::new().with_default(libraries), |targets, name| {
+            targets.with_target(*name, own)
+        })
+}
+
+/// Writes each event as a line to `target`.
+struct LineLayer<W> {
+    format: LogFormat,
+    to_journal: bool,
+    target: Mutex<W>,
+}
+
+impl<W: Write + 'static, S: Subscriber> Layer<S> for LineLayer<W> {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let line = self.line(event, clock::since_unix_epoch());
+        let mut target = self
+            .target
+            .lock()
+            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        // If the log cannot be written, there is nowhere to report it.
+        let _ = target.write_all(line.as_bytes());
+    }
+}
+
+impl<W> LineLayer<W> {
+    fn line(&self, event: &Event<'_>, now: Duration) -> String {
+        let mut line = String::with_capacity(256);
+        let level = *event.metadata().level();
+        if self.to_journal {
+            line.push_str(priority(level));
+        }
+        let written = match self.format {
+            LogFormat::Json => write_json(&mut line, event, now),
+            LogFormat::Text => write_text(&mut line, event, (!self.to_journal).then_some(now)),
+        };
+        written.expect("writing to a String succeeds");
+        line.push('\n');
+        line
+    }
+}
+
+/// syslog's priorities, as journald reads them.
+fn priority(level: Level) -> &'static str {
+    match level {
+        Level::ERROR => "<3>",
+        Level::WARN => "<4>",
+        Level::INFO => "<6>",
+        Level::DEBUG | Level::TRACE => "<7>",
+    }
+}
+
+/// etcd's names of the levels.
+fn level_name(level: Level) -> &'static str {
+    match level {
+        Level::ERROR => "error",
+        Level::WARN => "warn",
+        Level::INFO => "info",
+        Level::DEBUG | Level::TRACE => "debug",
+    }
+}
+
+/// `{"level":"info","ts":"…","caller":"file.rs:1","msg":"…",fields}`, in this order.
+fn write_json(line: &mut String, event: &Event<'_>, now: Duration) -> fmt::Result {
+    let metadata = event.metadata();
+    let mut parts = EventFields::of(event, as_json);
+    write!(
+        line,
+        "{{\"level\":\"{}\",\"ts\":\"",
+        level_name(*metadata.level())
+    )?;
+    write_time(line, now)?;
+    line.push('"');
+    if let (Some(file), Some(number)) = (metadata.file(), metadata.line()) {
+        let caller = format!("{}:{number}", short_path(file));
+        write!(line, ",\"caller\":{}", json_text(&caller))?;
+    }
+    write!(line, ",\"msg\":{}", json_text(&parts.take_message()))?;
+    for (name, value) in parts.fields {
+        write!(line, ",{}:{value}", json_text(&name))?;
+    }
+    line.push('}');
+    Ok(())
+}
+
+/// `2026-01-01T00:00:00.000000Z info msg key=value`, or without the time.
+fn write_text(line: &mut String, event: &Event<'_>, now: Option<Duration>) -> fmt::Result {
+    let mut parts = EventFields::of(event, as_text);
+    if let Some(now) = now {
+        write_time(line, now)?;
+        write!(line, " {:5} ", level_name(*event.metadata().level()))?;
+    }
+    line.push_str(&escape_controls(&parts.take_message()));
+    for (name, value) in parts.fields {
+        write!(line, " {name}={value}")?;
+    }
+    Ok(())
+}
+
+/// The folder and the file, as etcd names callers.
+fn short_path(file: &str) -> &str {
+    let mut separators = file.rmatch_indices('/').map(|(at, _)| at);
+    separators.nth(1).map_or(file, |at| &file[at + 1..])
+}
+
+/// One value of an event.
+enum FieldValue<'a> {
+    Text(&'a str),
+    /// Numbers and booleans, as they print.
+    Bare(&'a dyn fmt::Display),
+}
+
+/// An event's message and its other fields, in the form of one format.
+struct EventFields {
+    message: String,
+    fields: Vec<(Cow<'static, str>, String)>,
+    format_value: fn(&FieldValue<'_>) -> String,
+}
+
+impl EventFields {
+    fn of(event: &Event<'_>, format_value: fn(&FieldValue<'_>) -> String) -> EventFields {
+        let mut parts = EventFields {
+            message: String::new(),
+            fields: Vec::new(),
+            format_value,
+        };
+        event.record(&mut parts);
+        parts
+    }
+
+    fn take_message(&mut self) -> String {
+        std::mem::take(&mut self.message)
+    }
+
+    fn push(&mut self, field: &Field, value: &FieldValue<'_>) {
+        let text = (self.format_value)(value);
+        self.fields.push((Cow::Borrowed(field.name()), text));
+    }
+
+    fn push_json(&mut self, name: Cow<'static, str>, value: &serde_json::Value) {
+        let text = match value {
+            serde_json::Value::String(text) => (self.format_value)(&FieldValue::Text(text)),
+            other => (self.format_value)(&FieldValue::Bare(other)),
+        };
+        self.fields.push((name, text));
+    }
+}
+
+impl Visit for EventFields {
+    /// Bytes are JSON: a list, or an object whose members become fields of the line, since an event holds 32
+    /// fields at most.
+    fn record_bytes(&mut self, field: &Field, value: &[u8]) {
+        match serde_json::from_slice(value) {
+            Ok(serde_json::Value::Object(members)) => {
+                for (name, value) in members {
+                    self.push_json(Cow::Owned(name), &value);
+                }
+            }
+            Ok(value) => self.push_json(Cow::Borrowed(field.name()), &value),
+            Err(error) => self.push(field, &FieldValue::Text(&error.to_string())),
+        }
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        if field.name() == "message" {
+            self.message = format!("{value:?}");
+        } else {
+            self.push(field, &FieldValue::Text(&format!("{value:?}")));
+        }
+    }
+
+    fn record_str(&mut self, field: &Field, value: &str) {
+        if field.name() == "message" {
+            self.message = value.to_owned();
+        } else {
+            self.push(field, &FieldValue::Text(value));
+        }
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.push(field, &FieldValue::Bare(&value));
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.push(field, &FieldValue::Bare(&value));
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.push(field, &FieldValue::Bare(&value));
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        if value.is_finite() {
+            self.push(field, &FieldValue::Bare(&value));
+        } else {
+            self.push(field, &FieldValue::Text(&value.to_string()));
+        }
+    }
+}
+
+fn as_json(value: &FieldValue<'_>) -> String {
+    match value {
+        FieldValue::Text(text) => json_text(text),
+        FieldValue::Bare(value) => value.to_string(),
+    }
+}
+
+fn as_text(value: &FieldValue<'_>) -> String {
+    match value {
+        FieldValue::Text(text) => {
+            let bare = !text.is_empty() && !text.contains([' ', '"', '=']);
+            let escaped = escape_controls(text);
+            if bare {
+                escaped
+            } else {
+                format!("\"{}\"", escaped.replace('"', "\\\""))
+            }
+        }
+        FieldValue::Bare(value) => value.to_string(),
+    }
+}
+
+fn json_text(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}
+
+fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for letter in text.chars() {
+        if letter.is_control() {
+            escaped.extend(letter.escape_default());
+        } else {
+            escaped.push(letter);
+        }
+    }
+    escaped
+}
+
+/// A list of strings as JSON, for a log field.
+pub(crate) fn json_list(texts: &[String]) -> String {
+    serde_json::Value::from(texts).to_string()
+}
+
+/// A size in etcd's format: `20 kB`.
+pub(crate) fn format_size(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    if bytes < 10 {
+        return format!("{bytes} B");
+    }
+    let exponent = bytes.ilog(1000);
+    let value = (bytes as f64 / 1000_f64.powi(exponent as i32) * 10.0).round() / 10.0;
+    let unit = UNITS[exponent as usize];
+    match value < 10.0 {
+        true => format!("{value:.1} {unit}"),
+        false => format!("{value:.0} {unit}"),
+    }
+}
+
+/// A time of day in the format of the log.
+pub(crate) fn format_time(since_unix_epoch: Duration) -> String {
+    let mut text = String::new();
+    write_time(&mut text, since_unix_epoch).expect("writing to a String succeeds");
+    text
+}
+
+/// The time of day in UTC with microseconds, in etcd's layout.
+fn write_time(line: &mut String, since_unix_epoch: Duration) -> fmt::Result {
+    const SECONDS_PER_DAY: u64 = 86_400;
+    let seconds = since_unix_epoch.as_secs();
+    let (year, month, day) = civil_date(seconds / SECONDS_PER_DAY);
+    let of_day = seconds % SECONDS_PER_DAY;
+    write!(
+        line,
+        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:06}Z",
+        of_day / 3600,
+        of_day / 60 % 60,
+        of_day % 60,
+        since_unix_epoch.subsec_micros(),
+    )
+}
+
+/// Year, month and day of a number of days since 1970. Years begin in March here, so that the leap
+/// day is the last one; an era is the 400 years after which the calendar repeats.
+fn civil_date(days: u64) -> (u64, u64, u64) {
+    const DAYS_PER_ERA: u64 = 146_097;
+    const DAYS_FROM_YEAR_0_TO_1970: u64 = 719_468;
+    let days = days + DAYS_FROM_YEAR_0_TO_1970;
+    let (era, of_era) = (days / DAYS_PER_ERA, days % DAYS_PER_ERA);
+    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
+    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let month_from_march = (5 * of_year + 2) / 153;
+    let day = of_year - (153 * month_from_march + 2) / 5 + 1;
+    let month = if month_from_march < 10 {
+        month_from_march + 3
+    } else {
+        month_from_march - 9
+    };
+    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[derive(Clone, Default)]
+    struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
+
+    impl Write for SharedBuffer {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+            self.0.lock().expect("lock").extend_from_slice(bytes);
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// The log output of `events` with this level, format and kind of target.
+    fn logged(level: LogLevel, format: LogFormat, to_journal: bool, events: fn()) -> String {
+        let memory = SharedBuffer::default();
+        let lines = LineLayer {
+            format,
+            to_journal,
+            target: Mutex::new(memory.clone()),
+        };
+        let subscriber = tracing_subscriber::registry().with(lines.with_filter(targets(level)));
+        tracing::subscriber::with_default(subscriber, events);
+        let bytes = memory.0.lock().expect("lock").clone();
+        String::from_utf8(bytes).expect("UTF-8")
+    }
+
+    #[test]
+    fn json_line_starts_with_etcd_keys() {
+        let text = logged(LogLevel::Info, LogFormat::Json, false, || {
+            tracing::warn!(
+                "took-ms" = 7u64,
+                ok = true,
+                ratio = 0.5,
+                path = "a\"b\nc",
+                "slow disk"
+            );
+        });
+        assert_eq!(text.matches('\n').count(), 1, "{text}");
+        assert!(text.starts_with("{\"level\":\"warn\",\"ts\":\"2"), "{text}");
+        let value: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        assert_eq!(value["msg"], "slow disk");
+        assert_eq!(value["took-ms"], 7);
+        assert_eq!(value["ok"], true);
+        assert_eq!(value["ratio"], 0.5);
+        assert_eq!(value["path"], "a\"b\nc");
+        assert!(
+            value["caller"]
+                .as_str()
+                .expect("text")
+                .starts_with("src/logging.rs:")
+        );
+    }
+
+    #[test]
+    fn nested_json_fields_are_not_quoted() {
+        fn events() {
+            let settings = br#"{"max-wals":5,"name":"a b"}"#;
+            tracing::info!(
+                settings = &settings[..],
+                urls = json_list(&["u".to_owned(), "v".to_owned()]).as_bytes(),
+                "s"
+            );
+        }
+        let text = logged(LogLevel::Info, LogFormat::Json, false, events);
+        let end = r#""msg":"s","max-wals":5,"name":"a b","urls":["u","v"]}"#;
+        assert!(text.trim_end().ends_with(end), "{text}");
+        let text = logged(LogLevel::Info, LogFormat::Text, true, events);
+        assert_eq!(text, "<6>s max-wals=5 name=\"a b\" urls=[\"u\",\"v\"]\n");
+    }
+
+    #[test]
+    fn size_format_matches_etcd() {
+        let texts = [0, 9, 10, 999, 1000, 20_480, 1_000_000, 82_854_982].map(format_size);
+        let expected = [
+            "0 B", "9 B", "10 B", "999 B", "1.0 kB", "20 kB", "1.0 MB", "83 MB",
+        ];
+        assert_eq!(texts, expected);
+    }
+
+    #[test]
+    fn text_for_the_journal_has_a_priority_and_no_time() {
+        let text = logged(LogLevel::Debug, LogFormat::Text, true, || {
+            tracing::error!(file = "x y", size = 3, "cannot\nread");
+            tracing::warn!("w");
+            tracing::info!(word = "plain", none = "", "i");
+            tracing::debug!("d");
+        });
+        assert_eq!(
+            text,
+            "<3>cannot\\nread file=\"x y\" size=3\n<4>w\n<6>i word=plain none=\"\"\n<7>d\n"
+        );
+    }
+
+    #[test]
+    fn text_for_a_terminal_has_time_and_level() {
+        let text = logged(LogLevel::Info, LogFormat::Text, false, || {
+            tracing::info!("started");
+        });
+        let (time, rest) = text.split_once(' ').expect("a time");
+        assert!(
+            time.ends_with('Z') && time.len() == "2026-01-01T00:00:00.000000Z".len(),
+            "{time}"
+        );
+        assert_eq!(rest, "info  started\n");
+    }
+
+    #[test]
+    fn level_filters_less_severe_events() {
+        fn events() {
+            tracing::debug!("d");
+            tracing::info!("i");
+            tracing::warn!("w");
+            tracing::error!("e");
+            tracing::debug!(target: "h2", "library");
+        }
+        let lines = |level| logged(level, LogFormat::Text, true, events);
+        assert_eq!(lines(LogLevel::Debug), "<7>d\n<6>i\n<4>w\n<3>e\n");
+        assert_eq!(lines(LogLevel::Info), "<6>i\n<4>w\n<3>e\n");
+        assert_eq!(lines(LogLevel::Warn), "<4>w\n<3>e\n");
+        assert_eq!(lines(LogLevel::Error), "<3>e\n");
+    }
+
+    #[test]
+    fn journal_is_detected_by_device_and_inode() {
+        assert!(is_journal(Some("8:42"), Some((8, 42))));
+        assert!(!is_journal(Some("8:42"), Some((8, 43))));
+        assert!(!is_journal(Some("8:42"), None));
+        assert!(!is_journal(Some("journal"), Some((8, 42))));
+        assert!(!is_journal(None, Some((8, 42))));
+    }
+
+    #[test]
+    fn times_are_written_in_utc() {
+        let time = |seconds, micros: u32| format_time(Duration::new(seconds, micros * 1000));
+        assert_eq!(time(0, 0), "1970-01-01T00:00:00.000000Z");
+        assert_eq!(time(951_782_399, 1), "2000-02-28T23:59:59.000001Z");
+        assert_eq!(time(951_782_400, 0), "2000-02-29T00:00:00.000000Z");
+        assert_eq!(time(1_709_251_199, 999_999), "2024-02-29T23:59:59.999999Z");
+        assert_eq!(time(4_102_444_800, 0), "2100-01-01T00:00:00.000000Z");
+        assert_eq!(time(4_107_542_400, 0), "2100-03-01T00:00:00.000000Z");
+    }
+}

@@ -1,0 +1,22 @@
+//! Metrics for alerts and dashboards, under etcd's names.
+
+mod calls;
+mod catalog;
+mod compaction;
+mod durations;
+mod exposition;
+mod lease;
+mod peer;
+mod prefixes;
+mod process;
+mod requests;
+mod sharded;
+mod watch;
+
+pub(crate) use calls::code_name;
+pub(crate) use calls::CallMetrics;
+pub(crate) use catalog::{HealthEndpoint, Metrics, MvccMetrics};
+pub(crate) use peer::InFlightGuard;
+pub(crate) use prefixes::prefix_metrics;
+pub(crate) use requests::{RequestKind, RequestMetrics};
+pub(crate) use sharded::Counter;

@@ -1,0 +1,8 @@
+//! Logs, metrics and request traces.
+
+pub(crate) mod logging;
+pub(crate) mod metrics;
+pub(crate) mod request_format;
+pub(crate) mod slow_request;
+pub(crate) mod trace;
+pub(crate) mod usage;

@@ -1,0 +1,633 @@
+//! Owns the state machine: receives committed entries, sends responses, publishes new views.
+//!
+//! After each batch of entries it publishes the new state, and then sends the responses: a client that has its
+//! response finds the effect in every later read. `commit_thread` gets the changes from time to time, and
+//! compaction runs in small steps in between.
+//!
+//! [`member::ApplyLoop`], which the simulation also runs, decides when to apply and commit. This file adds the channels
+//! and the clock, and notifies the components that track the state.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use consensus::{Entry, SnapshotReceived};
+use member::{
+    AfterCommit, AppliedChanges, ApplyLoop, ApplyOutcome, CompactionAction, CompactionProgress,
+    PendingChange, PendingCommit, ReplacedState,
+};
+use mvcc::{CompactionStep, EventKind, RevisionEvents, ScanResult};
+use state_machine::{AlarmKind, AppliedEntry, AuthChange, MemberId, StateMachineError};
+use storage::{Committed, wal};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
+
+use crate::auth::TokenProvider;
+use crate::config::SpaceReturnPace;
+use crate::peer::Transport;
+use crate::revision_log::RevisionLog;
+use crate::sys::clock;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::slow_request;
+use crate::telemetry::trace::{CommittedEntries, EntryTimings};
+use crate::threads::compaction_report::CompactionReport;
+use crate::threads::failure::NodeFailure;
+use crate::threads::inputs::{ApplyInput, CommitJob, JobResult, RaftInput};
+use crate::threads::lessor::Lessor;
+use crate::threads::raft_queue::RaftSender;
+use crate::threads::requests::RequestTracker;
+use crate::threads::vacuum_scheduler::VacuumScheduler;
+use crate::threads::views::{AppliedState, ConsensusState, Views};
+use crate::threads::watch::WatchHub;
+
+use alarm_report::AlarmReport;
+use member_changes::MemberChanges;
+
+mod alarm_report;
+mod member_changes;
+
+/// Batches of entries applied before the responses are sent and a new state is published.
+const INPUT_BATCH_MAX: usize = 64;
+/// How long to wait for input when nothing is due; any length would do.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// A caller that waits for a commit.
+type CommitWaiter = oneshot::Sender<Committed>;
+
+pub struct ApplyThread {
+    apply_loop: ApplyLoop<CommitWaiter>,
+    /// Directory of the database and of databases received in a leader's snapshot.
+    snapshot_dir: PathBuf,
+    /// Entries that take longer to apply are logged.
+    slow_apply: Duration,
+    started: Instant,
+    inbox: Receiver<ApplyInput>,
+    raft: RaftSender,
+    jobs: SyncSender<CommitJob>,
+    outcomes: Receiver<Result<JobResult, storage::StorageError>>,
+    requests: Arc<RequestTracker>,
+    views: Arc<Views>,
+    consensus: Arc<ConsensusState>,
+    lessor: Arc<Lessor>,
+    watches: Arc<WatchHub>,
+    tokens: Arc<TokenProvider>,
+    metrics: Arc<Metrics>,
+    revision_log: Arc<RevisionLog>,
+    transport: Transport,
+    members: MemberChanges,
+    alarms: AlarmReport,
+    /// Consensus stopped before it reported the configuration after an entry. Uncommitted changes are then discarded.
+    is_consensus_stopped: bool,
+    job: Option<RunningJob>,
+    compaction_steps: SyncSender<CompactionStep>,
+    compaction_results: Receiver<Result<ScanResult, mvcc::MvccError>>,
+    compaction_report: CompactionReport,
+    space_return: VacuumScheduler,
+}
+
+/// The initial state and settings of the thread.
+pub struct ApplyThreadInit {
+    /// This member.
+    pub id: MemberId,
+    /// The state recovered at startup, and the commit schedule.
+    pub apply_loop: ApplyLoop<oneshot::Sender<Committed>>,
+    /// Folder of the database.
+    pub snapshot_dir: PathBuf,
+    /// When the database file is shrunk.
+    pub space_return: SpaceReturnPace,
+    /// Entries that take longer to apply are logged.
+    pub slow_apply: Duration,
+}
+
+/// Channels to the other threads.
+pub struct ApplyChannels {
+    /// To the other members.
+    pub transport: Transport,
+    /// Reports the removal of this member.
+    pub failure: UnboundedSender<NodeFailure>,
+    /// Requests from other threads.
+    pub inbox: Receiver<ApplyInput>,
+    /// To `raft_thread`.
+    pub raft: RaftSender,
+    /// To `commit_thread`, which takes one job at a time.
+    pub jobs: SyncSender<CommitJob>,
+    /// From `commit_thread`.
+    pub outcomes: Receiver<Result<JobResult, storage::StorageError>>,
+    /// To `compaction_thread`, which takes one step at a time.
+    pub compaction_steps: SyncSender<CompactionStep>,
+    /// From `compaction_thread`.
+    pub compaction_results: Receiver<Result<ScanResult, mvcc::MvccError>>,
+    /// The requests that wait for responses.
+    pub requests: Arc<RequestTracker>,
+    /// Publishes the state for readers.
+    pub views: Arc<Views>,
+    /// The status of consensus.
+    pub consensus: Arc<ConsensusState>,
+    /// Tracks the remaining time of leases.
+    pub lessor: Arc<Lessor>,
+    /// Notifies watchers.
+    pub watches: Arc<WatchHub>,
+    /// The valid auth tokens.
+    pub tokens: Arc<TokenProvider>,
+    /// The member's metrics.
+    pub metrics: Arc<Metrics>,
+    /// The times and authors of the changes.
+    pub(crate) revision_log: Arc<RevisionLog>,
+}
+
+/// The job running on `commit_thread`, with its follow-up actions.
+enum RunningJob {
+    Commit(AfterCommit<CommitWaiter>),
+    Replace,
+    Vacuum { moved_before: u64 },
+}
+
+impl ApplyThread {
+    pub fn new(init: ApplyThreadInit, channels: ApplyChannels) -> ApplyThread {
+        let ApplyThreadInit {
+            id,
+            apply_loop,
+            snapshot_dir,
+            space_return,
+            slow_apply,
+        } = init;
+        let metrics = channels.metrics;
+        let alarms = AlarmReport::new(apply_loop.machine().alarms(), metrics.clone());
+        ApplyThread {
+            apply_loop,
+            snapshot_dir,
+            slow_apply,
+            started: clock::monotonic(),
+            inbox: channels.inbox,
+            raft: channels.raft,
+            jobs: channels.jobs,
+            outcomes: channels.outcomes,
+            requests: channels.requests,
+            views: channels.views,
+            consensus: channels.consensus,
+            lessor: channels.lessor,
+            watches: channels.watches,
+            tokens: channels.tokens,
+            revision_log: channels.revision_log,
+            members: MemberChanges::new(id, channels.transport.clone(), channels.failure),
+            transport: channels.transport,
+            alarms,
+            is_consensus_stopped: false,
+            job: None,
+            compaction_steps: channels.compaction_steps,
+            compaction_results: channels.compaction_results,
+            compaction_report: CompactionReport::new(metrics.clone()),
+            space_return: VacuumScheduler::new(space_return, metrics.clone()),
+            metrics,
+        }
+    }
+
+    fn now(&self) -> Duration {
+        clock::monotonic() - self.started
+    }
+
+    /// Runs until it receives [`ApplyInput::Stop`].
+    pub fn run(mut self) -> Result<(), StateMachineError> {
+        loop {
+            match self.inbox.recv_timeout(self.next_wait()) {
+                Ok(input) => {
+                    if !self.process_inputs(input)? {
+                        return self.stop();
+                    }
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return self.stop(),
+            }
+            self.finish_jobs()?;
+            self.notify_compaction_waiters();
+            self.compact()?;
+            self.start_job();
+            self.apply_backpressure()?;
+        }
+    }
+
+    fn next_wait(&self) -> Duration {
+        let is_disk_busy = self.job.is_some();
+        let due = self.apply_loop.next_due(is_disk_busy);
+        let wait = due.map(|due| due.saturating_sub(self.now()));
+        let now = clock::monotonic();
+        let vacuum_due = match is_disk_busy {
+            true => None,
+            false => self.space_return.next_due(now),
+        };
+        let vacuum_wait = vacuum_due.map(|due| due.saturating_duration_since(now));
+        [wait, vacuum_wait]
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(IDLE_TIMEOUT)
+    }
+
+    /// Takes the queued inputs, applies them, publishes the state and responds; false when the thread must stop.
+    fn process_inputs(&mut self, first: ApplyInput) -> Result<bool, StateMachineError> {
+        let mut responses = Vec::new();
+        let mut pings = Vec::new();
+        let mut next = Some(first);
+        let mut taken = 0;
+        let mut last = None;
+        let mut keep_running = true;
+        let mut install = None;
+        while let Some(input) = next.take() {
+            match input {
+                ApplyInput::Install(received) => install = Some(received),
+                ApplyInput::SendSnapshot(envelope) => self.apply_loop.send_snapshot(envelope),
+                ApplyInput::Entries(committed) => {
+                    self.apply_all(&committed, &mut responses)?;
+                    if self.is_consensus_stopped {
+                        return Ok(false);
+                    }
+                    last = committed.entries.last().map(|entry| entry.index).or(last);
+                }
+                ApplyInput::Wake => {}
+                ApplyInput::Flush(waiting) => self.apply_loop.flush(waiting),
+                ApplyInput::TruncateLog(waiting) => {
+                    let is_snapshot_pending = self.is_snapshot_pending();
+                    self.apply_loop.truncate_log(waiting, is_snapshot_pending);
+                }
+                ApplyInput::Shrink(waiting) => self.space_return.request_defrag(waiting),
+                ApplyInput::AwaitCompaction(at, waiting) => {
+                    self.apply_loop.await_compaction(at, waiting);
+                }
+                ApplyInput::Ping(reply) => pings.push(reply),
+                ApplyInput::Stop => keep_running = false,
+            }
+            taken += 1;
+            if keep_running && install.is_none() && taken < INPUT_BATCH_MAX {
+                next = self.inbox.try_recv().ok();
+            }
+        }
+        if let Some(last) = last {
+            self.alarms.update(self.apply_loop.machine().alarms());
+            let AppliedChanges {
+                leases,
+                auth,
+                keys,
+                authors,
+            } = self.apply_loop.take_changes();
+            self.lessor.apply_changes(leases, self.apply_loop.applied());
+            self.tokens.apply_changes(auth);
+            self.revision_log.authors.record(authors);
+            self.publish();
+            self.count_puts(&keys);
+            self.watches.publish(self.views.load().view.clone(), keys);
+            // Update this before responding: consensus accepts one membership change at a time, and a client may
+            // request the next one as soon as it has its result. `raft_thread` polls this index whenever it wakes; it
+            // needs a notification only while it is waiting to start an election.
+            self.consensus.set_applied(last);
+            if self.consensus.leader() == 0 {
+                // `raft_thread` exits before this thread only during shutdown.
+                self.raft.send(RaftInput::Applied);
+            }
+            let now = clock::monotonic();
+            for (_, timings) in &mut responses {
+                if let Some(timings) = timings {
+                    timings.applied = now;
+                }
+            }
+            self.requests.complete(responses);
+        }
+        for reply in pings {
+            // The caller may have given up.
+            let _ = reply.send(());
+        }
+        if let Some(received) = install {
+            self.install(&received)?;
+        }
+        Ok(keep_running)
+    }
+
+    fn count_puts(&self, changes: &[RevisionEvents]) {
+        let events = changes.iter().flat_map(|changed| &changed.events);
+        let puts = events.filter(|event| event.kind == EventKind::Put);
+        let bytes: usize = puts
+            .map(|event| event.pair.key().len() + event.pair.value().len())
+            .sum();
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        self.metrics.mvcc.total_put_size.inc_by(bytes);
+    }
+
+    fn apply_all(
+        &mut self,
+        committed: &CommittedEntries,
+        responses: &mut Vec<(AppliedEntry, Option<EntryTimings>)>,
+    ) -> Result<(), StateMachineError> {
+        let mut started = clock::monotonic();
+        let mut logged = committed.logged.iter().peekable();
+        for entry in &committed.entries {
+            let is_new = entry.index.0 > self.apply_loop.applied().index;
+            let revision_before = self.revision();
+            let applied = self.apply(entry)?;
+            if self.is_consensus_stopped {
+                return Ok(());
+            }
+            if is_new {
+                let revision = self.revision();
+                self.revision_log
+                    .record_entry(entry, revision_before, revision);
+            }
+            let ended = clock::monotonic();
+            let took = ended - started;
+            started = ended;
+            if took > self.slow_apply {
+                self.metrics.server.slow_apply.inc();
+                slow_request::log_apply(took, self.slow_apply, entry, applied.as_ref());
+            }
+            let Some(applied) = applied else {
+                continue;
+            };
+            if let Some(operation) = applied.operation {
+                let success = applied.result.is_ok();
+                let metric = self.metrics.server.apply_duration(operation, success);
+                metric.observe(took);
+            }
+            while logged.next_if(|batch| batch.last < entry.index).is_some() {}
+            let timings = logged.peek().map(|batch| EntryTimings {
+                logged: **batch,
+                committed: committed.at,
+                applied: ended,
+            });
+            responses.push((applied, timings));
+        }
+        Ok(())
+    }
+
+    fn revision(&mut self) -> i64 {
+        self.apply_loop.machine_mut().store().revision().0
+    }
+
+    fn apply(&mut self, entry: &Entry) -> Result<Option<AppliedEntry>, StateMachineError> {
+        match self.apply_loop.apply(entry)? {
+            ApplyOutcome::Applied(applied) => Ok(applied),
+            ApplyOutcome::Configure(pending) => Ok(self.configure(pending)),
+        }
+    }
+
+    /// Passes a change of the members to consensus, and waits for the configuration after it.
+    fn configure(&mut self, mut pending: PendingChange) -> Option<AppliedEntry> {
+        let (reply, configuration) = sync_channel(1);
+        let change = pending.change.take();
+        self.raft.send(RaftInput::Configuration { change, reply });
+        let Ok(configuration) = configuration.recv() else {
+            self.is_consensus_stopped = true;
+            return None;
+        };
+        let (applied, effective) = self.apply_loop.finish_member_change(pending, configuration);
+        if let Some(change) = effective {
+            self.members.apply(change);
+        }
+        Some(applied)
+    }
+
+    /// Installs a snapshot received from the leader.
+    fn install(&mut self, received: &SnapshotReceived) -> Result<(), StateMachineError> {
+        let mark = &received.mark;
+        let applied_before = self.apply_loop.applied().index;
+        tracing::info!(
+            "current-snapshot-index" = self.apply_loop.snapshot_index(),
+            "current-applied-index" = applied_before,
+            "incoming-leader-snapshot-index" = mark.index.0,
+            "incoming-leader-snapshot-term" = mark.term.0,
+            "applying snapshot"
+        );
+        let in_progress = self.metrics.server.snapshot_apply_in_progress.clone();
+        in_progress.set(1);
+        // 1. Replace the database, once the job on the old one is finished.
+        while self.job.is_some() {
+            match self.outcomes.recv() {
+                Ok(outcome) => self.finish_job(outcome?)?,
+                Err(_) => return Ok(()),
+            }
+        }
+        if self.apply_loop.is_compaction_reading() {
+            // Discard the result: it belongs to the state that is being replaced.
+            let _ = self.compaction_results.recv();
+        }
+        let name = member::snapshot_db_name(wal::Index(mark.index.0));
+        let database = self.snapshot_dir.join(name);
+        self.start(CommitJob::Replace(database), RunningJob::Replace);
+        let committed = match self.outcomes.recv() {
+            Ok(outcome) => outcome?.committed,
+            Err(_) => return Ok(()),
+        };
+        self.job = None;
+
+        // 2. Open the state in it.
+        let ReplacedState { revision, members } =
+            self.apply_loop.install_snapshot(received, committed)?;
+        self.compaction_report.reset();
+        self.space_return.reset();
+
+        // 3. Update the components that track the state.
+        self.members
+            .apply_snapshot(&members, &self.apply_loop.machine().members());
+        self.lessor.reset(self.apply_loop.machine().leases());
+        // The validity of tokens depends on entries that this member will never receive.
+        self.tokens
+            .apply_changes(vec![AuthChange::AllTokensRevoked]);
+        self.alarms.update(self.apply_loop.machine().alarms());
+        self.publish();
+        let current_revision = self.apply_loop.machine().view().revision();
+        self.revision_log
+            .record_snapshot(mark.index.0, current_revision.0);
+        self.watches.skip_to(revision.next(), current_revision);
+        self.consensus.set_applied(mark.index);
+        self.raft.send(RaftInput::Installed(mark.index));
+        tracing::info!(
+            "current-snapshot-index" = self.apply_loop.snapshot_index(),
+            "current-applied-index" = applied_before,
+            "incoming-leader-snapshot-index" = mark.index.0,
+            "incoming-leader-snapshot-term" = mark.term.0,
+            revision = current_revision.0,
+            "applied snapshot"
+        );
+        in_progress.set(0);
+        Ok(())
+    }
+
+    fn publish(&mut self) {
+        self.metrics
+            .server
+            .proposals_applied
+            .set(self.apply_loop.applied().index);
+        self.views
+            .publish(AppliedState::from_machine(self.apply_loop.machine_mut()));
+    }
+
+    /// Processes the results of `commit_thread`.
+    fn finish_jobs(&mut self) -> Result<(), StateMachineError> {
+        while let Ok(outcome) = self.outcomes.try_recv() {
+            self.finish_job(outcome?)?;
+        }
+        Ok(())
+    }
+
+    fn finish_job(&mut self, done: JobResult) -> Result<(), StateMachineError> {
+        let JobResult {
+            committed,
+            vacuum,
+            took,
+        } = done;
+        match self.job.take().expect("an outcome follows a job") {
+            RunningJob::Replace => unreachable!("`install` waits for the replacement itself"),
+            RunningJob::Commit(after) => {
+                self.apply_loop.committed(committed.clone())?;
+                for envelope in after.to_send {
+                    self.transport.send_snapshot(envelope, committed.clone());
+                }
+                if let Some(snapshot) = after.snapshot {
+                    self.raft.send(RaftInput::SaveSnapshot(snapshot));
+                }
+                for waiting in after.waiters {
+                    // The caller may have given up.
+                    let _ = waiting.send(committed.clone());
+                }
+            }
+            RunningJob::Vacuum { moved_before } => {
+                self.apply_loop.rewritten(committed.clone())?;
+                let vacuum = vacuum.expect("the job was a vacuum");
+                self.space_return
+                    .record_moved_pages(vacuum.moved_pages() - moved_before);
+                let now = clock::monotonic();
+                // Publish first, so that callers waiting for the vacuum see the new size.
+                self.publish();
+                self.space_return.finish_step(now, vacuum, took, &committed);
+            }
+        }
+        self.publish();
+        Ok(())
+    }
+
+    /// Notifies the callers of compactions whose deletions are durable.
+    fn notify_compaction_waiters(&mut self) {
+        for waiting in self.apply_loop.take_compacted() {
+            let committed = self.apply_loop.machine_mut().store().committed().clone();
+            // The caller may have given up.
+            let _ = waiting.send(committed);
+        }
+    }
+
+    /// Hands the next job to `commit_thread`, if it is idle and there is one.
+    fn start_job(&mut self) {
+        let now = self.now();
+        let is_disk_busy = self.job.is_some();
+        if let Some(commit) = self.apply_loop.next_commit(now, is_disk_busy) {
+            self.start_commit(commit);
+            return;
+        }
+        if is_disk_busy {
+            return;
+        }
+        let machine = self.apply_loop.machine_mut();
+        let alarms = machine.alarms();
+        let is_out_of_space = alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace);
+        self.space_return.set_out_of_space(is_out_of_space);
+        let committed = machine.store().committed();
+        if let Some((vacuum, pages)) = self
+            .space_return
+            .take_due_pass(clock::monotonic(), committed)
+        {
+            let moved_before = vacuum.moved_pages();
+            self.start(
+                CommitJob::Vacuum(vacuum, pages),
+                RunningJob::Vacuum { moved_before },
+            );
+        }
+    }
+
+    fn start_commit(&mut self, commit: PendingCommit<CommitWaiter>) {
+        let PendingCommit { batch, after } = commit;
+        let job = match after.has_readers() {
+            true => CommitJob::CommitForCopy(batch),
+            false => CommitJob::Commit(batch),
+        };
+        self.space_return.record_write(clock::monotonic());
+        self.start(job, RunningJob::Commit(after));
+    }
+
+    /// Whether the commit in progress is followed by a raft snapshot.
+    fn is_snapshot_pending(&self) -> bool {
+        matches!(&self.job, Some(RunningJob::Commit(after)) if after.snapshot.is_some())
+    }
+
+    fn start(&mut self, job: CommitJob, running: RunningJob) {
+        // `commit_thread` ends early only after a fault, which arrives through `outcomes`.
+        let _ = self.jobs.send(job);
+        self.job = Some(running);
+    }
+
+    /// Runs the next step of a compaction, if one is due.
+    fn compact(&mut self) -> Result<(), StateMachineError> {
+        if let Ok(scanned) = self.compaction_results.try_recv() {
+            self.finish_compaction_step(scanned?);
+        }
+        let started = clock::monotonic();
+        match self.apply_loop.compact(self.now())? {
+            CompactionAction::Idle => {}
+            // `compaction_thread` ends before this one only if it panics, which ends the member.
+            CompactionAction::Scan(step) => drop(self.compaction_steps.send(step)),
+            // Without publishing, the old index would stay in memory until the next write, which would wait while it
+            // is freed.
+            CompactionAction::IndexCompacted(at) => {
+                self.compaction_report.record_index_step(at, started);
+                self.publish();
+            }
+        }
+        Ok(())
+    }
+
+    /// Processes a scan result from `compaction_thread`.
+    fn finish_compaction_step(&mut self, scanned: ScanResult) {
+        let started = clock::monotonic();
+        let now = self.now();
+        let CompactionProgress {
+            at,
+            records,
+            is_last,
+        } = self.apply_loop.finish_compaction_step(scanned, now);
+        self.compaction_report
+            .record_deletions(at, started, records);
+        if is_last {
+            self.publish();
+            self.compaction_report.record_finished(&self.views.load());
+        }
+    }
+
+    /// Waits for the commit in progress if too many uncommitted changes are in memory.
+    fn apply_backpressure(&mut self) -> Result<(), StateMachineError> {
+        while self.apply_loop.is_full() && self.job.is_some() {
+            match self.outcomes.recv() {
+                Ok(outcome) => self.finish_job(outcome?)?,
+                Err(_) => return Ok(()),
+            }
+            self.start_job();
+        }
+        Ok(())
+    }
+
+    /// Commits the applied changes, unless consensus stopped early: then the next start replays them from the log.
+    fn stop(mut self) -> Result<(), StateMachineError> {
+        while !self.is_consensus_stopped
+            && (self.job.is_some() || self.apply_loop.machine().has_batch())
+        {
+            if self.job.is_none() {
+                let commit = self.apply_loop.commit();
+                self.start_commit(commit);
+            }
+            match self.outcomes.recv() {
+                Ok(outcome) => self.finish_job(outcome?)?,
+                Err(_) => return Ok(()),
+            }
+        }
+        self.requests.stop();
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,75 @@
+//! Owns the database file: commits batches of changes while new ones are applied.
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender};
+
+use storage::{Batch, Committed, StorageError, Store};
+
+use crate::revision_log::RevisionLog;
+use crate::sys::clock;
+use crate::telemetry::metrics::Metrics;
+use crate::threads::inputs::{ApplyInput, CommitJob, JobResult};
+
+pub struct CommitThread {
+    /// The database file.
+    pub store: Store,
+    pub jobs: Receiver<CommitJob>,
+    /// Receives the result of each job.
+    pub outcomes: Sender<Result<JobResult, StorageError>>,
+    /// Is woken when there is a result.
+    pub apply: Sender<ApplyInput>,
+    pub metrics: Arc<Metrics>,
+    /// The times of the changes.
+    pub(crate) revision_log: Arc<RevisionLog>,
+}
+
+impl CommitThread {
+    /// Runs until the channel of jobs is closed.
+    pub fn run(mut self) {
+        while let Ok(job) = self.jobs.recv() {
+            // Write these first: after a crash, only the entries missing from the database are applied again.
+            self.revision_log.flush();
+            let started = clock::monotonic();
+            let (outcome, vacuum) = match job {
+                CommitJob::Commit(batch) => (self.commit(batch), None),
+                CommitJob::CommitForCopy(batch) => {
+                    let committed = self.commit(batch);
+                    (committed.inspect(|_| self.store.record_free_pages()), None)
+                }
+                CommitJob::Vacuum(mut vacuum, pages) => {
+                    (self.store.vacuum(&mut vacuum, pages), Some(vacuum))
+                }
+                CommitJob::Replace(path) => (self.store.replace(&path), None),
+            };
+            let took = clock::monotonic() - started;
+            let metric = &self.metrics.disk.backend_commit_duration;
+            metric.observe(took.as_secs_f64());
+            let outcome = outcome.map(|committed| JobResult {
+                committed,
+                vacuum,
+                took,
+            });
+            let failed = outcome.is_err();
+            // If the receiver is gone, the member is stopping, and the log has what is lost here.
+            let _ = self.outcomes.send(outcome);
+            let _ = self.apply.send(ApplyInput::Wake);
+            if failed {
+                return;
+            }
+        }
+    }
+
+    fn commit(&mut self, batch: Batch) -> Result<Committed, StorageError> {
+        let started = clock::monotonic();
+        let mut prepared = started;
+        let committed = self
+            .store
+            .commit_with_progress(batch, || prepared = clock::monotonic());
+        let disk = &self.metrics.disk;
+        let spill = (prepared - started).as_secs_f64();
+        disk.backend_commit_spill_duration.observe(spill);
+        let write = (clock::monotonic() - prepared).as_secs_f64();
+        disk.backend_commit_write_duration.observe(write);
+        committed
+    }
+}

@@ -1,0 +1,254 @@
+//! Lease timers: `state_machine::LeaseClocks`, driven by this member's clock.
+//!
+//! Connection threads take the lock for renewals, so no method holds it for longer than a bounded step.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use consensus::{NodeId, Term};
+use mvcc::LeaseId;
+use state_machine::{LeaseChange, LeaseClocks, LeaseRenewal, Leases, LogPosition};
+use tokio::sync::oneshot;
+
+use crate::sys::clock;
+use crate::telemetry::metrics::Metrics;
+use crate::threads::views::ConsensusState;
+
+/// The remaining time of leases, by the clock of this member.
+pub struct Lessor {
+    config: LessorConfig,
+    id: NodeId,
+    consensus: Arc<ConsensusState>,
+    /// The zero point of the clocks.
+    start: Instant,
+    /// [`LeaseClocks::leads_in`], readable without the lock; 0 for none.
+    primary_term: AtomicU64,
+    state: Mutex<LessorState>,
+    metrics: Arc<Metrics>,
+    /// Used while another member leads.
+    pub(crate) forwarded: ForwardedRenewals,
+}
+
+/// A lease, and the caller that waits for its TTL.
+type ForwardedRenewal = (LeaseId, oneshot::Sender<i64>);
+
+/// The renewals that wait for the next batch to the leader. Each stream has a limit for its renewals in flight.
+#[derive(Default)]
+pub(crate) struct ForwardedRenewals {
+    waiting: Mutex<Vec<ForwardedRenewal>>,
+    /// Held while a batch is in flight.
+    in_flight: tokio::sync::Mutex<()>,
+}
+
+impl ForwardedRenewals {
+    /// Queues a renewal. Also returns whether it is the first of its batch; then the caller must arrange for
+    /// [`ForwardedRenewals::take`].
+    pub(crate) fn add(&self, id: LeaseId) -> (oneshot::Receiver<i64>, bool) {
+        let (caller, ttl) = oneshot::channel();
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        waiting.push((id, caller));
+        (ttl, waiting.len() == 1)
+    }
+
+    /// Waits until the guard of the previous batch is dropped, and takes all queued renewals.
+    pub(crate) async fn take(&self) -> (tokio::sync::MutexGuard<'_, ()>, Vec<ForwardedRenewal>) {
+        let in_flight = self.in_flight.lock().await;
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        (in_flight, std::mem::take(&mut waiting))
+    }
+}
+
+/// The intervals of a lessor.
+#[derive(Debug, Clone, Copy)]
+pub struct LessorConfig {
+    /// Added to every lease by a new leader, since no lease could be renewed during the election.
+    pub election_timeout: Duration,
+    /// When a failed revocation is retried.
+    pub retry: Duration,
+    /// Whether checkpoints are written.
+    pub checkpoints: bool,
+}
+
+struct LessorState {
+    clocks: LeaseClocks,
+    /// Callers that wait for an expired lease to be revoked. If this member loses leadership, the senders are dropped
+    /// and the callers check again.
+    waiting: HashMap<LeaseId, Vec<oneshot::Sender<()>>>,
+}
+
+impl Lessor {
+    /// Starts with the existing leases. None of them expires before this member, `id`, leads.
+    pub fn new(
+        leases: &Leases,
+        config: LessorConfig,
+        id: NodeId,
+        consensus: Arc<ConsensusState>,
+        metrics: Arc<Metrics>,
+    ) -> Lessor {
+        let state = LessorState {
+            clocks: LeaseClocks::new(leases),
+            waiting: HashMap::new(),
+        };
+        Lessor {
+            config,
+            id,
+            consensus,
+            start: clock::monotonic(),
+            primary_term: AtomicU64::new(0),
+            state: Mutex::new(state),
+            metrics,
+            forwarded: ForwardedRenewals::default(),
+        }
+    }
+
+    fn now(&self) -> Duration {
+        clock::monotonic() - self.start
+    }
+
+    /// Resets to the leases in a leader's snapshot. This member is a follower at that point.
+    pub(crate) fn reset(&self, leases: &Leases) {
+        let new = LessorState {
+            clocks: LeaseClocks::new(leases),
+            waiting: HashMap::new(),
+        };
+        let mut state = self.lock();
+        self.primary_term.store(0, Ordering::Release);
+        let old = std::mem::replace(&mut *state, new);
+        drop(state);
+        drop(old);
+    }
+
+    /// Applies the changes that the log has made to leases up to `applied`.
+    pub(crate) fn apply_changes(&self, changes: Vec<LeaseChange>, applied: LogPosition) {
+        if changes.is_empty() {
+            return;
+        }
+        // Leases granted by a new leader are no older than its term, and need no extra time for the election.
+        if self.consensus.leader() == self.id.0 && self.consensus.term() == applied.term {
+            self.promote(Term(applied.term));
+        }
+        let now = self.now();
+        for change in changes {
+            let mut state = self.lock();
+            state.clocks.apply_change(change, now);
+            match change {
+                LeaseChange::Granted { ttl, .. } => {
+                    let ttl = Duration::from_secs(ttl.unsigned_abs());
+                    self.metrics.lease.granted.inc();
+                    self.metrics.lease.ttl.observe(ttl.as_secs_f64());
+                }
+                LeaseChange::Checkpointed { .. } => {}
+                LeaseChange::Revoked(id) => {
+                    self.metrics.lease.revoked.inc();
+                    for waiting in state.waiting.remove(&id).unwrap_or_default() {
+                        // The caller may have given up.
+                        let _ = waiting.send(());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Starts the clocks when this member becomes leader in `term`.
+    pub(crate) fn promote(&self, term: Term) {
+        if self.is_primary_in(term) {
+            return;
+        }
+        let mut state = self.lock();
+        if state.clocks.leader_term() != Some(term.0) {
+            let start = self.now() + self.config.election_timeout;
+            state.waiting.clear();
+            state.clocks.start_leading(term.0, start);
+            self.primary_term.store(term.0, Ordering::Release);
+        }
+    }
+
+    /// Whether leases run on this member's clocks.
+    pub(crate) fn is_primary(&self) -> bool {
+        self.primary_term.load(Ordering::Acquire) != 0
+    }
+
+    /// Whether leases run on this member's clocks, as the leader of `term`.
+    pub(crate) fn is_primary_in(&self, term: Term) -> bool {
+        self.primary_term.load(Ordering::Acquire) == term.0
+    }
+
+    /// Stops the clocks: leases run on another member's, or on none.
+    pub(crate) fn demote(&self) {
+        if self.is_primary() {
+            let mut state = self.lock();
+            state.waiting.clear();
+            state.clocks.stop_leading();
+            self.primary_term.store(0, Ordering::Release);
+        }
+    }
+
+    /// Gives a lease its full TTL again.
+    pub(crate) fn renew(&self, id: LeaseId) -> LeaseRenewal {
+        let renewal = self.lock().clocks.renew(id, self.now());
+        if matches!(renewal, LeaseRenewal::Renewed(_)) {
+            self.metrics.lease.renewed.inc();
+        }
+        renewal
+    }
+
+    /// Waits until an expired lease is revoked, or this member stops leading.
+    pub(crate) async fn await_revocation(&self, id: LeaseId) {
+        let (sender, gone) = oneshot::channel();
+        {
+            let mut state = self.lock();
+            if !state.clocks.has_expired(id, self.now()) {
+                return;
+            }
+            state.waiting.entry(id).or_default().push(sender);
+        }
+        let _ = gone.await;
+    }
+
+    /// The remaining whole seconds of a lease, negative once it has expired, and the granted ones. `None` if there
+    /// is no such lease, or if this member does not lead.
+    pub(crate) fn time_to_live(&self, id: LeaseId) -> Option<(i64, i64)> {
+        self.lock().clocks.time_to_live(id, self.now())
+    }
+
+    /// All leases, ordered by remaining time; unordered while this member does not lead.
+    pub(crate) fn by_remaining_time(&self) -> Vec<LeaseId> {
+        let mut leases = Vec::new();
+        let mut after = None;
+        loop {
+            let mut step = self.lock().clocks.expiries(after);
+            let Some(&(_, last)) = step.last() else {
+                break;
+            };
+            after = Some(last);
+            // Sorting here, outside the lock, lets other threads take it between steps; the final sort only merges.
+            step.sort_unstable();
+            leases.append(&mut step);
+        }
+        leases.sort();
+        leases.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// The next leases to revoke, possibly none, and the term in which this member leads. `None` if nothing is due.
+    pub(crate) fn expired(&self) -> Option<(Term, Vec<LeaseId>)> {
+        let now = self.now();
+        let clocks = &mut self.lock().clocks;
+        let term = clocks.leader_term().filter(|_| clocks.is_due(now))?;
+        Some((Term(term), clocks.expired(now, self.config.retry)))
+    }
+
+    /// The next remaining times to checkpoint, possibly none, and the term in which this member leads. `None` if
+    /// nothing is due.
+    pub(crate) fn checkpoints(&self) -> Option<(Term, Vec<(LeaseId, i64)>)> {
+        let clocks = &mut self.lock().clocks;
+        let term = clocks.leader_term().filter(|_| self.config.checkpoints)?;
+        Some((Term(term), clocks.checkpoints(self.now())?))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LessorState> {
+        // A panic elsewhere stops the member; until then, the clocks are consistent between any two calls.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

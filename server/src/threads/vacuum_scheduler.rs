@@ -1,0 +1,288 @@
+//! Decides when free space of the database file is reclaimed, and how much at a time.
+//!
+//! A vacuum pass (see `storage::Vacuum`) starts automatically once enough of the file is free, and advances by one
+//! small commit whenever `commit_thread` is idle. It pauses after each commit to limit its share of disk time; that
+//! share is tiny while clients write, since their log is synced on the same disk. Half-empty leaves free no pages, so a
+//! pass packs them first. Once a quota is reached, even small amounts are reclaimed. A Defragment call runs passes
+//! until there is nothing more to gain.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use storage::{Committed, Vacuum};
+use tokio::sync::oneshot;
+
+use crate::config::SpaceReturnPace;
+use crate::telemetry::metrics::Metrics;
+
+/// No vacuum pass starts automatically for fewer free bytes.
+const FREE_BYTES_MIN: u64 = 4 << 20;
+/// No vacuum pass starts automatically until the file size divided by this is free.
+const FREE_DIVISOR: u64 = 8;
+/// Leaves are packed once their slack, beyond what the last packing could not reclaim, exceeds the space in use divided
+/// by this.
+const SLACK_DIVISOR: u64 = 4;
+/// A vacuum pass that gains less than the file size divided by this is the last one.
+const GAIN_DIVISOR: u64 = 64;
+/// Maximum number of vacuum passes per Defragment call.
+const DEFRAG_PASSES_MAX: u32 = 6;
+/// Backoff after a pass that gained almost nothing, for example because a long read pins an old state.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Minimum interval between two packings, since packing rewrites all half-empty leaves.
+const PACK_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// The percentage of disk time for a vacuum pass while clients write. A write that coincides with a vacuum commit waits
+/// for the disk, so this percentage of writes is slower: too few to affect the 99th percentile.
+const DISK_PERCENT_UNDER_WRITES: u32 = 1;
+/// The longest pause of a vacuum pass, so that it finishes on a slow disk, too.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Clients count as writing if they have done so within this time; ordinary commits are about 100 ms apart.
+const RECENT_WRITE_WINDOW: Duration = Duration::from_secs(1);
+/// The minimum pace for a Defragment call, whose caller is waiting.
+const DEFRAG_PACE: SpaceReturnPace = SpaceReturnPace {
+    enabled: true,
+    pages: 256,
+    disk_percent: 50,
+};
+
+/// Reclaims free space; belongs to `apply_thread`.
+pub struct VacuumScheduler {
+    pace: SpaceReturnPace,
+    metrics: Arc<Metrics>,
+    /// The current vacuum pass while `commit_thread` does not have it, and when it continues.
+    vacuum: Option<(Vacuum, Instant)>,
+    /// Whether `commit_thread` is running the pass.
+    is_in_flight: bool,
+    /// The file's size when the vacuum pass started.
+    size_before: u64,
+    /// The newest size.
+    size: u64,
+    /// No pass starts automatically before this time, unless significantly more than this many bytes are free.
+    backoff: Option<(Instant, u64)>,
+    /// An upper bound on the slack that the last packing could not reclaim.
+    slack_kept: u64,
+    /// Leaves are not packed again before this time.
+    pack_not_before: Option<Instant>,
+    /// When changes of clients were committed last.
+    last_write: Option<Instant>,
+    /// Whether a member has reached its quota.
+    is_out_of_space: bool,
+    /// Defragment calls that wait for the next run.
+    defrag_waiters: Vec<oneshot::Sender<()>>,
+    /// The Defragment run in progress.
+    defrag: Option<DefragRun>,
+}
+
+struct DefragRun {
+    waiting: Vec<oneshot::Sender<()>>,
+    since: Instant,
+    passes: u32,
+}
+
+impl VacuumScheduler {
+    /// Starts without a vacuum pass.
+    pub fn new(pace: SpaceReturnPace, metrics: Arc<Metrics>) -> VacuumScheduler {
+        VacuumScheduler {
+            pace,
+            metrics,
+            vacuum: None,
+            is_in_flight: false,
+            size_before: 0,
+            size: 0,
+            backoff: None,
+            slack_kept: 0,
+            pack_not_before: None,
+            last_write: None,
+            is_out_of_space: false,
+            defrag_waiters: Vec::new(),
+            defrag: None,
+        }
+    }
+
+    /// Shrinks the file as far as possible, then notifies `waiting`.
+    pub fn request_defrag(&mut self, waiting: oneshot::Sender<()>) {
+        self.defrag_waiters.push(waiting);
+        self.metrics.disk.defrag_inflight.set(1);
+        // Cancel any automatic pass, which would only delay the request.
+        self.vacuum = self.vacuum.take().filter(|_| self.defrag.is_some());
+    }
+
+    /// Records that client writes are being committed.
+    pub fn record_write(&mut self, now: Instant) {
+        self.last_write = Some(now);
+    }
+
+    /// Records whether the alarm NOSPACE is active, which refuses writes until there is space.
+    pub fn set_out_of_space(&mut self, is_out_of_space: bool) {
+        self.is_out_of_space = is_out_of_space;
+    }
+
+    /// When [`VacuumScheduler::take`] has something to do, if nothing else happens.
+    pub fn next_due(&self, now: Instant) -> Option<Instant> {
+        match &self.vacuum {
+            _ if self.is_in_flight => None,
+            Some((_, due)) => Some(*due),
+            None if !self.defrag_waiters.is_empty() => Some(now),
+            None => {
+                let backoff = self.backoff.map(|(until, _)| until);
+                backoff
+                    .into_iter()
+                    .chain(self.pack_not_before.filter(|from| *from > now))
+                    .min()
+            }
+        }
+    }
+
+    /// The vacuum pass to continue now, with the number of pages for its next commit.
+    pub fn take_due_pass(&mut self, now: Instant, committed: &Committed) -> Option<(Vacuum, u64)> {
+        self.record_size(committed);
+        let due = match self.vacuum.take() {
+            Some((vacuum, due)) if due <= now => Some(vacuum),
+            Some(later) => {
+                self.vacuum = Some(later);
+                None
+            }
+            None => self.start_pass(now, committed),
+        };
+        self.is_in_flight = due.is_some();
+        let pages = match self.defrag {
+            Some(_) => self.pace.pages.max(DEFRAG_PACE.pages),
+            None => self.pace.pages,
+        };
+        due.map(|vacuum| (vacuum, pages))
+    }
+
+    fn start_pass(&mut self, now: Instant, committed: &Committed) -> Option<Vacuum> {
+        if self.defrag.is_none() && !self.defrag_waiters.is_empty() {
+            self.defrag = Some(DefragRun {
+                waiting: std::mem::take(&mut self.defrag_waiters),
+                since: now,
+                passes: 0,
+            });
+            self.size_before = self.size;
+            // The first pass packs, for which it reads the whole file.
+            return Some(Vacuum::new(committed, true));
+        }
+        let threshold = |part: u64| match self.is_out_of_space {
+            true => FREE_BYTES_MIN,
+            false => FREE_BYTES_MIN.max(part),
+        };
+        let needs_packing =
+            self.reclaimable_slack(committed) > threshold(committed.size_in_use() / SLACK_DIVISOR);
+        let enough = threshold(self.size / FREE_DIVISOR);
+        let may_pack = self.pack_not_before.is_none_or(|from| from <= now);
+        if self.pace.enabled && needs_packing && may_pack {
+            self.size_before = self.size;
+            tracing::debug!(slack = committed.slack(), "packing half-empty pages");
+            return Some(Vacuum::new(committed, true));
+        }
+        let free = committed.size() - committed.size_in_use();
+        self.backoff = self
+            .backoff
+            .filter(|(until, before)| now < *until && free < before + enough);
+        if !self.pace.enabled || self.backoff.is_some() || free < enough {
+            return None;
+        }
+        self.size_before = self.size;
+        tracing::debug!(size = self.size, free, "reclaiming free space");
+        Some(Vacuum::new(committed, false))
+    }
+
+    /// Takes a vacuum pass back after a commit that lasted `took`, and schedules its next step.
+    pub fn finish_step(
+        &mut self,
+        now: Instant,
+        vacuum: Vacuum,
+        took: Duration,
+        committed: &Committed,
+    ) {
+        self.is_in_flight = false;
+        self.record_size(committed);
+        if self.defrag.is_none() && !self.defrag_waiters.is_empty() {
+            return;
+        }
+        if !vacuum.is_done() {
+            let pause = took * 100 / self.disk_percent(now) - took;
+            self.vacuum = Some((vacuum, now + pause.min(PAUSE_MAX)));
+            return;
+        }
+        if vacuum.is_dense() {
+            self.slack_kept = vacuum.slack_kept();
+            self.pack_not_before = Some(now + PACK_INTERVAL_MIN);
+        }
+        let gained = self.size_before.saturating_sub(self.size);
+        let worthwhile = gained > self.size / GAIN_DIVISOR;
+        if gained > 0 {
+            tracing::info!(
+                size_before = self.size_before,
+                size = self.size,
+                moved_pages = vacuum.moved_pages(),
+                "reclaimed space of the database"
+            );
+        }
+        self.size_before = self.size;
+        if let Some(defrag) = &mut self.defrag {
+            defrag.passes += 1;
+            // The first pass packs, which needs space of its own; only later ones truncate the file.
+            if (worthwhile || defrag.passes < 2) && defrag.passes < DEFRAG_PASSES_MAX {
+                self.vacuum = Some((Vacuum::new(committed, false), now));
+                return;
+            }
+            let defrag = self.defrag.take().expect("it was just checked");
+            for waiting in defrag.waiting {
+                // The caller may have given up.
+                let _ = waiting.send(());
+            }
+            let took = (now - defrag.since).as_secs_f64();
+            self.metrics.disk.backend_defrag_duration.observe(took);
+            let inflight = i64::from(!self.defrag_waiters.is_empty());
+            self.metrics.disk.defrag_inflight.set(inflight);
+        }
+        // Packing frees pages, which the next vacuum pass can reclaim.
+        if !worthwhile && !vacuum.is_dense() {
+            let free = committed.size() - committed.size_in_use();
+            self.backoff = Some((now + RETRY_DELAY, free));
+        }
+    }
+
+    fn disk_percent(&self, now: Instant) -> u32 {
+        let is_written = self
+            .last_write
+            .is_some_and(|last_write| now - last_write < RECENT_WRITE_WINDOW);
+        match self.defrag {
+            Some(_) => self.pace.disk_percent.max(DEFRAG_PACE.disk_percent),
+            None if is_written && !self.is_out_of_space => DISK_PERCENT_UNDER_WRITES,
+            None => self.pace.disk_percent,
+        }
+    }
+
+    /// Resets after the database was replaced: the current pass is dropped, and its callers keep waiting.
+    pub fn reset(&mut self) {
+        self.vacuum = None;
+        self.backoff = None;
+        self.slack_kept = 0;
+        if let Some(defrag) = self.defrag.take() {
+            self.defrag_waiters.extend(defrag.waiting);
+        }
+    }
+
+    pub fn record_moved_pages(&self, pages: u64) {
+        self.metrics.space.moved_pages.inc_by(pages);
+    }
+
+    /// Bytes that packing leaves would probably free.
+    fn reclaimable_slack(&self, committed: &Committed) -> u64 {
+        committed.slack().saturating_sub(self.slack_kept)
+    }
+
+    fn record_size(&mut self, committed: &Committed) {
+        self.slack_kept = self.slack_kept.min(committed.slack());
+        let size = committed.size();
+        let cut = self.size.saturating_sub(size);
+        self.metrics.space.truncated_bytes.inc_by(cut);
+        self.size = size;
+        let free = size - committed.size_in_use();
+        let to_go =
+            i64::try_from(free + self.reclaimable_slack(committed)).expect("no file is that large");
+        self.metrics.space.reclaimable_bytes.set(to_go);
+    }
+}

@@ -1,0 +1,230 @@
+//! The state that readers see: the newest applied one, immutable, replaced as a whole after each batch.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use arc_swap::{ArcSwap, Guard};
+use consensus::Index;
+use mvcc::View;
+use state_machine::{Alarms, Auth, Downgrade, Leases, LogPosition, Members, StateMachine};
+use tokio::sync::watch;
+
+/// Everything that readers see at one moment.
+pub struct AppliedState {
+    /// The key space.
+    pub view: View,
+    /// The last entry applied to it.
+    pub applied: LogPosition,
+    /// Users and roles.
+    pub auth: Arc<Auth>,
+    /// All leases.
+    pub leases: Leases,
+    /// The members of the cluster.
+    pub members: Arc<Members>,
+    /// The active alarms.
+    pub alarms: Arc<Alarms>,
+    /// The downgrade in progress, if any.
+    pub downgrade: Arc<Downgrade>,
+    /// Bytes of the database's pages as of its last commit.
+    pub size: u64,
+    /// Bytes of those pages in use.
+    pub size_in_use: u64,
+}
+
+/// Pages freed by a commit are reused one commit later than in etcd, and even a defragmentation leaves some. This
+/// many free bytes do not count against the quota, which may itself be only a few pages.
+const QUOTA_ALLOWANCE_BYTES: u64 = 256 << 10;
+
+impl AppliedState {
+    /// The size that the quota limits.
+    pub(crate) fn size_against_quota(&self) -> u64 {
+        self.size - QUOTA_ALLOWANCE_BYTES.min(self.size - self.size_in_use)
+    }
+
+    pub(crate) fn from_machine(machine: &mut StateMachine) -> AppliedState {
+        let view = machine.view();
+        AppliedState {
+            applied: machine.applied(),
+            auth: machine.auth(),
+            leases: machine.leases().clone(),
+            members: machine.members(),
+            alarms: machine.alarms(),
+            downgrade: machine.downgrade(),
+            size: view.committed().size(),
+            size_in_use: view.committed().size_in_use(),
+            view,
+        }
+    }
+}
+
+/// The latest [`AppliedState`]. Only `apply_thread` stores it; all others load it without waiting.
+pub struct Views {
+    latest: ArcSwap<AppliedState>,
+    /// For callers that wait for an entry.
+    progress: watch::Sender<ApplyProgress>,
+}
+
+struct ApplyProgress {
+    /// Index of the last entry applied.
+    applied: u64,
+    /// There will be no later state.
+    is_closed: bool,
+}
+
+impl Views {
+    /// Starts with the state found at startup.
+    pub fn new(state: AppliedState) -> Views {
+        let progress = ApplyProgress {
+            applied: state.applied.index,
+            is_closed: false,
+        };
+        Views {
+            progress: watch::Sender::new(progress),
+            latest: ArcSwap::from_pointee(state),
+        }
+    }
+
+    /// The latest state, for a short read.
+    pub fn load(&self) -> Guard<Arc<AppliedState>> {
+        self.latest.load()
+    }
+
+    /// The latest state, to be kept for longer.
+    pub fn load_full(&self) -> Arc<AppliedState> {
+        self.latest.load_full()
+    }
+
+    /// Waits for a state that has applied `index`; `None` if there will be none.
+    pub(crate) async fn wait_applied(&self, index: Index) -> Option<Arc<AppliedState>> {
+        let state = self.load();
+        if state.applied.index >= index.0 {
+            return Some(Guard::into_inner(state));
+        }
+        drop(state);
+        let mut progress = self.progress.subscribe();
+        // The sender belongs to `self`, so it cannot be gone.
+        let _ = progress
+            .wait_for(|progress| progress.applied >= index.0 || progress.is_closed)
+            .await;
+        let state = self.load_full();
+        (state.applied.index >= index.0).then_some(state)
+    }
+
+    /// Notifies waiters that there will be no later state.
+    pub(crate) fn close(&self) {
+        self.progress
+            .send_modify(|progress| progress.is_closed = true);
+    }
+
+    pub(crate) fn publish(&self, state: AppliedState) {
+        let applied = state.applied.index;
+        self.latest.store(Arc::new(state));
+        self.progress.send_if_modified(|before| {
+            let is_new = before.applied != applied;
+            before.applied = applied;
+            is_new
+        });
+    }
+}
+
+/// The status of consensus, as `raft_thread` last saw it. The fields are updated independently, so they do not form a
+/// consistent snapshot.
+#[derive(Default)]
+pub struct ConsensusState {
+    term: AtomicU64,
+    commit: AtomicU64,
+    /// The index of [`member::Effect::LocalReads`], or 0.
+    local_reads_from: AtomicU64,
+    leader: AtomicU64,
+    vote: AtomicU64,
+    /// Index of the last entry that was applied here, and whose callers have their results.
+    applied: AtomicU64,
+    leaders: watch::Sender<u64>,
+    pub(crate) revocations: crate::threads::pending_revocations::PendingRevocations,
+}
+
+impl ConsensusState {
+    /// The current term.
+    pub fn term(&self) -> u64 {
+        self.term.load(Ordering::Acquire)
+    }
+
+    /// The leader of that term, 0 if none is known.
+    pub fn leader(&self) -> u64 {
+        self.leader.load(Ordering::Acquire)
+    }
+
+    /// The member that this one voted for in that term, 0 if none.
+    pub fn vote(&self) -> u64 {
+        self.vote.load(Ordering::Acquire)
+    }
+
+    /// The highest committed index.
+    pub fn commit(&self) -> u64 {
+        self.commit.load(Ordering::Acquire)
+    }
+
+    /// Index of the last entry that was applied here. Only `apply_thread` sets it.
+    pub(crate) fn applied(&self) -> u64 {
+        self.applied.load(Ordering::Acquire)
+    }
+
+    /// Everything up to this index is applied.
+    pub(crate) fn set_applied(&self, index: Index) {
+        self.applied.store(index.0, Ordering::Release);
+    }
+
+    /// Whether this member leads as the only member, with no membership change in progress.
+    pub fn is_sole_leader(&self) -> bool {
+        self.local_reads_from.load(Ordering::Acquire) != 0
+    }
+
+    /// Whether a state at `applied` includes every write acknowledged so far by any member: this member is the sole
+    /// leader, and the state has everything committed while other members could still acknowledge writes.
+    pub(crate) fn can_read_locally(&self, applied: LogPosition) -> bool {
+        (1..=applied.index).contains(&self.local_reads_from.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn set_local_reads(&self, from: Option<Index>) {
+        let from = from.map_or(0, |index| index.0);
+        self.local_reads_from.store(from, Ordering::Release);
+    }
+
+    /// Subscribes to the id of the leader; 0 for none.
+    pub(crate) fn watch_leader(&self) -> watch::Receiver<u64> {
+        self.leaders.subscribe()
+    }
+
+    pub(crate) fn store(&self, status: &consensus::Status) {
+        self.term.store(status.term.0, Ordering::Release);
+        self.commit.store(status.commit.0, Ordering::Release);
+        let vote = status.vote.map_or(0, |id| id.0);
+        self.vote.store(vote, Ordering::Release);
+        let leader = status.leader.map_or(0, |id| id.0);
+        self.leader.store(leader, Ordering::Release);
+        self.leaders.send_if_modified(|before| {
+            let has_changed = *before != leader;
+            *before = leader;
+            has_changed
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// [L5] The other of two members has acknowledged a write and is removed, all in one batch that is still being
+    /// applied here.
+    #[test]
+    fn local_reads_wait_for_earlier_commits() {
+        let at = |index| LogPosition { index, term: 3 };
+        let state = ConsensusState::default();
+        assert!(!state.can_read_locally(at(9)));
+        state.set_local_reads(Some(Index(9)));
+        assert!(!state.can_read_locally(at(5)));
+        assert!(state.can_read_locally(at(9)));
+        state.set_local_reads(None);
+        assert!(!state.can_read_locally(at(9)));
+    }
+}
