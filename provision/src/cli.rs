@@ -122,7 +122,9 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Check(arguments) => commands::host::check::run(global, arguments, &output),
         Command::Bootstrap(arguments) => commands::host::bootstrap::run(global, arguments, &output),
         Command::Join(arguments) => commands::cluster::join::run_join(global, arguments, &output),
-        Command::Replace(arguments) => commands::cluster::join::run_replace(global, arguments, &output),
+        Command::Replace(arguments) => {
+            commands::cluster::join::run_replace(global, arguments, &output)
+        }
         Command::Remove(arguments) => commands::cluster::remove::run(global, arguments, &output),
         Command::Adopt(arguments) => commands::adopt::run(global, arguments, &output),
         Command::Members(arguments) => commands::cluster::members::run(global, arguments, &output),
@@ -143,7 +145,9 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         Command::Pki(command) => commands::pki::run(global, command, &output),
         Command::Token(command) => commands::pki::token::run(global, command, &output),
         Command::Image(command) => commands::host::image::run(command, &arguments, &output),
-        Command::Package(arguments) => commands::host::package::run(arguments, &definition(), &output),
+        Command::Package(arguments) => {
+            commands::host::package::run(arguments, &definition(), &output)
+        }
         Command::Explain(arguments) => commands::host::explain::run(arguments, &output),
         Command::Completion(arguments) => {
             commands::host::manual::completion(arguments, &definition(), &output)

@@ -30,7 +30,7 @@ mod store;
 
 use std::process::ExitCode;
 
-use ground::{clock, exit_code, output, paths, progress};
+use provision_base::{clock, exit_code, output, paths, progress};
 
 fn main() -> ExitCode {
     cli::run(std::env::args_os()).into()

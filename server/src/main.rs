@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use holdfast::commands;
 use holdfast::config::{Config, ConfigError, Invocation};
-use holdfast::serve;
 use holdfast::console::{print, print_error};
+use holdfast::serve;
 use holdfast::tools::{self, Tool};
 
 /// glibc's allocator stalls for up to 0.2 s after a compaction frees a large part of the key index, and makes puts take

@@ -62,7 +62,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A member whose threads are running.
-pub struct Node {
+pub(crate) struct Node {
     member: Arc<LocalMember>,
     raft: RaftSender,
     apply: Sender<ApplyInput>,
@@ -73,7 +73,7 @@ pub struct Node {
 
 impl Node {
     /// Opens the data directory and starts the threads.
-    pub fn start(
+    pub(crate) fn start(
         config: &Config,
         disk: &Arc<dyn Disk>,
         metrics: Arc<Metrics>,
@@ -321,17 +321,17 @@ impl Node {
     }
 
     /// The member, as the services use it.
-    pub fn member(&self) -> &Arc<LocalMember> {
+    pub(crate) fn member(&self) -> &Arc<LocalMember> {
         &self.member
     }
 
     /// Whether this start has created the data directory.
-    pub fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.is_new
     }
 
     /// Waits until a thread fails.
-    pub async fn failure(&mut self) -> NodeFailure {
+    pub(crate) async fn failure(&mut self) -> NodeFailure {
         match self.failures.recv().await {
             Some(failure) => failure,
             None => std::future::pending().await,
@@ -339,7 +339,7 @@ impl Node {
     }
 
     /// Stops the threads: accepts no more proposals, applies everything committed, and makes it durable.
-    pub fn stop(self) -> Result<(), NodeFailure> {
+    pub(crate) fn stop(self) -> Result<(), NodeFailure> {
         let Node {
             raft,
             apply,

@@ -17,7 +17,7 @@ fn crate_dependencies_follow_the_layering() {
         ("consensus", &[][..]),
         ("proto", &[]),
         ("certificates", &[]),
-        ("moment", &[]),
+        ("timespec", &[]),
         ("storage", &[]),
         ("transport", &[]),
         ("mvcc", &["storage"]),
@@ -30,7 +30,7 @@ fn crate_dependencies_follow_the_layering() {
                 "certificates",
                 "consensus",
                 "member",
-                "moment",
+                "timespec",
                 "mvcc",
                 "proto",
                 "state_machine",
@@ -39,9 +39,12 @@ fn crate_dependencies_follow_the_layering() {
                 "watchers",
             ],
         ),
-        ("ground", &[]),
-        ("provision-image", &["ground", "moment"]),
-        ("provision", &["certificates", "ground", "moment", "proto"]),
+        ("provision-base", &[]),
+        ("provision-image", &["provision-base", "timespec"]),
+        (
+            "provision",
+            &["certificates", "provision-base", "timespec", "proto"],
+        ),
         (
             "holdfast-tests",
             &[
@@ -147,7 +150,7 @@ fn every_test_file_is_declared() {
 fn unsafe_code_is_confined_to_one_file() {
     // The second file is the counting allocator of a test; no released program contains it.
     let allowed_files = [
-        "server/storage/src/disk/map.rs",
+        "server/crates/storage/src/disk/map.rs",
         "server/tests/fuzz/monitor.rs",
     ]
     .map(Path::new);

@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use ground::builder::CALLER_ENV;
-pub(super) use ground::builder::{PACKAGE, PROGRAM};
+use provision_base::builder::CALLER_ENV;
+pub(super) use provision_base::builder::{PACKAGE, PROGRAM};
 
 use super::{HostError, file_error};
 

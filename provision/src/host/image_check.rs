@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use ground::checks::{Check, CheckResult, Entry, FileSystemView};
+use provision_base::checks::{Check, CheckResult, Entry, FileSystemView};
 
 use super::ChildCommand;
 
@@ -143,7 +143,7 @@ fn group_name(id: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ground::checks::Checks;
+    use provision_base::checks::Checks;
 
     use super::*;
 

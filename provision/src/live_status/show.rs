@@ -62,7 +62,7 @@ pub(crate) fn render_table(
     let leader = leader_name(&overview.members).unwrap_or("none");
     let head = format!(
         "{}   leader {leader}",
-        moment::format_utc(overview.unix_seconds)
+        timespec::format_utc(overview.unix_seconds)
     );
     let answering = responding_summary(&overview.members);
     let fits = head.chars().count() + 3 + answering.len() <= WIDTH;
@@ -250,7 +250,7 @@ pub(crate) fn render_line(overview: &Overview) -> String {
     }
     format!(
         "{}  {}",
-        moment::format_utc(overview.unix_seconds),
+        timespec::format_utc(overview.unix_seconds),
         parts.join(", ")
     )
 }

@@ -228,7 +228,7 @@ pub(crate) fn create(
         let meta = BackupMeta {
             schema: META_SCHEMA,
             name: name.to_string(),
-            time: moment::format_utc(name.unix_seconds),
+            time: timespec::format_utc(name.unix_seconds),
             cluster_id: format!("{:x}", status.cluster_id),
             incarnation: before.incarnation.map(|it| format!("{it:016x}")),
             predecessors: Vec::from_iter(predecessors),
@@ -478,7 +478,7 @@ fn info(dir: &Path, name: BackupName) -> BackupInfo {
         && !path.join(DAMAGED).exists();
     BackupInfo {
         name: name.to_string(),
-        time: moment::format_utc(name.unix_seconds),
+        time: timespec::format_utc(name.unix_seconds),
         size,
         revision: meta.as_ref().map_or(name.revision, |meta| meta.revision),
         verified,

@@ -24,12 +24,12 @@ impl fmt::Display for BackupName {
 
 /// `20260131T020000Z`, for names of files.
 pub(super) fn format_compact(unix_seconds: u64) -> String {
-    moment::format_utc(unix_seconds).replace(['-', ':'], "")
+    timespec::format_utc(unix_seconds).replace(['-', ':'], "")
 }
 
 /// The inverse of [`format_compact`]; it also accepts other forms of a time.
 pub(super) fn parse_compact(text: &str) -> Option<u64> {
-    moment::parse(text, u64::MAX).ok()
+    timespec::parse(text, u64::MAX).ok()
 }
 
 impl BackupName {

@@ -276,7 +276,7 @@ impl<'a> RemoteBackups<'a> {
             cluster: cluster.split('-').next().unwrap_or_default().to_owned(),
             directory: cluster,
             name: name.to_string(),
-            time: moment::format_utc(name.unix_seconds),
+            time: timespec::format_utc(name.unix_seconds),
             size: size.unwrap_or(0),
             verified,
             meta,

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use ground::{builder, elf};
+use provision_base::{builder, elf};
 
 use super::control::{self, ControlFields};
 use super::tree::{self, PackagedFile};

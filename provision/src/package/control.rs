@@ -1,7 +1,7 @@
 //! Package metadata: the control files and the changelog.
 
-use ground::builder::PACKAGE;
-use ground::elf;
+use provision_base::builder::PACKAGE;
+use provision_base::elf;
 
 use crate::clock;
 
@@ -129,7 +129,7 @@ pub(super) fn changelog() -> String {
     let date = httpdate::fmt_http_date(moment).replace("GMT", "+0000");
     format!(
         "holdfast ({VERSION}) unstable; urgency=medium\n\n  * Built from the source of {}; see CHANGELOG.md there for the changes.\n\n -- {MAINTAINER}  {date}\n",
-        moment::format_utc(time)
+        timespec::format_utc(time)
             .split('T')
             .next()
             .unwrap_or_default(),

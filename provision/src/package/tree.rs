@@ -1,6 +1,6 @@
 //! The contents of the packages, except the programs.
 
-use ground::builder;
+use provision_base::builder;
 
 use crate::manual::{CompletionShell, completion_text, pages};
 use crate::paths;

@@ -173,7 +173,7 @@ impl CertificateAuthority {
         let creation_error = |cause| creation_error(request, cause);
         let not_before = self.not_before()?;
         if not_before > now {
-            return Err(PkiError::ClockBehind(moment::format_utc(not_before)));
+            return Err(PkiError::ClockBehind(timespec::format_utc(not_before)));
         }
         let mut params = params(request, now)?;
         params.serial_number = Some(serial()?);

@@ -142,7 +142,10 @@ fn renewal(spec: &Spec, leaf: Option<&LeafCertificate>) -> String {
         _ if !spec.tls.is_renewed() => "you".to_owned(),
         Some(leaf) => {
             let at = u64::try_from(leaf.time_at_fraction(spec.tls.renew_at)).unwrap_or(0);
-            format!("holdfast-cert-renew.timer from {}", moment::format_utc(at))
+            format!(
+                "holdfast-cert-renew.timer from {}",
+                timespec::format_utc(at)
+            )
         }
         None => "provision pki renew".to_owned(),
     }
@@ -208,7 +211,7 @@ fn validity_problem(leaf: &LeafCertificate, now: u64) -> Option<CertificateProbl
     if moment == now {
         return None;
     }
-    let at = moment::format_utc(moment);
+    let at = timespec::format_utc(moment);
     Some(match moment > now {
         true => ProblemKind::NotYetValid.with_reason(format!(
             "it is valid only from {at}; is this host's clock behind?"

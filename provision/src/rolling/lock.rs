@@ -95,7 +95,7 @@ impl LockHolder {
         LockHolder {
             holder: format!("{host}, process {}", std::process::id()),
             op: op.to_owned(),
-            since: moment::format_utc(clock::unix_seconds()),
+            since: timespec::format_utc(clock::unix_seconds()),
             host,
             boot: std::fs::read_to_string(BOOT_ID).unwrap_or_default(),
             process: std::process::id(),

@@ -12,7 +12,7 @@ pub(crate) struct Day(String);
 impl Day {
     /// Whether this day has ended in UTC.
     pub(crate) fn is_over(&self, unix_seconds: u64) -> bool {
-        let now = moment::format_utc(unix_seconds);
+        let now = timespec::format_utc(unix_seconds);
         now.split('T').next().unwrap_or_default() > self.0.as_str()
     }
 }

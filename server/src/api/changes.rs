@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use moment::timeline::ClockId;
 use mvcc::{ChangePosition, KeyRange, Revision, View};
 use prost::Message;
 use proto::holdfastpb::{PastChange, PastChangesRequest, PastChangesResponse, PastPlace};
 use state_machine::{ApplyError, key_range};
+use timespec::timeline::ClockId;
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 

@@ -27,7 +27,7 @@ pub(super) fn total_operations_max(operations_max: usize) -> usize {
 }
 
 /// Checks a range.
-pub fn range(request: &RangeRequest) -> Result<(), BadRequest> {
+pub(crate) fn range(request: &RangeRequest) -> Result<(), BadRequest> {
     if request.key.is_empty() {
         return Err(BadRequest::EmptyKey);
     }
@@ -41,7 +41,7 @@ pub fn range(request: &RangeRequest) -> Result<(), BadRequest> {
 }
 
 /// Checks a put.
-pub fn put(request: &PutRequest) -> Result<(), BadRequest> {
+pub(crate) fn put(request: &PutRequest) -> Result<(), BadRequest> {
     if request.key.is_empty() {
         return Err(BadRequest::EmptyKey);
     }
@@ -55,7 +55,7 @@ pub fn put(request: &PutRequest) -> Result<(), BadRequest> {
 }
 
 /// Checks a deletion.
-pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), BadRequest> {
+pub(crate) fn delete_range(request: &DeleteRangeRequest) -> Result<(), BadRequest> {
     if request.key.is_empty() {
         Err(BadRequest::EmptyKey)
     } else {
@@ -64,7 +64,7 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), BadRequest> {
 }
 
 /// Checks a transaction; `operations_max` limits each of its lists.
-pub fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), BadRequest> {
+pub(crate) fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), BadRequest> {
     let mut left = total_operations_max(operations_max);
     check_lists(request, operations_max, 0, &mut left)?;
     check_overlap(&request.success)?;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::Stream;
 use futures_util::stream::unfold;
-use moment::timeline::ClockReading;
 use proto::holdfastpb::{PastEntry, PastLogRequest, PastLogResponse, PastMoment};
 use storage::wal::{self, EntryKind, SnapshotPoint, TailError, Term, WalTailer};
+use timespec::timeline::ClockReading;
 use tonic::Status;
 
 use crate::handle::local_member::LocalMember;

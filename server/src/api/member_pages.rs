@@ -14,7 +14,7 @@ use crate::tasks::prefix_sizes::PrefixSizes;
 use crate::telemetry::metrics::Metrics;
 
 /// The pages of one member.
-pub struct MemberPages {
+pub(crate) struct MemberPages {
     pub member: Arc<LocalMember>,
     prefix_sizes: Arc<PrefixSizes>,
     prefix_metrics: PrefixMetrics,
@@ -30,7 +30,7 @@ enum PrefixMetrics {
 
 impl MemberPages {
     /// The pages for the listeners that also serve keys.
-    pub fn new(member: Arc<LocalMember>, config: &Config) -> MemberPages {
+    pub(crate) fn new(member: Arc<LocalMember>, config: &Config) -> MemberPages {
         MemberPages {
             member,
             prefix_sizes: Arc::default(),
@@ -43,7 +43,7 @@ impl MemberPages {
     }
 
     /// The pages for the separate metrics and HTTP listeners, whose callers may lack the certificate that clients need.
-    pub fn for_separate_listeners(&self, config: &Config) -> MemberPages {
+    pub(crate) fn for_separate_listeners(&self, config: &Config) -> MemberPages {
         let needs_certificate = matches!(
             &config.tls,
             Some(ListenTls::Files(tls)) if tls.client_auth || tls.ca_file.is_some()

@@ -5,7 +5,7 @@
 mod auth;
 mod budget;
 mod changes;
-pub mod check;
+pub(crate) mod check;
 mod cluster;
 mod election;
 mod forward;
@@ -64,7 +64,7 @@ use require_leader::RequireLeaderBody;
 
 /// Dispatches each gRPC call to its service.
 #[derive(Clone)]
-pub struct Api {
+pub(crate) struct Api {
     lease: LeaseServer<lease::LeaseService>,
     auth: AuthServer<auth::AuthService>,
     lock: LockServer<lock::LockService>,
@@ -80,7 +80,7 @@ pub struct Api {
 
 impl Api {
     /// All services of one member.
-    pub fn new(member: Arc<LocalMember>) -> Api {
+    pub(crate) fn new(member: Arc<LocalMember>) -> Api {
         let received_max = member.limits().request_bytes + MESSAGE_OVERHEAD;
         // The generated servers have these methods, but no common trait.
         macro_rules! configured {

@@ -27,7 +27,7 @@ use crate::threads::inputs::RaftInput;
 use crate::threads::raft_queue::RaftSender;
 use crate::threads::views::Views;
 
-pub struct PeerHandler {
+pub(crate) struct PeerHandler {
     /// To `raft_thread`.
     pub raft: RaftSender,
     /// Reports the removal of this member.

@@ -88,7 +88,7 @@ pub(super) fn admit_inline<'h>(
 
 impl Api {
     /// The fast-path handler for connections.
-    pub fn unary(&self) -> Arc<dyn FastPathService> {
+    pub(crate) fn unary(&self) -> Arc<dyn FastPathService> {
         Arc::new(self.clone())
     }
 }

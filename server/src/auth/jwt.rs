@@ -26,7 +26,7 @@ pub struct JwtOptions {
 }
 
 /// Signs and verifies tokens.
-pub struct JwtTokens {
+pub(crate) struct JwtTokens {
     algorithm: Algorithm,
     signing_key: Option<EncodingKey>,
     verifying_key: DecodingKey,
@@ -54,7 +54,7 @@ impl JwtTokens {
     ///
     /// # Errors
     /// If the algorithm or a key is invalid.
-    pub fn new(options: &JwtOptions) -> Result<JwtTokens, String> {
+    pub(crate) fn new(options: &JwtOptions) -> Result<JwtTokens, String> {
         let algorithm = algorithm(&options.method)?;
         let private = read(options.private_key.as_ref())?;
         let public = read(options.public_key.as_ref())?;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use state_machine::{Auth, AuthChange, Identity};
 
-pub use jwt::{JwtOptions, JwtTokens};
+pub(crate) use jwt::{JwtOptions, JwtTokens};
 pub(crate) use password::{BCRYPT_COSTS, hash, matches};
-pub use simple::SimpleTokens;
+pub(crate) use simple::SimpleTokens;
 
 /// The configured kind of tokens.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum TokenSetting {
 }
 
 /// Issues and verifies tokens.
-pub enum TokenProvider {
+pub(crate) enum TokenProvider {
     /// Issues no tokens and accepts none.
     Off,
     /// See [`SimpleTokens`].
@@ -43,7 +43,7 @@ impl TokenProvider {
     ///
     /// # Errors
     /// If a key is invalid; the text says how to fix it.
-    pub fn new(setting: &TokenSetting) -> Result<TokenProvider, String> {
+    pub(crate) fn new(setting: &TokenSetting) -> Result<TokenProvider, String> {
         Ok(match setting {
             TokenSetting::Off => TokenProvider::Off,
             TokenSetting::Simple(lifetime) => TokenProvider::Simple(SimpleTokens::new(*lifetime)),

@@ -18,7 +18,7 @@ const LENGTH: usize = 16;
 const SWEEP_THRESHOLD_MIN: usize = 1024;
 
 /// The valid tokens.
-pub struct SimpleTokens {
+pub(crate) struct SimpleTokens {
     /// How long a token is valid after its last use.
     lifetime: Duration,
     table: Mutex<TokenTable>,
@@ -37,7 +37,7 @@ struct TokenEntry {
 
 impl SimpleTokens {
     /// Starts without tokens.
-    pub fn new(lifetime: Duration) -> SimpleTokens {
+    pub(crate) fn new(lifetime: Duration) -> SimpleTokens {
         SimpleTokens {
             lifetime,
             table: Mutex::new(TokenTable {

@@ -11,14 +11,14 @@ pub(super) const EXAMPLES: &str = "Examples of TIME: 10m, \"an hour ago\", \"14:
 
 /// Parses a time in the past, as seconds since 1970.
 pub(super) fn parse(flag: &str, text: &str) -> Result<i64, CommandError> {
-    let second = moment::parse(text, clock::since_unix_epoch().as_secs());
+    let second = timespec::parse(text, clock::since_unix_epoch().as_secs());
     let second = second.map_err(|what| CommandError::usage(format!("--{flag}={text}: {what}")))?;
     Ok(second.cast_signed())
 }
 
 /// A human-readable time in UTC.
 pub(super) fn format_utc(second: i64) -> String {
-    moment::format_utc(second.cast_unsigned())
+    timespec::format_utc(second.cast_unsigned())
 }
 
 /// A time in UTC and how long ago it was, which exposes a misread zone: "2026-12-20T14:03:10Z (2 minutes ago)".

@@ -6,25 +6,25 @@ use state_machine::MemberId;
 
 /// The id of a cluster, which never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ClusterId(pub u64);
+pub(crate) struct ClusterId(pub u64);
 
 /// The ids of a member and its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NodeIdentity {
+pub(crate) struct NodeIdentity {
     pub cluster: ClusterId,
     pub member: MemberId,
 }
 
 impl NodeIdentity {
     /// The member's id in consensus.
-    pub fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         NodeId(self.member.0)
     }
 }
 
 /// The id of a new member: SHA-1 over its peer URLs, sorted, and a salt. The salt is the cluster's token for the
 /// first members, and for later ones the time at which they are added, in Unix seconds.
-pub fn member_id(peer_urls: &[String], salt: &str) -> MemberId {
+pub(crate) fn member_id(peer_urls: &[String], salt: &str) -> MemberId {
     let mut sorted = peer_urls.to_vec();
     sorted.sort_unstable();
     let mut hash = Sha1::new();
@@ -35,7 +35,7 @@ pub fn member_id(peer_urls: &[String], salt: &str) -> MemberId {
 }
 
 /// The id of a cluster: SHA-1 over the ids of its first members, ascending.
-pub fn cluster_id(members: &[MemberId]) -> ClusterId {
+pub(crate) fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
     let mut hash = Sha1::new();

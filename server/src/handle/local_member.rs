@@ -46,7 +46,7 @@ pub(crate) const MESSAGE_OVERHEAD: usize = 512 << 10;
 
 /// Limits set by the operator.
 #[derive(Debug, Clone, Copy)]
-pub struct MemberLimits {
+pub(crate) struct MemberLimits {
     /// Database size in bytes at which writes are refused; `None` for no limit.
     pub quota: Option<u64>,
     /// Maximum size of one request.
@@ -87,7 +87,7 @@ pub(crate) struct WalLocation {
 }
 
 /// The interfaces to this member's threads, and its identity.
-pub struct LocalMember {
+pub(crate) struct LocalMember {
     pub(crate) identity: NodeIdentity,
     pub(crate) views: Arc<Views>,
     pub(crate) consensus: Arc<ConsensusState>,
@@ -112,7 +112,7 @@ pub struct LocalMember {
 
 impl LocalMember {
     /// The ids of the member and its cluster.
-    pub fn identity(&self) -> NodeIdentity {
+    pub(crate) fn identity(&self) -> NodeIdentity {
         self.identity
     }
 
@@ -127,11 +127,11 @@ impl LocalMember {
     }
 
     /// The limits set by the operator.
-    pub fn limits(&self) -> MemberLimits {
+    pub(crate) fn limits(&self) -> MemberLimits {
         self.limits
     }
 
-    pub fn metrics(&self) -> &Metrics {
+    pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
@@ -150,17 +150,17 @@ impl LocalMember {
     }
 
     /// The leader's id, 0 if none is known.
-    pub fn leader(&self) -> u64 {
+    pub(crate) fn leader(&self) -> u64 {
         self.consensus.leader()
     }
 
     /// The highest committed index.
-    pub fn commit_index(&self) -> u64 {
+    pub(crate) fn commit_index(&self) -> u64 {
         self.consensus.commit()
     }
 
     /// Number of requests that wait for a response.
-    pub fn pending_requests(&self) -> usize {
+    pub(crate) fn pending_requests(&self) -> usize {
         self.requests.pending()
     }
 
@@ -508,7 +508,7 @@ impl LocalMember {
     }
 
     /// Whether this member's threads respond.
-    pub async fn ping(&self) -> bool {
+    pub(crate) async fn ping(&self) -> bool {
         self.requests.ping().await
     }
 

@@ -129,7 +129,7 @@ pub(crate) fn from_memory_error(error: ResponseMemoryError) -> Status {
 }
 
 /// Maps a request error of the state machine to the status that the client receives.
-pub fn from_request_error(refusal: RequestError) -> Status {
+pub(crate) fn from_request_error(refusal: RequestError) -> Status {
     let (code, text) = match refusal {
         RequestError::Compacted => (
             Code::OutOfRange,

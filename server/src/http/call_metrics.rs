@@ -38,7 +38,7 @@ pub(super) const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The body of a gRPC request.
 #[derive(Debug)]
-pub struct CallBody {
+pub(crate) struct CallBody {
     body: BodySource,
     counter: MessageCounter,
     call: Option<&'static RpcMethod>,
@@ -57,7 +57,7 @@ pub(super) enum BodySource {
 
 /// Wraps the body of a gRPC response. Counts the call as handled when it is dropped.
 #[derive(Debug)]
-pub struct CallResponse<B> {
+pub(crate) struct CallResponse<B> {
     body: B,
     counter: MessageCounter,
     completion: CompletionGuard,
@@ -481,7 +481,7 @@ impl MessageCounter {
 
 impl CallBody {
     /// The method of the call; `None` if it is unknown.
-    pub fn call(&self) -> Option<&'static RpcMethod> {
+    pub(crate) fn call(&self) -> Option<&'static RpcMethod> {
         self.call
     }
 

@@ -2,7 +2,7 @@
 
 /// A client certificate that was verified with the trusted CAs. It is an extension of each request on the connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClientCertificate {
+pub(crate) struct ClientCertificate {
     /// The common name of the subject, used as the user name.
     pub common_name: String,
 }

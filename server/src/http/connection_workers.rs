@@ -17,7 +17,7 @@ use super::listener::{self, Connection};
 
 /// The worker threads; they exit when the last clone is dropped.
 #[derive(Clone)]
-pub struct ConnectionWorkers {
+pub(crate) struct ConnectionWorkers {
     workers: Arc<[Worker]>,
     /// The runtime for long-running requests.
     pub(super) calls: Handle,
@@ -40,7 +40,7 @@ pub(super) struct WorkerSlot {
 impl ConnectionWorkers {
     /// Starts a thread for every second core: consensus and applying need the others. Long-running requests run on
     /// `calls`.
-    pub fn start(calls: Handle) -> io::Result<ConnectionWorkers> {
+    pub(crate) fn start(calls: Handle) -> io::Result<ConnectionWorkers> {
         let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let workers = (0..cores.div_ceil(2)).map(|_| Worker::start());
         let workers = workers.collect::<io::Result<_>>()?;

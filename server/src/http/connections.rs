@@ -22,13 +22,13 @@ const METRICS_CONNECTIONS_MIN: u64 = 16;
     "file descriptor limit of the process is too low: {limit}, of which the server itself needs \
      {RESERVED_FILES}; raise it with LimitNOFILE= in the systemd unit or with ulimit -n"
 )]
-pub struct FileLimitError {
+pub(crate) struct FileLimitError {
     limit: u64,
 }
 
 /// The slots of each kind of listener, so that clients cannot lock out members or monitoring.
 #[derive(Debug)]
-pub struct ConnectionBudget {
+pub(crate) struct ConnectionBudget {
     /// For the client listeners.
     pub clients: ConnectionSlots,
     /// For the peer listeners.
@@ -42,7 +42,7 @@ impl ConnectionBudget {
     ///
     /// # Errors
     /// If the limit leaves no connection.
-    pub fn from_rlimit() -> Result<ConnectionBudget, FileLimitError> {
+    pub(crate) fn from_rlimit() -> Result<ConnectionBudget, FileLimitError> {
         let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
         let available = limit.saturating_sub(RESERVED_FILES);
         if available == 0 {
@@ -60,13 +60,13 @@ impl ConnectionBudget {
 
 /// Limits the total number of connections of the listeners that share it.
 #[derive(Debug, Clone)]
-pub struct ConnectionSlots {
+pub(crate) struct ConnectionSlots {
     free: Arc<Semaphore>,
     total: usize,
 }
 
 impl ConnectionSlots {
-    pub fn new(slots: usize) -> ConnectionSlots {
+    pub(crate) fn new(slots: usize) -> ConnectionSlots {
         ConnectionSlots {
             free: Arc::new(Semaphore::new(slots)),
             total: slots,

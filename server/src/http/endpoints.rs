@@ -15,10 +15,10 @@ use crate::config::ETCD_VERSION;
 use crate::telemetry::metrics::{HealthEndpoint, Metrics};
 
 /// The future result of a health check; the error is the reason for the failure.
-pub type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
+pub(crate) type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + Send + 'a>>;
 
 /// Provides the member's state to the HTTP endpoints.
-pub trait StatusProvider: Send + Sync + 'static {
+pub(crate) trait StatusProvider: Send + Sync + 'static {
     /// All metrics; the endpoints update some of them.
     fn metrics(&self) -> &Metrics;
 
@@ -64,7 +64,7 @@ pub trait StatusProvider: Send + Sync + 'static {
 
 /// Limits for calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CallLimits {
+pub(crate) struct CallLimits {
     /// Maximum size in bytes of a client's message.
     pub message_bytes: usize,
     /// Calls that take longer are logged.
@@ -73,7 +73,7 @@ pub struct CallLimits {
 
 /// Active alarms.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Alarms {
+pub(crate) struct Alarms {
     /// A member is out of space.
     pub no_space: bool,
     /// The data of a member differs from the others'.
@@ -82,7 +82,7 @@ pub struct Alarms {
 
 /// The versions that a member reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Versions {
+pub(crate) struct Versions {
     /// The cluster version, such as `3.6.0`.
     pub cluster: Option<String>,
     /// The storage version, such as `3.6.0`.

@@ -21,7 +21,7 @@ const BACKLOG: u32 = i32::MAX as u32;
 const KEEPALIVE_SECONDS: u32 = 30;
 
 /// A listening socket.
-pub enum Listener {
+pub(crate) enum Listener {
     /// A TCP port.
     Port(TcpListener),
     /// A Unix socket.
@@ -29,7 +29,7 @@ pub enum Listener {
 }
 
 /// The file of a Unix socket; removed on drop.
-pub struct SocketFile(PathBuf);
+pub(crate) struct SocketFile(PathBuf);
 
 /// A TCP or Unix connection.
 pub(crate) type Connection = Either<TcpStream, UnixStream>;
@@ -37,7 +37,7 @@ pub(crate) type Connection = Either<TcpStream, UnixStream>;
 impl Listener {
     /// Opens a socket. The wildcards `0.0.0.0` and `[::]` accept connections over IPv4 and IPv6. With
     /// `reuse_port`, a TCP address may overlap with those of other such sockets.
-    pub async fn open(bind_address: &BindAddress, reuse_port: bool) -> io::Result<Listener> {
+    pub(crate) async fn open(bind_address: &BindAddress, reuse_port: bool) -> io::Result<Listener> {
         match bind_address {
             BindAddress::Port(address) => listen(*address, reuse_port).map(Listener::Port),
             BindAddress::File(path) => listen_unix(path).await,

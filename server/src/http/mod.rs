@@ -22,29 +22,29 @@ mod status_page;
 mod tls;
 mod write_timeout;
 
+pub(crate) use call_metrics::CallBody;
 pub(crate) use call_metrics::PREFIX_BYTES;
-pub use call_metrics::{CallBody, CallResponse};
-pub use client_certificate::ClientCertificate;
-pub use connection_workers::ConnectionWorkers;
-pub use connections::{ConnectionBudget, ConnectionSlots, FileLimitError};
-pub use endpoints::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
+pub(crate) use client_certificate::ClientCertificate;
+pub(crate) use connection_workers::ConnectionWorkers;
+pub(crate) use connections::{ConnectionBudget, ConnectionSlots};
+pub(crate) use endpoints::{Alarms, CallLimits, CheckFuture, StatusProvider, Versions};
 pub(crate) use endpoints::{SERVER_HEADER, is_holdfast_header, redirect};
 pub use gateway::gateway_frame;
 pub(crate) use half_close::HalfClose;
 pub(crate) use http2::Disconnect;
-pub use http2::inline_stream::{ResponseSink, StreamHandler, StreamSetup};
-pub use http2::unary::{
+pub(crate) use http2::inline_stream::{ResponseSink, StreamHandler, StreamSetup};
+pub(crate) use http2::unary::{
     CallHead, FastPathService, UnaryHandler, UnaryReply, UnaryRequest, UnaryResponse,
 };
-pub use listener::Listener;
+pub(crate) use listener::Listener;
 pub(crate) use listener::{Connection, dial};
 pub(crate) use request_body::RequestBody;
 pub(crate) use serve::accept_all;
-pub use serve::{
+pub(crate) use serve::{
     ConnectionLimits, Encryption, HttpPolicy, ListenerConfig, Protocols, serve, serve_metrics,
 };
 pub(crate) use tls::load_trusted_cas;
-pub use tls::{Tls, TlsError, self_signed};
+pub(crate) use tls::{Tls, self_signed};
 
 /// The error type of request and response bodies.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -65,7 +65,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const LIMIT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A listening socket with its settings.
-pub struct ListenerConfig {
+pub(crate) struct ListenerConfig {
     pub listener: Listener,
     /// Whether TLS is used.
     pub encryption: Encryption,
@@ -78,7 +78,7 @@ pub struct ListenerConfig {
 
 /// Whether clients use TLS.
 #[derive(Clone)]
-pub enum Encryption {
+pub(crate) enum Encryption {
     /// Never.
     Off,
     /// The client decides.
@@ -93,7 +93,7 @@ struct Encrypted;
 
 /// Limits for a connection from the operator's settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ConnectionLimits {
+pub(crate) struct ConnectionLimits {
     /// Maximum number of concurrent calls.
     pub streams: u32,
     /// Idle time before a keepalive ping; zero disables pings.
@@ -106,7 +106,7 @@ pub struct ConnectionLimits {
 
 /// The protocols that a listener serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Protocols {
+pub(crate) enum Protocols {
     /// gRPC, the HTTP endpoints and the gateway.
     All,
     /// Only gRPC.
@@ -117,7 +117,7 @@ pub enum Protocols {
 
 impl Protocols {
     /// The name in etcd's log.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Protocols::All => "grpc+http",
             Protocols::Grpc => "grpc",
@@ -128,7 +128,7 @@ impl Protocols {
 
 /// Settings for requests that are not gRPC.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HttpPolicy {
+pub(crate) struct HttpPolicy {
     /// The protocols to serve.
     pub protocols: Protocols,
     /// Origins allowed to read responses; `*` is any.
@@ -144,7 +144,7 @@ pub struct HttpPolicy {
 /// Serves clients until `shutdown` completes; calls in flight then have three seconds to finish. HTTP/2 requests of
 /// type `application/grpc` go to the fast path `unary` if it accepts them, or else to `grpc`; all others go to the
 /// gateway or the HTTP endpoints.
-pub async fn serve<G, B>(
+pub(crate) async fn serve<G, B>(
     listener_config: ListenerConfig,
     grpc: G,
     unary: Option<Arc<dyn FastPathService>>,
@@ -186,7 +186,7 @@ fn calls_runtime(workers: Option<&ConnectionWorkers>) -> Handle {
 }
 
 /// Serves only metrics and health checks until `shutdown` completes.
-pub async fn serve_metrics(
+pub(crate) async fn serve_metrics(
     listener_config: ListenerConfig,
     provider: Arc<dyn StatusProvider>,
     shutdown: impl Future<Output = ()>,

@@ -28,7 +28,7 @@ const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
-pub enum TlsError {
+pub(crate) enum TlsError {
     /// A file is missing or invalid.
     #[error(transparent)]
     File(#[from] FileError),
@@ -38,7 +38,7 @@ pub enum TlsError {
 }
 
 /// TLS for a listener.
-pub struct Tls {
+pub(crate) struct Tls {
     settings: TlsSettings,
     is_peer_listener: bool,
     verify_remote_address: bool,
@@ -55,7 +55,7 @@ type FileStamp = Option<(SystemTime, u64, u64)>;
 
 impl Tls {
     /// Loads all files.
-    pub fn new(settings: TlsSettings) -> Result<Tls, TlsError> {
+    pub(crate) fn new(settings: TlsSettings) -> Result<Tls, TlsError> {
         let stamps = settings.stamps();
         let config = settings.load()?;
         Ok(Tls {
@@ -68,7 +68,7 @@ impl Tls {
 
     /// Marks the listener as one for members instead of clients.
     #[must_use]
-    pub fn for_peers(self) -> Tls {
+    pub(crate) fn for_peers(self) -> Tls {
         Tls {
             is_peer_listener: true,
             ..self
@@ -77,7 +77,7 @@ impl Tls {
 
     /// Accepts a certificate only from the hosts in its subject alternative names.
     #[must_use]
-    pub fn verify_remote_address(self) -> Tls {
+    pub(crate) fn verify_remote_address(self) -> Tls {
         Tls {
             verify_remote_address: true,
             ..self
@@ -288,7 +288,11 @@ impl TlsSettings {
 }
 
 /// Generates a self-signed certificate for `hosts`, unless there is one: `cert.pem` and `key.pem` in `dir`.
-pub fn self_signed(dir: &Path, hosts: Vec<String>, years: u64) -> io::Result<(PathBuf, PathBuf)> {
+pub(crate) fn self_signed(
+    dir: &Path,
+    hosts: Vec<String>,
+    years: u64,
+) -> io::Result<(PathBuf, PathBuf)> {
     let (certificate, key) = (dir.join("cert.pem"), dir.join("key.pem"));
     if certificate.exists() && key.exists() {
         return Ok((certificate, key));

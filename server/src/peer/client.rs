@@ -28,7 +28,7 @@ const CALL_CONNECTIONS_MAX: usize = 4;
 const QUERY_CONNECTIONS_MAX: usize = 16;
 
 /// A client for requests to other members. It has a pool for each kind, so that renewals never queue behind slow calls.
-pub struct PeerClient {
+pub(crate) struct PeerClient {
     dialer: Dialer,
     renewal_batches: Pool,
     renewals: Pool,
@@ -75,7 +75,7 @@ impl Pool {
 
 /// A POST request.
 #[derive(Debug, Clone)]
-pub struct PeerRequest {
+pub(crate) struct PeerRequest {
     /// The path of the URL.
     pub path: String,
     /// The content type of the body; empty for none.
@@ -95,7 +95,7 @@ impl PeerRequest {
 impl PeerClient {
     /// Uses the settings `tls` for https URLs and connects from `local_address` if it is set, with the timeout
     /// `dial_timeout`.
-    pub fn new(
+    pub(crate) fn new(
         tls: Option<ListenTls>,
         local_address: Option<IpAddr>,
         dial_timeout: Duration,
@@ -132,7 +132,7 @@ impl PeerClient {
     }
 
     /// Sends a GET request with a timeout.
-    pub async fn get(
+    pub(crate) async fn get(
         &self,
         url: &str,
         path: &str,
@@ -145,7 +145,7 @@ impl PeerClient {
 
     /// Sends a GET request with a JSON body and a timeout. Fails if the peer is in another cluster, which may have
     /// taken over the URL.
-    pub async fn get_from_member(
+    pub(crate) async fn get_from_member(
         &self,
         url: &str,
         path: &str,

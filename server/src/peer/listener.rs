@@ -43,7 +43,7 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 const VERSION_MIN: (u64, u64) = (3, 0);
 
 /// Serves the other members until `shutdown` completes.
-pub async fn serve(
+pub(crate) async fn serve(
     listener_config: ListenerConfig,
     transport: Transport,
     shutdown: impl Future<Output = ()>,

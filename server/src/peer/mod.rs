@@ -35,17 +35,17 @@ use consensus::{Envelope, NodeId};
 use http::{Request, Response};
 use storage::disk::Disk;
 
-pub use self::transport::Transport;
-pub use client::{PeerClient, PeerRequest};
+pub(crate) use self::transport::Transport;
+pub(crate) use client::{PeerClient, PeerRequest};
 pub(crate) use connect::client_config;
-pub use listener::serve;
+pub(crate) use listener::serve;
 
 use crate::config::ListenTls;
 use crate::telemetry::metrics::Metrics;
 
 /// Settings of the transport.
 #[derive(Clone)]
-pub struct TransportSettings {
+pub(crate) struct TransportSettings {
     /// The id of this member.
     pub id: NodeId,
     /// The id of its cluster.
@@ -69,7 +69,7 @@ pub struct TransportSettings {
 }
 
 /// Handles messages and requests of other members.
-pub trait TransportHandler: Send + Sync + 'static {
+pub(crate) trait TransportHandler: Send + Sync + 'static {
     /// Handles messages that were received together. Must not block; it may drop messages when its queue is full.
     fn step(&self, envelopes: Vec<Envelope>);
     /// Reports that a message to the member `id` was lost.
@@ -87,10 +87,10 @@ pub trait TransportHandler: Send + Sync + 'static {
 }
 
 /// A boxed future.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The header with the cluster id.
-pub const CLUSTER_ID: &str = "x-etcd-cluster-id";
+pub(crate) const CLUSTER_ID: &str = "x-etcd-cluster-id";
 const SERVER_FROM: &str = "x-server-from";
 const SERVER_VERSION: &str = "x-server-version";
 const MIN_CLUSTER_VERSION: &str = "x-min-cluster-version";

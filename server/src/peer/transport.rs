@@ -28,7 +28,7 @@ const PIPELINE_CONNECTIONS: usize = 4;
 
 /// Sends messages to the other members.
 #[derive(Clone)]
-pub struct Transport {
+pub(crate) struct Transport {
     pub(super) shared: Arc<TransportState>,
 }
 
@@ -69,7 +69,7 @@ struct UrlPicker {
 
 impl Transport {
     /// Starts without other members; its tasks run on `runtime`.
-    pub fn start(
+    pub(crate) fn start(
         settings: TransportSettings,
         handler: Arc<dyn TransportHandler>,
         runtime: Handle,
@@ -92,7 +92,7 @@ impl Transport {
     /// Sends messages, each over the appropriate stream or by POST. Of several append responses to a member, only the
     /// last one is sent, as it includes the earlier ones. Never blocks: if a queue is full, the message is dropped and
     /// reported.
-    pub fn send(&self, mut envelopes: Vec<Envelope>) {
+    pub(crate) fn send(&self, mut envelopes: Vec<Envelope>) {
         let is_append_response =
             |envelope: &Envelope| envelope.kind() == EnvelopeKind::AppendResponse;
         let mut lost = Vec::new();
@@ -117,7 +117,7 @@ impl Transport {
     }
 
     /// Sends a snapshot: the message and its database.
-    pub fn send_snapshot(&self, envelope: Envelope, database: Committed) {
+    pub(crate) fn send_snapshot(&self, envelope: Envelope, database: Committed) {
         let Some(peer) = self.shared.find(envelope.to()) else {
             return;
         };
@@ -129,7 +129,7 @@ impl Transport {
     }
 
     /// Adds a member.
-    pub fn add_peer(&self, id: NodeId, peer_urls: &[String]) {
+    pub(crate) fn add_peer(&self, id: NodeId, peer_urls: &[String]) {
         let mut peers = self.shared.peers();
         if peers.get(&id).is_some_and(|peer| !peer.is_remote) {
             return;
@@ -162,7 +162,7 @@ impl Transport {
     }
 
     /// Adds a member that is not in the log yet.
-    pub fn add_remote(&self, id: NodeId, peer_urls: &[String]) {
+    pub(crate) fn add_remote(&self, id: NodeId, peer_urls: &[String]) {
         let mut peers = self.shared.peers();
         let remotes = peers.values().filter(|peer| peer.is_remote).count();
         if id == self.shared.settings.id || peers.contains_key(&id) || remotes >= REMOTES_MAX {
@@ -172,7 +172,7 @@ impl Transport {
     }
 
     /// Changes the URLs of a member.
-    pub fn update_peer(&self, id: NodeId, peer_urls: &[String]) {
+    pub(crate) fn update_peer(&self, id: NodeId, peer_urls: &[String]) {
         if let Some(peer) = self.shared.peers().get(&id) {
             *peer.urls() = UrlPicker {
                 all: peer_urls.to_vec(),
@@ -188,7 +188,7 @@ impl Transport {
     }
 
     /// Removes a member.
-    pub fn remove_peer(&self, id: NodeId) {
+    pub(crate) fn remove_peer(&self, id: NodeId) {
         let removed = self.shared.peers().remove(&id);
         if let Some(peer) = removed {
             peer.stop();
@@ -203,14 +203,14 @@ impl Transport {
     }
 
     /// How long a member's messages have been arriving without interruption.
-    pub fn active_for(&self, id: NodeId) -> Option<Duration> {
+    pub(crate) fn active_for(&self, id: NodeId) -> Option<Duration> {
         let peers = self.shared.peers();
         let since = *peers.get(&id)?.active_since();
         since.map(|since| clock::monotonic() - since)
     }
 
     /// The time since 1970 on this member's clock, or on those of the majority if they differ from it.
-    pub fn cluster_time(&self) -> Duration {
+    pub(crate) fn cluster_time(&self) -> Duration {
         let correction = self.shared.clock_correction.load(Ordering::Relaxed);
         let (own, by) = (
             clock::since_unix_epoch(),
@@ -224,7 +224,7 @@ impl Transport {
     }
 
     /// Closes all connections.
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let peers = std::mem::take(&mut *self.shared.peers());
         for peer in peers.into_values() {
             peer.stop();

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use consensus::{Entry, EntryKind};
-use moment::timeline::{ClockId, ClockReading};
 use storage::disk::Disk;
+use timespec::timeline::{ClockId, ClockReading};
 use tokio::sync::watch;
 
 use authors::Authors;

@@ -6,10 +6,10 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use moment::timeline::{ClockId, ClockReading};
 use prost::Message;
 use proto::holdfastpb::LogStamp;
 use state_machine::{STAMP_FIELD, stamp_of};
+use timespec::timeline::{ClockId, ClockReading};
 
 /// A clock that moves by more than this against the monotonic clock was stepped. Slewing moves both.
 const STEP_MIN: Duration = Duration::from_millis(500);

@@ -16,8 +16,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use moment::timeline::{ClockId, ClockReading, LocateError, Timeline};
 use storage::disk::Disk;
+use timespec::timeline::{ClockId, ClockReading, LocateError, Timeline};
 
 use super::table::{Record, RecordTable};
 use super::{ValidUntil, lock};

@@ -29,7 +29,7 @@ static METHODS: LazyLock<HashMap<String, RpcMethod, RandomState>> = LazyLock::ne
 
 /// One method of a service.
 #[derive(Debug)]
-pub struct RpcMethod {
+pub(crate) struct RpcMethod {
     /// Such as `/etcdserverpb.KV/Put`.
     pub path: String,
     /// The service, with its package.
@@ -47,7 +47,7 @@ pub struct RpcMethod {
 
 /// Which side of a call streams messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StreamingMode {
+pub(crate) enum StreamingMode {
     /// Neither: one request, one response.
     None,
     /// The client.
@@ -80,7 +80,7 @@ impl RpcMethod {
     }
 
     /// Whether either side streams messages.
-    pub fn is_stream(&self) -> bool {
+    pub(crate) fn is_stream(&self) -> bool {
         self.streaming != StreamingMode::None
     }
 
@@ -90,7 +90,7 @@ impl RpcMethod {
 }
 
 /// The method at this path, such as `/etcdserverpb.KV/Put`.
-pub fn find(path: &str) -> Option<&'static RpcMethod> {
+pub(crate) fn find(path: &str) -> Option<&'static RpcMethod> {
     METHODS.get(path)
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn message(name: &str) -> Option<MessageDescriptor> {
 }
 
 /// All methods, in no particular order.
-pub fn all() -> impl Iterator<Item = &'static RpcMethod> {
+pub(crate) fn all() -> impl Iterator<Item = &'static RpcMethod> {
     METHODS.values()
 }
 

@@ -73,7 +73,7 @@ impl Drop for Waiter<'_> {
 
 /// Memory for one response, held until the last clone of this and the last of the response's bytes are dropped.
 #[derive(Debug, Clone, Default)]
-pub struct MemoryPermit(Option<Arc<Reservation>>);
+pub(crate) struct MemoryPermit(Option<Arc<Reservation>>);
 
 #[derive(Debug)]
 struct Reservation {

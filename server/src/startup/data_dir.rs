@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::EntryKind;
-pub use member::DataDirPaths;
+pub(crate) use member::DataDirPaths;
 use member::{
     DataDirError, RecoveredDataDir, StartupNotice, clean_snapshot_dir, to_wal_entry, to_wal_state,
 };
@@ -24,7 +24,7 @@ use crate::startup::bootstrap::{self, BootstrapState, ClusterQuerier, ForceNewCl
 use crate::startup::start_error::StartError;
 
 /// Everything that the threads of a member start with.
-pub struct OpenedDataDir {
+pub(crate) struct OpenedDataDir {
     /// The ids of this member and its cluster.
     pub identity: NodeIdentity,
     /// The database file.
@@ -44,12 +44,12 @@ pub struct OpenedDataDir {
 }
 
 /// The paths for a configuration.
-pub fn data_paths(config: &Config) -> DataDirPaths {
+pub(crate) fn data_paths(config: &Config) -> DataDirPaths {
     DataDirPaths::in_dir(&config.data_dir, config.wal_dir.as_deref())
 }
 
 /// Opens the configured data directory, or creates it if there is none. Only then does it contact other members.
-pub fn open(
+pub(crate) fn open(
     config: &Config,
     disk: &Arc<dyn Disk>,
     querier: &dyn ClusterQuerier,
@@ -298,7 +298,7 @@ fn ttl_min(heartbeat_interval: Duration, election_timeout: Duration) -> i64 {
 }
 
 /// The settings of the state machine.
-pub fn settings(config: &Config) -> StateMachineSettings {
+pub(crate) fn settings(config: &Config) -> StateMachineSettings {
     StateMachineSettings {
         lease_ttl_min: ttl_min(config.heartbeat_interval, config.election_timeout),
         persist_lease_checkpoints: config.lease_checkpoint_persist,

@@ -11,7 +11,7 @@ use crate::startup::data_dir::DataDirPaths;
 
 /// Warns once if the member writes to such a file system. Must run after the syncs at startup, which increment the fast
 /// commit counter.
-pub fn warn_if_affected(paths: &DataDirPaths) {
+pub(crate) fn warn_if_affected(paths: &DataDirPaths) {
     let dirs = [&paths.data, &paths.wal];
     if let Some(advice) = dirs.iter().find_map(|path| advice(path, Path::new("/"))) {
         tracing::warn!("{advice}");

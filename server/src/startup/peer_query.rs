@@ -25,7 +25,7 @@ const RESOLVE_TRIES: usize = 30;
 const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Sends the queries over the network. Its methods block, so they must not be called on a runtime's thread.
-pub struct NetworkQuerier {
+pub(crate) struct NetworkQuerier {
     tls: Option<ListenTls>,
     runtime: Runtime,
 }
@@ -35,7 +35,7 @@ impl NetworkQuerier {
     ///
     /// # Errors
     /// If the system has no resources for a runtime.
-    pub fn new(tls: Option<ListenTls>) -> std::io::Result<NetworkQuerier> {
+    pub(crate) fn new(tls: Option<ListenTls>) -> std::io::Result<NetworkQuerier> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;

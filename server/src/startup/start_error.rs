@@ -9,7 +9,7 @@ use crate::config::ConfigError;
 
 /// Why a member cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub(crate) enum StartError {
     /// The data directory is unusable.
     #[error(transparent)]
     Directory(#[from] DataDirError),

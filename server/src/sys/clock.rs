@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
     clippy::disallowed_methods,
     reason = "the only place that reads the clock"
 )]
-pub fn wall() -> SystemTime {
+pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
 
@@ -16,24 +16,24 @@ pub fn wall() -> SystemTime {
     clippy::disallowed_methods,
     reason = "the only place that reads the clock"
 )]
-pub fn monotonic() -> Instant {
+pub(crate) fn monotonic() -> Instant {
     Instant::now()
 }
 
 /// The time of day as text, with nanoseconds, in UTC.
-pub fn rfc3339() -> String {
+pub(crate) fn rfc3339() -> String {
     let now = time::OffsetDateTime::from(wall());
     now.format(&time::format_description::well_known::Rfc3339)
         .unwrap_or_default()
 }
 
 /// The time of day since 1970; zero before that.
-pub fn since_unix_epoch() -> Duration {
+pub(crate) fn since_unix_epoch() -> Duration {
     wall().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Reads another clock, and pairs the reading with the monotonic time of the same moment.
-pub fn with_monotonic<T>(read: impl Fn() -> T) -> (T, Instant) {
+pub(crate) fn with_monotonic<T>(read: impl Fn() -> T) -> (T, Instant) {
     /// A reading that takes longer was interrupted by a pause of the thread, and is repeated.
     const READING_MAX: Duration = Duration::from_millis(50);
     loop {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use nix::ifaddrs::getifaddrs;
 
 /// The address, if there is a default route. IPv4 is preferred, as in etcd.
-pub fn own_address() -> Option<IpAddr> {
+pub(crate) fn own_address() -> Option<IpAddr> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let ipv4 =
         default_ipv4_interface(&read("/proc/net/route")).and_then(|name| address(&name, true));

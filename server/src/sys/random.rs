@@ -4,7 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 
 /// A seed that differs between processes and between calls. Good enough to randomize elections and ids; secrets need
 /// [`fill_secure`].
-pub fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     RandomState::new().hash_one(0u8)
 }
 
@@ -12,7 +12,7 @@ pub fn seed() -> u64 {
 ///
 /// # Errors
 /// If the system has no random numbers.
-pub fn fill_secure(bytes: &mut [u8]) -> Result<(), getrandom::Error> {
+pub(crate) fn fill_secure(bytes: &mut [u8]) -> Result<(), getrandom::Error> {
     getrandom::fill(bytes)
 }
 

@@ -13,7 +13,7 @@ const STATUS_CHARS_MAX: usize = 200;
 
 /// The connection to systemd. Without a socket there is no service manager, and messages are silently dropped.
 #[derive(Debug)]
-pub struct ServiceNotify {
+pub(crate) struct ServiceNotify {
     socket: Option<(UnixDatagram, SocketAddr)>,
     watchdog: Option<Duration>,
 }
@@ -23,7 +23,7 @@ impl ServiceNotify {
     ///
     /// # Errors
     /// If the address in `NOTIFY_SOCKET` is invalid, or no socket can be created.
-    pub fn from_env() -> io::Result<ServiceNotify> {
+    pub(crate) fn from_env() -> io::Result<ServiceNotify> {
         let watchdog = watchdog_interval(
             std::env::var("WATCHDOG_USEC").ok().as_deref(),
             std::env::var("WATCHDOG_PID").ok().as_deref(),
@@ -36,7 +36,7 @@ impl ServiceNotify {
     ///
     /// # Errors
     /// As [`ServiceNotify::from_env`].
-    pub fn connect(
+    pub(crate) fn connect(
         address: Option<OsString>,
         watchdog: Option<Duration>,
     ) -> io::Result<ServiceNotify> {
@@ -59,37 +59,37 @@ impl ServiceNotify {
     }
 
     /// Whether a service manager listens, which restarts this process if it ends.
-    pub fn has_manager(&self) -> bool {
+    pub(crate) fn has_manager(&self) -> bool {
         self.socket.is_some()
     }
 
     /// Reports that the server is ready; `status` says what it serves.
-    pub fn ready(&self, status: &str) {
+    pub(crate) fn ready(&self, status: &str) {
         self.send(&format!("READY=1\nSTATUS={}", one_line(status)));
     }
 
     /// Reports what the server is doing.
-    pub fn status(&self, status: &str) {
+    pub(crate) fn status(&self, status: &str) {
         self.send(&format!("STATUS={}", one_line(status)));
     }
 
     /// Reports that the server is stopping.
-    pub fn stopping(&self, status: &str) {
+    pub(crate) fn stopping(&self, status: &str) {
         self.send(&format!("STOPPING=1\nSTATUS={}", one_line(status)));
     }
 
     /// Extends the timeout for starting or stopping to this long from now.
-    pub fn extend_timeout(&self, timeout: Duration) {
+    pub(crate) fn extend_timeout(&self, timeout: Duration) {
         self.send(&format!("EXTEND_TIMEOUT_USEC={}", timeout.as_micros()));
     }
 
     /// How often [`ServiceNotify::ping_watchdog`] must be called: at half of systemd's timeout.
-    pub fn watchdog_ping_interval(&self) -> Option<Duration> {
+    pub(crate) fn watchdog_ping_interval(&self) -> Option<Duration> {
         self.watchdog.map(|watchdog| watchdog / 2)
     }
 
     /// Reports that the server is not stuck.
-    pub fn ping_watchdog(&self) {
+    pub(crate) fn ping_watchdog(&self) {
         self.send("WATCHDOG=1");
     }
 

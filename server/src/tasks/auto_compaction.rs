@@ -26,7 +26,7 @@ const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 const SAMPLES_PER_INTERVAL: u32 = 10;
 
 /// Runs until it is dropped.
-pub async fn run(mode: AutoCompaction, member: Arc<LocalMember>) {
+pub(crate) async fn run(mode: AutoCompaction, member: Arc<LocalMember>) {
     match mode {
         AutoCompaction::Off => std::future::pending().await,
         AutoCompaction::Periodic(period) => periodic(period, &member).await,

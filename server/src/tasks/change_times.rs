@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::StatusCode;
-use moment::timeline::LocateError;
 use mvcc::Revision;
 use prost::Message;
 use proto::holdfastpb::{PastRevisionResponse, PastUnknown};
+use timespec::timeline::LocateError;
 use tonic::Status;
 
 use crate::handle::local_member::LocalMember;

@@ -35,7 +35,7 @@ type Version = (u64, u64);
 
 /// The version of a member's binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServerVersion {
+pub(crate) struct ServerVersion {
     pub member: state_machine::Member,
     /// The release of etcd that it reports; `None` if it does not respond.
     pub etcd: Option<String>,
@@ -50,7 +50,7 @@ impl ServerVersion {
 }
 
 /// Runs until it is dropped.
-pub async fn run(member: Arc<LocalMember>) {
+pub(crate) async fn run(member: Arc<LocalMember>) {
     loop {
         if member.is_leader() {
             reconcile(&member).await;
@@ -60,7 +60,7 @@ pub async fn run(member: Arc<LocalMember>) {
 }
 
 /// Updates the cluster version if it differs from the desired one.
-pub async fn reconcile(member: &LocalMember) {
+pub(crate) async fn reconcile(member: &LocalMember) {
     let state = member.state();
     match active_downgrade(&state) {
         Some((version, target)) => advance_downgrade(member, version, target).await,
@@ -78,7 +78,7 @@ fn active_downgrade(state: &AppliedState) -> Option<(Version, Version)> {
 
 /// Lowers the version for a downgrade that has just started: the operator may stop members as soon as that request
 /// is answered.
-pub async fn start_downgrade(member: &LocalMember) {
+pub(crate) async fn start_downgrade(member: &LocalMember) {
     if let Some((version, target)) = active_downgrade(&member.state()) {
         lower_version(member, version, target).await;
     }
@@ -170,7 +170,7 @@ fn rejection_reason(
 }
 
 /// Moves the cluster to another version, up or down, at the operator's request.
-pub async fn set_level(member: &LocalMember, target: Version) -> Result<(), Status> {
+pub(crate) async fn set_level(member: &LocalMember, target: Version) -> Result<(), Status> {
     let state = member.linearizable_state().await?;
     if state.downgrade.enabled {
         return Err(Status::failed_precondition(format!(
@@ -240,7 +240,7 @@ async fn set_version(
 }
 
 /// The binary versions of all members.
-pub async fn server_versions(member: &LocalMember) -> Vec<ServerVersion> {
+pub(crate) async fn server_versions(member: &LocalMember) -> Vec<ServerVersion> {
     let state = member.state();
     let own = member.identity().member;
     let mut versions = Vec::new();

@@ -44,7 +44,7 @@ struct PeerHashHeader {
 ///
 /// # Errors
 /// Names the member that differs.
-pub async fn check_at_start(member: &LocalMember) -> Result<(), String> {
+pub(crate) async fn check_at_start(member: &LocalMember) -> Result<(), String> {
     let own = member.hash_kv(Revision(0)).await;
     let own = own.map_err(|status| status.message().to_owned())?;
     for (id, response) in fetch_peer_hashes(member, own.current).await {
@@ -65,7 +65,7 @@ pub async fn check_at_start(member: &LocalMember) -> Result<(), String> {
 }
 
 /// Compares as often as configured, until it is dropped.
-pub async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
+pub(crate) async fn run(checks: CorruptionChecks, member: Arc<LocalMember>) {
     let whole = async {
         let Some(interval) = checks.interval else {
             return std::future::pending().await;

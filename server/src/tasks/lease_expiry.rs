@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const BATCH_KEYS: usize = 2048;
 
 /// Revokes expired leases and writes checkpoints while this member leads. Runs until it is dropped.
-pub async fn run(member: Arc<LocalMember>) {
+pub(crate) async fn run(member: Arc<LocalMember>) {
     tokio::join!(revoke_expired(&member), write_checkpoints(&member));
 }
 

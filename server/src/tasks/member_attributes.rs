@@ -15,7 +15,7 @@ use crate::handle::local_member::LocalMember;
 
 /// An update that is replicated to all members.
 #[derive(Debug, Clone)]
-pub enum ClusterUpdate {
+pub(crate) enum ClusterUpdate {
     /// The name and the client URLs of a member.
     Attributes {
         /// The member.
@@ -30,7 +30,7 @@ pub enum ClusterUpdate {
 }
 
 /// Publishes an update through the log. `oldest` is the version of the oldest member, if known.
-pub async fn publish_update(
+pub(crate) async fn publish_update(
     member: &LocalMember,
     update: ClusterUpdate,
     oldest: Option<(u64, u64)>,

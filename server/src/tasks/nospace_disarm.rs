@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const QUOTA_PERCENT: u64 = 90;
 
 /// Runs until it is dropped.
-pub async fn run(enabled: bool, member: Arc<LocalMember>) {
+pub(crate) async fn run(enabled: bool, member: Arc<LocalMember>) {
     let Some(quota) = member.limits().quota.filter(|_| enabled) else {
         return std::future::pending().await;
     };

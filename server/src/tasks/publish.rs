@@ -14,7 +14,7 @@ use crate::tasks::member_attributes::{ClusterUpdate, publish_update};
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns once everything is published, which requires a leader.
-pub async fn publish(config: &Config, member: &LocalMember) -> Result<(), Status> {
+pub(crate) async fn publish(config: &Config, member: &LocalMember) -> Result<(), Status> {
     let urls: Vec<String> = config
         .advertise_client_urls
         .iter()

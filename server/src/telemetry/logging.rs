@@ -29,7 +29,7 @@ const OWN_CRATES: [&str; 5] = ["holdfast", "consensus", "state_machine", "mvcc",
 
 /// Why the log could not be started.
 #[derive(Debug, thiserror::Error)]
-pub enum LogError {
+pub(crate) enum LogError {
     /// Logging is already initialized.
     #[error("the log of this process is already running")]
     AlreadyStarted,
@@ -47,7 +47,11 @@ pub enum LogError {
 ///
 /// # Errors
 /// If the log is already running, or a file cannot be opened.
-pub fn start(level: LogLevel, format: LogFormat, outputs: &[LogOutput]) -> Result<(), LogError> {
+pub(crate) fn start(
+    level: LogLevel,
+    format: LogFormat,
+    outputs: &[LogOutput],
+) -> Result<(), LogError> {
     let outputs = outputs.iter().map(|output| {
         let (target, to_journal) = open(output)?;
         let lines = LineLayer {

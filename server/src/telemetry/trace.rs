@@ -16,7 +16,7 @@ use proto::etcdserverpb::{RangeRequest, TxnRequest};
 
 /// The stages of a call, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// The request itself, and the checks before it is proposed.
     Receive,
     /// `raft_thread`, which is busy with earlier requests.
@@ -33,7 +33,7 @@ pub enum Stage {
 
 impl Stage {
     /// All of them, in order.
-    pub const ALL: [Stage; 6] = [
+    pub(crate) const ALL: [Stage; 6] = [
         Stage::Receive,
         Stage::Queue,
         Stage::LogSync,
@@ -43,7 +43,7 @@ impl Stage {
     ];
 
     /// The name in metrics.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Stage::Receive => "receive",
             Stage::Queue => "queue",
@@ -57,7 +57,7 @@ impl Stage {
 
 /// When a batch of entries was written to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LoggedBatch {
+pub(crate) struct LoggedBatch {
     /// The last of them.
     pub last: Index,
     /// When writing started.
@@ -68,11 +68,11 @@ pub struct LoggedBatch {
 
 /// Batches in the log that are not committed yet.
 #[derive(Debug, Default)]
-pub struct UncommittedBatches(VecDeque<LoggedBatch>);
+pub(crate) struct UncommittedBatches(VecDeque<LoggedBatch>);
 
 impl UncommittedBatches {
     /// Adds a batch that starts with `first`. It replaces everything from there on.
-    pub fn push(&mut self, first: Index, batch: LoggedBatch) {
+    pub(crate) fn push(&mut self, first: Index, batch: LoggedBatch) {
         let replaced = self.0.iter_mut().rev();
         for earlier in replaced.take_while(|earlier| earlier.last >= first) {
             earlier.last = Index(first.0 - 1);
@@ -81,7 +81,7 @@ impl UncommittedBatches {
     }
 
     /// Removes the batches that are committed up to `last`, and returns them.
-    pub fn take_committed(&mut self, last: Index) -> Vec<LoggedBatch> {
+    pub(crate) fn take_committed(&mut self, last: Index) -> Vec<LoggedBatch> {
         let whole = self.0.partition_point(|batch| batch.last <= last);
         let mut batches: Vec<LoggedBatch> = self.0.drain(..whole).collect();
         if batches.last().is_none_or(|batch| batch.last < last) {
@@ -93,7 +93,7 @@ impl UncommittedBatches {
 }
 
 /// Committed entries on their way to `apply_thread`.
-pub struct CommittedEntries {
+pub(crate) struct CommittedEntries {
     /// In order.
     pub entries: Vec<Entry>,
     /// When they became known to be committed.
@@ -104,7 +104,7 @@ pub struct CommittedEntries {
 
 /// The timestamps of an entry, from the log write until it is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct EntryTimings {
+pub(crate) struct EntryTimings {
     /// The batch in which it was logged.
     pub logged: LoggedBatch,
     /// When it became known to be committed.
@@ -126,7 +126,7 @@ pub(crate) enum TracedRequest {
 
 /// The times of one call.
 #[derive(Debug)]
-pub struct Trace {
+pub(crate) struct Trace {
     started: Instant,
     /// The address of the client's connection, if it has one.
     pub(crate) client: Option<SocketAddr>,

@@ -55,7 +55,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A caller that waits for a commit.
 type CommitWaiter = oneshot::Sender<Committed>;
 
-pub struct ApplyThread {
+pub(crate) struct ApplyThread {
     apply_loop: ApplyLoop<CommitWaiter>,
     /// Directory of the database and of databases received in a leader's snapshot.
     snapshot_dir: PathBuf,
@@ -87,7 +87,7 @@ pub struct ApplyThread {
 }
 
 /// The initial state and settings of the thread.
-pub struct ApplyThreadInit {
+pub(crate) struct ApplyThreadInit {
     /// This member.
     pub id: MemberId,
     /// The state recovered at startup, and the commit schedule.
@@ -101,7 +101,7 @@ pub struct ApplyThreadInit {
 }
 
 /// Channels to the other threads.
-pub struct ApplyChannels {
+pub(crate) struct ApplyChannels {
     /// To the other members.
     pub transport: Transport,
     /// Reports the removal of this member.
@@ -144,7 +144,7 @@ enum RunningJob {
 }
 
 impl ApplyThread {
-    pub fn new(init: ApplyThreadInit, channels: ApplyChannels) -> ApplyThread {
+    pub(crate) fn new(init: ApplyThreadInit, channels: ApplyChannels) -> ApplyThread {
         let ApplyThreadInit {
             id,
             apply_loop,
@@ -188,7 +188,7 @@ impl ApplyThread {
     }
 
     /// Runs until it receives [`ApplyInput::Stop`].
-    pub fn run(mut self) -> Result<(), StateMachineError> {
+    pub(crate) fn run(mut self) -> Result<(), StateMachineError> {
         loop {
             match self.inbox.recv_timeout(self.next_wait()) {
                 Ok(input) => {

@@ -10,7 +10,7 @@ use crate::sys::clock;
 use crate::telemetry::metrics::Metrics;
 use crate::threads::inputs::{ApplyInput, CommitJob, JobResult};
 
-pub struct CommitThread {
+pub(crate) struct CommitThread {
     /// The database file.
     pub store: Store,
     pub jobs: Receiver<CommitJob>,
@@ -25,7 +25,7 @@ pub struct CommitThread {
 
 impl CommitThread {
     /// Runs until the channel of jobs is closed.
-    pub fn run(mut self) {
+    pub(crate) fn run(mut self) {
         while let Ok(job) = self.jobs.recv() {
             // Write these first: after a crash, only the entries missing from the database are applied again.
             self.revision_log.flush();

@@ -6,7 +6,7 @@ use mvcc::{CompactionStep, MvccError, ScanResult};
 
 use crate::threads::inputs::ApplyInput;
 
-pub struct CompactionThread {
+pub(crate) struct CompactionThread {
     /// Keys or records that one step examines.
     pub limit: usize,
     /// The steps to read, one at a time.
@@ -19,7 +19,7 @@ pub struct CompactionThread {
 
 impl CompactionThread {
     /// Runs until the channel of steps is closed.
-    pub fn run(self) {
+    pub(crate) fn run(self) {
         while let Ok(step) = self.steps.recv() {
             // If the receiver is gone, it no longer needs the result.
             let _ = self.results.send(step.read(self.limit));

@@ -16,10 +16,10 @@ const HEADER_BYTES: usize = 48;
 ///
 /// An entry is always encoded from the validated request, never copied from the client's bytes: decoders disagree about
 /// non-canonical protobuf, and a committed entry that one of them rejects stops every member that uses it.
-pub struct EncodedRequest(Vec<u8>);
+pub(crate) struct EncodedRequest(Vec<u8>);
 
 /// A client request that is stored unchanged in a field of `InternalRaftRequest`.
-pub trait RaftRequestField: Message {
+pub(crate) trait RaftRequestField: Message {
     /// Its field number in `InternalRaftRequest`.
     const FIELD: u32;
 }

@@ -2,7 +2,7 @@
 
 /// Why a thread, and so the member, stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
-pub enum NodeFailure {
+pub(crate) enum NodeFailure {
     /// The disk failed, or its data is invalid.
     #[error(transparent)]
     Storage(#[from] storage::StorageError),

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use crate::telemetry::trace::{CommittedEntries, Trace};
 
 /// Requests to `raft_thread`.
-pub enum RaftInput {
+pub(crate) enum RaftInput {
     /// Append this to the log.
     Propose(Proposal),
     /// Append all of these.
@@ -55,13 +55,13 @@ pub enum RaftInput {
 }
 
 /// A proposed entry of the log.
-pub type Proposal = member::Proposal<Arc<Trace>>;
+pub(crate) type Proposal = member::Proposal<Arc<Trace>>;
 
 /// Delivers the index that must be applied before a linearizable read.
-pub type ReadIndexSender = oneshot::Sender<Index>;
+pub(crate) type ReadIndexSender = oneshot::Sender<Index>;
 
 /// Requests to `apply_thread`.
-pub enum ApplyInput {
+pub(crate) enum ApplyInput {
     /// Committed entries, in order.
     Entries(CommittedEntries),
     /// Replace this member's state with a leader's. Its database is in the same folder as ours.
@@ -86,7 +86,7 @@ pub enum ApplyInput {
 }
 
 /// A job from `apply_thread`, which sends one at a time.
-pub enum CommitJob {
+pub(crate) enum CommitJob {
     /// Make these changes durable.
     Commit(Batch),
     /// The same, for a state that is about to be copied.
@@ -98,7 +98,7 @@ pub enum CommitJob {
 }
 
 /// The result of a job.
-pub struct JobResult {
+pub(crate) struct JobResult {
     /// The newest durable state.
     pub committed: Committed,
     /// The vacuum pass that was continued.

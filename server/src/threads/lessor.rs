@@ -17,7 +17,7 @@ use crate::telemetry::metrics::Metrics;
 use crate::threads::views::ConsensusState;
 
 /// The remaining time of leases, by the clock of this member.
-pub struct Lessor {
+pub(crate) struct Lessor {
     config: LessorConfig,
     id: NodeId,
     consensus: Arc<ConsensusState>,
@@ -62,7 +62,7 @@ impl ForwardedRenewals {
 
 /// The intervals of a lessor.
 #[derive(Debug, Clone, Copy)]
-pub struct LessorConfig {
+pub(crate) struct LessorConfig {
     /// Added to every lease by a new leader, since no lease could be renewed during the election.
     pub election_timeout: Duration,
     /// When a failed revocation is retried.
@@ -80,7 +80,7 @@ struct LessorState {
 
 impl Lessor {
     /// Starts with the existing leases. None of them expires before this member, `id`, leads.
-    pub fn new(
+    pub(crate) fn new(
         leases: &Leases,
         config: LessorConfig,
         id: NodeId,

@@ -12,10 +12,10 @@ use crate::sys::clock;
 use crate::threads::inputs::RaftInput;
 
 /// The sending end of the queue.
-pub struct RaftSender(Arc<Queue>);
+pub(crate) struct RaftSender(Arc<Queue>);
 
 /// The thread's end of the queue.
-pub struct RaftReceiver {
+pub(crate) struct RaftReceiver {
     queue: Arc<Queue>,
     /// Taken from the queue, and not returned yet.
     taken: VecDeque<RaftInput>,
@@ -23,7 +23,7 @@ pub struct RaftReceiver {
 
 /// Why an input was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EnqueueError {
+pub(crate) enum EnqueueError {
     /// The queue is full.
     Full,
     /// The thread has ended.
@@ -50,7 +50,7 @@ struct QueueState {
 }
 
 /// Creates a queue that holds up to `length_max` inputs.
-pub fn raft_queue(length_max: usize) -> (RaftSender, RaftReceiver) {
+pub(crate) fn raft_queue(length_max: usize) -> (RaftSender, RaftReceiver) {
     let state = QueueState {
         senders: 1,
         ..QueueState::default()
@@ -105,7 +105,7 @@ impl QueueState {
 
 impl RaftSender {
     /// Queues an input, unless the queue is full or closed.
-    pub fn try_send(&self, input: RaftInput) -> Result<(), EnqueueError> {
+    pub(crate) fn try_send(&self, input: RaftInput) -> Result<(), EnqueueError> {
         let state = self.0.lock();
         if state.is_closed {
             return Err(EnqueueError::Stopped);
@@ -119,7 +119,7 @@ impl RaftSender {
 
     /// Queues an input even if the queue is full; for the few inputs that must not be lost. If the thread has exited,
     /// the input is dropped.
-    pub fn send(&self, input: RaftInput) {
+    pub(crate) fn send(&self, input: RaftInput) {
         let state = self.0.lock();
         if !state.is_closed {
             self.0.add(state, [input]);
@@ -127,7 +127,7 @@ impl RaftSender {
     }
 
     /// Queues as many inputs as fit, in one batch, and drops the rest.
-    pub fn send_lossy(&self, inputs: impl Iterator<Item = RaftInput>) {
+    pub(crate) fn send_lossy(&self, inputs: impl Iterator<Item = RaftInput>) {
         let state = self.0.lock();
         if !state.is_closed {
             let capacity = self.0.length_max.saturating_sub(state.inputs.len());
@@ -155,7 +155,7 @@ impl Drop for RaftSender {
 
 impl RaftReceiver {
     /// The next input, if there is one.
-    pub fn try_recv(&mut self) -> Option<RaftInput> {
+    pub(crate) fn try_recv(&mut self) -> Option<RaftInput> {
         self.recv(0, Duration::ZERO).ok()
     }
 
@@ -164,7 +164,7 @@ impl RaftReceiver {
     ///
     /// # Errors
     /// If nothing has arrived, or all senders are dropped.
-    pub fn recv(
+    pub(crate) fn recv(
         &mut self,
         proposals: usize,
         wait: Duration,

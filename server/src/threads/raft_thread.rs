@@ -46,7 +46,7 @@ const SLOW_SYNC: Duration = Duration::from_secs(1);
 
 type Effect = member::Effect<ReadIndexSender, Arc<Trace>>;
 
-pub struct RaftThread {
+pub(crate) struct RaftThread {
     /// Consensus, with its pending proposals and reads.
     pub raft: RaftLoop<ReadIndexSender, Arc<Trace>>,
     /// The log.
@@ -85,7 +85,7 @@ pub struct RaftThread {
 
 impl RaftThread {
     /// Runs until it receives [`RaftInput::Stop`].
-    pub fn run(mut self) -> Result<(), StorageError> {
+    pub(crate) fn run(mut self) -> Result<(), StorageError> {
         self.update_stamp();
         self.process_ready()?;
         let mut next_tick = clock::monotonic() + self.heartbeat_interval;

@@ -25,7 +25,7 @@ use crate::threads::raft_queue::{EnqueueError, RaftSender};
 
 /// Length of the queue of proposals for `raft_thread`, which takes all of them at once. A full queue therefore
 /// means that the disk is thousands of requests behind; more would only wait longer.
-pub const QUEUE_LENGTH_MAX: usize = 8192;
+pub(crate) const QUEUE_LENGTH_MAX: usize = 8192;
 
 /// Why a request has no result from the state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ struct Waiters {
 }
 
 /// Submits requests to the log and returns their results. One for the whole member, shared by all handlers.
-pub struct RequestTracker {
+pub(crate) struct RequestTracker {
     next_id: AtomicU64,
     waiters: Mutex<Waiters>,
     raft: RaftSender,
@@ -82,7 +82,7 @@ pub struct RequestTracker {
 
 impl RequestTracker {
     /// `first_id` comes from [`first_request_id`]; `size_max` limits the encoded size of a request.
-    pub fn new(
+    pub(crate) fn new(
         raft: RaftSender,
         first_id: u64,
         timeout: Duration,
@@ -100,7 +100,7 @@ impl RequestTracker {
     }
 
     /// Submits a request to the log and waits until it is applied here.
-    pub async fn submit(
+    pub(crate) async fn submit(
         &self,
         caller: Option<&Identity>,
         request: EncodedRequest,
@@ -109,7 +109,7 @@ impl RequestTracker {
     }
 
     /// Submits a request to the log, after those that were submitted before.
-    pub fn enqueue(
+    pub(crate) fn enqueue(
         &self,
         caller: Option<&Identity>,
         request: EncodedRequest,
@@ -293,7 +293,7 @@ impl RequestTracker {
     }
 
     /// Whether `raft_thread` and `apply_thread` both respond. Writes nothing.
-    pub async fn ping(&self) -> bool {
+    pub(crate) async fn ping(&self) -> bool {
         let (reply, pong) = oneshot::channel();
         self.raft.try_send(RaftInput::Ping(reply)).is_ok()
             && tokio::time::timeout(self.timeout, pong)
@@ -302,7 +302,7 @@ impl RequestTracker {
     }
 
     /// Number of requests that wait for a response.
-    pub fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         self.lock().waiting.len()
     }
 
@@ -415,14 +415,14 @@ impl Waiter {
 }
 
 /// A submitted request that has not been applied yet.
-pub struct PendingRequest<'r> {
+pub(crate) struct PendingRequest<'r> {
     guard: WaiterGuard<'r>,
     receiver: oneshot::Receiver<RequestOutcome>,
 }
 
 impl PendingRequest<'_> {
     /// Waits until it is applied here, or times out.
-    pub async fn wait(self) -> Result<AppliedEntry, SubmitError> {
+    pub(crate) async fn wait(self) -> Result<AppliedEntry, SubmitError> {
         let timeout = self.guard.requests.timeout;
         match tokio::time::timeout(timeout, self.wait_without_timeout()).await {
             Ok(result) => result,
@@ -468,7 +468,7 @@ impl Drop for WaiterGuard<'_> {
 
 /// The first request id of a member after a start: low bits of the member's id, the time of the start, and space
 /// for a counter, as in etcd. No two members or starts share an id.
-pub fn first_request_id(member: u64, unix_milliseconds: u64) -> u64 {
+pub(crate) fn first_request_id(member: u64, unix_milliseconds: u64) -> u64 {
     let start = unix_milliseconds & ((1 << 40) - 1);
     ((member & 0xFFFF) << 48) | (start << 8) | 1
 }

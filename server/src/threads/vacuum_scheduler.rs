@@ -45,7 +45,7 @@ const DEFRAG_PACE: SpaceReturnPace = SpaceReturnPace {
 };
 
 /// Reclaims free space; belongs to `apply_thread`.
-pub struct VacuumScheduler {
+pub(crate) struct VacuumScheduler {
     pace: SpaceReturnPace,
     metrics: Arc<Metrics>,
     /// The current vacuum pass while `commit_thread` does not have it, and when it continues.
@@ -80,7 +80,7 @@ struct DefragRun {
 
 impl VacuumScheduler {
     /// Starts without a vacuum pass.
-    pub fn new(pace: SpaceReturnPace, metrics: Arc<Metrics>) -> VacuumScheduler {
+    pub(crate) fn new(pace: SpaceReturnPace, metrics: Arc<Metrics>) -> VacuumScheduler {
         VacuumScheduler {
             pace,
             metrics,
@@ -99,7 +99,7 @@ impl VacuumScheduler {
     }
 
     /// Shrinks the file as far as possible, then notifies `waiting`.
-    pub fn request_defrag(&mut self, waiting: oneshot::Sender<()>) {
+    pub(crate) fn request_defrag(&mut self, waiting: oneshot::Sender<()>) {
         self.defrag_waiters.push(waiting);
         self.metrics.disk.defrag_inflight.set(1);
         // Cancel any automatic pass, which would only delay the request.
@@ -107,17 +107,17 @@ impl VacuumScheduler {
     }
 
     /// Records that client writes are being committed.
-    pub fn record_write(&mut self, now: Instant) {
+    pub(crate) fn record_write(&mut self, now: Instant) {
         self.last_write = Some(now);
     }
 
     /// Records whether the alarm NOSPACE is active, which refuses writes until there is space.
-    pub fn set_out_of_space(&mut self, is_out_of_space: bool) {
+    pub(crate) fn set_out_of_space(&mut self, is_out_of_space: bool) {
         self.is_out_of_space = is_out_of_space;
     }
 
     /// When [`VacuumScheduler::take`] has something to do, if nothing else happens.
-    pub fn next_due(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_due(&self, now: Instant) -> Option<Instant> {
         match &self.vacuum {
             _ if self.is_in_flight => None,
             Some((_, due)) => Some(*due),
@@ -133,7 +133,11 @@ impl VacuumScheduler {
     }
 
     /// The vacuum pass to continue now, with the number of pages for its next commit.
-    pub fn take_due_pass(&mut self, now: Instant, committed: &Committed) -> Option<(Vacuum, u64)> {
+    pub(crate) fn take_due_pass(
+        &mut self,
+        now: Instant,
+        committed: &Committed,
+    ) -> Option<(Vacuum, u64)> {
         self.record_size(committed);
         let due = match self.vacuum.take() {
             Some((vacuum, due)) if due <= now => Some(vacuum),
@@ -188,7 +192,7 @@ impl VacuumScheduler {
     }
 
     /// Takes a vacuum pass back after a commit that lasted `took`, and schedules its next step.
-    pub fn finish_step(
+    pub(crate) fn finish_step(
         &mut self,
         now: Instant,
         vacuum: Vacuum,
@@ -256,7 +260,7 @@ impl VacuumScheduler {
     }
 
     /// Resets after the database was replaced: the current pass is dropped, and its callers keep waiting.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.vacuum = None;
         self.backoff = None;
         self.slack_kept = 0;
@@ -265,7 +269,7 @@ impl VacuumScheduler {
         }
     }
 
-    pub fn record_moved_pages(&self, pages: u64) {
+    pub(crate) fn record_moved_pages(&self, pages: u64) {
         self.metrics.space.moved_pages.inc_by(pages);
     }
 

@@ -10,7 +10,7 @@ use state_machine::{Alarms, Auth, Downgrade, Leases, LogPosition, Members, State
 use tokio::sync::watch;
 
 /// Everything that readers see at one moment.
-pub struct AppliedState {
+pub(crate) struct AppliedState {
     /// The key space.
     pub view: View,
     /// The last entry applied to it.
@@ -58,7 +58,7 @@ impl AppliedState {
 }
 
 /// The latest [`AppliedState`]. Only `apply_thread` stores it; all others load it without waiting.
-pub struct Views {
+pub(crate) struct Views {
     latest: ArcSwap<AppliedState>,
     /// For callers that wait for an entry.
     progress: watch::Sender<ApplyProgress>,
@@ -73,7 +73,7 @@ struct ApplyProgress {
 
 impl Views {
     /// Starts with the state found at startup.
-    pub fn new(state: AppliedState) -> Views {
+    pub(crate) fn new(state: AppliedState) -> Views {
         let progress = ApplyProgress {
             applied: state.applied.index,
             is_closed: false,
@@ -85,12 +85,12 @@ impl Views {
     }
 
     /// The latest state, for a short read.
-    pub fn load(&self) -> Guard<Arc<AppliedState>> {
+    pub(crate) fn load(&self) -> Guard<Arc<AppliedState>> {
         self.latest.load()
     }
 
     /// The latest state, to be kept for longer.
-    pub fn load_full(&self) -> Arc<AppliedState> {
+    pub(crate) fn load_full(&self) -> Arc<AppliedState> {
         self.latest.load_full()
     }
 
@@ -130,7 +130,7 @@ impl Views {
 /// The status of consensus, as `raft_thread` last saw it. The fields are updated independently, so they do not form a
 /// consistent snapshot.
 #[derive(Default)]
-pub struct ConsensusState {
+pub(crate) struct ConsensusState {
     term: AtomicU64,
     commit: AtomicU64,
     /// The index of [`member::Effect::LocalReads`], or 0.
@@ -145,22 +145,22 @@ pub struct ConsensusState {
 
 impl ConsensusState {
     /// The current term.
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.term.load(Ordering::Acquire)
     }
 
     /// The leader of that term, 0 if none is known.
-    pub fn leader(&self) -> u64 {
+    pub(crate) fn leader(&self) -> u64 {
         self.leader.load(Ordering::Acquire)
     }
 
     /// The member that this one voted for in that term, 0 if none.
-    pub fn vote(&self) -> u64 {
+    pub(crate) fn vote(&self) -> u64 {
         self.vote.load(Ordering::Acquire)
     }
 
     /// The highest committed index.
-    pub fn commit(&self) -> u64 {
+    pub(crate) fn commit(&self) -> u64 {
         self.commit.load(Ordering::Acquire)
     }
 
@@ -175,7 +175,7 @@ impl ConsensusState {
     }
 
     /// Whether this member leads as the only member, with no membership change in progress.
-    pub fn is_sole_leader(&self) -> bool {
+    pub(crate) fn is_sole_leader(&self) -> bool {
         self.local_reads_from.load(Ordering::Acquire) != 0
     }
 

@@ -19,7 +19,7 @@ use watchers::{Limits, WatcherStream, Watchers};
 use crate::telemetry::metrics::Metrics;
 
 /// The watchers of the member, and the thread that delivers to them.
-pub struct WatchHub {
+pub(crate) struct WatchHub {
     watchers: Arc<Watchers>,
     /// Set when [`WatchHub::run`] has begun.
     thread: OnceLock<Thread>,
@@ -40,7 +40,7 @@ impl Wake for Unpark {
 
 impl WatchHub {
     /// Starts after `revision`.
-    pub fn new(revision: Revision, limits: Limits, metrics: Arc<Metrics>) -> WatchHub {
+    pub(crate) fn new(revision: Revision, limits: Limits, metrics: Arc<Metrics>) -> WatchHub {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         WatchHub {
             watchers: Arc::new(Watchers::new(revision, limits)),
@@ -62,7 +62,7 @@ impl WatchHub {
     }
 
     /// The body of the `watch` thread: runs until [`WatchHub::stop`].
-    pub fn run(&self) {
+    pub(crate) fn run(&self) {
         self.thread.get_or_init(thread::current);
         // Pairs with the fence in `stop`: either `stop` sees this thread, or this thread sees the stop flag.
         fence(Ordering::SeqCst);

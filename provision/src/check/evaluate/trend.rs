@@ -54,7 +54,7 @@ pub(super) fn trend(spec: &Spec, measured: &Measurements) -> Finding {
         let value = "no baseline yet; a check as root stores this measurement";
         return Finding::new(id, Verdict::Ok, value, THRESHOLD);
     };
-    let first = moment::format_utc(baseline.unix_seconds);
+    let first = timespec::format_utc(baseline.unix_seconds);
     let first = first.split('T').next().unwrap_or_default();
     let compared = [
         (

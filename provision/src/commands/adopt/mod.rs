@@ -13,8 +13,6 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use kubeadm::{ConfigUpdate};
-use rollback::{AdoptionRecord, write_private_file};
 use super::cluster::{restart, wait_for_members};
 use super::host::{apply, plan};
 use super::shared::confirm::{finish_plan_only, prompt_yes_no, reject_root_flag};
@@ -36,6 +34,8 @@ use crate::paths::SERVER_UNIT;
 use crate::plan::Goal;
 use crate::rolling::{self, LiveCluster, LocalOperation, RollingError};
 use crate::spec::{self, Spec, TimeSpan};
+use kubeadm::ConfigUpdate;
+use rollback::{AdoptionRecord, write_private_file};
 
 const PHASE: &str = "adopt";
 /// For a member that an earlier run started.

@@ -84,7 +84,7 @@ pub(crate) fn run(
         if let Some(second) = drill.second {
             let text = format!(
                 "with the log archive, it was also brought to {}",
-                moment::format_utc(second)
+                timespec::format_utc(second)
             );
             output.log(StepStatus::Ok, PHASE, &text, json!({ "second": second }));
         }

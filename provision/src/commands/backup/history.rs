@@ -62,7 +62,7 @@ pub(crate) fn run(
         output.progress(&format!(
             "This part of the archive, of cluster {}, begins at {}; --until shows an earlier part, if there is one",
             route.id,
-            moment::format_utc(first)
+            timespec::format_utc(first)
         ));
     }
     let deadline = Deadline::within(spec.backup.timeout.as_duration());

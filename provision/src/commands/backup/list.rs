@@ -103,8 +103,8 @@ fn show_spans(incarnation: &Incarnation, output: &Output) -> Vec<Value> {
     let id = &incarnation.id;
     let show = |span: std::ops::RangeInclusive<u64>| {
         let (from, until) = (
-            moment::format_utc(*span.start()),
-            moment::format_utc(*span.end()),
+            timespec::format_utc(*span.start()),
+            timespec::format_utc(*span.end()),
         );
         output.line(&format!(
             "with the log archive, any second from {from} to {until} can be restored (cluster {id})"

@@ -16,7 +16,6 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::CommandError;
-use list::pluralize;
 use super::defrag::record_run;
 use super::shared::maintenance_lock::{
     LockAttempt, MAINTENANCE_BUSY, try_lock_maintenance, wait_for_maintenance_lock,
@@ -36,6 +35,7 @@ use crate::output::{Output, StepStatus};
 use crate::paths;
 use crate::spec::{ByteSize, HttpUrl, Remote, Spec};
 use crate::store::StoreError;
+use list::pluralize;
 
 /// The name of the log lines in the journal.
 const PHASE: &str = "backup";
@@ -111,7 +111,7 @@ pub(crate) struct PruneArguments {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct BackupDirArguments {
+pub(crate) struct BackupDirArguments {
     /// The backup directory; defaults to backup.dir
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -119,7 +119,7 @@ pub(super) struct BackupDirArguments {
 
 /// Paths that tests replace.
 #[derive(Debug, Args)]
-pub(super) struct TestPaths {
+pub(crate) struct TestPaths {
     /// Directory of the lock and of the recorded state
     #[arg(long, value_name = "DIR", default_value = paths::MAINTENANCE_DIR, hide = true)]
     pub(super) state_dir: PathBuf,

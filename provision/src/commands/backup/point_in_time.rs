@@ -44,7 +44,7 @@ impl RestoreTarget {
 }
 
 pub(crate) fn parse_time(flag: &str, text: &str) -> Result<u64, CommandError> {
-    let second = moment::parse(text, clock::unix_seconds());
+    let second = timespec::parse(text, clock::unix_seconds());
     second.map_err(|what| CommandError::Usage(format!("{flag} {text}: {what}")))
 }
 
@@ -206,7 +206,7 @@ impl<'a> Recovery<'a> {
                 .restore_plan(second)
                 .ok_or_else(|| unrestorable_reason(&lineage, second)),
             RestoreTarget::Latest => lineage.plan_to_end().map_err(|why| {
-                let nearest = moment::timeline::describe_nearest(&lineage.spans(), u64::MAX);
+                let nearest = timespec::timeline::describe_nearest(&lineage.spans(), u64::MAX);
                 format!("the newest data cannot be restored: {why}; {nearest}")
             }),
         };
@@ -327,8 +327,8 @@ fn unrestorable_reason(lineage: &Lineage, second: u64) -> String {
         ),
         (None, _) => ("no log archive continues a backup; see backup.archive", ""),
     };
-    let nearest = moment::timeline::describe_nearest(&spans, second);
-    let time = moment::format_utc(second);
+    let nearest = timespec::timeline::describe_nearest(&spans, second);
+    let time = timespec::format_utc(second);
     format!("{time} cannot be restored: {cause}; {nearest}; see: provision backup list{advice}")
 }
 

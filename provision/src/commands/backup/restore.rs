@@ -241,10 +241,10 @@ pub(crate) fn run(
 /// Hosts that restore different seconds form no cluster.
 fn refuse_relative(at: &str) -> Result<(), CommandError> {
     let now = crate::clock::unix_seconds();
-    match (moment::parse(at, now), moment::parse(at, now + 1)) {
+    match (timespec::parse(at, now), timespec::parse(at, now + 1)) {
         (Ok(second), Ok(later)) if second != later => Err(CommandError::Usage(format!(
             "--at {at} is another second on each host; with --initial-cluster, use on all of them: --at {}",
-            moment::format_utc(second)
+            timespec::format_utc(second)
         ))),
         _ => Ok(()),
     }
@@ -393,9 +393,9 @@ fn at_time(
     let restored = recovery.restore(target, selection, deadline)?;
     let (origin, replayed) = (restored.base.storage_key(), restored.replayed);
     let end = match (target, replayed.last) {
-        (RestoreTarget::Second(second), _) => format!("up to {}", moment::format_utc(second)),
+        (RestoreTarget::Second(second), _) => format!("up to {}", timespec::format_utc(second)),
         (RestoreTarget::Latest, Some(last)) => {
-            format!("the last from {}", moment::format_utc(last))
+            format!("the last from {}", timespec::format_utc(last))
         }
         (RestoreTarget::Latest, None) => "which has no more".to_owned(),
     };

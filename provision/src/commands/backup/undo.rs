@@ -112,5 +112,5 @@ fn repeat_command(second: u64) -> String {
             _ => words.push(format!("'{}'", word.replace('\'', r"'\''"))),
         }
     }
-    format!("{} --to {}", words.join(" "), moment::format_utc(second))
+    format!("{} --to {}", words.join(" "), timespec::format_utc(second))
 }

@@ -5,8 +5,8 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use ground::builder::BuilderCommand;
-use ground::checks::{CheckResult, Checks};
+use provision_base::builder::BuilderCommand;
+use provision_base::checks::{CheckResult, Checks};
 use serde_json::{Value, json};
 
 use crate::commands::CommandError;

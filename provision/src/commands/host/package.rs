@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use ground::builder;
+use provision_base::builder;
 use serde_json::json;
 
 use crate::commands::CommandError;

@@ -58,7 +58,7 @@ pub(crate) fn run(
     let host = nix::unistd::gethostname()
         .map(|name| name.to_string_lossy().into_owned())
         .map_err(|error| file_error("read", "the host name")(error.into()))?;
-    let time = moment::format_utc(clock::unix_seconds());
+    let time = timespec::format_utc(clock::unix_seconds());
     let out = match &arguments.out {
         Some(out) => out.clone(),
         None => format!("holdfast-report-{host}-{}.txt", time.replace(':', "")).into(),

@@ -442,7 +442,7 @@ fn show_defrag(output: &Output) {
         Ok(Some(last)) => {
             let text = format!(
                 "last run {}: {} to {}, took {:.3} s",
-                moment::format_utc(last.unix_seconds),
+                timespec::format_utc(last.unix_seconds),
                 ByteSize::from_bytes(last.size_before).rounded(),
                 ByteSize::from_bytes(last.size_after).rounded(),
                 std::time::Duration::from_millis(last.took_ms).as_secs_f64()

@@ -92,8 +92,8 @@ fn archive(spec: &Spec) -> Result<Result<String, String>, MaintenanceError> {
         )));
     };
     let (from, until) = (
-        moment::format_utc(*span.start()),
-        moment::format_utc(*span.end()),
+        timespec::format_utc(*span.start()),
+        timespec::format_utc(*span.end()),
     );
     let now = position.map_or_else(clock::unix_seconds, |position| position.now);
     let age_max = AGE_MAX + spec.backup.archive.interval.as_duration();

@@ -479,7 +479,7 @@ fn rotate(
 
 fn show_issued(made: &[IssuedCertificate], output: &Output) {
     for made in made {
-        let until = moment::format_utc(u64::try_from(made.not_after).unwrap_or(0));
+        let until = timespec::format_utc(u64::try_from(made.not_after).unwrap_or(0));
         let text = format!("{} is valid until {until} ({})", made.role, made.why);
         let facts = json!({ "role": made.role.name(), "not_after": made.not_after });
         output.log(StepStatus::Changed, PHASE, &text, facts);

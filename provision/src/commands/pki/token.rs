@@ -108,7 +108,7 @@ fn create(
             1 => "one host".to_owned(),
             hosts => format!("{hosts} hosts"),
         },
-        moment::format_utc(expires_at)
+        timespec::format_utc(expires_at)
     ));
     if let Err(why) = serving {
         output.progress(&format!(
@@ -159,7 +159,7 @@ fn list(dir: &CertDir, output: &Output) -> Result<Exit, CommandError> {
         let hosts: Vec<&str> = token.hosts.iter().map(String::as_str).collect();
         let detail = format!(
             "valid until {}, used by {} of {} hosts{}, allows {}",
-            moment::format_utc(token.ends),
+            timespec::format_utc(token.ends),
             hosts.len(),
             token.hosts_max,
             match hosts.is_empty() {

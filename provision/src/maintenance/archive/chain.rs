@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 
-use moment::timeline::{ClockId, ClockReading, Timeline};
+use timespec::timeline::{ClockId, ClockReading, Timeline};
 
 use super::Segment;
 

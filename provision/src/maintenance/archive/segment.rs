@@ -10,8 +10,8 @@
 
 use std::fmt;
 
-use moment::timeline::ClockId;
 use sha2::{Digest, Sha256};
+use timespec::timeline::ClockId;
 
 use super::super::backup_name::{format_compact, parse_compact};
 

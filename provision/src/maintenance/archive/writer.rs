@@ -4,9 +4,9 @@ use std::io::Write;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use moment::timeline::{ClockId, ClockReading};
 use prost::Message;
 use proto::holdfastpb::{PastLogResponse, PastMoment};
+use timespec::timeline::{ClockId, ClockReading};
 
 use super::super::MaintenanceError;
 use super::{ArchiveStore, Segment};

@@ -128,7 +128,7 @@ impl Incarnation {
 
     /// The seconds that can be restored, ascending.
     pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
-        moment::timeline::merge(self.chains.iter().flat_map(|chain| self.spans_of(chain)))
+        timespec::timeline::merge(self.chains.iter().flat_map(|chain| self.spans_of(chain)))
     }
 
     pub(crate) fn restore_plan(&self, second: u64) -> Option<RestorePlan<'_>> {

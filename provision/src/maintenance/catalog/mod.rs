@@ -206,7 +206,7 @@ impl Lineage {
 
     /// The seconds that can be restored, ascending.
     pub(crate) fn spans(&self) -> Vec<RangeInclusive<u64>> {
-        moment::timeline::merge(self.incarnations.iter().flat_map(Incarnation::spans))
+        timespec::timeline::merge(self.incarnations.iter().flat_map(Incarnation::spans))
     }
 
     /// How to restore a second. There is a plan for each second of [`Lineage::spans`].

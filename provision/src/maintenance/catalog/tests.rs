@@ -1,4 +1,4 @@
-use moment::timeline::ClockId;
+use timespec::timeline::ClockId;
 
 use super::super::archive::Segment;
 use super::super::backup::tests::meta;

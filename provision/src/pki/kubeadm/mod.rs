@@ -54,7 +54,7 @@ pub(crate) fn renew(
                 return Ok(None);
             };
             let leaf = pair.renew(dir, tls, now)?;
-            let until = moment::format_utc(u64::try_from(leaf.not_after).unwrap_or(0));
+            let until = timespec::format_utc(u64::try_from(leaf.not_after).unwrap_or(0));
             Ok(Some((pair.path, format!("is valid until {until} ({why})"))))
         });
         match renewed {

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
-use moment::timeline::{ClockId, ClockReading, LocateError, Timeline};
 use prost::Message;
 use proto::holdfastpb::{PastEntry, PastLogResponse, PastMoment};
 use state_machine::LogPosition;
 use storage::StorageError;
+use timespec::timeline::{ClockId, ClockReading, LocateError, Timeline};
 
 use crate::commands::CommandError;
 
@@ -176,7 +176,7 @@ impl LogArchive {
             Err(why) => why,
         };
         let spans = self.timeline.spans(self.complete_until);
-        let nearest = moment::timeline::describe_nearest(&spans, second);
+        let nearest = timespec::timeline::describe_nearest(&spans, second);
         Err(match (why, self.after_gap) {
             (LocateError::After, Some(next)) => self.gap(next).with_advice(&nearest),
             (LocateError::Before, _) => {

@@ -23,7 +23,7 @@ use crate::http::call_metrics::{MESSAGE_TIMEOUT, PREFIX_BYTES, StreamCall};
 const QUEUED_BYTES_MAX: usize = 64 << 10;
 
 /// The service's side of a stream.
-pub trait StreamHandler: Send {
+pub(crate) trait StreamHandler: Send {
     /// Whether the handler accepts another message now. If not, further messages keep occupying the flow control
     /// window.
     fn has_capacity(&self) -> bool;
@@ -40,7 +40,7 @@ pub trait StreamHandler: Send {
 }
 
 /// The destination of a stream's responses.
-pub trait ResponseSink {
+pub(crate) trait ResponseSink {
     /// Queues a message: `first`, which starts with the five-byte gRPC prefix, followed by `rest`.
     fn send(&mut self, first: &[u8], rest: &[Bytes]);
 
@@ -52,7 +52,7 @@ pub trait ResponseSink {
 }
 
 /// The handler and the limits with which a service serves a stream.
-pub struct StreamSetup {
+pub(crate) struct StreamSetup {
     pub handler: Box<dyn StreamHandler>,
     /// Ends the stream with a status, regardless of the client.
     pub end: Option<Pin<Box<dyn Future<Output = Status> + Send>>>,

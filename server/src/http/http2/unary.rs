@@ -26,7 +26,7 @@ use crate::telemetry::trace::{self, Trace};
 pub(super) const WAITING_MAX: usize = 512;
 
 /// A service that can handle some calls on the fast path.
-pub trait FastPathService: Send + Sync {
+pub(crate) trait FastPathService: Send + Sync {
     /// Whether this method is eligible for the fast path.
     fn accepts(&self, call: &'static RpcMethod) -> bool;
 
@@ -44,7 +44,7 @@ pub trait FastPathService: Send + Sync {
 }
 
 /// Handles the unary calls of one connection.
-pub trait UnaryHandler: Send {
+pub(crate) trait UnaryHandler: Send {
     /// Starts a request; `None` falls back to tonic.
     fn start(&mut self, stream: StreamId, request: UnaryRequest<'_>) -> Option<UnaryReply>;
 
@@ -69,7 +69,7 @@ pub trait UnaryHandler: Send {
 }
 
 /// How the response to a request is delivered.
-pub enum UnaryReply {
+pub(crate) enum UnaryReply {
     /// The response is available now.
     Ready(Result<UnaryResponse, Status>),
     /// The request was proposed: [`UnaryHandler::poll_replies`] returns the response.
@@ -79,7 +79,7 @@ pub enum UnaryReply {
 }
 
 /// A call without its messages.
-pub struct CallHead<'r> {
+pub(crate) struct CallHead<'r> {
     /// The method.
     pub call: &'static RpcMethod,
     /// The metadata.
@@ -89,7 +89,7 @@ pub struct CallHead<'r> {
 }
 
 /// A complete request.
-pub struct UnaryRequest<'r> {
+pub(crate) struct UnaryRequest<'r> {
     /// The method and the caller.
     pub head: CallHead<'r>,
     pub message: Bytes,
@@ -102,7 +102,7 @@ pub(crate) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<UnaryResponse, Status>> + Send>>;
 
 /// The response to a unary call.
-pub struct UnaryResponse {
+pub(crate) struct UnaryResponse {
     /// The message, with its five-byte gRPC prefix.
     pub message: Bytes,
     /// The rest of the message, if it is small enough to need no memory permit.
@@ -113,7 +113,7 @@ pub struct UnaryResponse {
 
 impl UnaryResponse {
     /// The whole message, with its gRPC prefix. The bytes do not hold the permit.
-    pub fn into_bytes(self) -> Bytes {
+    pub(crate) fn into_bytes(self) -> Bytes {
         match self.rest {
             None => self.message,
             Some(rest) => [self.message, rest].concat().into(),
@@ -121,7 +121,7 @@ impl UnaryResponse {
     }
 
     /// A buffer with the gRPC prefix for a message of `length` bytes, and space for `capacity` of them.
-    pub fn with_prefix(length: usize, capacity: usize) -> Vec<u8> {
+    pub(crate) fn with_prefix(length: usize, capacity: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(PREFIX_BYTES + capacity);
         bytes.put_u8(0);
         bytes.put_u32(u32::try_from(length).expect("checked when it got its memory"));

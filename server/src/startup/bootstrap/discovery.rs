@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_DOUBLES_MAX: u32 = 8;
 
 /// The discovery service.
-pub trait DiscoveryService {
+pub(crate) trait DiscoveryService {
     /// The value of a key, if it exists.
     fn get(&self, key: &str) -> Result<Option<String>, String>;
     /// Writes a key.
@@ -35,14 +35,14 @@ pub trait DiscoveryService {
 
 /// Keys at one revision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct KeyListing {
+pub(crate) struct KeyListing {
     pub revision: i64,
     pub entries: Vec<ListedKey>,
 }
 
 /// A key with its value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListedKey {
+pub(crate) struct ListedKey {
     /// The create revision, which gives the order of registration.
     pub create_revision: i64,
     pub key: String,

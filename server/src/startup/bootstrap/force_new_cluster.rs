@@ -9,7 +9,7 @@ use consensus::{
 const PEER_URL_UNKNOWN: &str = "http://localhost:2380";
 
 /// The state in the member's data directory.
-pub struct RecoveredLog<'a> {
+pub(crate) struct RecoveredLog<'a> {
     /// The remaining member.
     pub own: NodeId,
     /// The start of the log.
@@ -24,7 +24,7 @@ pub struct RecoveredLog<'a> {
 
 /// The changes to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ForceNewClusterPlan {
+pub(crate) struct ForceNewClusterPlan {
     /// The last entry to keep; as far as this member knows, the following ones were never committed.
     pub kept: Index,
     /// The entries to append after that, as committed.
@@ -38,7 +38,9 @@ pub struct ForceNewClusterPlan {
 ///
 /// # Errors
 /// If the log contains a configuration change that cannot be decoded.
-pub fn plan_single_member(recovered: &RecoveredLog<'_>) -> Result<ForceNewClusterPlan, String> {
+pub(crate) fn plan_single_member(
+    recovered: &RecoveredLog<'_>,
+) -> Result<ForceNewClusterPlan, String> {
     let kept = recovered.hard_state.commit.max(recovered.applied);
     let counted = recovered
         .entries

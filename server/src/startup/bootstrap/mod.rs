@@ -22,8 +22,8 @@ use crate::config::{
 };
 use crate::startup::start_error::StartError;
 
-pub use discovery::{DiscoveryService, KeyListing, ListedKey};
-pub use force_new_cluster::{ForceNewClusterPlan, RecoveredLog, plan_single_member};
+pub(crate) use discovery::{DiscoveryService, KeyListing, ListedKey};
+pub(crate) use force_new_cluster::{ForceNewClusterPlan, RecoveredLog, plan_single_member};
 
 /// Timeout for queries to members of a new cluster, which do not respond until they have started; etcd's value.
 const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ const NEW_CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
 const RUNNING_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Queries to other members, DNS and the discovery service. [`crate::startup::peer_query::Asker`] is the real implementation.
-pub trait ClusterQuerier {
+pub(crate) trait ClusterQuerier {
     /// The cluster's members according to the member at `url`.
     fn members(&self, url: &str, timeout: Duration) -> Result<RemoteMembers, QueryError>;
     /// The cluster version according to the member at `url`.
@@ -52,7 +52,7 @@ pub trait ClusterQuerier {
 /// Why a query failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{target}: {reason}")]
-pub struct QueryError {
+pub(crate) struct QueryError {
     /// The URL or name.
     pub target: String,
     pub reason: String,
@@ -60,7 +60,7 @@ pub struct QueryError {
 
 /// The members of a running cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RemoteMembers {
+pub(crate) struct RemoteMembers {
     /// The cluster's id.
     pub cluster: ClusterId,
     /// All members.
@@ -69,7 +69,7 @@ pub struct RemoteMembers {
 
 /// The relevant fields of an SRV record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SrvRecord {
+pub(crate) struct SrvRecord {
     /// Lower ones come first.
     pub priority: u16,
     /// The host, without a trailing dot.
@@ -79,7 +79,7 @@ pub struct SrvRecord {
 
 /// The initial state of a member's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BootstrapState {
+pub(crate) struct BootstrapState {
     /// The ids of the member and its cluster.
     pub identity: NodeIdentity,
     /// The first entries, all committed; empty when joining a running cluster.
@@ -92,7 +92,7 @@ pub struct BootstrapState {
 ///
 /// # Errors
 /// The invalid setting, or why the cluster does not accept the member.
-pub fn bootstrap(
+pub(crate) fn bootstrap(
     config: &Config,
     querier: &dyn ClusterQuerier,
 ) -> Result<BootstrapState, StartError> {

@@ -63,7 +63,7 @@ type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 
 /// The counters of all calls.
 #[derive(Debug)]
-pub struct GrpcMetrics {
+pub(crate) struct GrpcMetrics {
     /// Indexed by the number of the call.
     methods: Vec<Arc<CallMetrics>>,
     clients: Family<Labels, Counter>,
@@ -74,7 +74,7 @@ pub struct GrpcMetrics {
 
 /// The counters of one method.
 #[derive(Debug)]
-pub struct CallMetrics {
+pub(crate) struct CallMetrics {
     /// Calls started.
     pub started: Counter,
     /// Messages received from clients.
@@ -88,7 +88,7 @@ pub struct CallMetrics {
 
 impl CallMetrics {
     /// Counts a call that ended with this gRPC code; unknown numbers count as `Unknown`.
-    pub fn count_handled(&self, code: u32) {
+    pub(crate) fn count_handled(&self, code: u32) {
         let code = usize::try_from(code).unwrap_or(CODE_UNKNOWN);
         self.handled
             .get(code)
@@ -149,12 +149,12 @@ impl GrpcMetrics {
     }
 
     /// The counters of a method.
-    pub fn for_call(&self, call: &RpcMethod) -> &Arc<CallMetrics> {
+    pub(crate) fn for_call(&self, call: &RpcMethod) -> &Arc<CallMetrics> {
         &self.methods[call.number]
     }
 
     /// Counts a call by the version in the client's metadata.
-    pub fn count_client(&self, is_stream: bool, version: Option<&str>) {
+    pub(crate) fn count_client(&self, is_stream: bool, version: Option<&str>) {
         let version = version
             .filter(|version| !version.is_empty() && version.len() <= CLIENT_VERSION_BYTES_MAX)
             .unwrap_or(CLIENT_VERSION_UNKNOWN);

@@ -28,7 +28,7 @@ type UnsignedGauge = Gauge<u64, AtomicU64>;
 /// All metrics of a member. Code that updates a metric keeps its handle: an update takes an atomic operation, for
 /// histograms an uncontended lock.
 #[derive(Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     registry: Registry,
     /// Leadership, proposals, health.
     pub server: ServerMetrics,
@@ -56,15 +56,15 @@ pub struct Metrics {
 
 impl Metrics {
     /// The content type of [`Metrics::text`].
-    pub const CONTENT_TYPE: &'static str = exposition::CONTENT_TYPE;
+    pub(crate) const CONTENT_TYPE: &'static str = exposition::CONTENT_TYPE;
 
     /// All metrics at zero.
-    pub fn new() -> Metrics {
+    pub(crate) fn new() -> Metrics {
         Metrics::with_detail(MetricsDetail::Basic)
     }
 
     /// All metrics of this level of detail, at zero.
-    pub fn with_detail(detail: MetricsDetail) -> Metrics {
+    pub(crate) fn with_detail(detail: MetricsDetail) -> Metrics {
         let mut registry = Registry::default();
         let metrics = Metrics {
             server: ServerMetrics::new(&mut registry),
@@ -88,7 +88,7 @@ impl Metrics {
     }
 
     /// All values in Prometheus' text format 0.0.4.
-    pub fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         exposition::text(&self.registry).expect("writing to a String succeeds")
     }
 }
@@ -101,7 +101,7 @@ impl Default for Metrics {
 
 /// `etcd_server_*`.
 #[derive(Debug)]
-pub struct ServerMetrics {
+pub(crate) struct ServerMetrics {
     /// 1 if a leader is known.
     pub has_leader: Gauge,
     /// 1 if this member is the leader.
@@ -120,12 +120,8 @@ pub struct ServerMetrics {
     pub proposals_failed: Counter,
     /// Rejected messages from other members, which no correct member sends.
     pub messages_refused: Counter,
-    /// Heartbeats that the leader sent late.
-    pub heartbeat_send_failures: Counter,
     /// Requests that took longer to apply than they should.
     pub slow_apply: Counter,
-    /// Slow ReadIndex requests.
-    pub slow_read_indexes: Counter,
     /// Failed ReadIndex requests.
     pub read_indexes_failed: Counter,
     /// The quota in bytes; negative for none.
@@ -159,7 +155,7 @@ const APPLIED_OPERATIONS: [(AppliedOperation, &str); 4] = [
 
 /// The HTTP endpoint that ran a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum HealthEndpoint {
+pub(crate) enum HealthEndpoint {
     /// Should the process keep running?
     Livez,
     /// Should clients be sent here?
@@ -168,7 +164,7 @@ pub enum HealthEndpoint {
 
 impl HealthEndpoint {
     /// The name in paths and labels.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             HealthEndpoint::Livez => "livez",
             HealthEndpoint::Readyz => "readyz",
@@ -187,6 +183,17 @@ impl ServerMetrics {
         version
             .get_or_create(&vec![("server_version", ETCD_VERSION.to_owned())])
             .set(1);
+        // Always 0; dashboards for etcd expect them.
+        counter(
+            r,
+            "etcd_server_heartbeat_send_failures",
+            "Heartbeats that the leader sent late",
+        );
+        counter(
+            r,
+            "etcd_server_slow_read_indexes",
+            "Read index requests answered late or not at all",
+        );
         ServerMetrics {
             has_leader: gauge(r, "etcd_server_has_leader", "Whether a leader is known"),
             is_leader: gauge(r, "etcd_server_is_leader", "Whether this member leads"),
@@ -217,20 +224,10 @@ impl ServerMetrics {
                 "holdfast_peer_messages_refused",
                 "Rejected messages from other members, which no correct member sends",
             ),
-            heartbeat_send_failures: counter(
-                r,
-                "etcd_server_heartbeat_send_failures",
-                "Heartbeats that the leader sent late",
-            ),
             slow_apply: counter(
                 r,
                 "etcd_server_slow_apply",
                 "Requests that were slow to apply",
-            ),
-            slow_read_indexes: counter(
-                r,
-                "etcd_server_slow_read_indexes",
-                "Read index requests answered late or not at all",
             ),
             read_indexes_failed: counter(
                 r,
@@ -310,7 +307,7 @@ impl ServerMetrics {
     }
 
     /// How long applying an operation takes, by whether it succeeded.
-    pub fn apply_duration(
+    pub(crate) fn apply_duration(
         &self,
         operation: AppliedOperation,
         success: bool,
@@ -322,12 +319,12 @@ impl ServerMetrics {
     }
 
     /// How long a range takes, by whether it succeeded.
-    pub fn range_duration(&self, success: bool) -> &OperationDurations {
+    pub(crate) fn range_duration(&self, success: bool) -> &OperationDurations {
         &self.range_duration[usize::from(success)]
     }
 
     /// Sets the id of this member.
-    pub fn set_member_id(&self, id: u64) {
+    pub(crate) fn set_member_id(&self, id: u64) {
         self.id.clear();
         self.id
             .get_or_create(&vec![("server_id", format!("{id:x}"))])
@@ -335,13 +332,13 @@ impl ServerMetrics {
     }
 
     /// Counts a learner that was not promoted.
-    pub fn count_promote_failure(&self, reason: &str) {
+    pub(crate) fn count_promote_failure(&self, reason: &str) {
         let labels = vec![("Reason", reason.to_owned())];
         self.learner_promote_failures.get_or_create(&labels).inc();
     }
 
     /// Records that a member's alarm was raised or disarmed.
-    pub fn set_alarm(&self, member: &str, kind: &str, is_active: bool) {
+    pub(crate) fn set_alarm(&self, member: &str, kind: &str, is_active: bool) {
         let labels = vec![
             ("server_id", member.to_owned()),
             ("alarm_type", kind.to_owned()),
@@ -357,7 +354,7 @@ impl ServerMetrics {
     }
 
     /// Records whether a feature gate is enabled.
-    pub fn set_feature(&self, name: &str, stage: &str, is_enabled: bool) {
+    pub(crate) fn set_feature(&self, name: &str, stage: &str, is_enabled: bool) {
         let labels = vec![("name", name.to_owned()), ("stage", stage.to_owned())];
         self.features
             .get_or_create(&labels)
@@ -365,7 +362,7 @@ impl ServerMetrics {
     }
 
     /// Sets the cluster version, such as `3.6`.
-    pub fn set_cluster_version(&self, version: &str) {
+    pub(crate) fn set_cluster_version(&self, version: &str) {
         self.cluster_version.clear();
         self.cluster_version
             .get_or_create(&vec![("cluster_version", version.to_owned())])
@@ -373,7 +370,7 @@ impl ServerMetrics {
     }
 
     /// Counts one run of a check of `/livez` or `/readyz`.
-    pub fn count_health_check(&self, endpoint: HealthEndpoint, check: &str, success: bool) {
+    pub(crate) fn count_health_check(&self, endpoint: HealthEndpoint, check: &str, success: bool) {
         let mut labels = vec![
             ("type", endpoint.name().to_owned()),
             ("name", check.to_owned()),
@@ -391,13 +388,11 @@ impl ServerMetrics {
 
 /// `etcd_mvcc_*`.
 #[derive(Debug)]
-pub struct MvccMetrics {
+pub(crate) struct MvccMetrics {
     /// Bytes that the database occupies on disk.
     pub db_total_size_in_bytes: UnsignedGauge,
     /// Bytes of the database in use.
     pub db_total_size_in_use_in_bytes: UnsignedGauge,
-    /// Open readers of the database.
-    pub db_open_read_transactions: Gauge,
     /// Number of keys.
     pub keys: Gauge,
     /// The newest revision.
@@ -424,6 +419,12 @@ pub struct MvccMetrics {
 
 impl MvccMetrics {
     fn new(r: &mut Registry) -> MvccMetrics {
+        // Always 0; dashboards for etcd expect it.
+        gauge(
+            r,
+            "etcd_mvcc_db_open_read_transactions",
+            "Open readers of the database",
+        );
         MvccMetrics {
             db_total_size_in_bytes: gauge(
                 r,
@@ -434,11 +435,6 @@ impl MvccMetrics {
                 r,
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
                 "Bytes of the database in use",
-            ),
-            db_open_read_transactions: gauge(
-                r,
-                "etcd_mvcc_db_open_read_transactions",
-                "Open readers of the database",
             ),
             keys: gauge(r, "etcd_debugging_mvcc_keys_total", "Number of keys"),
             current_revision: gauge(
@@ -483,7 +479,7 @@ impl MvccMetrics {
 
 /// `etcd_disk_*` and `etcd_snap_*`. Times are in seconds.
 #[derive(Debug)]
-pub struct DiskMetrics {
+pub(crate) struct DiskMetrics {
     /// Syncing the write-ahead log.
     pub wal_fsync_duration: Histogram,
     /// Writing to the write-ahead log, without the sync.
@@ -606,7 +602,7 @@ impl DiskMetrics {
 
 /// `holdfast_space_return_*`, and cleared NOSPACE alarms; etcd has no such metrics.
 #[derive(Debug)]
-pub struct SpaceMetrics {
+pub(crate) struct SpaceMetrics {
     /// Unused bytes of the database file.
     pub reclaimable_bytes: Gauge,
     /// Pages moved towards the start of the file.
@@ -646,7 +642,7 @@ impl SpaceMetrics {
 
 /// `etcd_network_*`.
 #[derive(Debug)]
-pub struct NetworkMetrics {
+pub(crate) struct NetworkMetrics {
     /// Bytes of messages sent to gRPC clients.
     pub client_grpc_sent_bytes: Counter,
     /// Bytes of messages received from gRPC clients.
@@ -679,7 +675,7 @@ impl NetworkMetrics {
 
 impl NetworkMetrics {
     /// Counts a stream of this API that failed while the server received or sent.
-    pub fn count_stream_failure(&self, kind: &str, api: &str) {
+    pub(crate) fn count_stream_failure(&self, kind: &str, api: &str) {
         let labels = vec![("Type", kind.to_owned()), ("API", api.to_owned())];
         self.stream_failures.get_or_create(&labels).inc();
     }
@@ -709,7 +705,7 @@ pub(super) fn gauge<M: Metric + Clone + Default>(
 }
 
 /// From 0.1 ms to 52 s.
-pub type OperationDurations = DurationHistogram<100, 20>;
+pub(crate) type OperationDurations = DurationHistogram<100, 20>;
 
 type DurationFamily = Family<Labels, OperationDurations>;
 

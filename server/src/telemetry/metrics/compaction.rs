@@ -9,7 +9,7 @@ use super::sharded::Counter;
 
 /// What compactions do, and how long they delay other work.
 #[derive(Debug)]
-pub struct CompactionMetrics {
+pub(crate) struct CompactionMetrics {
     /// Records deleted.
     pub keys: Counter,
     /// When the last one ended, in seconds since 1970.

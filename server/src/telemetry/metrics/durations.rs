@@ -13,7 +13,7 @@ use super::sharded::Sharded;
 
 /// A histogram with exponential buckets: up to `FIRST` microseconds, doubling from there, plus an overflow bucket.
 #[derive(Debug)]
-pub struct DurationHistogram<const FIRST: u64, const BUCKETS: usize>(
+pub(crate) struct DurationHistogram<const FIRST: u64, const BUCKETS: usize>(
     Arc<Sharded<BucketCounts<BUCKETS>>>,
 );
 
@@ -47,7 +47,7 @@ impl<const FIRST: u64, const BUCKETS: usize> Clone for DurationHistogram<FIRST, 
 }
 
 impl<const FIRST: u64, const BUCKETS: usize> DurationHistogram<FIRST, BUCKETS> {
-    pub fn observe(&self, duration: Duration) {
+    pub(crate) fn observe(&self, duration: Duration) {
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         // The bucket index is the number of doublings of the first bound.
         let times = nanoseconds.saturating_sub(1) / (FIRST * 1000);

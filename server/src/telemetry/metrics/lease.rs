@@ -8,7 +8,7 @@ use super::sharded::Counter;
 
 /// `etcd_debugging_lease_*`, and the expired leases.
 #[derive(Debug)]
-pub struct LeaseMetrics {
+pub(crate) struct LeaseMetrics {
     /// Leases granted.
     pub granted: Counter,
     /// Leases revoked.

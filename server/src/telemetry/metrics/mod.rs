@@ -13,8 +13,8 @@ mod requests;
 mod sharded;
 mod watch;
 
-pub(crate) use calls::code_name;
 pub(crate) use calls::CallMetrics;
+pub(crate) use calls::code_name;
 pub(crate) use catalog::{HealthEndpoint, Metrics, MvccMetrics};
 pub(crate) use peer::InFlightGuard;
 pub(crate) use prefixes::prefix_metrics;

@@ -15,7 +15,7 @@ type Histograms = Family<Labels, Histogram, fn() -> Histogram>;
 
 /// `etcd_network_*` between members.
 #[derive(Debug)]
-pub struct PeerMetrics {
+pub(crate) struct PeerMetrics {
     known: Family<Labels, Gauge>,
     active: Family<Labels, Gauge>,
     disconnected: Family<Labels, Counter>,

@@ -20,7 +20,7 @@ type StageDurations = DurationHistogram<100, 18>;
 
 /// Durations of requests.
 #[derive(Debug)]
-pub struct RequestMetrics {
+pub(crate) struct RequestMetrics {
     durations: Family<Labels, RequestDurations>,
     /// By field number of `InternalRaftRequest`, ascending; read-only transactions are last.
     kinds: Vec<KindMetrics>,
@@ -30,7 +30,7 @@ pub struct RequestMetrics {
 
 /// A kind of request, as etcd distinguishes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RequestKind(usize);
+pub(crate) struct RequestKind(usize);
 
 #[derive(Debug)]
 struct KindMetrics {

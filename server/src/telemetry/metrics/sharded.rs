@@ -10,7 +10,7 @@ use std::thread;
 use prometheus_client::metrics::counter::{self, Atomic};
 
 /// A counter of events.
-pub type Counter = counter::Counter<u64, Sharded<AtomicU64>>;
+pub(crate) type Counter = counter::Counter<u64, Sharded<AtomicU64>>;
 
 /// More shards than CPUs, because idle threads also have one.
 static SHARD_COUNT: LazyLock<usize> = LazyLock::new(|| {
@@ -28,7 +28,7 @@ thread_local! {
 
 /// Per-thread shards of `T`, allocated on first use.
 #[derive(Debug)]
-pub struct Sharded<T>(OnceLock<Box<[CachePadded<T>]>>);
+pub(crate) struct Sharded<T>(OnceLock<Box<[CachePadded<T>]>>);
 
 /// Padded to avoid false sharing. CPUs prefetch cache lines in pairs.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use super::sharded::Counter;
 
 /// `etcd_debugging_mvcc_*watch*` and the events.
 #[derive(Debug)]
-pub struct WatchMetrics {
+pub(crate) struct WatchMetrics {
     /// Open streams.
     pub streams: Gauge,
     /// Watchers on them.
@@ -18,9 +18,6 @@ pub struct WatchMetrics {
     pub slow: Gauge,
     /// Events passed to streams, counted once per watcher.
     pub events: Counter,
-    /// Events that wait for a slow client. Always 0: the queue is bounded, and a watcher that exceeds it is served from
-    /// history.
-    pub pending: Gauge,
     /// Seconds to encode and send events.
     pub send_events: Histogram,
     /// The same per event.
@@ -42,6 +39,12 @@ impl WatchMetrics {
                 Histogram::new(exponential_buckets(0.001, 2.0, 14)),
             )
         };
+        // Always 0; dashboards for etcd expect it.
+        gauge(
+            r,
+            "etcd_debugging_mvcc_pending_events_total",
+            "Events that wait to be sent",
+        );
         WatchMetrics {
             send_events: loops(r, "watch_stream_duration", "Time to send events"),
             send_per_event: loops(
@@ -70,11 +73,6 @@ impl WatchMetrics {
                 r,
                 "etcd_debugging_mvcc_events",
                 "Events sent by this member",
-            ),
-            pending: gauge(
-                r,
-                "etcd_debugging_mvcc_pending_events_total",
-                "Events that wait to be sent",
             ),
         }
     }

@@ -1,8 +1,0 @@
-//! The image descriptions are embedded in the binary (`src/image/built_in.rs`), and cargo does not notice changes to
-//! them otherwise.
-
-fn main() {
-    for dir in ["../images", "../packer"] {
-        println!("cargo::rerun-if-changed={dir}");
-    }
-}

@@ -1,0 +1,690 @@
+//! Tests a finished image: inspects the file, boots it with its own boot loader, uses it as a client and an operator
+//! would, reboots it, and verifies that the file is unchanged.
+
+mod cluster;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::accelerator::Accelerator;
+use super::architecture::Architecture;
+use super::budget::BootTime;
+use super::description::ImageDescription;
+use super::digest;
+use super::error::{ImageError, file_error};
+use super::guest::{EtcdctlClient, Guest, SshKey, Transcript};
+use super::health;
+use super::lock::DirLock;
+use super::machine::{Firmware, Machine, MachinePlan, PortForward, free_port};
+use super::offline_image::OfflineImage;
+use super::progress::Step;
+use super::report::{Measurements, TestCase, TestReport};
+use super::subprocess::Subprocess;
+use provision_base::builder::AcceleratorChoice;
+use provision_base::checks::{CheckResult, Checks};
+use provision_base::clock;
+
+/// The server's client port in the guest.
+const CLIENT_PORT: u16 = 2379;
+const SSH_PORT: u16 = 22;
+/// Log of all guest commands and their output, in the work directory.
+const TRANSCRIPT: &str = "transcript.txt";
+/// Written during the first boot and read during the second.
+const KEY: &str = "image-trial/key";
+const VALUE: &str = "kept on the disk";
+/// Matches the smallest cloud instance types suitable for a server.
+const CPUS: u8 = 2;
+/// An emulated guest stops its services within seconds; a server may take a minute to transfer leadership.
+const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(240);
+
+/// The image under test and the test's settings.
+#[derive(Debug)]
+pub(super) struct BootTestPlan {
+    pub(super) image: PathBuf,
+    /// The image's checks, and its size and boot time budgets.
+    pub(super) description: ImageDescription,
+    /// Folder for disks, logs and reports.
+    pub(super) work: PathBuf,
+    pub(super) etcdctl: PathBuf,
+    pub(super) accelerator: AcceleratorChoice,
+    /// Overrides the UEFI firmware of the second boot.
+    pub(super) firmware: Option<PathBuf>,
+    pub(super) memory_mib: u32,
+    /// In CI a part that cannot run is a failure.
+    pub(super) ci: bool,
+}
+
+/// Runs the whole boot test; the report is complete even if parts failed.
+pub(super) fn run(plan: &BootTestPlan) -> Result<TestReport, ImageError> {
+    if !plan.image.is_file() {
+        return Err(ImageError::Missing {
+            what: "image",
+            path: plan.image.clone(),
+            remedy: "make it with `provision image build`".to_owned(),
+        });
+    }
+    let _lock = DirLock::acquire(&plan.work)?;
+    let mut test = BootTest::prepare(plan)?;
+    test.check_image_size();
+    test.inspect_image()?;
+    if plan.description.members > 1 {
+        // Failures are recorded in the report.
+        let _ = test.test_cluster();
+        test.check_image_unchanged()?;
+        return Ok(test.report);
+    }
+    if let Some(disk) = test.first_boot() {
+        test.second_boot(disk);
+    }
+    test.check_image_unchanged()?;
+    Ok(test.report)
+}
+
+struct BootTest<'a> {
+    plan: &'a BootTestPlan,
+    work: PathBuf,
+    checks_text: String,
+    checks: Checks,
+    accelerator: Accelerator,
+    key: SshKey,
+    report: TestReport,
+}
+
+/// A running guest, with its SSH and etcd clients.
+struct RunningGuest {
+    part: &'static str,
+    machine: Machine,
+    guest: Guest,
+    client_port: u16,
+    client: EtcdctlClient,
+    start_time: Instant,
+}
+
+impl<'a> BootTest<'a> {
+    fn prepare(plan: &'a BootTestPlan) -> Result<Self, ImageError> {
+        let dir = plan.description.dir.display().to_string();
+        let checks_text = plan.description.checks()?;
+        let checks = Checks::parse(&checks_text)
+            .map_err(|message| failed(&format!("checks of {dir}"), &message))?;
+        let work = fs::canonicalize(&plan.work).map_err(file_error("find", &plan.work))?;
+        let figures = Measurements {
+            image_bytes: fs::metadata(&plan.image)
+                .map_err(file_error("look at", &plan.image))?
+                .len(),
+            disk_bytes: virtual_size(&plan.image)?,
+            sha256: digest::of_file(&plan.image)?,
+            ..Measurements::default()
+        };
+        let image = plan.image.display().to_string();
+        let report = TestReport {
+            image,
+            figures,
+            cases: Vec::new(),
+            skipped: Vec::new(),
+        };
+        let key = SshKey::load_or_generate(&work)?;
+        // Remove the transcript of the previous run.
+        let _ = fs::remove_file(work.join(TRANSCRIPT));
+        // Chosen after the image is inspected; emulation works everywhere.
+        let accelerator = Accelerator::Tcg;
+        Ok(Self {
+            plan,
+            work,
+            checks_text,
+            checks,
+            accelerator,
+            key,
+            report,
+        })
+    }
+
+    fn check_image_size(&mut self) {
+        let bytes = self.report.figures.image_bytes;
+        let ImageDescription { name, budget, .. } = &self.plan.description;
+        let result = budget.check_file_size(name, bytes);
+        self.record_result(
+            "budget",
+            "the image is within its size budget",
+            clock::now(),
+            result,
+        );
+    }
+
+    fn inspect_image(&mut self) -> Result<(), ImageError> {
+        let step = Step::start("sealed", "inspects the image");
+        let sealed = OfflineImage::open(&self.plan.image, &self.work)?;
+        for check in self.checks.sealed.clone() {
+            let start_time = clock::now();
+            let verdict = check.evaluate(&sealed);
+            self.record("sealed", start_time, verdict);
+        }
+        let kernel = sealed.extract_kernel(&self.work)?;
+        step.done(format!("{} checks", self.checks.sealed.len()));
+        self.accelerator = Accelerator::choose(self.plan.accelerator, kernel.as_deref());
+        self.report.figures.accelerator = self.accelerator.name();
+        Ok(())
+    }
+
+    /// A fresh overlay, so that the file itself is only read.
+    fn fresh_disk(&self, part: &str) -> Result<PathBuf, ImageError> {
+        let image =
+            fs::canonicalize(&self.plan.image).map_err(file_error("find", &self.plan.image))?;
+        let disk = self.work.join(format!("{part}.qcow2"));
+        make_overlay(&image, &disk)?;
+        Ok(disk)
+    }
+
+    /// Starts a guest; `customize` adjusts its plan first.
+    fn boot(
+        &self,
+        part: &'static str,
+        disk: PathBuf,
+        firmware: Firmware,
+        customize: impl FnOnce(&mut MachinePlan),
+    ) -> Result<RunningGuest, ImageError> {
+        let (ssh_port, client_port) = (free_port(None)?, free_port(None)?);
+        let mut plan = MachinePlan {
+            name: part.to_owned(),
+            disk,
+            architecture: Architecture::HOST,
+            accelerator: self.accelerator,
+            firmware,
+            cpus: CPUS,
+            memory_mib: self.plan.memory_mib,
+            dir: self.work.clone(),
+            forwards: vec![
+                PortForward {
+                    host: ssh_port,
+                    guest: SSH_PORT,
+                },
+                PortForward {
+                    host: client_port,
+                    guest: CLIENT_PORT,
+                },
+            ],
+            authorized_key: self.key.public_line.clone(),
+            network: None,
+            disks: Vec::new(),
+            credentials: Vec::new(),
+            short_credentials: Vec::new(),
+            volatile: true,
+        };
+        customize(&mut plan);
+        let start_time = clock::now();
+        let machine = plan.start()?;
+        let client = EtcdctlClient::new(&self.plan.etcdctl, client_port);
+        let guest = Guest {
+            ssh_port,
+            key: self.key.clone(),
+            transcript: Some(Transcript {
+                file: self.work.join(TRANSCRIPT),
+                host: part,
+            }),
+        };
+        Ok(RunningGuest {
+            part,
+            machine,
+            guest,
+            client_port,
+            client,
+            start_time,
+        })
+    }
+
+    /// Runs the client and operator checks. Returns the disk if the guest shut down cleanly.
+    fn first_boot(&mut self) -> Option<PathBuf> {
+        let started = self
+            .fresh_disk("bios")
+            .and_then(|disk| self.boot("bios", disk, Firmware::Bios, |_| {}));
+        let mut started = self.record_start("bios", started)?;
+        let first_get = self.first_get(&mut started, "boots and serves a get")?;
+        self.report.figures.first_get_seconds = Some(first_get.elapsed.as_secs_f64());
+        self.report.figures.first_get_work_seconds = Some(first_get.cpu_time.as_secs_f64());
+        self.check_boot_time(first_get);
+        self.put_and_get(&started);
+        if !self.log_in(&mut started) {
+            return None;
+        }
+        self.check_in_guest(&started);
+        self.check_maintenance_services(&started);
+        self.power_off(started)
+    }
+
+    /// Boots the same disk again, with UEFI if available.
+    fn second_boot(&mut self, disk: PathBuf) {
+        let firmware = self.uefi().unwrap_or_else(|missing| {
+            let path = missing.display();
+            self.skip("uefi", format!("no firmware at {path}: install ovmf"));
+            Firmware::Bios
+        });
+        let is_secure = matches!(firmware, Firmware::SecureUefi { .. });
+        let started = self.boot("uefi", disk, firmware, |_| {});
+        let Some(mut started) = self.record_start("uefi", started) else {
+            return;
+        };
+        let Some(second_get) = self.first_get(&mut started, "reboots and serves a get") else {
+            return;
+        };
+        self.report.figures.second_get_seconds = Some(second_get.elapsed.as_secs_f64());
+        self.run_case(started.part, "the value is still there", || {
+            expect_value(&started.client)
+        });
+        if !self.log_in(&mut started) {
+            return;
+        }
+        self.run_case(
+            started.part,
+            "systemctl is-system-running after the second boot",
+            || is_running(&started.guest),
+        );
+        if is_secure {
+            self.run_case(
+                started.part,
+                "Secure Boot is on, and the kernel is locked down",
+                || is_locked_down(&started.guest),
+            );
+        }
+        if let Some(disk) = self.power_off(started) {
+            // Keep the logs, but not the temporary disk.
+            let _ = fs::remove_file(disk);
+        }
+    }
+
+    /// The firmware of the second boot, or the file that is missing.
+    fn uefi(&self) -> Result<Firmware, PathBuf> {
+        let existing = |path: &Path| match path.is_file() {
+            true => Ok(path.to_owned()),
+            false => Err(path.to_owned()),
+        };
+        match (&self.plan.firmware, Architecture::HOST.secure_firmware()) {
+            (Some(given), _) => existing(given).map(Firmware::Uefi),
+            (None, Some((code, variables))) => Ok(Firmware::SecureUefi {
+                code: existing(Path::new(code))?,
+                variables: existing(Path::new(variables))?,
+            }),
+            (None, None) => {
+                let needed = Architecture::HOST.required_firmware();
+                existing(Path::new(needed.unwrap_or("/usr/share/ovmf/OVMF.fd"))).map(Firmware::Uefi)
+            }
+        }
+    }
+
+    fn record_start(
+        &mut self,
+        part: &'static str,
+        started: Result<RunningGuest, ImageError>,
+    ) -> Option<RunningGuest> {
+        match started {
+            Ok(started) => Some(started),
+            Err(error) => {
+                self.record_result(part, "starts", clock::now(), Err(error));
+                None
+            }
+        }
+    }
+
+    fn first_get(&mut self, started: &mut RunningGuest, name: &str) -> Option<BootTime> {
+        let RunningGuest {
+            part,
+            machine,
+            client_port,
+            client,
+            start_time,
+            ..
+        } = started;
+        let (part, port, start_time) = (*part, *client_port, *start_time);
+        let mut step = Step::start(part, name);
+        let limit = self.accelerator.boot_timeout();
+        let got = machine
+            .wait(&mut step, "the server answered /health", limit, || {
+                health::is_healthy(port).then_some(())
+            })
+            .and_then(|()| client.get(KEY));
+        let took = BootTime {
+            elapsed: start_time.elapsed(),
+            cpu_time: machine.cpu_time(),
+        };
+        let answered = got.is_ok();
+        if answered {
+            step.done("");
+        } else {
+            step.failed();
+        }
+        self.record_result(
+            part,
+            name,
+            start_time,
+            got.map(|_| format!("after {:.1} s", took.elapsed.as_secs_f64())),
+        );
+        answered.then_some(took)
+    }
+
+    fn check_boot_time(&mut self, took: BootTime) {
+        let ImageDescription { name, budget, .. } = &self.plan.description;
+        let result = budget.check_boot_time(name, self.accelerator, took);
+        self.record_result(
+            "budget",
+            "the boot is within its time budget",
+            clock::now(),
+            result,
+        );
+    }
+
+    fn put_and_get(&mut self, started: &RunningGuest) {
+        self.run_case(started.part, "etcdctl puts and gets", || {
+            started.client.put(KEY, VALUE)?;
+            expect_value(&started.client)
+        });
+    }
+
+    /// Waits for SSH, which may come up after the server.
+    fn log_in(&mut self, started: &mut RunningGuest) -> bool {
+        let mut step = Step::start(started.part, "waits for SSH");
+        let start_time = clock::now();
+        let (guest, limit) = (&started.guest, self.accelerator.boot_timeout());
+        let logged_in = started
+            .machine
+            .wait(&mut step, "SSH login succeeded", limit, || {
+                guest.try_text(&["true"])
+            });
+        let is_in = logged_in.is_ok();
+        if is_in {
+            step.done("");
+        } else {
+            step.failed();
+        }
+        self.record_result(
+            started.part,
+            "SSH accepts the credential's key",
+            start_time,
+            logged_in,
+        );
+        is_in
+    }
+
+    fn check_in_guest(&mut self, started: &RunningGuest) {
+        let step = Step::start(started.part, "runs the checks in the guest");
+        let guest = &started.guest;
+        self.run_case(started.part, "systemctl is-system-running", || {
+            is_running(guest)
+        });
+        if let Some(analysis) = guest.try_text(&["systemd-analyze"]) {
+            self.report.figures.multi_user = Some(analysis.lines().collect::<Vec<_>>().join("; "));
+        }
+        let start_time = clock::now();
+        match self.run_guest_checks(guest) {
+            Ok(verdicts) => {
+                let share =
+                    start_time.elapsed() / u32::try_from(verdicts.len().max(1)).unwrap_or(1);
+                for verdict in verdicts {
+                    self.record_with_duration(started.part, share, verdict);
+                }
+            }
+            Err(error) => {
+                self.record_result(started.part, "checks in the guest", start_time, Err(error));
+            }
+        }
+        step.done("");
+    }
+
+    fn run_guest_checks(&self, guest: &Guest) -> Result<Vec<CheckResult>, ImageError> {
+        let command = ["provision", "image", "check", "--json", "-"];
+        let outcome = guest.run_unchecked(&command, self.checks_text.as_bytes())?;
+        parse_verdicts(&outcome.text()).ok_or_else(|| {
+            let message = format!("gave no verdicts:\n{}", outcome.tail());
+            failed("provision image check in the guest", &message)
+        })
+    }
+
+    /// Runs each timer-triggered service once, to verify that it works.
+    fn check_maintenance_services(&mut self, started: &RunningGuest) {
+        let step = Step::start(started.part, "runs the maintenance services");
+        let guest = &started.guest;
+        for unit in ["holdfast-defrag.service", "holdfast-backup.service"] {
+            self.run_case(
+                started.part,
+                &format!("{unit} runs and logs to the journal"),
+                || run_service(guest, unit),
+            );
+        }
+        self.run_case(started.part, "a backup file exists", || {
+            let listing = guest.run(&["ls", "-A", "/var/backups/holdfast"])?.text();
+            if listing.is_empty() {
+                return Err(failed("/var/backups/holdfast", "is empty"));
+            }
+            Ok(listing.lines().collect::<Vec<_>>().join(", "))
+        });
+        step.done("");
+    }
+
+    /// Returns the disk if the guest shut down cleanly.
+    fn power_off(&mut self, mut started: RunningGuest) -> Option<PathBuf> {
+        let start_time = clock::now();
+        let mut step = Step::start(started.part, "powers off");
+        // The connection may close before the exit status arrives.
+        drop(started.guest.run_unchecked(&["systemctl", "poweroff"], &[]));
+        let ended = started
+            .machine
+            .wait_for_power_off(&mut step, POWER_OFF_TIMEOUT);
+        match &ended {
+            Ok(()) => {
+                step.done("");
+            }
+            Err(_) => step.failed(),
+        }
+        let disk = ended.is_ok().then(|| started.machine.plan().disk.clone());
+        self.record_result(
+            started.part,
+            "powers off cleanly",
+            start_time,
+            ended.map(|()| String::new()),
+        );
+        disk
+    }
+
+    fn check_image_unchanged(&mut self) -> Result<(), ImageError> {
+        let start_time = clock::now();
+        let after = digest::of_file(&self.plan.image)?;
+        let same = after == self.report.figures.sha256;
+        let found = if same {
+            "same sha256".to_owned()
+        } else {
+            format!("now {after}")
+        };
+        let name = "the file was not changed by its boots".to_owned();
+        self.record(
+            "sealed",
+            start_time,
+            CheckResult {
+                name,
+                passed: same,
+                found,
+            },
+        );
+        Ok(())
+    }
+
+    fn run_case(
+        &mut self,
+        part: &'static str,
+        name: &str,
+        check: impl FnOnce() -> Result<String, ImageError>,
+    ) {
+        let start_time = clock::now();
+        let result = check();
+        self.record_result(part, name, start_time, result);
+    }
+
+    fn skip(&mut self, part: &'static str, reason: String) {
+        if self.plan.ci {
+            let verdict = CheckResult {
+                name: "can run on this host".to_owned(),
+                passed: false,
+                found: reason,
+            };
+            self.record(part, clock::now(), verdict);
+        } else {
+            self.report.skipped.push(format!("{part}: {reason}"));
+        }
+    }
+
+    fn record_result(
+        &mut self,
+        part: &'static str,
+        name: &str,
+        start_time: Instant,
+        result: Result<String, ImageError>,
+    ) {
+        let (passed, found) = match result {
+            Ok(found) => (true, found),
+            Err(error) => (false, error.to_string()),
+        };
+        self.record(
+            part,
+            start_time,
+            CheckResult {
+                name: name.to_owned(),
+                passed,
+                found,
+            },
+        );
+    }
+
+    fn record(&mut self, part: &'static str, start_time: Instant, verdict: CheckResult) {
+        self.record_with_duration(part, start_time.elapsed(), verdict);
+    }
+
+    fn record_with_duration(&mut self, part: &'static str, time: Duration, verdict: CheckResult) {
+        let CheckResult {
+            name,
+            passed,
+            found,
+        } = verdict;
+        let seconds = time.as_secs_f64();
+        self.report.cases.push(TestCase {
+            part,
+            name,
+            passed,
+            found,
+            seconds,
+        });
+    }
+}
+
+/// Creates a fresh copy-on-write overlay of the image.
+pub(super) fn make_overlay(image: &Path, disk: &Path) -> Result<(), ImageError> {
+    // An earlier run may have left one.
+    let _ = fs::remove_file(disk);
+    Subprocess::new("qemu-img")
+        .args(["create", "-q", "-f", "qcow2", "-F", "qcow2", "-b"])
+        .arg(image)
+        .arg(disk)
+        .run()
+        .map(drop)
+}
+
+fn virtual_size(image: &Path) -> Result<u64, ImageError> {
+    let output = Subprocess::new("qemu-img")
+        .args(["info", "--output=json"])
+        .arg(image)
+        .run()?
+        .text();
+    let info: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
+    info["virtual-size"].as_u64().ok_or_else(|| {
+        ImageError::description(
+            image.display().to_string(),
+            "qemu-img does not report its size",
+        )
+    })
+}
+
+fn expect_value(client: &EtcdctlClient) -> Result<String, ImageError> {
+    let value = client.get(KEY)?;
+    if value == VALUE {
+        Ok(value)
+    } else {
+        Err(failed(KEY, &format!("has the value {value:?}")))
+    }
+}
+
+fn is_locked_down(guest: &Guest) -> Result<String, ImageError> {
+    let state = guest.run(&["cat", "/sys/kernel/security/lockdown"])?.text();
+    match state.contains("[integrity]") {
+        true => Ok(state),
+        false => Err(failed("the kernel's lockdown", &format!("is {state:?}"))),
+    }
+}
+
+fn is_running(guest: &Guest) -> Result<String, ImageError> {
+    let state = guest
+        .run_unchecked(&["systemctl", "is-system-running", "--wait"], &[])?
+        .text();
+    if state == "running" {
+        return Ok(state);
+    }
+    let units = guest
+        .run(&[
+            "systemctl",
+            "--failed",
+            "--no-pager",
+            "--plain",
+            "--no-legend",
+        ])?
+        .text();
+    Err(failed(
+        "the system",
+        &format!("is {state}; failed units:\n{units}"),
+    ))
+}
+
+fn run_service(guest: &Guest, unit: &str) -> Result<String, ImageError> {
+    let run = guest.run_unchecked(&["systemctl", "start", unit], &[])?;
+    let invocation = guest
+        .run(&["systemctl", "show", "-P", "InvocationID", unit])?
+        .text();
+    let lines = guest
+        .run(&[
+            "journalctl",
+            "--no-pager",
+            "-o",
+            "cat",
+            &format!("_SYSTEMD_INVOCATION_ID={invocation}"),
+        ])?
+        .text();
+    if !run.status.success() {
+        return Err(failed(unit, &format!("failed; its journal:\n{lines}")));
+    }
+    match lines.lines().last() {
+        Some(last) => Ok(last.to_owned()),
+        None => Err(failed(unit, "left no line in the journal")),
+    }
+}
+
+/// Extracts the verdicts from the output of `provision image check --json`: JSON lines, one of which is the result.
+fn parse_verdicts(printed: &str) -> Option<Vec<CheckResult>> {
+    printed.lines().find_map(|line| {
+        let event: serde_json::Value = serde_json::from_str(line).ok()?;
+        serde_json::from_value(event.get("result")?.clone()).ok()
+    })
+}
+
+fn failed(subject: &str, message: &str) -> ImageError {
+    ImageError::description(subject, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parse_verdicts_skips_other_events() {
+        let printed = "{\"v\":1,\"phase\":\"x\"}\n\
+            {\"v\":1,\"result\":[{\"name\":\"port 1\",\"passed\":false,\"found\":\"nobody\"}]}\n\
+            {\"v\":1,\"error\":\"1 of 1 failed\"}";
+        let found = parse_verdicts(printed).expect("there are some");
+        assert_eq!(found.len(), 1);
+        assert!(!found[0].passed);
+        assert_eq!(parse_verdicts("sh: provision: not found"), None);
+    }
+}

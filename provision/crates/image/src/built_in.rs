@@ -1,0 +1,123 @@
+//! The release's image descriptions and Packer files, embedded in the binary so that it works without a source
+//! checkout.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use include_dir::{Dir, DirEntry, include_dir};
+
+use super::error::{ImageError, file_error};
+
+static IMAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../images");
+static PACKER: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../../packer");
+
+/// Returns `named` if it exists. Otherwise extracts the built-in directory of that name below `store` and returns its
+/// path.
+pub(super) fn resolve_dir(named: &Path, store: &Path) -> Result<PathBuf, ImageError> {
+    let is_built_in = files().any(|(path, _)| path.starts_with(named));
+    if named.exists() || !is_built_in {
+        return Ok(named.to_owned());
+    }
+    // Extract everything, because descriptions refer to their siblings.
+    for (path, content) in files() {
+        write(&store.join(path), content)?;
+    }
+    Ok(store.join(named))
+}
+
+/// Exports all built-in files for customisation. Returns the number of new files.
+///
+/// # Errors
+/// If a file already exists with different content. Nothing is written in that case.
+pub(super) fn export(into: &Path) -> Result<usize, ImageError> {
+    let mut missing = Vec::new();
+    for (path, content) in files() {
+        let path = into.join(path);
+        match fs::read(&path) {
+            Ok(found) if found == content => {}
+            Ok(_) => {
+                let message = "exists with other content; choose another folder";
+                return Err(ImageError::description(path.display().to_string(), message));
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                missing.push((path, content));
+            }
+            Err(error) => return Err(file_error("read", &path)(error)),
+        }
+    }
+    for (path, content) in &missing {
+        write(path, content)?;
+    }
+    Ok(missing.len())
+}
+
+/// All built-in files, with their paths relative to the repository root.
+fn files() -> impl Iterator<Item = (PathBuf, &'static [u8])> {
+    let of = |name: &'static str, dir: &'static Dir<'static>| {
+        let files = files_below(dir).into_iter();
+        files.map(move |(path, content)| (Path::new(name).join(path), content))
+    };
+    of("images", &IMAGES).chain(of("packer", &PACKER))
+}
+
+fn files_below(dir: &'static Dir<'static>) -> Vec<(&'static Path, &'static [u8])> {
+    let each = dir.entries().iter().flat_map(|entry| match entry {
+        DirEntry::Dir(inner) => files_below(inner),
+        DirEntry::File(file) => vec![(file.path(), file.contents())],
+    });
+    each.collect()
+}
+
+fn write(path: &Path, content: &[u8]) -> Result<(), ImageError> {
+    let dir = path.parent().unwrap_or(Path::new(""));
+    fs::create_dir_all(dir).map_err(file_error("create", dir))?;
+    fs::write(path, content).map_err(file_error("write", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::description::ImageDescription;
+
+    #[test]
+    fn built_in_description_works_without_a_checkout() {
+        let store = tempfile::tempdir().expect("a temporary folder");
+        // Tests run in the folder of their crate, which has no images.
+        let single = resolve_dir(Path::new("images/single"), store.path()).expect("it is built in");
+        assert!(single.starts_with(store.path()));
+        let description = ImageDescription::read(&single).expect("it can be read");
+        assert!(!description.system.overlay().expect("files").is_empty());
+        let template =
+            resolve_dir(Path::new("packer/image"), store.path()).expect("it is built in");
+        assert!(template.join("build.pkr.hcl").is_file());
+        let own = resolve_dir(store.path(), store.path()).expect("it exists");
+        assert_eq!(own, store.path());
+        let unknown =
+            resolve_dir(Path::new("images/other"), store.path()).expect("the caller reports");
+        assert_eq!(unknown, Path::new("images/other"));
+    }
+
+    #[test]
+    fn export_matches_sources_and_keeps_modified_files() {
+        let into = tempfile::tempdir().expect("a temporary folder");
+        let written = export(into.path()).expect("an empty folder");
+        assert!(written > 20, "{written}");
+        let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
+        for (path, _) in files() {
+            let read = |dir: &Path| fs::read(dir.join(&path)).expect("it is there");
+            assert_eq!(read(into.path()), read(&sources), "{}", path.display());
+        }
+        assert_eq!(export(into.path()).expect("all is there"), 0);
+        let changed = into.path().join("images/single/image.toml");
+        fs::write(&changed, "mine").expect("it can be written");
+        let missing = into.path().join("packer/image/build.pkr.hcl");
+        fs::remove_file(&missing).expect("it is there");
+        let refused = export(into.path()).expect_err("a changed file").to_string();
+        assert!(
+            refused.contains("image.toml: exists with other content"),
+            "{refused}"
+        );
+        assert!(!missing.exists());
+        assert_eq!(fs::read_to_string(&changed).expect("it stays"), "mine");
+    }
+}

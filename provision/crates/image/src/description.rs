@@ -1,0 +1,521 @@
+//! Parses the descriptions below `images/`: `system.toml` for a base system, and `image.toml` for an image that is
+//! built on it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use super::architecture::Architecture;
+use super::budget::{Budget, RawBudget};
+use super::error::{ImageError, file_error};
+
+/// The smallest disk that holds a system and leaves space for data.
+const DISK_BYTES_MIN: u64 = 1 << 30;
+/// The largest disk that the partition layout was designed for.
+const DISK_BYTES_MAX: u64 = 16 << 40;
+
+/// A validated `image.toml`, with its directory and base system.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct ImageDescription {
+    pub(super) dir: PathBuf,
+    pub(super) name: String,
+    pub(super) system: BaseSystem,
+    /// The base system for binaries that need a newer glibc.
+    newer: Option<BaseSystem>,
+    pub(super) budget: Budget,
+    /// The number of guests in its cluster test.
+    pub(super) members: usize,
+    /// The directory of the parent image, whose checks also apply.
+    like: Option<PathBuf>,
+}
+
+/// A validated `system.toml`, with its directory.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct BaseSystem {
+    pub(super) dir: PathBuf,
+    /// The directory of the parent system, whose files and checks it inherits.
+    like: Option<PathBuf>,
+    pub(super) name: String,
+    pub(super) suite: String,
+    /// Its glibc version, if specified.
+    libc: Option<LibcVersion>,
+    pub(super) disk_bytes: u64,
+    pub(super) packages: Vec<String>,
+    /// Paths below `files/` that must be in place before packages are configured.
+    pub(super) early_files: Vec<String>,
+    pub(super) dpkg_exclude: Vec<String>,
+    pub(super) dpkg_include: Vec<String>,
+    pub(super) units: UnitSettings,
+}
+
+/// The major and minor version of glibc.
+type LibcVersion = (u32, u32);
+
+/// The systemd units to enable, disable or mask in the base system.
+#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct UnitSettings {
+    pub(super) enable: Vec<String>,
+    pub(super) disable: Vec<String>,
+    pub(super) mask: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawDescription {
+    name: String,
+    /// The directory of the base system, relative to this one.
+    system: Option<PathBuf>,
+    /// The directory of the base system for binaries that were built on a newer distribution.
+    newer_system: Option<PathBuf>,
+    /// The directory of a parent image, from which this one inherits system, budget and checks.
+    like: Option<PathBuf>,
+    budget: Option<RawBudget>,
+    members: Option<usize>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawSystem {
+    name: String,
+    suite: String,
+    libc: Option<String>,
+    /// The directory of a parent system. This one overrides its settings, and adds to its packages and files.
+    like: Option<PathBuf>,
+    size: Option<String>,
+    packages: Vec<String>,
+    #[serde(default)]
+    early_files: Vec<String>,
+    dpkg: Option<RawDpkg>,
+    units: Option<UnitSettings>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct RawDpkg {
+    exclude: Vec<String>,
+    include: Vec<String>,
+}
+
+impl ImageDescription {
+    /// Reads the description of an image and of its base system.
+    pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
+        let (path, text) = read(dir, "image.toml")?;
+        let invalid = |message| ImageError::description(path.display().to_string(), message);
+        let raw: RawDescription =
+            toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        check_name("name", &raw.name).map_err(invalid)?;
+        let newer = raw.newer_system.as_ref();
+        let newer = newer.map(|newer| BaseSystem::read(&dir.join(newer)));
+        let newer = newer.transpose()?;
+        let (system, newer, inherited, like) = match (raw.system, raw.like) {
+            (Some(system), None) => (BaseSystem::read(&dir.join(system))?, newer, None, None),
+            (None, Some(like)) => {
+                let like = Self::read_parent(&dir.join(like))?;
+                let newer = newer.or(like.newer);
+                (like.system, newer, Some(like.budget), Some(like.dir))
+            }
+            _ => return Err(invalid("needs either system or like".to_owned())),
+        };
+        let budget = match (&raw.budget, inherited) {
+            (None, Some(inherited)) => inherited,
+            (own, _) => {
+                Budget::from_raw(own.as_ref().unwrap_or(&RawBudget::default())).map_err(invalid)?
+            }
+        };
+        Ok(Self {
+            dir: dir.to_owned(),
+            name: raw.name,
+            system,
+            newer,
+            budget,
+            members: raw.members.unwrap_or(1),
+            like,
+        })
+    }
+
+    /// Reads a parent image, which must not have a parent itself: a single level of inheritance stays easy to follow.
+    fn read_parent(dir: &Path) -> Result<Self, ImageError> {
+        let (path, text) = read(dir, "image.toml")?;
+        let names_another =
+            toml::from_str::<RawDescription>(&text).is_ok_and(|raw| raw.like.is_some());
+        if names_another {
+            let message = "`like` cannot be chained; name the base image";
+            return Err(ImageError::description(path.display().to_string(), message));
+        }
+        Self::read(dir)
+    }
+
+    /// Selects a base system that provides the required glibc version.
+    pub(super) fn select_system(mut self, needed: Option<LibcVersion>) -> Result<Self, ImageError> {
+        let Some((major, minor)) = needed else {
+            return Ok(self);
+        };
+        let has_it = |system: &BaseSystem| system.libc.is_none_or(|libc| libc >= (major, minor));
+        if has_it(&self.system) {
+            return Ok(self);
+        }
+        match self.newer.take().filter(has_it) {
+            Some(newer) => Ok(Self {
+                system: newer,
+                ..self
+            }),
+            None => Err(ImageError::description(
+                self.dir.display().to_string(),
+                format!(
+                    "the programs need glibc {major}.{minor}, and {} has an older one; build them on an older system, or name a newer one with newer_system",
+                    self.system.name
+                ),
+            )),
+        }
+    }
+
+    /// The configuration that the provisioner applies in the guest.
+    pub(super) fn provision_file(&self) -> PathBuf {
+        self.dir.join("provision.toml")
+    }
+
+    /// The concatenated checks of the base system, the parent image and this image.
+    pub(super) fn checks(&self) -> Result<String, ImageError> {
+        let mut checks = String::new();
+        let of_system = self.system.like.as_ref().unwrap_or(&self.system.dir);
+        for dir in [of_system].into_iter().chain(&self.like).chain([&self.dir]) {
+            let (_, more) = read(dir, "checks.toml")?;
+            checks = format!("{checks}\n{more}");
+        }
+        Ok(checks)
+    }
+}
+
+impl BaseSystem {
+    /// Reads the description of a base system.
+    pub(super) fn read(dir: &Path) -> Result<Self, ImageError> {
+        let (path, text) = read(dir, "system.toml")?;
+        let invalid = |message| ImageError::description(path.display().to_string(), message);
+        let raw: RawSystem = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        let like = raw.like.as_ref();
+        let like = like.map(|like| Self::read(&dir.join(like)));
+        let like = like.transpose()?;
+        if like.as_ref().is_some_and(|like| like.like.is_some()) {
+            let message = "`like` cannot be chained; name the base system";
+            return Err(invalid(message.to_owned()));
+        }
+        let system = Self::from_raw(dir, raw, like).map_err(invalid)?;
+        for early in &system.early_files {
+            let path = system.file(early);
+            if !path.is_file() {
+                return Err(ImageError::Missing {
+                    what: "early file",
+                    path,
+                    remedy: "create it, or remove it from early_files in system.toml".to_owned(),
+                });
+            }
+        }
+        Ok(system)
+    }
+
+    fn from_raw(dir: &Path, raw: RawSystem, like: Option<Self>) -> Result<Self, String> {
+        check_name("name", &raw.name)?;
+        check_name("suite", &raw.suite)?;
+        let architecture = Architecture::HOST.debian();
+        let own_packages: Vec<String> = raw
+            .packages
+            .iter()
+            .map(|package| package.replace("{architecture}", architecture))
+            .collect();
+        for package in &own_packages {
+            check_name("package", package)?;
+        }
+        for early in &raw.early_files {
+            check_inside("early_files", early)?;
+        }
+        let disk_bytes = match (&raw.size, &like) {
+            (None, Some(like)) => like.disk_bytes,
+            (None, None) => return Err("missing field `size`".to_owned()),
+            (Some(size), _) => parse_size(size)?,
+        };
+        if !(DISK_BYTES_MIN..=DISK_BYTES_MAX).contains(&disk_bytes) {
+            let size = raw.size.unwrap_or_default();
+            return Err(format!("size {size} is not between 1GiB and 16TiB"));
+        }
+        let mut system = like.unwrap_or_default();
+        let is_like = !system.name.is_empty();
+        system.like = is_like.then(|| std::mem::take(&mut system.dir));
+        dir.clone_into(&mut system.dir);
+        system.name = raw.name;
+        system.suite = raw.suite;
+        system.libc = raw.libc.as_deref().map(parse_libc).transpose()?;
+        system.disk_bytes = disk_bytes;
+        system.packages.extend(own_packages);
+        system.early_files.extend(raw.early_files);
+        if let Some(dpkg) = raw.dpkg {
+            (system.dpkg_exclude, system.dpkg_include) = (dpkg.exclude, dpkg.include);
+        }
+        if let Some(units) = raw.units {
+            system.units = units;
+        }
+        Ok(system)
+    }
+
+    /// The overlay directories, in the order in which they are copied over the base system.
+    fn overlay_dirs(&self) -> Vec<PathBuf> {
+        let dirs = self.like.iter().chain([&self.dir]);
+        dirs.map(|dir| dir.join("files")).collect()
+    }
+
+    /// The source of the overlay file for a path on the target.
+    pub(super) fn file(&self, target: &str) -> PathBuf {
+        let paths = self
+            .overlay_dirs()
+            .into_iter()
+            .map(|root| root.join(target));
+        let mut paths: Vec<PathBuf> = paths.collect();
+        let own = paths.pop().unwrap_or_default();
+        match own.exists() {
+            true => own,
+            false => paths.pop().unwrap_or(own),
+        }
+    }
+
+    /// Every file below `files/`, by its path on the target. The mode is 0755 if the owner may execute it, else 0644,
+    /// so that the umask of the checkout has no effect.
+    pub(super) fn overlay(&self) -> Result<BTreeMap<PathBuf, OverlayFile>, ImageError> {
+        let mut found = BTreeMap::new();
+        for root in self.overlay_dirs() {
+            Self::collect(&root, &mut found)?;
+        }
+        Ok(found)
+    }
+
+    fn collect(root: &Path, found: &mut BTreeMap<PathBuf, OverlayFile>) -> Result<(), ImageError> {
+        let mut dirs = vec![root.to_owned()];
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(&dir).map_err(file_error("list", &dir))? {
+                let path = entry.map_err(file_error("list", &dir))?.path();
+                let metadata = fs::symlink_metadata(&path).map_err(file_error("look at", &path))?;
+                if metadata.is_dir() {
+                    dirs.push(path);
+                    continue;
+                }
+                if !metadata.is_file() {
+                    return Err(ImageError::description(
+                        path.display().to_string(),
+                        "only files and folders can be copied into an image",
+                    ));
+                }
+                let content = fs::read(&path).map_err(file_error("read", &path))?;
+                let mode = if metadata.permissions().mode() & 0o100 == 0 {
+                    0o644
+                } else {
+                    0o755
+                };
+                let target = path.strip_prefix(root).unwrap_or(&path).to_owned();
+                found.insert(target, OverlayFile { content, mode });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A file that is copied over the base system.
+#[derive(Debug, PartialEq)]
+pub(super) struct OverlayFile {
+    pub(super) content: Vec<u8>,
+    pub(super) mode: u32,
+}
+
+fn read(dir: &Path, name: &str) -> Result<(PathBuf, String), ImageError> {
+    let path = dir.join(name);
+    let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
+    Ok((path, text))
+}
+
+/// Parses a size such as "8GiB" into bytes; a unit is required.
+pub(super) fn parse_size(text: &str) -> Result<u64, String> {
+    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let shift = match &text[digits.len()..] {
+        "MiB" => 20,
+        "GiB" => 30,
+        "TiB" => 40,
+        _ => {
+            return Err(format!(
+                "size {text:?} needs a unit: MiB, GiB or TiB, as in 8GiB"
+            ));
+        }
+    };
+    let number: u64 = digits
+        .parse()
+        .map_err(|_| format!("size {text:?} needs a whole number, as in 8GiB"))?;
+    number
+        .checked_mul(1 << shift)
+        .ok_or_else(|| format!("size {text:?} is too large"))
+}
+
+/// Parses a version such as "2.36".
+fn parse_libc(text: &str) -> Result<LibcVersion, String> {
+    let numbers = text.split_once('.');
+    let numbers =
+        numbers.and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
+    numbers.ok_or_else(|| format!("libc {text:?} is not a version such as 2.36"))
+}
+
+/// Names end up in command lines and paths, so only letters, digits and `+-.` are allowed, as in Debian package names.
+fn check_name(key: &str, name: &str) -> Result<(), String> {
+    let allowed = |letter: char| letter.is_ascii_alphanumeric() || "+-.".contains(letter);
+    if name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.chars().all(allowed) {
+        return Ok(());
+    }
+    Err(format!(
+        "{key} {name:?} may contain only letters, digits, '+', '-' and '.'"
+    ))
+}
+
+fn check_inside(key: &str, path: &str) -> Result<(), String> {
+    let plain = Path::new(path)
+        .components()
+        .all(|component| matches!(component, std::path::Component::Normal(_)));
+    if plain && !path.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "{key}: {path:?} must be a path below files/, without a leading slash or '..'"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use provision_base::checks::Checks;
+
+    fn parse(text: &str) -> Result<BaseSystem, String> {
+        let raw = toml::from_str(text).map_err(|error| error.to_string())?;
+        BaseSystem::from_raw(Path::new("images/x"), raw, None)
+    }
+
+    fn check(text: &str, expected: Result<u64, &str>) {
+        match (parse(text), expected) {
+            (Ok(system), Ok(bytes)) => assert_eq!(system.disk_bytes, bytes),
+            (Err(message), Err(part)) => assert!(message.contains(part), "{message}"),
+            (got, wanted) => panic!("{got:?} instead of {wanted:?}"),
+        }
+    }
+
+    #[test]
+    fn invalid_system_descriptions_are_rejected() {
+        let base = "name = 'a'\nsuite = 'bookworm'\npackages = ['udev']\n";
+        check(&format!("{base}size = '8GiB'"), Ok(8 << 30));
+        check(&format!("{base}size = '8'"), Err("needs a unit"));
+        check(&format!("{base}size = '1.5GiB'"), Err("whole number"));
+        check(&format!("{base}size = '1MiB'"), Err("not between"));
+        check(
+            &format!("{base}size = '99999999999999TiB'"),
+            Err("too large"),
+        );
+        check(
+            &format!("{base}size = '8GiB'\ncolour = 1"),
+            Err("unknown field"),
+        );
+        check(
+            &format!("{base}size = '8GiB'\nearly_files = ['../x']"),
+            Err("early_files"),
+        );
+        check(
+            "name = 'a b'\nsuite = 'c'\npackages = []\nsize = '8GiB'",
+            Err("name \"a b\""),
+        );
+        check(
+            "name = 'a'\nsuite = 'c'\npackages = ['--x']\nsize = '8GiB'",
+            Err("package"),
+        );
+    }
+
+    #[test]
+    fn package_names_expand_the_host_architecture() {
+        let text =
+            "name = 'a'\nsuite = 'b'\nsize = '8GiB'\npackages = ['linux-image-{architecture}']";
+        let system = parse(text).expect("it is right");
+        let expected = format!("linux-image-{}", Architecture::HOST.debian());
+        assert_eq!(system.packages, [expected]);
+    }
+
+    #[test]
+    fn newer_glibc_selects_the_newer_system() {
+        let single = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images/single");
+        let fit = |needed| {
+            let description = ImageDescription::read(&single).expect("it is right");
+            description.select_system(needed).map(|it| it.system)
+        };
+        let older = fit(None).expect("any system will do");
+        assert_eq!(fit(Some((2, 36))).expect("Debian 12 has it"), older);
+        let newer = fit(Some((2, 39))).expect("Debian 13 has it");
+        assert_eq!((&*older.suite, &*newer.suite), ("bookworm", "trixie"));
+        assert!(newer.packages.len() > older.packages.len());
+        assert_eq!(newer.units, older.units);
+        let sources = Path::new("etc/apt/sources.list.d/debian.sources");
+        let (of_older, of_newer) = (
+            older.overlay().expect("files"),
+            newer.overlay().expect("files"),
+        );
+        assert_eq!(of_older.len(), of_newer.len());
+        assert_ne!(of_older[sources], of_newer[sources]);
+        let refused = fit(Some((2, 99))).expect_err("no system has it");
+        assert!(refused.to_string().contains("need glibc 2.99"), "{refused}");
+    }
+
+    /// Directories with an `image.toml` are images; the others are base systems.
+    #[test]
+    fn every_image_of_the_repository_can_be_read() {
+        let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images");
+        let mut names = Vec::new();
+        for entry in fs::read_dir(images).expect("images is there") {
+            let dir = entry.expect("it can be listed").path();
+            if dir.join("system.toml").exists() {
+                continue;
+            }
+            let description = ImageDescription::read(&dir).expect("image.toml is right");
+            let overlay = description.system.overlay().expect("files are there");
+            assert!(!overlay.is_empty());
+            assert!(description.provision_file().is_file());
+            let checks = description.checks().expect("both can be read");
+            let checks = Checks::parse(&checks).expect("they are right");
+            assert!(!checks.sealed.is_empty() && !checks.booted.is_empty());
+            assert!(
+                description.budget.file_bytes.is_some(),
+                "{}",
+                description.name
+            );
+            names.push(description.name);
+        }
+        names.sort();
+        assert_eq!(names, ["holdfast-cluster", "holdfast-single"]);
+    }
+
+    #[test]
+    fn image_inherits_system_budget_and_checks() {
+        let images = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../images");
+        let read = |name: &str| ImageDescription::read(&images.join(name)).expect("it is right");
+        let (single, cluster) = (read("single"), read("cluster"));
+        assert_eq!(cluster.system.name, single.system.name);
+        assert_eq!(cluster.budget, single.budget);
+        let checks = |image: &ImageDescription| image.checks().expect("they can be read");
+        assert!(checks(&cluster).starts_with(&checks(&single)));
+
+        let parent = tempfile::tempdir().expect("a folder can be made");
+        for (name, text) in [
+            ("a", "name = 'a'\nlike = '../b'"),
+            ("b", "name = 'b'\nlike = '../a'"),
+            ("c", "name = 'c'"),
+        ] {
+            let dir = parent.path().join(name);
+            fs::create_dir(&dir).expect("it can be made");
+            fs::write(dir.join("image.toml"), text).expect("it can be written");
+        }
+        for (name, part) in [("a", "cannot be chained"), ("c", "either system or like")] {
+            let error = ImageDescription::read(&parent.path().join(name)).expect_err(name);
+            assert!(error.to_string().contains(part), "{error}");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use provision_base::exit_code::Exit;
+
+/// An error while building, booting or inspecting an image.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImageError {
+    /// A file could not be read or written.
+    #[error("cannot {attempt} {}: {source}", path.display())]
+    File {
+        /// What was attempted, as in "read".
+        attempt: &'static str,
+        /// The file or folder.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// An image description, a checks file or an argument is invalid.
+    #[error("{subject}: {message}")]
+    Description {
+        /// The file or flag.
+        subject: String,
+        /// The problem, and the expected form.
+        message: String,
+    },
+    /// An input of a step is missing.
+    #[error("{what} {} is missing: {remedy}", path.display())]
+    Missing {
+        /// The kind of input.
+        what: &'static str,
+        /// Where it was expected.
+        path: PathBuf,
+        /// How to create it.
+        remedy: String,
+    },
+    /// A program is not installed.
+    #[error(
+        "{program} is not installed: install the package that contains it; in a checkout of the sources, \
+         packaging/tools/install-packages installs all of them"
+    )]
+    ToolNotInstalled {
+        /// Name of the program.
+        program: String,
+    },
+    /// A program ran and failed.
+    #[error("`{command}` ended with {status}; its last lines:\n{tail}")]
+    Tool {
+        /// Command line as run.
+        command: String,
+        /// Exit code or signal.
+        status: String,
+        /// The last lines of its output.
+        tail: String,
+    },
+    /// A program timed out and was stopped.
+    #[error("`{command}` did not end within {} s and was stopped; its last lines:\n{tail}", limit.as_secs())]
+    ToolTimedOut {
+        /// Command line as run.
+        command: String,
+        /// The timeout.
+        limit: Duration,
+        /// The last lines of its output.
+        tail: String,
+    },
+    /// A guest did not reach an expected state.
+    #[error("{machine}: {message}; end of its serial log {}:\n{tail}", log.display())]
+    Guest {
+        /// The name of the guest.
+        machine: String,
+        /// The state that was expected.
+        message: String,
+        /// The whole serial log.
+        log: PathBuf,
+        /// Its last lines.
+        tail: String,
+    },
+    /// Checks of the built image failed.
+    #[error("{image}: {failed} of {total} checks failed: {names}")]
+    Verification {
+        /// The image's file.
+        image: String,
+        /// The number of failed checks.
+        failed: usize,
+        /// The number of checks.
+        total: usize,
+        /// The names of the failed checks.
+        names: String,
+    },
+    /// An image does not match its checksums, or has no trusted signature.
+    #[error("{image}: {reason}")]
+    Untrusted {
+        /// The image's name or file.
+        image: String,
+        /// Why verification failed.
+        reason: String,
+    },
+    /// An image exceeds the budget in its description.
+    #[error(
+        "{image}: {what} is over budget: {usage}; reduce it, or raise [budget] in its image.toml"
+    )]
+    OverBudget {
+        /// The image's name or file.
+        image: String,
+        /// The quantity that exceeds the budget.
+        what: String,
+        /// The actual value and the limit.
+        usage: String,
+    },
+    /// Two systems differ.
+    #[error("{first} and {second} differ")]
+    Different {
+        /// The first system.
+        first: String,
+        /// The second system.
+        second: String,
+    },
+    /// Another run holds the directory's lock.
+    #[error("{} is held by another run: wait for it to finish, or choose another folder", path.display())]
+    Busy {
+        /// The lock file.
+        path: PathBuf,
+    },
+}
+
+impl ImageError {
+    /// The exit code for this error.
+    pub(super) fn exit(&self) -> Exit {
+        match self {
+            Self::Description { .. } => Exit::BadConfiguration,
+            Self::Different { .. } => Exit::ChangesPending,
+            Self::Busy { .. } => Exit::Deferred,
+            Self::Verification { .. } | Self::Untrusted { .. } | Self::OverBudget { .. } => {
+                Exit::VerificationFailed
+            }
+            _ => Exit::Failed,
+        }
+    }
+
+    pub(super) fn description(subject: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::Description {
+            subject: subject.into(),
+            message: message.into(),
+        }
+    }
+}
+
+/// Returns a `map_err` adapter that adds the operation and path to an I/O error.
+pub(super) fn file_error<'a>(
+    attempt: &'static str,
+    path: &'a Path,
+) -> impl FnOnce(io::Error) -> ImageError + use<'a> {
+    move |source| ImageError::File {
+        attempt,
+        path: path.to_owned(),
+        source,
+    }
+}

@@ -1,0 +1,588 @@
+//! A QEMU guest: its command line and its running process.
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use nix::unistd::{SysconfVar, sysconf};
+
+use super::accelerator::Accelerator;
+use super::architecture::Architecture;
+use super::error::{ImageError, file_error};
+use super::progress::Step;
+use super::subprocess::Subprocess;
+use provision_base::clock;
+
+/// Lines of the serial log that an error shows.
+const SERIAL_LINES_MAX: usize = 25;
+/// Only this many bytes at the end of the serial log are searched, in case a guest prints endlessly.
+const SERIAL_BYTES_MAX: usize = 4 << 20;
+/// The interval between polls of a guest; each poll costs it CPU time.
+const GUEST_POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The value of `CLK_TCK` on all Linux systems that we know.
+const CLOCK_TICKS_DEFAULT: u32 = 100;
+
+/// How the guest boots.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Firmware {
+    /// The machine's default firmware.
+    Bios,
+    /// A UEFI firmware file.
+    Uefi(PathBuf),
+    /// UEFI with Secure Boot, and its variable store, which is not modified.
+    SecureUefi { code: PathBuf, variables: PathBuf },
+    /// Direct kernel boot of the image's own kernel, with a custom command line. It needs no initramfs, because the
+    /// disk driver is built in.
+    Kernel { file: PathBuf, cmdline: String },
+}
+
+/// A guest-only network, carried by a multicast group on the loopback interface.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct PrivateNetwork {
+    pub(super) port: u16,
+    /// The guest's number, which determines its MAC address.
+    pub(super) guest: u8,
+}
+
+/// A disk in addition to the root disk.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct ExtraDisk {
+    pub(super) file: PathBuf,
+    pub(super) serial: String,
+}
+
+/// Forwards a loopback port of the host to a port of the guest.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct PortForward {
+    pub(super) host: u16,
+    pub(super) guest: u16,
+}
+
+/// The configuration of a guest that boots from its own disk and boot loader.
+#[derive(Debug, Clone)]
+pub(super) struct MachinePlan {
+    pub(super) name: String,
+    pub(super) disk: PathBuf,
+    pub(super) architecture: Architecture,
+    pub(super) accelerator: Accelerator,
+    pub(super) firmware: Firmware,
+    pub(super) cpus: u8,
+    pub(super) memory_mib: u32,
+    /// Where `serial.log` and `qemu.log` go.
+    pub(super) dir: PathBuf,
+    pub(super) forwards: Vec<PortForward>,
+    /// Public key that may log in as root.
+    pub(super) authorized_key: String,
+    pub(super) network: Option<PrivateNetwork>,
+    pub(super) disks: Vec<ExtraDisk>,
+    /// systemd credentials: their names, and the files that hold them.
+    pub(super) credentials: Vec<(&'static str, PathBuf)>,
+    /// Further credentials, passed as SMBIOS strings.
+    pub(super) short_credentials: Vec<(&'static str, String)>,
+    /// Whether writes may be lost if the host crashes; suitable only for tests.
+    pub(super) volatile: bool,
+}
+
+impl MachinePlan {
+    pub(super) fn serial_log(&self) -> PathBuf {
+        self.dir.join(format!("{}.serial.log", self.name))
+    }
+
+    /// QEMU's arguments.
+    pub(super) fn arguments(&self) -> Vec<String> {
+        let machine = match self.firmware {
+            // SMM protects the UEFI variables.
+            Firmware::SecureUefi { .. } => format!("{},smm=on", self.architecture.machine()),
+            _ => self.architecture.machine().to_owned(),
+        };
+        let mut arguments: Vec<String> = [
+            "-name",
+            &self.name,
+            "-M",
+            &machine,
+            "-nodefaults",
+            "-display",
+            "none",
+        ]
+        .map(str::to_owned)
+        .to_vec();
+        let mut add = |name: &str, value: String| arguments.extend([name.to_owned(), value]);
+        let [accel, accelerator, cpu, model] = self.accelerator.arguments(self.architecture);
+        add(accel, accelerator.to_owned());
+        add(cpu, model.to_owned());
+        add("-smp", self.cpus.to_string());
+        add("-m", self.memory_mib.to_string());
+        match &self.firmware {
+            Firmware::Uefi(firmware) => add("-bios", firmware.display().to_string()),
+            Firmware::SecureUefi { code, variables } => {
+                add(
+                    "-global",
+                    "driver=cfi.pflash01,property=secure,value=on".to_owned(),
+                );
+                for (unit, file, how) in [(0, code, "readonly=on"), (1, variables, "snapshot=on")] {
+                    let file = escaped(&file.display().to_string());
+                    add(
+                        "-drive",
+                        format!("if=pflash,format=raw,unit={unit},{how},file={file}"),
+                    );
+                }
+            }
+            Firmware::Bios => {
+                if let Some(firmware) = self.architecture.required_firmware() {
+                    add("-bios", firmware.to_owned());
+                }
+            }
+            Firmware::Kernel { file, cmdline } => {
+                add("-kernel", file.display().to_string());
+                add("-append", cmdline.clone());
+            }
+        }
+        add("-serial", format!("file:{}", self.serial_log().display()));
+        let cache = if self.volatile { "unsafe" } else { "writeback" };
+        let disk = escaped(&self.disk.display().to_string());
+        add(
+            "-drive",
+            format!("file={disk},format=qcow2,if=none,id=root,discard=unmap,cache={cache}"),
+        );
+        add(
+            "-device",
+            match &self.firmware {
+                Firmware::Kernel { .. } => "nvme,serial=root,drive=root".to_owned(),
+                _ => "virtio-blk-pci,drive=root,bootindex=0".to_owned(),
+            },
+        );
+        let forwards: String = self
+            .forwards
+            .iter()
+            .map(|forward| format!(",hostfwd=tcp:127.0.0.1:{}-:{}", forward.host, forward.guest))
+            .collect();
+        add("-netdev", format!("user,id=net{forwards}"));
+        add("-device", "virtio-net-pci,netdev=net,romfile=".to_owned());
+        if let Some(PrivateNetwork { port, guest }) = self.network {
+            let group = format!("mcast=230.0.0.1:{port},localaddr=127.0.0.1");
+            add("-netdev", format!("socket,id=private,{group}"));
+            let mac = format!("52:54:00:77:00:{guest:02x}");
+            add(
+                "-device",
+                format!("virtio-net-pci,netdev=private,mac={mac},romfile="),
+            );
+        }
+        for ExtraDisk { file, serial } in &self.disks {
+            let file = escaped(&file.display().to_string());
+            add(
+                "-drive",
+                format!("file={file},format=raw,if=none,id={serial},cache={cache}"),
+            );
+            add(
+                "-device",
+                format!("virtio-blk-pci,drive={serial},serial={serial}"),
+            );
+        }
+        for (name, file) in &self.credentials {
+            let file = escaped(&file.display().to_string());
+            add(
+                "-fw_cfg",
+                format!("name=opt/io.systemd.credentials/{name},file={file}"),
+            );
+        }
+        add("-device", "virtio-rng-pci".to_owned());
+        let key = format!("{}\n", self.authorized_key.trim());
+        let short = self
+            .short_credentials
+            .iter()
+            .map(|(name, text)| (*name, text));
+        for (name, text) in short.chain([("ssh.authorized_keys.root", &key)]) {
+            let text = base64(text.as_bytes());
+            add(
+                "-smbios",
+                format!("type=11,value=io.systemd.credential.binary:{name}={text}"),
+            );
+        }
+        arguments
+    }
+
+    /// Starts the guest. It is killed on drop, or when this process exits.
+    pub(super) fn start(self) -> Result<Machine, ImageError> {
+        let qemu = self.architecture.qemu();
+        // Gives a clearer error than `setpriv` if QEMU is not installed.
+        Subprocess::new(qemu).arg("--version").run()?;
+        let log = self.dir.join(format!("{}.qemu.log", self.name));
+        let output = File::create(&log).map_err(file_error("create", &log))?;
+        let errors = output.try_clone().map_err(file_error("open", &log))?;
+        let child = Command::new("setpriv")
+            .args(["--pdeathsig", "KILL", qemu])
+            .args(self.arguments())
+            .stdin(Stdio::null())
+            .stdout(output)
+            .stderr(errors)
+            .spawn()
+            .map_err(|_| ImageError::ToolNotInstalled {
+                program: "setpriv".to_owned(),
+            })?;
+        Ok(Machine { plan: self, child })
+    }
+
+    /// An error about this guest, with the tail of its logs.
+    pub(super) fn error(&self, message: impl Into<String>) -> ImageError {
+        let log = self.serial_log();
+        let printed = fs::read(&log).unwrap_or_default();
+        let qemu = fs::read(self.dir.join(format!("{}.qemu.log", self.name)));
+        let mut tail = last_lines(&String::from_utf8_lossy(&printed), SERIAL_LINES_MAX);
+        for line in String::from_utf8_lossy(&qemu.unwrap_or_default())
+            .lines()
+            .take(3)
+        {
+            tail.push_str(&format!("\n  qemu: {line}"));
+        }
+        ImageError::Guest {
+            machine: self.name.clone(),
+            message: message.into(),
+            log,
+            tail,
+        }
+    }
+}
+
+/// A running guest.
+pub(super) struct Machine {
+    plan: MachinePlan,
+    child: Child,
+}
+
+impl Machine {
+    pub(super) fn plan(&self) -> &MachinePlan {
+        &self.plan
+    }
+
+    /// Calls `poll` until it returns a value. Fails immediately if the guest exits or its kernel panics.
+    pub(super) fn wait<T>(
+        &mut self,
+        step: &mut Step,
+        what: &str,
+        limit: Duration,
+        mut poll: impl FnMut() -> Option<T>,
+    ) -> Result<T, ImageError> {
+        let deadline = clock::now() + limit;
+        loop {
+            if let Some(seen) = poll() {
+                return Ok(seen);
+            }
+            if let Some(status) = self.child.try_wait().ok().flatten() {
+                return Err(self
+                    .plan
+                    .error(format!("QEMU exited with {status} before {what}")));
+            }
+            if self.kernel_panicked() {
+                return Err(self
+                    .plan
+                    .error(format!("its kernel panicked before {what}")));
+            }
+            if clock::now() >= deadline {
+                let seconds = limit.as_secs();
+                return Err(self
+                    .plan
+                    .error(format!("timed out after {seconds} s: {what}")));
+            }
+            step.tick(|| self.latest_line());
+            std::thread::sleep(GUEST_POLL_INTERVAL);
+        }
+    }
+
+    /// Waits until the guest has powered itself off.
+    pub(super) fn wait_for_power_off(
+        &mut self,
+        step: &mut Step,
+        limit: Duration,
+    ) -> Result<(), ImageError> {
+        let deadline = clock::now() + limit;
+        while clock::now() < deadline {
+            if let Some(status) = self.child.try_wait().ok().flatten() {
+                if status.success() {
+                    return Ok(());
+                }
+                return Err(self.plan.error(format!("QEMU exited with {status}")));
+            }
+            step.tick(|| self.latest_line());
+            std::thread::sleep(clock::POLL_INTERVAL);
+        }
+        Err(self
+            .plan
+            .error(format!("did not power off within {} s", limit.as_secs())))
+    }
+
+    /// The host CPU time that this guest has used so far.
+    pub(super) fn cpu_time(&self) -> Duration {
+        let path = format!("/proc/{}/stat", self.child.id());
+        let ticks = cpu_ticks(&fs::read_to_string(path).unwrap_or_default());
+        let ticks_per_second = sysconf(SysconfVar::CLK_TCK).ok().flatten();
+        let ticks_per_second = ticks_per_second.and_then(|ticks| u32::try_from(ticks).ok());
+        Duration::from_secs(ticks) / ticks_per_second.unwrap_or(CLOCK_TICKS_DEFAULT)
+    }
+
+    fn kernel_panicked(&self) -> bool {
+        let printed = fs::read(self.plan.serial_log()).unwrap_or_default();
+        let end = &printed[printed.len().saturating_sub(SERIAL_BYTES_MAX)..];
+        String::from_utf8_lossy(end).contains("Kernel panic")
+    }
+
+    fn latest_line(&self) -> String {
+        let printed = fs::read(self.plan.serial_log()).unwrap_or_default();
+        last_lines(&String::from_utf8_lossy(&printed), 1)
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Parses the user and system time of all threads, in ticks, from `/proc/PID/stat`.
+fn cpu_ticks(stat: &str) -> u64 {
+    // The name in parentheses may contain any character; the third field follows it.
+    let (_, fields) = stat.rsplit_once(')').unwrap_or_default();
+    let fields: Vec<&str> = fields.split_whitespace().collect();
+    let ticks = |field: usize| fields.get(field - 3).and_then(|text| text.parse().ok());
+    ticks(14).unwrap_or(0) + ticks(15).unwrap_or(0_u64)
+}
+
+/// A free loopback port: the preferred one if available, else one that the system chooses.
+pub(super) fn free_port(preferred: Option<u16>) -> Result<u16, ImageError> {
+    let listener = preferred
+        .and_then(|port| TcpListener::bind(("127.0.0.1", port)).ok())
+        .map_or_else(|| TcpListener::bind(("127.0.0.1", 0)), Ok);
+    let address = listener.and_then(|listener| listener.local_addr());
+    address
+        .map(|address| address.port())
+        .map_err(file_error("find a free port on", Path::new("127.0.0.1")))
+}
+
+/// The last non-empty lines, indented, without terminal control sequences.
+fn last_lines(text: &str, count: usize) -> String {
+    let plain = strip_control_sequences(text);
+    let lines: Vec<&str> = plain
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .collect();
+    let first = lines.len().saturating_sub(count);
+    let indented = lines[first..]
+        .iter()
+        .map(|line| format!("  {}", line.trim_end()));
+    indented.collect::<Vec<_>>().join("\n")
+}
+
+/// Drops control characters and sequences like `ESC [ 1 ; 1 H`, which boot loaders print.
+fn strip_control_sequences(text: &str) -> String {
+    let mut plain = String::new();
+    let mut letters = text.chars().peekable();
+    while let Some(letter) = letters.next() {
+        if letter == '\x1b' && letters.next_if_eq(&'[').is_some() {
+            while letters
+                .next_if(|next| !('@'..='~').contains(next))
+                .is_some()
+            {}
+            letters.next();
+        } else if letter == '\n' || !letter.is_control() {
+            plain.push(letter);
+        }
+    }
+    plain
+}
+
+/// Escapes a QEMU option value by doubling its commas.
+fn escaped(value: &str) -> String {
+    value.replace(',', ",,")
+}
+
+fn base64(bytes: &[u8]) -> String {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let mut text = String::new();
+    for group in bytes.chunks(3) {
+        let bits = (0..3).fold(0_u32, |bits, index| {
+            bits << 8 | u32::from(group.get(index).copied().unwrap_or_default())
+        });
+        for position in 0..4 {
+            let letter = LETTERS[(bits >> (18 - 6 * position) & 63) as usize];
+            text.push(if position <= group.len() {
+                char::from(letter)
+            } else {
+                '='
+            });
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan() -> MachinePlan {
+        MachinePlan {
+            name: "bios".to_owned(),
+            disk: PathBuf::from("/work,1/disk.qcow2"),
+            architecture: Architecture::Amd64,
+            accelerator: Accelerator::Tcg,
+            firmware: Firmware::Bios,
+            cpus: 2,
+            memory_mib: 512,
+            dir: PathBuf::from("/logs"),
+            forwards: vec![
+                PortForward {
+                    host: 40001,
+                    guest: 22,
+                },
+                PortForward {
+                    host: 40002,
+                    guest: 2379,
+                },
+            ],
+            authorized_key: "ssh-ed25519 AAAA x".to_owned(),
+            network: None,
+            disks: Vec::new(),
+            credentials: Vec::new(),
+            short_credentials: Vec::new(),
+            volatile: true,
+        }
+    }
+
+    fn value_of(arguments: &[String], name: &str) -> Vec<String> {
+        let pairs = arguments.windows(2).filter(|pair| pair[0] == name);
+        pairs.map(|pair| pair[1].clone()).collect()
+    }
+
+    #[test]
+    fn guest_boots_from_disk_and_forwards_only_loopback() {
+        let arguments = plan().arguments();
+        assert_eq!(
+            value_of(&arguments, "-drive"),
+            ["file=/work,,1/disk.qcow2,format=qcow2,if=none,id=root,discard=unmap,cache=unsafe"]
+        );
+        assert_eq!(
+            value_of(&arguments, "-netdev"),
+            ["user,id=net,hostfwd=tcp:127.0.0.1:40001-:22,hostfwd=tcp:127.0.0.1:40002-:2379"]
+        );
+        assert_eq!(value_of(&arguments, "-cpu"), ["max,cx16=off"]);
+        assert!(
+            !arguments
+                .iter()
+                .any(|argument| argument == "-kernel" || argument == "-bios")
+        );
+    }
+
+    #[test]
+    fn cluster_guests_share_a_private_network() {
+        let mut changed = plan();
+        changed.network = Some(PrivateNetwork {
+            port: 4001,
+            guest: 10,
+        });
+        changed.credentials = vec![("provision.name", PathBuf::from("/a,b"))];
+        let arguments = changed.arguments();
+        assert_eq!(
+            value_of(&arguments, "-netdev")[1],
+            "socket,id=private,mcast=230.0.0.1:4001,localaddr=127.0.0.1"
+        );
+        assert!(
+            value_of(&arguments, "-device").contains(
+                &"virtio-net-pci,netdev=private,mac=52:54:00:77:00:0a,romfile=".to_owned()
+            )
+        );
+        assert_eq!(
+            value_of(&arguments, "-fw_cfg"),
+            ["name=opt/io.systemd.credentials/provision.name,file=/a,,b"]
+        );
+    }
+
+    #[test]
+    fn ssh_key_is_passed_as_a_credential() {
+        let smbios = value_of(&plan().arguments(), "-smbios").remove(0);
+        let (_, credential) = smbios.split_once("root=").expect("it is the last field");
+        assert_eq!(credential, "c3NoLWVkMjU1MTkgQUFBQSB4Cg==");
+    }
+
+    #[test]
+    fn uefi_and_kvm_set_their_arguments() {
+        let mut changed = plan();
+        changed.firmware = Firmware::Uefi(PathBuf::from("/firmware.fd"));
+        changed.accelerator = Accelerator::Kvm;
+        changed.volatile = false;
+        let arguments = changed.arguments();
+        assert_eq!(value_of(&arguments, "-bios"), ["/firmware.fd"]);
+        assert_eq!(value_of(&arguments, "-accel"), ["kvm"]);
+        assert!(value_of(&arguments, "-drive")[0].ends_with("cache=writeback"));
+    }
+
+    #[test]
+    fn secure_boot_enables_smm_and_pflash() {
+        let mut changed = plan();
+        changed.firmware = Firmware::SecureUefi {
+            code: PathBuf::from("/code.fd"),
+            variables: PathBuf::from("/keys.fd"),
+        };
+        let arguments = changed.arguments();
+        assert_eq!(value_of(&arguments, "-M"), ["q35,smm=on"]);
+        let drives = value_of(&arguments, "-drive");
+        assert!(drives[0].ends_with("unit=0,readonly=on,file=/code.fd"));
+        assert!(drives[1].ends_with("unit=1,snapshot=on,file=/keys.fd"));
+    }
+
+    #[test]
+    fn arm64_guest_uses_virt_machine_and_uefi() {
+        let mut changed = plan();
+        changed.architecture = Architecture::Arm64;
+        let arguments = changed.arguments();
+        assert_eq!(value_of(&arguments, "-M"), ["virt"]);
+        assert_eq!(value_of(&arguments, "-cpu"), ["max"]);
+        assert!(value_of(&arguments, "-bios")[0].contains("aarch64"));
+    }
+
+    #[test]
+    fn base64_padding_follows_the_standard() {
+        for (plain, coded) in [
+            ("", ""),
+            ("f", "Zg=="),
+            ("fo", "Zm8="),
+            ("foo", "Zm9v"),
+            ("foob", "Zm9vYg=="),
+        ] {
+            assert_eq!(base64(plain.as_bytes()), coded);
+        }
+    }
+
+    #[test]
+    fn log_tail_strips_control_sequences() {
+        let log = "one\r\n\x1b[2J\x1b[01;01Htwo\x1b\n\n  \n\x1b[H\x1b[J\nthree [x]\n\x1b[";
+        assert_eq!(last_lines(log, 2), "  two\n  three [x]");
+        assert_eq!(last_lines("", 2), "");
+    }
+
+    #[test]
+    fn cpu_ticks_are_parsed_for_any_process_name() {
+        let fields = "S 1 1 1 0 -1 4194560 9 0 0 0 1200 34 5 6 20 0 1 0 7";
+        assert_eq!(cpu_ticks(&format!("12 (qemu (x) 1) {fields}")), 1234);
+        assert_eq!(cpu_ticks(""), 0);
+        let own = fs::read_to_string("/proc/self/stat").expect("it is there");
+        let before = cpu_ticks(&own);
+        let deadline = clock::now() + Duration::from_secs(20);
+        let grown = || {
+            let now = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+            cpu_ticks(&now) > before
+        };
+        while !grown() {
+            assert!(clock::now() < deadline, "looking costs time, too");
+        }
+    }
+
+    #[test]
+    fn free_port_skips_a_port_in_use() {
+        let holder = TcpListener::bind("127.0.0.1:0").expect("there is a free one");
+        let taken = holder.local_addr().expect("it is bound").port();
+        assert_ne!(free_port(Some(taken)).expect("another is free"), taken);
+    }
+}

@@ -1,0 +1,89 @@
+//! The `provision-image` binary, which builds and tests bootable images. `provision image` runs it.
+//!
+//! A directory under `images/` describes an image. The base system is built from Debian packages without loop devices,
+//! Packer boots it and uploads the two binaries, the result is compressed, and the final file is booted through its own
+//! boot loader and tested. The commands that run inside the guest, `provision image check` and `provision image
+//! sysprep`, are part of `provision`, because images and hosts have no builder.
+
+mod accelerator;
+mod appliance;
+mod architecture;
+mod bake;
+mod base;
+mod boot_test;
+mod budget;
+mod built_in;
+mod command;
+mod content;
+mod crates;
+mod description;
+mod diff;
+mod digest;
+mod error;
+mod guest;
+mod health;
+mod lock;
+mod machine;
+mod manifest;
+mod offline_image;
+mod progress;
+mod provenance;
+mod remove;
+mod report;
+mod sbom;
+mod signature;
+mod subprocess;
+#[cfg(test)]
+mod template_tests;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{Args, Parser, Subcommand};
+use provision_base::builder::BuilderCommand;
+use provision_base::output::{Output, print_clap_error};
+
+/// Builds and tests bootable images that run holdfast
+#[derive(Debug, Parser)]
+#[command(name = provision_base::builder::PROGRAM, version, max_term_width = 100)]
+struct CommandLine {
+    /// Print JSON for machines, one object per line
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(flatten)]
+    _of_hosts: IgnoredGlobalOptions,
+    #[command(subcommand)]
+    command: Invocation,
+}
+
+/// Global options of `provision`, which forwards all its arguments. They are accepted and ignored.
+#[derive(Debug, Args)]
+struct IgnoredGlobalOptions {
+    #[arg(long = "config", global = true, hide = true)]
+    _config: Option<PathBuf>,
+    #[arg(long = "profile", global = true, hide = true)]
+    _profile: Option<String>,
+    #[arg(long = "root", global = true, hide = true)]
+    _root: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Invocation {
+    #[command(flatten)]
+    Directly(BuilderCommand),
+    /// The form in which `provision` forwards its arguments
+    #[command(subcommand, hide = true)]
+    Image(BuilderCommand),
+}
+
+fn main() -> ExitCode {
+    let exit = match CommandLine::try_parse() {
+        Ok(line) => {
+            let (Invocation::Directly(command) | Invocation::Image(command)) = &line.command;
+            let output = Output::from_process(line.json);
+            output.final_exit(command::run(command, &output))
+        }
+        Err(error) => print_clap_error(&error),
+    };
+    exit.into()
+}

@@ -1,0 +1,412 @@
+//! The software bill of materials (SBOM) of an image, in CycloneDX 1.5, for vulnerability scanners.
+//!
+//! Debian packages come from dpkg's status in the image, and crates from the lock file that both binaries were built
+//! with. Software from other sources is not listed.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use serde::Serialize;
+
+use super::crates::{CrateId, LinkedCrates};
+use super::manifest::{BinaryInfo, Manifest, Package};
+
+/// The SBOM document. It is reproducible: the same inputs give the same output.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Sbom {
+    bom_format: &'static str,
+    spec_version: &'static str,
+    serial_number: String,
+    version: u32,
+    metadata: Metadata,
+    components: Vec<Component>,
+    dependencies: Vec<Dependency>,
+}
+
+#[derive(Debug, Serialize)]
+struct Metadata {
+    timestamp: String,
+    tools: Tools,
+    component: Component,
+}
+
+#[derive(Debug, Serialize)]
+struct Tools {
+    components: Vec<Component>,
+}
+
+#[derive(Debug, Serialize)]
+struct Component {
+    #[serde(rename = "type")]
+    kind: &'static str,
+    #[serde(rename = "bom-ref", skip_serializing_if = "String::is_empty")]
+    reference: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    supplier: Option<Supplier>,
+    name: String,
+    version: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    hashes: Vec<Hash>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    licenses: Vec<Licence>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    purl: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Supplier {
+    name: &'static str,
+}
+
+#[derive(Debug, Serialize)]
+struct Hash {
+    alg: &'static str,
+    content: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Licence {
+    expression: String,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Dependency {
+    #[serde(rename = "ref")]
+    reference: String,
+    depends_on: Vec<String>,
+}
+
+/// Builds the SBOM for the image of `manifest`.
+pub(super) fn describe(
+    manifest: &Manifest,
+    server: &LinkedCrates,
+    provisioner: &LinkedCrates,
+) -> Sbom {
+    let image = format!("image:{}", manifest.name);
+    let programs = [
+        ("holdfast", &manifest.server, server),
+        ("provision", &manifest.provisioner, provisioner),
+    ];
+    let mut components = Vec::new();
+    let mut dependencies = Vec::new();
+    let mut parts = Vec::new();
+    for (name, program, linked) in programs {
+        let component = program_component(name, program, linked);
+        parts.push(component.reference.clone());
+        dependencies.push(Dependency {
+            reference: component.reference.clone(),
+            depends_on: linked.dependencies.iter().map(crate_url).collect(),
+        });
+        components.push(component);
+    }
+    // Scanners use the operating system component to select the advisories for its packages.
+    let system = component(
+        "operating-system",
+        "debian",
+        debian_release(&manifest.suite),
+        format!("system:{}", manifest.suite),
+    );
+    parts.push(system.reference.clone());
+    let mut of_system = Vec::new();
+    for package in &manifest.packages {
+        let component = package_component(package, &manifest.suite);
+        of_system.push(component.reference.clone());
+        components.push(component);
+    }
+    dependencies.push(Dependency {
+        reference: system.reference.clone(),
+        depends_on: of_system,
+    });
+    components.push(system);
+    let crates: BTreeMap<_, _> = server.crates.iter().chain(&provisioner.crates).collect();
+    for (id, found) in crates {
+        components.push(Component {
+            hashes: hashes(found.sha256.clone()),
+            licenses: found.licence.clone().map(expression).into_iter().collect(),
+            ..component("library", &id.name, &id.version, crate_url(id))
+        });
+        dependencies.push(Dependency {
+            reference: crate_url(id),
+            depends_on: found.dependencies.iter().map(crate_url).collect(),
+        });
+    }
+    dependencies.insert(
+        0,
+        Dependency {
+            reference: image.clone(),
+            depends_on: parts,
+        },
+    );
+    Sbom {
+        bom_format: "CycloneDX",
+        spec_version: "1.5",
+        serial_number: serial_number(&manifest.sha256()),
+        version: 1,
+        metadata: Metadata {
+            timestamp: timespec::format_utc(manifest.created),
+            tools: Tools {
+                components: vec![component(
+                    "application",
+                    "provision",
+                    env!("CARGO_PKG_VERSION"),
+                    String::new(),
+                )],
+            },
+            component: Component {
+                purl: None,
+                hashes: hashes(Some(manifest.sha256())),
+                ..component("container", &manifest.name, &server.version, image)
+            },
+        },
+        components,
+        dependencies,
+    }
+}
+
+impl Sbom {
+    /// The content of the SBOM file.
+    pub(super) fn json(&self) -> String {
+        serde_json::to_string_pretty(self).expect("an SBOM has only plain values") + "\n"
+    }
+}
+
+/// A component whose reference is its package URL.
+fn component(kind: &'static str, name: &str, version: &str, reference: String) -> Component {
+    Component {
+        kind,
+        supplier: None,
+        name: name.to_owned(),
+        version: version.to_owned(),
+        hashes: Vec::new(),
+        licenses: Vec::new(),
+        purl: reference.starts_with("pkg:").then(|| reference.clone()),
+        reference,
+    }
+}
+
+fn program_component(name: &str, program: &BinaryInfo, linked: &LinkedCrates) -> Component {
+    let reference = format!("program:{name}@{}", linked.version);
+    Component {
+        hashes: hashes(Some(program.sha256.clone())),
+        licenses: vec![expression(env!("CARGO_PKG_LICENSE").to_owned())],
+        ..component("application", name, &linked.version, reference)
+    }
+}
+
+/// The version number of a Debian suite, or its name if the number is unknown.
+fn debian_release(suite: &str) -> &str {
+    match suite {
+        "bookworm" => "12",
+        "trixie" => "13",
+        other => other,
+    }
+}
+
+fn package_component(package: &Package, suite: &str) -> Component {
+    let mut url = format!(
+        "pkg:deb/debian/{}@{}?arch={}&distro={}",
+        percent_encode(&package.name),
+        percent_encode(&package.version),
+        percent_encode(&package.architecture),
+        percent_encode(suite)
+    );
+    // Debian tracks vulnerabilities by source package.
+    if let Some(source) = &package.source {
+        write!(url, "&upstream={}", percent_encode(source)).expect("a string takes everything");
+    }
+    Component {
+        supplier: Some(Supplier { name: "Debian" }),
+        ..component("library", &package.name, &package.version, url)
+    }
+}
+
+fn crate_url(id: &CrateId) -> String {
+    format!(
+        "pkg:cargo/{}@{}",
+        percent_encode(&id.name),
+        percent_encode(&id.version)
+    )
+}
+
+fn hashes(sha256: Option<String>) -> Vec<Hash> {
+    let hash = |content| Hash {
+        alg: "SHA-256",
+        content,
+    };
+    sha256.map(hash).into_iter().collect()
+}
+
+fn expression(expression: String) -> Licence {
+    Licence { expression }
+}
+
+/// A version 8 UUID derived from the image's checksum, so that it is stable for an image.
+fn serial_number(sha256: &str) -> String {
+    let digits: String = sha256.chars().take(32).collect();
+    let part = |from: usize, to: usize| digits.get(from..to).unwrap_or_default();
+    format!(
+        "urn:uuid:{}-{}-8{}-8{}-{}",
+        part(0, 8),
+        part(8, 12),
+        part(13, 16),
+        part(17, 20),
+        part(20, 32)
+    )
+}
+
+/// Percent-encoding for package URLs: a colon is kept, a plus sign is encoded.
+fn percent_encode(text: &str) -> String {
+    let mut safe = String::new();
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b".-_~:".contains(&byte) {
+            safe.push(char::from(byte));
+        } else {
+            write!(safe, "%{byte:02X}").expect("a string takes everything");
+        }
+    }
+    safe
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::crates::Crate;
+    use crate::manifest::{ImageFile, ImageFormat};
+
+    const DIGEST: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+
+    fn id(name: &str, version: &str) -> CrateId {
+        CrateId {
+            name: name.to_owned(),
+            version: version.to_owned(),
+        }
+    }
+
+    fn linked(version: &str, needs: &[(&str, &str)]) -> LinkedCrates {
+        let needs: BTreeSet<CrateId> = needs.iter().map(|(name, of)| id(name, of)).collect();
+        let described = |id: &CrateId| Crate {
+            licence: Some("MIT OR Apache-2.0".to_owned()),
+            sha256: Some(DIGEST.to_owned()),
+            dependencies: if id.name == "log" {
+                BTreeSet::new()
+            } else {
+                needs
+                    .iter()
+                    .filter(|id| id.name == "log")
+                    .cloned()
+                    .collect()
+            },
+        };
+        LinkedCrates {
+            version: version.to_owned(),
+            crates: needs.iter().map(|id| (id.clone(), described(id))).collect(),
+            dependencies: needs,
+        }
+    }
+
+    fn sample_sbom() -> Value {
+        let program = || BinaryInfo {
+            version: "x 0.1.0".to_owned(),
+            sha256: DIGEST.to_owned(),
+            bytes: 1,
+        };
+        let manifest = Manifest {
+            schema: 2,
+            name: "holdfast-single".to_owned(),
+            files: vec![ImageFile {
+                file: "holdfast-single.qcow2".to_owned(),
+                format: ImageFormat::Qcow2,
+                sha256: DIGEST.to_owned(),
+                bytes: 1,
+            }],
+            disk_bytes: 8 << 30,
+            suite: "bookworm".to_owned(),
+            architecture: "amd64".to_owned(),
+            created: 951_782_400,
+            server: program(),
+            provisioner: program(),
+            packages: vec![Package {
+                name: "libstdc++6".to_owned(),
+                version: "1:12.2.0-14+deb12u1".to_owned(),
+                architecture: "amd64".to_owned(),
+                source: Some("gcc-12".to_owned()),
+            }],
+        };
+        let server = linked("0.1.0", &[("log", "0.4.1"), ("raft", "0.7.0")]);
+        let provisioner = linked("0.1.0", &[("log", "0.4.1")]);
+        let text = describe(&manifest, &server, &provisioner).json();
+        serde_json::from_str(&text).expect("it is JSON")
+    }
+
+    #[test]
+    fn package_url_includes_the_source_package() {
+        let sbom = sample_sbom();
+        let components = sbom["components"].as_array().expect("there are some");
+        let package = components
+            .iter()
+            .find(|component| component["name"] == "libstdc++6")
+            .expect("it is there");
+        assert_eq!(
+            package["purl"],
+            "pkg:deb/debian/libstdc%2B%2B6@1:12.2.0-14%2Bdeb12u1?arch=amd64&distro=bookworm&upstream=gcc-12"
+        );
+        assert_eq!(package["supplier"]["name"], "Debian");
+    }
+
+    #[test]
+    fn shared_crate_is_listed_once_with_licence_and_hash() {
+        let sbom = sample_sbom();
+        let components = sbom["components"].as_array().expect("there are some");
+        let logs: Vec<_> = components
+            .iter()
+            .filter(|component| component["name"] == "log")
+            .collect();
+        let expected = json!({
+            "type": "library", "bom-ref": "pkg:cargo/log@0.4.1", "name": "log", "version": "0.4.1",
+            "hashes": [{ "alg": "SHA-256", "content": DIGEST }],
+            "licenses": [{ "expression": "MIT OR Apache-2.0" }], "purl": "pkg:cargo/log@0.4.1",
+        });
+        assert_eq!(logs, [&expected]);
+    }
+
+    #[test]
+    fn dependency_graph_refers_only_to_known_components() {
+        let sbom = sample_sbom();
+        let mut known: BTreeSet<&str> = sbom["components"]
+            .as_array()
+            .expect("there are some")
+            .iter()
+            .filter_map(|component| component["bom-ref"].as_str())
+            .collect();
+        known.insert("image:holdfast-single");
+        let dependencies = sbom["dependencies"].as_array().expect("there are some");
+        for dependency in dependencies {
+            let on = dependency["dependsOn"].as_array().expect("a list");
+            for reference in on.iter().chain([&dependency["ref"]]) {
+                assert!(known.contains(reference.as_str().unwrap_or_default()));
+            }
+        }
+        assert_eq!(dependencies[0]["ref"], "image:holdfast-single");
+        assert_eq!(
+            dependencies[0]["dependsOn"].as_array().map(Vec::len),
+            Some(3)
+        );
+    }
+
+    #[test]
+    fn serial_number_and_timestamp_are_deterministic() {
+        let sbom = sample_sbom();
+        assert_eq!(
+            sbom["serialNumber"],
+            "urn:uuid:01234567-89ab-8def-8123-456789abcdef"
+        );
+        assert_eq!(sbom["metadata"]["timestamp"], "2000-02-29T00:00:00Z");
+        assert_eq!(sbom, sample_sbom());
+    }
+}

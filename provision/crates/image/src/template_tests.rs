@@ -1,0 +1,212 @@
+//! Validates all Packer templates for all architectures with Packer itself, using dummy inputs and no cloud access.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::guest::SshKey;
+use super::subprocess::{CommandOutput, Subprocess};
+
+fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
+}
+
+/// Dummy inputs for a build.
+struct DummyInputs {
+    dir: tempfile::TempDir,
+}
+
+impl DummyInputs {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().expect("a folder can be made");
+        SshKey::load_or_generate(dir.path()).expect("ssh-keygen runs");
+        for name in ["base", "holdfast", "provision", "firmware"] {
+            fs::write(dir.path().join(name), name).expect("it can be written");
+        }
+        Subprocess::new("openssl")
+            .args(["genpkey", "-quiet", "-algorithm", "RSA", "-out"])
+            .arg(dir.path().join("rsa"))
+            .run()
+            .expect("openssl runs");
+        let rsa = fs::read_to_string(dir.path().join("rsa")).expect("it is there");
+        let account = serde_json::json!({
+            "type": "service_account",
+            "project_id": "no-such-project",
+            "private_key_id": "0",
+            "private_key": rsa,
+            "client_email": "nobody@no-such-project.iam.gserviceaccount.com",
+            "client_id": "0",
+            "token_uri": "http://127.0.0.1:9/token",
+        });
+        let path = dir.path().join("account.json");
+        fs::write(path, account.to_string()).expect("it can be written");
+        Self { dir }
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.dir.path().join(name).display().to_string()
+    }
+
+    /// Runs `packer validate` on a template, with these inputs and further arguments.
+    fn validate(&self, template: &str, image: &str, more: &[String]) -> CommandOutput {
+        let mut variables = vec![
+            ("holdfast_binary", self.path("holdfast")),
+            ("provision_binary", self.path("provision")),
+        ];
+        if template == "packer/image" {
+            variables.push(("base_image", self.path("base")));
+            variables.push(("ssh_key", self.path("key")));
+            variables.push(("output_dir", self.path("output")));
+        }
+        let repository = repository();
+        let given = variables
+            .into_iter()
+            .map(|(name, value)| format!("-var={name}={value}"));
+        let profile = repository.join("images").join(image).join("provision.toml");
+        Subprocess::new("packer")
+            .args(["validate", "-machine-readable"])
+            .args(given)
+            .arg(format!("-var=provision_file={}", profile.display()))
+            .arg(format!("-var=image_name=holdfast-{image}"))
+            .args(more)
+            .arg(repository.join(template))
+            .env("CHECKPOINT_DISABLE", "1")
+            .env("PACKER_CACHE_DIR", self.path("cache"))
+            .env("PACKER_CONFIG_DIR", self.path("config"))
+            .env("AWS_ACCESS_KEY_ID", "AKIANOBODY")
+            .env("AWS_SECRET_ACCESS_KEY", "nothing")
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .env("GOOGLE_APPLICATION_CREDENTIALS", self.path("account.json"))
+            .run_unchecked(None)
+            .expect("packer runs")
+    }
+}
+
+fn var_file(name: &str) -> String {
+    let path = repository().join("packer/vars").join(name);
+    format!("-var-file={}", path.display())
+}
+
+#[test]
+fn image_and_cloud_templates_share_programs_file() {
+    let read = |dir: &str| {
+        let path = repository().join(dir).join("programs.pkr.hcl");
+        std::fs::read_to_string(path).expect("it can be read")
+    };
+    assert_eq!(read("packer/image"), read("packer/cloud"));
+}
+
+#[test]
+fn every_template_is_valid_for_every_architecture_and_image() {
+    let inputs = DummyInputs::new();
+    let firmware = format!("-var=firmware={}", inputs.path("firmware"));
+    let project = "-var=google_project=no-such-project".to_owned();
+    for (template, image, more) in [
+        ("packer/image", "single", vec![]),
+        (
+            "packer/image",
+            "cluster",
+            vec![var_file("qemu-arm64.pkrvars.hcl"), firmware],
+        ),
+        ("packer/cloud", "cluster", vec![project.clone()]),
+        (
+            "packer/cloud",
+            "single",
+            vec![project, var_file("cloud-arm64.pkrvars.hcl")],
+        ),
+    ] {
+        let outcome = inputs.validate(template, image, &more);
+        assert!(
+            outcome.status.success(),
+            "{template} {image} {more:?}: {}",
+            outcome.tail()
+        );
+    }
+}
+
+#[test]
+fn invalid_variables_fail_validation() {
+    let inputs = DummyInputs::new();
+    for (template, wrong, message) in [
+        (
+            "packer/cloud",
+            "architecture=riscv",
+            "must be amd64 or arm64",
+        ),
+        ("packer/cloud", "disk_gib=1", "at least 8"),
+        ("packer/cloud", "google_project=No", "must be a project id"),
+        (
+            "packer/image",
+            "firmware=/nowhere.fd",
+            "firmware is missing",
+        ),
+        ("packer/image", "accelerator=magic", "must be kvm or tcg"),
+        (
+            "packer/image",
+            "holdfast_binary=/nowhere",
+            "make image-inputs",
+        ),
+    ] {
+        let outcome = inputs.validate(template, "single", &[format!("-var={wrong}")]);
+        assert!(!outcome.status.success(), "{template} {wrong}");
+        assert!(outcome.tail().contains(message), "{}", outcome.tail());
+    }
+}
+
+/// An undeclared variable in a var file is a mistake, but Packer only warns about it.
+#[test]
+fn var_files_set_only_declared_variables() {
+    let dir = repository().join("packer");
+    let declared = |template: &str| {
+        let mut text = String::new();
+        for entry in fs::read_dir(dir.join(template)).expect("it is there") {
+            let path = entry.expect("it can be listed").path();
+            text.push_str(&fs::read_to_string(path).expect("it is text"));
+        }
+        text
+    };
+    let mut seen = 0;
+    for entry in fs::read_dir(dir.join("vars")).expect("it is there") {
+        let path = entry.expect("it can be listed").path();
+        let name = path
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        let templates: &[&str] = match name.split('-').next() {
+            Some("qemu") => &["image"],
+            Some("cloud") => &["cloud"],
+            _ => &["image", "cloud"],
+        };
+        let text = fs::read_to_string(&path).expect("it is text");
+        let values = text.lines().filter_map(|line| line.split_once(" = "));
+        for (variable, _) in values.filter(|(variable, _)| !variable.starts_with('#')) {
+            for template in templates {
+                let declaration = format!("variable \"{}\" {{", variable.trim());
+                assert!(
+                    declared(template).contains(&declaration),
+                    "{name}: {variable}"
+                );
+                seen += 1;
+            }
+        }
+    }
+    assert!(seen > 0);
+}
+
+#[test]
+fn templates_are_formatted() {
+    for dir in [
+        "packer/image",
+        "packer/cloud",
+        "packer/vars",
+        "packer/plugins",
+    ] {
+        let outcome = Subprocess::new("packer")
+            .args(["fmt", "-check", "-diff"])
+            .arg(repository().join(dir))
+            .env("CHECKPOINT_DISABLE", "1")
+            .run_unchecked(None)
+            .expect("packer runs");
+        assert!(outcome.status.success(), "{dir}:\n{}", outcome.tail());
+    }
+}
