@@ -57,9 +57,10 @@ impl Facts {
         }
         // A host that joins as a new member does not take its old data along.
         let record = state.cluster.as_ref();
-        let abandoned_data_dir = match record.is_some_and(|record| record.stage == Stage::Joining) {
-            true => None,
-            false => find_abandoned_data(host, desired, &entries),
+        let abandoned_data_dir = if record.is_some_and(|record| record.stage == Stage::Joining) {
+            None
+        } else {
+            find_abandoned_data(host, desired, &entries)
         };
         Ok(Facts {
             target: host.target().clone(),

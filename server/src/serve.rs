@@ -375,9 +375,10 @@ async fn listen_and_publish(
     let separate_pages: Arc<dyn StatusProvider> = Arc::new(pages.for_separate_listeners(config));
     let pages: Arc<dyn StatusProvider> = Arc::new(pages);
     let http_urls = &config.listen_client_http_urls;
-    let of_clients = match http_urls.is_empty() {
-        true => Protocols::All,
-        false => Protocols::Grpc,
+    let of_clients = if http_urls.is_empty() {
+        Protocols::All
+    } else {
+        Protocols::Grpc
     };
     let mut client_listeners = Vec::new();
     for (urls, serves) in [
@@ -597,9 +598,12 @@ fn peer_tls(config: &Config) -> Result<Option<Arc<Tls>>, ServeError> {
     let hosts = urls.map(|url| url.host().to_owned()).collect();
     let tls = load_tls(config, config.peer_tls.as_ref(), "peer", hosts)?;
     let tls = tls.map(Tls::for_peers);
-    let tls = tls.map(|tls| match config.peer_skip_client_san_verification {
-        true => tls,
-        false => tls.verify_remote_address(),
+    let tls = tls.map(|tls| {
+        if config.peer_skip_client_san_verification {
+            tls
+        } else {
+            tls.verify_remote_address()
+        }
     });
     Ok(tls.map(Arc::new))
 }

@@ -89,10 +89,7 @@ async fn compare(
 
 /// The keys of etcd's sample file with their values; only the addresses, folders and file names differ.
 fn sample(version: EtcdVersion, dir: &MemberDir, port: u16, tls: &str) -> String {
-    let scheme = match tls.is_empty() {
-        true => "http",
-        false => "https",
-    };
+    let scheme = if tls.is_empty() { "http" } else { "https" };
     let (client, peer) = (
         format!("{scheme}://127.0.0.1:{port},{scheme}://[::1]:{port}"),
         format!("http://127.0.0.1:{}", free_port()),

@@ -1226,9 +1226,10 @@ async fn login_fails_without_signing_key_or_token_provider() {
     ];
     for (setting, expected) in cases {
         // etcd 3.5 does not start with tokens disabled.
-        let products = match setting.is_empty() {
-            true => vec![Product::Holdfast],
-            false => both_products().to_vec(),
+        let products = if setting.is_empty() {
+            vec![Product::Holdfast]
+        } else {
+            both_products().to_vec()
         };
         for product in products {
             let setting = format!("--auth-token={setting}");

@@ -232,9 +232,10 @@ async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
     if let Some(release) = plan.other {
         cluster.members[0].set_level(release, &[]).await;
     }
-    let token = match plan.auth_enabled {
-        true => enable_auth(&cluster.members[0].client()).await,
-        false => String::new(),
+    let token = if plan.auth_enabled {
+        enable_auth(&cluster.members[0].client()).await
+    } else {
+        String::new()
     };
     cluster.token = token.clone();
     let urls: Vec<String> = cluster.members.iter().map(|member| member.url()).collect();
@@ -296,9 +297,10 @@ async fn run_chaos(plan: &ChaosPlan<'_>, seed: u64, network: &Network) {
     let verdict = check_history(&calls, &changes, &seen, compacted);
     verdict.unwrap_or_else(|what| panic!("TEST_SEED={seed}: {what}"));
     let answered = calls.iter().filter(|call| call.response.is_some()).count();
-    let links = match plan.wan_links {
-        true => "delays, stalls and resets from a proxy between the members, not from the kernel",
-        false => "links without delays",
+    let links = if plan.wan_links {
+        "delays, stalls and resets from a proxy between the members, not from the kernel"
+    } else {
+        "links without delays"
     };
     println!(
         "{:?}, {links}, seed {seed}: {faults} faults, {} calls, {answered} answered, {} changes up to {last}, \
@@ -366,9 +368,10 @@ async fn wait_for_lease_expiry(client: &Client, token: &str) -> i64 {
         let found = client.kv.clone().range(with_token(request, token)).await?;
         let found = found.into_inner();
         let hangs = found.kvs.iter().any(|pair| pair.lease != 0);
-        match hangs || !leases.into_inner().leases.is_empty() {
-            true => Err(tonic::Status::unknown("a lease does not expire")),
-            false => Ok(found.header.expect("a header").revision),
+        if hangs || !leases.into_inner().leases.is_empty() {
+            Err(tonic::Status::unknown("a lease does not expire"))
+        } else {
+            Ok(found.header.expect("a header").revision)
         }
     };
     retry(none_is_left).await

@@ -296,9 +296,10 @@ async fn fenced_write_succeeds_only_for_the_lock_holder() {
                 granted.push((response.header.expect("a header").revision, key.clone()));
                 let pause = rng.pick(&[0, 0, 0, 100, 500, 3500]);
                 tokio::time::sleep(Duration::from_millis(pause)).await;
-                match write_if_lock_held(&client, &key).await {
-                    true => drop(unlock(&client, key).await),
-                    false => late += 1,
+                if write_if_lock_held(&client, &key).await {
+                    drop(unlock(&client, key).await)
+                } else {
+                    late += 1
                 }
             }
             (granted, expired, late)

@@ -53,9 +53,10 @@ async fn alarms(client: &Client) -> Vec<AlarmMember> {
         };
         let response = client.maintenance.clone().alarm(request).await?;
         let alarms = response.into_inner().alarms;
-        match alarms.is_empty() {
-            true => Err(Status::unknown("no alarm yet")),
-            false => Ok(alarms),
+        if alarms.is_empty() {
+            Err(Status::unknown("no alarm yet"))
+        } else {
+            Ok(alarms)
         }
     })
     .await

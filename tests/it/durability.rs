@@ -71,9 +71,10 @@ async fn stale_snapshot_databases_are_removed_at_runtime() {
     let client = member.client();
     let is_gone = async || {
         client.put("k", "v").await?;
-        match stale.exists() {
-            true => Err(tonic::Status::unknown("still there")),
-            false => Ok(()),
+        if stale.exists() {
+            Err(tonic::Status::unknown("still there"))
+        } else {
+            Ok(())
         }
     };
     retry(is_gone).await;

@@ -202,9 +202,10 @@ async fn acknowledged_writes_survive_loss_of_unsynced_data() {
         compactor.await.expect("the compactor does not panic");
         let last = fixture.last_log_line();
         assert!(last.contains(text(disk.path())), "{last}");
-        let loss = match rng.one_in(3) {
-            true => Loss::Everything,
-            false => Loss::Random(Rng::new(rng.next_u64())),
+        let loss = if rng.one_in(3) {
+            Loss::Everything
+        } else {
+            Loss::Random(Rng::new(rng.next_u64()))
         };
         let when = format!("TEST_SEED={seed}, loss {round}: {loss:?}");
         pages_lost += disk.crash_and_remount(loss).pages;

@@ -168,9 +168,10 @@ async fn check_no_leaks(member: &Member, client: &Client) -> Result<(), Status> 
         ("watchers", sum("etcd_debugging_mvcc_watcher_total")),
         ("candidates for the lock", candidates - 1),
     ];
-    match left.iter().all(|(_, count)| *count == 0) {
-        true => Ok(()),
-        false => Err(Status::unknown(format!("left: {left:?}"))),
+    if left.iter().all(|(_, count)| *count == 0) {
+        Ok(())
+    } else {
+        Err(Status::unknown(format!("left: {left:?}")))
     }
 }
 

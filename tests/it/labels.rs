@@ -129,12 +129,13 @@ fn tests_in(file: &Path) -> String {
     let text = read(file);
     let is_tests_only =
         file.components().any(|part| part.as_os_str() == "tests") || file.ends_with("tests.rs");
-    match is_tests_only {
-        true => text,
-        false => match text.find("#[cfg(test)]") {
+    if is_tests_only {
+        text
+    } else {
+        match text.find("#[cfg(test)]") {
             Some(at) => text[at..].to_owned(),
             None => String::new(),
-        },
+        }
     }
 }
 

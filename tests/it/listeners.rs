@@ -92,17 +92,16 @@ impl Server {
     fn start(product: Product, name: &str, host: Host<'_>, flags: &[(&str, &str)]) -> Server {
         let log = host.dir.join(format!("{name}.log"));
         let output = fs::File::create(&log).expect("a log can be made");
-        let mut command = match host.prefers_ipv6 {
-            false => host.command(product.program()),
-            true => {
-                let hosts = host.dir.join("hosts");
-                fs::write(&hosts, "::1 localhost\n127.0.0.1 localhost\n").expect("written");
-                let mut command = host.command("unshare");
-                let mount = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
-                command.args(["--mount", "sh", "-c", mount]).arg(hosts);
-                command.arg(product.program());
-                command
-            }
+        let mut command = if host.prefers_ipv6 {
+            let hosts = host.dir.join("hosts");
+            fs::write(&hosts, "::1 localhost\n127.0.0.1 localhost\n").expect("written");
+            let mut command = host.command("unshare");
+            let mount = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
+            command.args(["--mount", "sh", "-c", mount]).arg(hosts);
+            command.arg(product.program());
+            command
+        } else {
+            host.command(product.program())
         };
         command
             .arg(format!("--name={name}"))

@@ -365,11 +365,13 @@ async fn defrag_during_snapshot_install_loses_no_data() {
             0 => "applied snapshot",
             _ => "received a snapshot",
         };
-        let is_there =
-            async || match cluster.members[lagging].log().matches(step).count() > round / 2 {
-                true => Ok(()),
-                false => Err(Status::unknown("not yet")),
-            };
+        let is_there = async || {
+            if cluster.members[lagging].log().matches(step).count() > round / 2 {
+                Ok(())
+            } else {
+                Err(Status::unknown("not yet"))
+            }
+        };
         retry(is_there).await;
         if round % 2 == 1 {
             cluster.members[lagging].kill_process();

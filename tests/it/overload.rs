@@ -624,9 +624,10 @@ async fn decompression_bombs_are_rejected() {
             .await;
         let status = status_of(response.expect("a response")).await;
         // The health service accepts no compressed messages.
-        let expected = match method.starts_with("grpc.health") {
-            true => "12",
-            false => "8",
+        let expected = if method.starts_with("grpc.health") {
+            "12"
+        } else {
+            "8"
         };
         assert_eq!(status, expected, "{method}");
     }

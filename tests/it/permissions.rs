@@ -579,9 +579,10 @@ async fn range_must_be_fully_covered_by_grant() {
         fixture.settle().await;
         for (from, end) in requested {
             let request = json!({"key": encode_key(from), "range_end": encode_key(end)});
-            let expected = match grant.is_some_and(|grant| covers(grant, (from, end))) {
-                true => Allowed,
-                false => Denied,
+            let expected = if grant.is_some_and(|grant| covers(grant, (from, end))) {
+                Allowed
+            } else {
+                Denied
             };
             fixture
                 .assert_range_outcome(&request, expected, &format!("{grant:?}, {from:?}..{end:?}"))
@@ -590,9 +591,10 @@ async fn range_must_be_fully_covered_by_grant() {
         // For a watcher, the empty key selects either all keys or only the first possible one.
         for end in ["", "\0"] {
             let request = json!({"create_request": {"range_end": encode_key(end)}});
-            let expected = match grant == Some(ALL) || grant == Some(("", "\0")) {
-                true => Allowed,
-                false => Denied,
+            let expected = if grant == Some(ALL) || grant == Some(("", "\0")) {
+                Allowed
+            } else {
+                Denied
             };
             for response in fixture
                 .call_all_routes("etcdserverpb.Watch/Watch", &request)

@@ -207,9 +207,10 @@ async fn run_sequence(seed: u64, kept: &[usize]) -> Result<Counts, Divergence> {
 
 /// Sends one request; returns whether it was rejected.
 async fn step(pair: &mut ServerPair, state: &mut RunState, rng: &mut Rng) -> Result<bool, String> {
-    let user = match state.auth {
-        false => "",
-        true => rng.pick(&["root", "root", "root", "u", "u", "v", ""]),
+    let user = if state.auth {
+        rng.pick(&["root", "root", "root", "u", "u", "v", ""])
+    } else {
+        ""
     };
     let mut request = match rng.below(100) {
         0..70 => any_request(rng, state.revision),

@@ -522,9 +522,12 @@ async fn invalid_tls_files_fail_at_startup() {
     for (flags, expected) in cases {
         let flags: Vec<String> = flags
             .into_iter()
-            .map(|flag| match flag.starts_with(['-', '/']) {
-                true => flag.to_owned(),
-                false => path(flag),
+            .map(|flag| {
+                if flag.starts_with(['-', '/']) {
+                    flag.to_owned()
+                } else {
+                    path(flag)
+                }
             })
             .collect();
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();

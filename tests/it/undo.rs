@@ -87,12 +87,11 @@ async fn undo_restores_any_revision() {
         for _ in 0..6 {
             for _ in 0..150 {
                 let key = format!("k/{:03}", rng.below(300));
-                match rng.one_in(3) {
-                    true => delete(&client, &key).await,
-                    false => {
-                        let value = format!("{}", rng.below(1_000));
-                        client.put(key, value).await.expect("a put");
-                    }
+                if rng.one_in(3) {
+                    delete(&client, &key).await
+                } else {
+                    let value = format!("{}", rng.below(1_000));
+                    client.put(key, value).await.expect("a put");
                 }
             }
             let revision = client.all_keys().await.header.expect("a header").revision;

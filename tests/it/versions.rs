@@ -146,9 +146,10 @@ async fn downgrade(client: &Client, action: DowngradeAction, version: &str) {
 async fn wait_for_downgrade(client: &Client, is_enabled: bool) {
     retry(async || {
         let info = client.status().await.downgrade_info.expect("the info");
-        match info.enabled == is_enabled {
-            true => Ok(()),
-            false => Err(Status::unknown(format!("{info:?}"))),
+        if info.enabled == is_enabled {
+            Ok(())
+        } else {
+            Err(Status::unknown(format!("{info:?}")))
         }
     })
     .await;

@@ -294,9 +294,10 @@ impl Member {
             return Ok(());
         };
         let applier = &mut self.applier;
-        let job = match applier.rng.one_in(2) {
-            true => DiskJob::Done(work(&mut applier.store)?),
-            false => DiskJob::Deferred(work),
+        let job = if applier.rng.one_in(2) {
+            DiskJob::Done(work(&mut applier.store)?)
+        } else {
+            DiskJob::Deferred(work)
         };
         applier.job = Some((job, then));
         world.after_disk_io(self.instance, CrashPoint::JobBegun, Member::job_done);

@@ -176,9 +176,10 @@ impl Clients {
         let (since, is_grant) = (client.since, client.leases.contains(&lease));
         self.acknowledged_revision = self.acknowledged_revision.max(effect.revision);
         self.acknowledged_writes += 1;
-        match is_grant {
-            true => self.leases.renewed(lease, since, self.scenario.lease_ttl),
-            false => Ok(()),
+        if is_grant {
+            self.leases.renewed(lease, since, self.scenario.lease_ttl)
+        } else {
+            Ok(())
         }
     }
 
@@ -329,12 +330,11 @@ pub(crate) fn check_content(view: &View, model: &Model) -> Result<(), Failure> {
         return Err(format!("revision {revision} is not committed").into());
     }
     let found = view.range(&RangeQuery::new(KeyRange::All))?.pairs;
-    match model.at(revision).eq(&found) {
-        true => Ok(()),
-        false => {
-            let expected: Vec<_> = model.at(revision).collect();
-            Err(format!("at revision {revision} there is {found:?}, not {expected:?}").into())
-        }
+    if model.at(revision).eq(&found) {
+        Ok(())
+    } else {
+        let expected: Vec<_> = model.at(revision).collect();
+        Err(format!("at revision {revision} there is {found:?}, not {expected:?}").into())
     }
 }
 

@@ -82,16 +82,15 @@ pub(crate) fn open(
         zeros_ahead: scenario.segment_size / 2,
         fill_mode: ZeroFillMode::Inline,
     };
-    let opened = match wal::Log::exists(&*disk, &paths.wal)? {
-        true => reopen_existing(&disk, &paths, options)?,
-        false => {
-            let metadata = wal::Metadata {
-                node_id: wal::NodeId(instance.id),
-                cluster_id: wal::ClusterId(CLUSTER),
-            };
-            let entries = bootstrap(if joins { 0 } else { scenario.members });
-            create(&disk, &paths, SETTINGS, metadata, entries, options)?
-        }
+    let opened = if wal::Log::exists(&*disk, &paths.wal)? {
+        reopen_existing(&disk, &paths, options)?
+    } else {
+        let metadata = wal::Metadata {
+            node_id: wal::NodeId(instance.id),
+            cluster_id: wal::ClusterId(CLUSTER),
+        };
+        let entries = bootstrap(if joins { 0 } else { scenario.members });
+        create(&disk, &paths, SETTINGS, metadata, entries, options)?
     };
     let CreatedDataDir {
         store,

@@ -99,9 +99,10 @@ impl World {
 
     fn schedule_failed_sync(&mut self, id: u64) {
         let after = 1 + self.rng.below(SYNCS_MAX);
-        let failed = match self.rng.one_in(2) {
-            true => FailedSync::DataPending,
-            false => FailedSync::DataLost,
+        let failed = if self.rng.one_in(2) {
+            FailedSync::DataPending
+        } else {
+            FailedSync::DataLost
         };
         let host = self.host(id);
         host.is_fault_scheduled = true;
@@ -182,9 +183,10 @@ impl World {
     /// Usually floods a host that believes it is the leader, possibly of an old term.
     fn flood(&mut self) -> Result<(), Failure> {
         let leaders: Vec<u64> = self.leaders().map(|member| member.instance.id).collect();
-        let at = match leaders.is_empty() {
-            true => self.rng.pick(&self.running()),
-            false => self.rng.pick(&leaders),
+        let at = if leaders.is_empty() {
+            self.rng.pick(&self.running())
+        } else {
+            self.rng.pick(&leaders)
         };
         let instance = self.running_instance(at).expect("it runs");
         for _ in 0..FLOOD {

@@ -32,9 +32,10 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new(id: u64, joins: bool, scenario: &Scenario, rng: &mut Rng) -> Host {
-        let rate = match scenario.clock_drift {
-            true => 90 + rng.below(21),
-            false => 100,
+        let rate = if scenario.clock_drift {
+            90 + rng.below(21)
+        } else {
+            100
         };
         Host {
             instance: MemberInstance { id, generation: 0 },

@@ -34,11 +34,12 @@ impl LeaseChecker {
     /// # Errors
     /// If it exists.
     pub(crate) fn check_gone(&self, lease: i64) -> Result<(), String> {
-        match self.until.contains_key(&lease) && !self.ended.contains_key(&lease) {
-            true => Err(format!(
+        if self.until.contains_key(&lease) && !self.ended.contains_key(&lease) {
+            Err(format!(
                 "lease {lease:x} exists, but a keepalive did not find it"
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

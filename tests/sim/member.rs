@@ -197,9 +197,10 @@ impl Member {
                 return Ok(());
             };
             if self.journal.write(&work, |_| {})? {
-                let moment = match work.entries.is_empty() {
-                    true => CrashPoint::VoteWritten,
-                    false => CrashPoint::EntriesWritten,
+                let moment = if work.entries.is_empty() {
+                    CrashPoint::VoteWritten
+                } else {
+                    CrashPoint::EntriesWritten
                 };
                 if self.has_bug(Bug::AnswersBeforeSync) {
                     world.send(std::mem::take(&mut work.messages_after_sync));
@@ -259,9 +260,10 @@ impl Member {
     }
 
     pub(crate) fn read(&mut self, read: ReadRequest) {
-        match self.has_bug(Bug::ReadWithoutQuorum) {
-            true => self.unconfirmed.push(read),
-            false => self.raft.read(read),
+        if self.has_bug(Bug::ReadWithoutQuorum) {
+            self.unconfirmed.push(read)
+        } else {
+            self.raft.read(read)
         }
     }
 
@@ -288,9 +290,10 @@ impl Member {
         let status = self.raft.status();
         if status.leader.is_some() {
             for read in std::mem::take(&mut self.unconfirmed) {
-                match status.role == Role::Leader {
-                    true => self.confirmed.push((read, status.commit)),
-                    false => self.raft.read(read),
+                if status.role == Role::Leader {
+                    self.confirmed.push((read, status.commit))
+                } else {
+                    self.raft.read(read)
                 }
             }
         }
@@ -312,9 +315,10 @@ impl Member {
 
     /// Serves the reads whose index is applied.
     pub(crate) fn serve_ready_reads(&mut self, world: &mut World) -> Result<(), Failure> {
-        let applied = match self.has_bug(Bug::ReadBeforeApplied) {
-            true => u64::MAX,
-            false => self.applier.published_index,
+        let applied = if self.has_bug(Bug::ReadBeforeApplied) {
+            u64::MAX
+        } else {
+            self.applier.published_index
         };
         let is_ready = |(_, index): &mut (ReadRequest, Index)| index.0 <= applied;
         let ready: Vec<_> = self.confirmed.extract_if(.., is_ready).collect();
@@ -362,12 +366,11 @@ impl Member {
 
     /// Serves a keepalive.
     pub(crate) fn renew(&mut self, id: u64, lease: i64, world: &mut World) -> Result<(), Failure> {
-        let renewed = match self.is_primary_lessor(world.now) {
-            true => {
-                let clocks = &mut self.applier.leases;
-                clocks.renew(LeaseId(lease), world.time())
-            }
-            false => LeaseRenewal::NotPrimary,
+        let renewed = if self.is_primary_lessor(world.now) {
+            let clocks = &mut self.applier.leases;
+            clocks.renew(LeaseId(lease), world.time())
+        } else {
+            LeaseRenewal::NotPrimary
         };
         match renewed {
             LeaseRenewal::Renewed(ttl) => world.clients.on_renewal_response(id, lease, ttl)?,

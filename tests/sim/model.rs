@@ -157,10 +157,13 @@ impl Model {
                 self.compacted = at.0;
                 Ok(CommandResult::Done)
             }
-            Request::LeaseGrant { id, ttl } => match self.leases.insert(id.0) {
-                true => Ok(CommandResult::LeaseGranted(*ttl)),
-                false => Err(RequestError::LeaseExists),
-            },
+            Request::LeaseGrant { id, ttl } => {
+                if self.leases.insert(id.0) {
+                    Ok(CommandResult::LeaseGranted(*ttl))
+                } else {
+                    Err(RequestError::LeaseExists)
+                }
+            }
             Request::LeaseRevoke(id) if !self.leases.remove(&id.0) => {
                 Err(RequestError::LeaseNotFound)
             }
@@ -218,9 +221,10 @@ impl Model {
     /// Applies one of the simulation's transactions: compares of revisions, then puts of different keys.
     fn txn(&mut self, txn: &Txn, revision: i64) -> Result<TxnResult, RequestError> {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
-        let list = match succeeded {
-            true => &txn.success,
-            false => &txn.failure,
+        let list = if succeeded {
+            &txn.success
+        } else {
+            &txn.failure
         };
         let mut operations = Vec::new();
         for operation in list {

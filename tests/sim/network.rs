@@ -78,9 +78,10 @@ impl Network {
     }
 
     fn delay(&self, from: u64, rng: &mut Rng) -> Micros {
-        match self.slow.contains(&from) || self.fault_occurs(self.scenario.late_permille, rng) {
-            true => rng.below(LATE_MAX),
-            false => 100 + rng.below(self.scenario.delay),
+        if self.slow.contains(&from) || self.fault_occurs(self.scenario.late_permille, rng) {
+            rng.below(LATE_MAX)
+        } else {
+            100 + rng.below(self.scenario.delay)
         }
     }
 }

@@ -140,9 +140,10 @@ impl Watches {
         if stream.unsynced_count() > 0 {
             *reading = Some((stream.catch_up(), view.clone()));
         }
-        let mark = match stream.wants_progress_notify() {
-            true => ProgressMark::Periodic,
-            false => ProgressMark::Requested,
+        let mark = if stream.wants_progress_notify() {
+            ProgressMark::Periodic
+        } else {
+            ProgressMark::Requested
         };
         stream.mark(view.revision(), mark);
         Ok(received.0)

@@ -115,9 +115,10 @@ impl Keys {
 
     /// Whether the range contains `key`.
     pub fn contains(&self, key: &str) -> bool {
-        match self.end.is_empty() {
-            true => key == self.first,
-            false => (&self.first[..]..&self.end[..]).contains(&key),
+        if self.end.is_empty() {
+            key == self.first
+        } else {
+            (&self.first[..]..&self.end[..]).contains(&key)
         }
     }
 }
@@ -524,9 +525,10 @@ impl<'h> Checker<'h> {
             }
             (Action::Read { keys, at }, Some(CallResult::Pairs { revision, pairs })) => {
                 self.check_read(keys, *at, *revision, pairs)?;
-                match *at > 0 && *at < self.certainly_compacted(call.begin) {
-                    true => Err("the revision was already compacted".to_owned()),
-                    false => Ok(()),
+                if *at > 0 && *at < self.certainly_compacted(call.begin) {
+                    Err("the revision was already compacted".to_owned())
+                } else {
+                    Ok(())
                 }
             }
             (Action::Read { at, .. }, Some(CallResult::Compacted)) => {
@@ -550,9 +552,10 @@ impl<'h> Checker<'h> {
 
     fn check_write(&self, call: &'h Call, revision: i64, deleted: i64) -> Result<(), String> {
         if !call.has_changed() {
-            return match self.effect(call, revision + 1).is_empty() {
-                true => Ok(()),
-                false => Err("a key was not deleted".to_owned()),
+            return if self.effect(call, revision + 1).is_empty() {
+                Ok(())
+            } else {
+                Err("a key was not deleted".to_owned())
             };
         }
         if let Some(value) = call.action.values().next() {
@@ -583,9 +586,10 @@ impl<'h> Checker<'h> {
         }
         let at = if at == 0 { revision } else { at };
         let expected: Vec<&Pair> = self.history.all_at(keys, at).collect();
-        match pairs.iter().eq(expected.iter().copied()) {
-            true => Ok(()),
-            false => Err(format!("at revision {at} there was {expected:?}")),
+        if pairs.iter().eq(expected.iter().copied()) {
+            Ok(())
+        } else {
+            Err(format!("at revision {at} there was {expected:?}"))
         }
     }
 
@@ -659,9 +663,10 @@ impl<'h> Checker<'h> {
         ) {
             return Err(format!("rejected but applied: {changes:?}, {author:?}"));
         }
-        match self.matches_changes(author, revision) {
-            true => Ok(true),
-            false => Err(format!("{changes:?} does not match the request {author:?}")),
+        if self.matches_changes(author, revision) {
+            Ok(true)
+        } else {
+            Err(format!("{changes:?} does not match the request {author:?}"))
         }
     }
 

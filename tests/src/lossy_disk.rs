@@ -271,9 +271,10 @@ impl File {
         let mut lost = 0;
         for page in std::mem::take(&mut self.unsynced) {
             let was_there = (page + 1) * PAGE_BYTES as u64 <= self.smallest;
-            match (is_resized || was_there) && loss.keeps() {
-                true => self.synced.copy_page(page, &self.current),
-                false => lost += 1,
+            if (is_resized || was_there) && loss.keeps() {
+                self.synced.copy_page(page, &self.current)
+            } else {
+                lost += 1
             }
         }
         let size = if is_resized {

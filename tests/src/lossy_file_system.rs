@@ -169,9 +169,10 @@ impl FuseHandler {
 
     fn remove_dir(&self, parent: INodeNo, name: &OsStr) -> Result<(), Errno> {
         let number = self.find(parent, name)?;
-        match self.dir(number, |dir| dir.names().is_empty())? {
-            true => self.remove(parent, name),
-            false => Err(Errno::ENOTEMPTY),
+        if self.dir(number, |dir| dir.names().is_empty())? {
+            self.remove(parent, name)
+        } else {
+            Err(Errno::ENOTEMPTY)
         }
     }
 

@@ -171,12 +171,13 @@ fn address(host: usize) -> String {
 fn ip(arguments: &[&str]) -> Result<(), String> {
     let output = Command::new("ip").args(arguments).output();
     let output = output.map_err(|error| format!("cannot run ip: {error}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!(
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!(
             "ip {}: {}",
             arguments.join(" "),
             String::from_utf8_lossy(&output.stderr).trim()
-        )),
+        ))
     }
 }

@@ -252,9 +252,10 @@ fn descend_to(sys: &Path, device: (u64, u64), stack: &DeviceStack, found: &mut V
 }
 
 fn descend(sys: &Path, dir: &Path, stack: &DeviceStack, found: &mut Vec<LeafDevice>) {
-    let disk = match dir.join("partition").exists() {
-        true => dir.parent().unwrap_or(dir),
-        false => dir,
+    let disk = if dir.join("partition").exists() {
+        dir.parent().unwrap_or(dir)
+    } else {
+        dir
     };
     let layer = layer(disk);
     // Multipath: several paths to one disk in a storage network.

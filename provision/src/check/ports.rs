@@ -36,9 +36,10 @@ pub(crate) fn ports(numbers: &BTreeSet<u16>, proc: &Path) -> Option<Vec<Port>> {
         let holders = listeners.iter().filter(|(port, _)| port == number);
         let holders: Vec<PortUse> = holders.map(|(_, inode)| holder(proc, *inode)).collect();
         // Other processes may listen on the same port of another address.
-        let usage = match holders.contains(&PortUse::Ours) {
-            true => PortUse::Ours,
-            false => holders.into_iter().next().unwrap_or(PortUse::Free),
+        let usage = if holders.contains(&PortUse::Ours) {
+            PortUse::Ours
+        } else {
+            holders.into_iter().next().unwrap_or(PortUse::Free)
         };
         Port {
             number: *number,

@@ -141,9 +141,10 @@ pub(crate) fn decide_bootstrap(
             }
         }
     }
-    Ok(match ready >= bootstrap.expect {
-        true => BootstrapDecision::Create { ready },
-        false => BootstrapDecision::Wait { ready, missing },
+    Ok(if ready >= bootstrap.expect {
+        BootstrapDecision::Create { ready }
+    } else {
+        BootstrapDecision::Wait { ready, missing }
     })
 }
 

@@ -51,9 +51,10 @@ fn members(
             own_name.to_owned()
         } else {
             let first = target.host.split('.').next().unwrap_or_default().to_owned();
-            match taken.insert(first.clone()) && MemberName::try_from(first.clone()).is_ok() {
-                true => first,
-                false => format!("member-{}", number + 1),
+            if taken.insert(first.clone()) && MemberName::try_from(first.clone()).is_ok() {
+                first
+            } else {
+                format!("member-{}", number + 1)
             }
         };
         if let (Ok(name), Ok(peer)) = (MemberName::try_from(name), peer.parse()) {

@@ -98,9 +98,10 @@ fn respond(mut stream: impl Read + Write, body: &str) -> std::io::Result<()> {
         request.extend_from_slice(&chunk[..read]);
     }
     let expected_prefix = format!("GET {READY_PATH} ");
-    let (status, body) = match request.starts_with(expected_prefix.as_bytes()) {
-        true => ("200 OK", body),
-        false => ("404 Not Found", ""),
+    let (status, body) = if request.starts_with(expected_prefix.as_bytes()) {
+        ("200 OK", body)
+    } else {
+        ("404 Not Found", "")
     };
     let length = body.len();
     write!(

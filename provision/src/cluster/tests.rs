@@ -304,9 +304,12 @@ impl FakeEnvironment {
     }
 
     fn record_stage(&mut self, stage: Stage, id: u64) -> Result<(), ClusterError> {
-        let name = |member: &PeerMember| match member.id == id {
-            true => self.name.to_owned(),
-            false => member.name.clone(),
+        let name = |member: &PeerMember| {
+            if member.id == id {
+                self.name.to_owned()
+            } else {
+                member.name.clone()
+            }
         };
         let record = ClusterRecord {
             stage,
@@ -385,12 +388,12 @@ impl FakeEnvironment {
 impl JoinEnvironment for FakeEnvironment {
     fn observe(&mut self) -> Result<JoinState, ClusterError> {
         let is_up = self.host.active.contains(SERVER_UNIT) && self.data == DataDirContent::Member;
-        let serving = match is_up {
-            true => self
-                .own()
+        let serving = if is_up {
+            self.own()
                 .filter(|own| !own.client_urls.is_empty())
-                .map(|own| own.id),
-            false => None,
+                .map(|own| own.id)
+        } else {
+            None
         };
         let (desired, facts) = self.desired_and_facts()?;
         Ok(JoinState {

@@ -93,9 +93,10 @@ impl ServerBinary {
     /// # Errors
     /// As [`ServerBinary::store_copy`].
     pub(crate) fn ensure_installed(self) -> Result<ServerBinary, HostError> {
-        match self.path == Path::new(paths::SERVER_BINARY) {
-            true => Ok(self),
-            false => self.store_copy(),
+        if self.path == Path::new(paths::SERVER_BINARY) {
+            Ok(self)
+        } else {
+            self.store_copy()
         }
     }
 
@@ -104,9 +105,10 @@ impl ServerBinary {
     /// # Errors
     /// When a drop-in cannot be changed, or systemd cannot reload.
     pub(crate) fn select(&self) -> Result<(), HostError> {
-        match self.path == Path::new(paths::SERVER_BINARY) {
-            true => remove(Path::new(paths::PROGRAM_DROP_IN))?,
-            false => self.write_drop_in(paths::PROGRAM_DROP_IN)?,
+        if self.path == Path::new(paths::SERVER_BINARY) {
+            remove(Path::new(paths::PROGRAM_DROP_IN))?
+        } else {
+            self.write_drop_in(paths::PROGRAM_DROP_IN)?
         }
         remove(Path::new(paths::TRIAL_DROP_IN))?;
         systemd::reload()

@@ -19,9 +19,10 @@ use super::{HostError, file_error};
 pub(crate) fn exec_builder(arguments: &[OsString]) -> Result<std::convert::Infallible, HostError> {
     let own = std::env::current_exe().map_err(file_error("find", "this program"))?;
     let beside = own.with_file_name(PROGRAM);
-    let builder = match beside.is_file() {
-        true => beside,
-        false => PathBuf::from(PROGRAM),
+    let builder = if beside.is_file() {
+        beside
+    } else {
+        PathBuf::from(PROGRAM)
     };
     let error = Command::new(&builder)
         .args(arguments)

@@ -69,9 +69,10 @@ pub(crate) fn grow_data_disk(spec: &Spec, disk: &DataDisk) -> Result<String, Hos
     let device = device
         .canonicalize()
         .map_err(file_error("find", device.display()))?;
-    let partition = match grow_partition(&device)? {
-        true => format!("{} was grown to the size of its disk; ", device.display()),
-        false => String::new(),
+    let partition = if grow_partition(&device)? {
+        format!("{} was grown to the size of its disk; ", device.display())
+    } else {
+        String::new()
     };
     let grown = ChildCommand::new(GROW_FILE_SYSTEM)
         .arg(spec.data_dir.as_str())

@@ -40,9 +40,10 @@ pub(crate) struct GoogleSeed {
 /// When the metadata service does not respond, as before the network is up.
 pub(crate) fn read_google_seed() -> Result<Option<GoogleSeed>, HostError> {
     let product = std::fs::read_to_string(Path::new(PRODUCT)).unwrap_or_default();
-    match product.trim() == GCE_PRODUCT_NAME && !Path::new(CONTAINER).exists() {
-        true => read(ADDRESS).map(Some),
-        false => Ok(None),
+    if product.trim() == GCE_PRODUCT_NAME && !Path::new(CONTAINER).exists() {
+        read(ADDRESS).map(Some)
+    } else {
+        Ok(None)
     }
 }
 

@@ -147,12 +147,13 @@ impl RealHost {
             });
         }
         let needs_service = [access.owner, access.group].contains(&Account::Service);
-        let service = match needs_service {
-            true => Some(
+        let service = if needs_service {
+            Some(
                 self.service_ids()?
                     .ok_or(HostError::NoServiceAccount(paths::SERVICE_ACCOUNT))?,
-            ),
-            false => None,
+            )
+        } else {
+            None
         };
         let id = |account, of: fn(ServiceIds) -> u32| match account {
             Account::Root => 0,

@@ -85,14 +85,13 @@ impl ScratchMember {
         if options.force_new_cluster {
             flags.push(("force-new-cluster", "true"));
         }
-        let mut command = match options.force_new_cluster {
+        let mut command = if options.force_new_cluster {
             // It runs on the member's own data and must not continue if this process is killed.
-            true => {
-                let mut command = Command::new("setpriv");
-                command.args(["--pdeathsig", "TERM"]).arg(program);
-                command
-            }
-            false => Command::new(program),
+            let mut command = Command::new("setpriv");
+            command.args(["--pdeathsig", "TERM"]).arg(program);
+            command
+        } else {
+            Command::new(program)
         };
         hide_variables(&mut command, "ETCD");
         // It must not report readiness for the service that this process may be part of.

@@ -133,9 +133,10 @@ fn remove_files(dir: &Path) -> Result<(), HostError> {
 
 /// Removes a file or a directory tree, if it exists.
 fn remove(path: &Path) -> Result<(), HostError> {
-    let removed = match path.is_dir() && !path.is_symlink() {
-        true => fs::remove_dir_all(path),
-        false => fs::remove_file(path),
+    let removed = if path.is_dir() && !path.is_symlink() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
     };
     match removed {
         Err(error) if error.kind() != ErrorKind::NotFound => {

@@ -225,9 +225,10 @@ fn message(line: &str) -> String {
     let parsed = serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
     let words = ["msg", "message", "error"].map(|key| parsed[key].as_str());
     let words: Vec<&str> = words.into_iter().flatten().collect();
-    match words.is_empty() {
-        true => line.to_owned(),
-        false => words.join(": "),
+    if words.is_empty() {
+        line.to_owned()
+    } else {
+        words.join(": ")
     }
 }
 

@@ -146,9 +146,10 @@ pub(crate) fn tree_bytes(path: &Path) -> Result<u64, HostError> {
         for entry in entries(path, depth)? {
             let metadata =
                 std::fs::symlink_metadata(&entry).map_err(file_error("access", entry.display()))?;
-            bytes += match metadata.is_dir() {
-                true => below(&entry, depth - 1)?,
-                false => metadata.len(),
+            bytes += if metadata.is_dir() {
+                below(&entry, depth - 1)?
+            } else {
+                metadata.len()
             };
         }
         Ok(bytes)

@@ -67,9 +67,10 @@ pub(crate) fn render_table(
     let answering = responding_summary(&overview.members);
     let fits = head.chars().count() + 3 + answering.len() <= WIDTH;
     let answering = paint(severity, &answering);
-    let mut lines = match fits {
-        true => vec![format!("{head}   {answering}")],
-        false => vec![head, answering],
+    let mut lines = if fits {
+        vec![format!("{head}   {answering}")]
+    } else {
+        vec![head, answering]
     };
     lines.push(String::new());
     lines.push(paint(
@@ -175,9 +176,10 @@ fn member_lines(
         millis(latency),
         paint(lag_severity, &format!("{behind:>6}")),
     );
-    let mut lines = match member.name.chars().count() + 2 > LABEL_WIDTH {
-        true => vec![member.name.clone(), format!("{:<LABEL_WIDTH$}{row}", "")],
-        false => vec![format!("{:<LABEL_WIDTH$}{row}", member.name)],
+    let mut lines = if member.name.chars().count() + 2 > LABEL_WIDTH {
+        vec![member.name.clone(), format!("{:<LABEL_WIDTH$}{row}", "")]
+    } else {
+        vec![format!("{:<LABEL_WIDTH$}{row}", member.name)]
     };
     // Alarms are shown on their own line, and a missing leader in the role.
     let is_shown_elsewhere =
@@ -231,9 +233,10 @@ pub(crate) fn render_line(overview: &Overview) -> String {
             format!("latency {}", millis(latency))
         }),
         format!("alarms {}", alarms(overview).1),
-        match units.is_empty() {
-            true => "units as expected".to_owned(),
-            false => format!("unexpected unit state: {}", units.join(" ")),
+        if units.is_empty() {
+            "units as expected".to_owned()
+        } else {
+            format!("unexpected unit state: {}", units.join(" "))
         },
         format!("backup {}", backup(overview).1),
     ];
@@ -354,9 +357,10 @@ fn alarms(overview: &Overview) -> (Severity, String) {
         Ok(alarms) if alarms.is_empty() => (Severity::Good, "none".to_owned()),
         Ok(alarms) => {
             let words: Vec<String> = alarms.iter().map(|alarm| alarm_name(*alarm)).collect();
-            let advice = match alarms.contains(&Alarm::NoSpace) {
-                true => format!(": {OUT_OF_SPACE}"),
-                false => String::new(),
+            let advice = if alarms.contains(&Alarm::NoSpace) {
+                format!(": {OUT_OF_SPACE}")
+            } else {
+                String::new()
             };
             (Severity::Bad, words.join(", ") + &advice)
         }
@@ -423,9 +427,10 @@ fn format_age(seconds: u64) -> String {
 
 fn millis(latency: Duration) -> String {
     let millis = latency.as_secs_f64() * 1000.0;
-    match millis < 100.0 {
-        true => format!("{millis:.1} ms"),
-        false => format!("{millis:.0} ms"),
+    if millis < 100.0 {
+        format!("{millis:.1} ms")
+    } else {
+        format!("{millis:.0} ms")
     }
 }
 

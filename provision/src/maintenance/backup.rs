@@ -338,9 +338,10 @@ fn summarize_snapshot(
 }
 
 fn classify_tool_error(error: ToolError) -> MaintenanceError {
-    match error.is_corruption() {
-        true => MaintenanceError::InvalidSnapshot(error.to_string()),
-        false => MaintenanceError::Tool(error),
+    if error.is_corruption() {
+        MaintenanceError::InvalidSnapshot(error.to_string())
+    } else {
+        MaintenanceError::Tool(error)
     }
 }
 

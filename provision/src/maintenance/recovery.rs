@@ -281,9 +281,10 @@ pub(crate) fn force_new_cluster(
         )));
     }
     drop(client);
-    match member.stop() {
-        true => Ok(status),
-        false => Err(failed("it did not exit cleanly".to_owned())),
+    if member.stop() {
+        Ok(status)
+    } else {
+        Err(failed("it did not exit cleanly".to_owned()))
     }
 }
 

@@ -119,9 +119,10 @@ impl<'a> RemoteBackups<'a> {
         }
         // 1. The snapshot.
         let encrypted = !self.remote.encrypt_to.is_empty();
-        let file = match encrypted {
-            true => format!("{SNAPSHOT}{ENCRYPTED_SUFFIX}"),
-            false => SNAPSHOT.to_owned(),
+        let file = if encrypted {
+            format!("{SNAPSHOT}{ENCRYPTED_SUFFIX}")
+        } else {
+            SNAPSHOT.to_owned()
         };
         let snapshot = key(&file);
         let (size, sha256) = self.upload_snapshot(&local.join(SNAPSHOT), &snapshot, deadline)?;
@@ -208,9 +209,10 @@ impl<'a> RemoteBackups<'a> {
             check_deadline(deadline)
         });
         read.map_err(|error| map_store_error("reading the upload back", error))?;
-        match Sha256Hex::from_digest(&hasher.finalize()) == stored.sha256 {
-            true => Ok(()),
-            false => Err(self.mismatch_error(key)),
+        if Sha256Hex::from_digest(&hasher.finalize()) == stored.sha256 {
+            Ok(())
+        } else {
+            Err(self.mismatch_error(key))
         }
     }
 
@@ -258,14 +260,13 @@ impl<'a> RemoteBackups<'a> {
         cluster: String,
         files: &BTreeMap<String, u64>,
     ) -> Result<RemoteBackupInfo, MaintenanceError> {
-        let meta = match files.contains_key(META) {
-            true => {
-                let content =
-                    self.store
-                        .read_small(&self.key(&cluster, &name.to_string(), META))?;
-                serde_json::from_slice::<BackupMeta>(&content).ok()
-            }
-            false => None,
+        let meta = if files.contains_key(META) {
+            let content = self
+                .store
+                .read_small(&self.key(&cluster, &name.to_string(), META))?;
+            serde_json::from_slice::<BackupMeta>(&content).ok()
+        } else {
+            None
         };
         let stored = meta.as_ref().and_then(|meta| meta.stored.as_ref());
         let size = stored.and_then(|stored| files.get(&stored.file).copied());
@@ -333,14 +334,13 @@ impl<'a> RemoteBackups<'a> {
                 .map_err(file_error("remove", encrypted_path.display()))?;
         }
         let plain = hash_file(to).map_err(file_error("read", to.display()))?;
-        match plain == meta.sha256 {
-            true => {
-                self.bar.clear();
-                Ok(meta.clone())
-            }
-            false => Err(damaged(
+        if plain == meta.sha256 {
+            self.bar.clear();
+            Ok(meta.clone())
+        } else {
+            Err(damaged(
                 "the decrypted snapshot has another SHA-256".to_owned(),
-            )),
+            ))
         }
     }
 
@@ -482,9 +482,10 @@ fn copy(
 }
 
 fn check_deadline(deadline: Deadline) -> std::io::Result<()> {
-    match deadline.remaining().is_zero() {
-        true => Err(std::io::ErrorKind::TimedOut.into()),
-        false => Ok(()),
+    if deadline.remaining().is_zero() {
+        Err(std::io::ErrorKind::TimedOut.into())
+    } else {
+        Ok(())
     }
 }
 
@@ -514,9 +515,10 @@ fn decrypt(
     let input = File::open(encrypted_path).map_err(file_error("read", encrypted_path.display()))?;
     let reader = encryption::decrypt(std::io::BufReader::new(input), identity)?;
     let mut output = new_file(to)?;
-    let copied = match is_compressed {
-        true => copy(GzDecoder::new(reader), &mut output, deadline, |_| {}),
-        false => copy(reader, &mut output, deadline, |_| {}),
+    let copied = if is_compressed {
+        copy(GzDecoder::new(reader), &mut output, deadline, |_| {})
+    } else {
+        copy(reader, &mut output, deadline, |_| {})
     };
     match copied {
         Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {

@@ -43,9 +43,12 @@ pub(super) fn to_prune(
     let Some(oldest) = kept.first() else {
         return BTreeSet::new();
     };
-    let should_prune = |name: &BackupName, is_valid: bool| match is_valid {
-        true => !kept.contains(name),
-        false => name < oldest,
+    let should_prune = |name: &BackupName, is_valid: bool| {
+        if is_valid {
+            !kept.contains(name)
+        } else {
+            name < oldest
+        }
     };
     backups
         .iter()

@@ -94,12 +94,13 @@ pub(crate) fn health(client: &MemberAddress) -> Result<Health, HealthError> {
     }
     // The NOSPACE alarm is reported first and hides all other problems.
     let other = request_health(client, WITHOUT_NO_SPACE)?;
-    Ok(match other.is_healthy() || other.is_out_of_space() {
-        true => Health {
+    Ok(if other.is_healthy() || other.is_out_of_space() {
+        Health {
             only_no_space: true,
             ..health
-        },
-        false => other,
+        }
+    } else {
+        other
     })
 }
 

@@ -221,9 +221,10 @@ impl HttpEndpoint {
             .await
             .map_err(broken)?;
         tokio::spawn(connection.with_upgrades());
-        let server = match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
+        let server = if self.host.contains(':') {
+            format!("[{}]:{}", self.host, self.port)
+        } else {
+            format!("{}:{}", self.host, self.port)
         };
         let request = Request::builder()
             .method(Method::CONNECT)

@@ -293,9 +293,10 @@ impl CertDir {
                 why,
             });
         }
-        match key_unchanged {
-            true => self.rename_into_place(role, &cert_path),
-            false => self.change_key(role),
+        if key_unchanged {
+            self.rename_into_place(role, &cert_path)
+        } else {
+            self.change_key(role)
         }
     }
 

@@ -132,10 +132,11 @@ pub(crate) fn ensure_ca(dir: &CertDir, spec: &Spec, now: u64) -> Result<(), PkiE
     if dir.trust()?.is_some() {
         return Ok(());
     }
-    match dir.has_authority() {
+    if dir.has_authority() {
         // The CA was copied here, or created by an interrupted run.
-        true => dir.write_bundle(dir.authority()?.pem()),
-        false => init(dir, spec.token.as_str(), now).map(drop),
+        dir.write_bundle(dir.authority()?.pem())
+    } else {
+        init(dir, spec.token.as_str(), now).map(drop)
     }
 }
 
@@ -256,9 +257,10 @@ fn issue_certificates(
         return Ok(issued);
     }
     let Some(signer) = SignerRecord::read(dir)? else {
-        return match wanted(&trust, None).is_empty() {
-            true => Ok(issued),
-            false => Err(no_ca_error()),
+        return if wanted(&trust, None).is_empty() {
+            Ok(issued)
+        } else {
+            Err(no_ca_error())
         };
     };
     let (trust, issuer) = match fetch_bundle(dir, &signer) {
@@ -359,12 +361,13 @@ pub(crate) fn install_certificate(
     let validate = |leaf: &LeafCertificate| {
         leaf.verify(role, trust, now)?;
         leaf.verify_names(&request.names)?;
-        match leaf.common_name == request.common_name {
-            true => Ok(()),
-            false => Err(format!(
+        if leaf.common_name == request.common_name {
+            Ok(())
+        } else {
+            Err(format!(
                 "its common name is {:?}, not {:?}",
                 leaf.common_name, request.common_name
-            )),
+            ))
         }
     };
     dir.write_pair(role, certificate, key, validate)?;

@@ -56,9 +56,10 @@ pub(crate) fn admission(dir: &CertDir, now: u64) -> Result<Admission, PkiError> 
     if TokenStore::read(dir)?.any_valid(now) {
         return Ok(Admission::TokenHolders);
     }
-    match JoinedHosts::read(dir)?.hosts.is_empty() {
-        true => Ok(Admission::Closed),
-        false => Ok(Admission::JoinedOnly),
+    if JoinedHosts::read(dir)?.hosts.is_empty() {
+        Ok(Admission::Closed)
+    } else {
+        Ok(Admission::JoinedOnly)
     }
 }
 
@@ -283,9 +284,10 @@ fn handle_request(
         .iter()
         .map(|leaf| leaf.role.name())
         .collect();
-    let what = match roles.is_empty() {
-        true => format!("sent the trusted CAs to {}", signing_request.host),
-        false => format!("signed {} for {}", roles.join(", "), signing_request.host),
+    let what = if roles.is_empty() {
+        format!("sent the trusted CAs to {}", signing_request.host)
+    } else {
+        format!("signed {} for {}", roles.join(", "), signing_request.host)
     };
     Ok((
         SigningResponse::Granted {

@@ -212,11 +212,12 @@ fn validity_problem(leaf: &LeafCertificate, now: u64) -> Option<CertificateProbl
         return None;
     }
     let at = timespec::format_utc(moment);
-    Some(match moment > now {
-        true => ProblemKind::NotYetValid.with_reason(format!(
+    Some(if moment > now {
+        ProblemKind::NotYetValid.with_reason(format!(
             "it is valid only from {at}; is this host's clock behind?"
-        )),
-        false => ProblemKind::Expired.with_reason(format!("it expired at {at}")),
+        ))
+    } else {
+        ProblemKind::Expired.with_reason(format!("it expired at {at}"))
     })
 }
 

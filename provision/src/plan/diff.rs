@@ -50,9 +50,10 @@ impl FileDiff {
             Some(DiffLine {
                 number: index + 1,
                 is_new,
-                text: match keys.contains(&index) {
-                    true => REDACTED.to_owned(),
-                    false => redact(text),
+                text: if keys.contains(&index) {
+                    REDACTED.to_owned()
+                } else {
+                    redact(text)
                 },
             })
         };
@@ -109,9 +110,10 @@ fn redact(line: &str) -> String {
             .next()
             .is_some_and(|it| it.contains('@'))
     });
-    match is_secret || has_login {
-        true => format!("{name}={REDACTED}"),
-        false => line.to_owned(),
+    if is_secret || has_login {
+        format!("{name}={REDACTED}")
+    } else {
+        line.to_owned()
     }
 }
 

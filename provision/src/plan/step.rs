@@ -217,9 +217,10 @@ impl fmt::Display for Step {
             }
             Step::MakeCertificates(wanted) => {
                 let roles: Vec<&str> = wanted.roles.iter().map(|role| role.name()).collect();
-                let ca_prefix = match wanted.creates_ca {
-                    true => "create the cluster's CA, and ",
-                    false => "",
+                let ca_prefix = if wanted.creates_ca {
+                    "create the cluster's CA, and "
+                } else {
+                    ""
                 };
                 if roles.is_empty() {
                     let dir = &wanted.spec.tls.dir;

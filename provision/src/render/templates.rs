@@ -551,9 +551,12 @@ pub(crate) fn commented_out_config(profile: Option<Profile>) -> Result<String, R
             || line.starts_with("schema ")
             || (profile.is_some() && line.starts_with("profile "))
     };
-    let outlined = text.lines().map(|line| match stays(line) {
-        true => format!("{line}\n"),
-        false => format!("# {line}\n"),
+    let outlined = text.lines().map(|line| {
+        if stays(line) {
+            format!("{line}\n")
+        } else {
+            format!("# {line}\n")
+        }
     });
     Ok(outlined.collect())
 }

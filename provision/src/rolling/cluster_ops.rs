@@ -118,9 +118,10 @@ impl ClusterOps for LiveCluster<'_> {
             let status =
                 MemberClient::connect(self.endpoint).and_then(|mut client| client.status());
             let status = status.map_err(|error| error.to_string())?;
-            return match status.leader_id == Some(status.member_id) {
-                true => Ok(()),
-                false => Err("another member has become the leader".to_owned()),
+            return if status.leader_id == Some(status.member_id) {
+                Ok(())
+            } else {
+                Err("another member has become the leader".to_owned())
             };
         }
         self.lock.still_held()

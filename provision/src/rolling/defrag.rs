@@ -181,9 +181,10 @@ fn leader_in_place(view: &ClusterView) -> DefragStep {
 }
 
 fn gate_step(run: &DefragRun<'_>, member: u64) -> GateStep {
-    match run.allow_quorum_loss {
-        true => GateStep::TakeOfflineUnchecked,
-        false => GateStep::TakeOffline { member },
+    if run.allow_quorum_loss {
+        GateStep::TakeOfflineUnchecked
+    } else {
+        GateStep::TakeOffline { member }
     }
 }
 

@@ -227,12 +227,13 @@ fn is_no_space_error(error: &MemberError) -> bool {
 }
 
 fn acquire_without_space(view: &ClusterView) -> AcquireResult {
-    match view
+    if view
         .leader()
         .is_some_and(|it| it.listed.id == view.local_id)
     {
-        true => AcquireResult::Acquired(ClusterLock::Leader),
-        false => AcquireResult::NotLeader,
+        AcquireResult::Acquired(ClusterLock::Leader)
+    } else {
+        AcquireResult::NotLeader
     }
 }
 

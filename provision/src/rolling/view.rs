@@ -125,9 +125,10 @@ pub(crate) fn inspect_cluster(
         other => other?,
     };
     let query = |listed: PeerMember| {
-        let address = match listed.id == own.member_id {
-            true => Some(endpoint.clone()),
-            false => address(spec, &listed),
+        let address = if listed.id == own.member_id {
+            Some(endpoint.clone())
+        } else {
+            address(spec, &listed)
         };
         let status = status(address.as_ref(), &listed);
         MemberView {

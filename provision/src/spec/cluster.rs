@@ -340,9 +340,10 @@ fn check_members(
             validator.reject(Some(member.peer.span()), message);
         }
         if !tls.allows(UrlKind::Peer, peer) {
-            let (is, wanted) = match tls.is_on() {
-                true => ("on", "https"),
-                false => ("off", "http"),
+            let (is, wanted) = if tls.is_on() {
+                ("on", "https")
+            } else {
+                ("off", "http")
             };
             let message = format!(
                 "cluster.members has {peer}, but TLS is {is}: write {wanted}://{}, or change tls.mode",

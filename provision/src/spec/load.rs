@@ -116,15 +116,14 @@ pub(crate) fn text<'a>(source: &ConfigSource, bytes: &'a [u8]) -> Result<&'a str
 /// TOML must be UTF-8. Some Windows editors save UTF-16, which starts with a byte order mark.
 fn not_utf8(bytes: &[u8], valid_up_to: usize) -> String {
     let is_wide = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
-    match is_wide {
-        true => "the file is UTF-16 text; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)".to_owned(),
-        false => {
-            let before = bytes[..valid_up_to].iter().filter(|byte| **byte == b'\n');
-            format!(
-                "line {} is not valid UTF-8; save the file as UTF-8",
-                before.count() + 1
-            )
-        }
+    if is_wide {
+        "the file is UTF-16 text; save it as UTF-8 (iconv -f UTF-16 -t UTF-8)".to_owned()
+    } else {
+        let before = bytes[..valid_up_to].iter().filter(|byte| **byte == b'\n');
+        format!(
+            "line {} is not valid UTF-8; save the file as UTF-8",
+            before.count() + 1
+        )
     }
 }
 

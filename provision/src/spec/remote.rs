@@ -64,9 +64,10 @@ impl TryFrom<String> for KeySource {
     type Error = String;
 
     fn try_from(text: String) -> Result<KeySource, String> {
-        match text == INSTANCE {
-            true => Ok(KeySource::Instance),
-            false => SecretSource::try_from(text).map(KeySource::Secret),
+        if text == INSTANCE {
+            Ok(KeySource::Instance)
+        } else {
+            SecretSource::try_from(text).map(KeySource::Secret)
         }
     }
 }

@@ -360,15 +360,16 @@ fn check_scheme(
     validator: &mut Validator<'_>,
 ) {
     for url in urls.get_ref().iter().filter(|url| !tls.allows(kind, url)) {
-        let message = match tls.is_on() {
-            true => format!(
+        let message = if tls.is_on() {
+            format!(
                 "{key} has {url}, but TLS is on; write https://{}, or set tls.mode = \"off\"",
                 url.authority()
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "{key} has {url}, but TLS is off; set tls.mode = \"cluster-ca\" for certificates from provision or \"files\" for your own, or write http://{}",
                 url.authority()
-            ),
+            )
         };
         validator.reject(Some(urls.span()), message);
     }

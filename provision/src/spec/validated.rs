@@ -536,12 +536,15 @@ fn advertised_urls(
     let Some(given) = given else {
         return listeners
             .iter()
-            .map(|url| match url.is_wildcard() {
-                true => AdvertisedUrl::HostName {
-                    port: url.port(),
-                    secure: url.is_https(),
-                },
-                false => AdvertisedUrl::Fixed(url.clone()),
+            .map(|url| {
+                if url.is_wildcard() {
+                    AdvertisedUrl::HostName {
+                        port: url.port(),
+                        secure: url.is_https(),
+                    }
+                } else {
+                    AdvertisedUrl::Fixed(url.clone())
+                }
             })
             .collect();
     };

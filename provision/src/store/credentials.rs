@@ -104,9 +104,10 @@ pub(super) fn parse_amazon(
 fn profile_names(profiles: &[Profile<'_>]) -> String {
     let names = profiles.iter().map(|profile| profile.name);
     let names: Vec<&str> = names.filter(|name| !name.is_empty()).collect();
-    match names.is_empty() {
-        true => "no profiles".to_owned(),
-        false => names.join(", "),
+    if names.is_empty() {
+        "no profiles".to_owned()
+    } else {
+        names.join(", ")
     }
 }
 

@@ -113,16 +113,15 @@ impl HttpTransport {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let is_store = authority == self.0.authority;
         let is_secure = uri.scheme_str() == Some("https");
-        let tls = match is_secure {
-            false => None,
-            true => {
-                let config = match &self.0.tls {
-                    Some(config) if is_store => config.clone(),
-                    _ => client_config(None).map_err(|error| error.to_string())?,
-                };
-                let name = ServerName::try_from(host.to_owned());
-                Some((config, name.map_err(|error| error.to_string())?))
-            }
+        let tls = if is_secure {
+            let config = match &self.0.tls {
+                Some(config) if is_store => config.clone(),
+                _ => client_config(None).map_err(|error| error.to_string())?,
+            };
+            let name = ServerName::try_from(host.to_owned());
+            Some((config, name.map_err(|error| error.to_string())?))
+        } else {
+            None
         };
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let endpoint = HttpEndpoint::new((host, port), authority.to_owned(), tls);
@@ -189,16 +188,17 @@ impl HttpTransport {
             } else if !is_refused {
                 head.status = StatusCode::BAD_REQUEST;
             }
-            self.record_failure(Some(match server == self.0.authority {
-                true => RequestFailure::Refused {
+            self.record_failure(Some(if server == self.0.authority {
+                RequestFailure::Refused {
                     status,
                     code,
                     message,
-                },
-                false => RequestFailure::NoKeys {
+                }
+            } else {
+                RequestFailure::NoKeys {
                     server: server.to_owned(),
                     cause: format!("status {status}"),
-                },
+                }
             }));
         }
         HttpResponse::from_parts(head, body.into())
@@ -231,14 +231,15 @@ impl HttpService for HttpTransport {
         // Amazon may begin with status 200 and fail afterwards.
         let may_hide_errors = request.method() == Method::POST;
         let response = self.exchange(request).await.map_err(|(kind, cause)| {
-            self.record_failure(Some(match server == self.0.authority {
-                true => RequestFailure::Unreachable {
+            self.record_failure(Some(if server == self.0.authority {
+                RequestFailure::Unreachable {
                     cause: cause.clone(),
-                },
-                false => RequestFailure::NoKeys {
+                }
+            } else {
+                RequestFailure::NoKeys {
                     server: server.clone(),
                     cause: cause.clone(),
-                },
+                }
             }));
             HttpError::new(kind, std::io::Error::other(cause))
         })?;

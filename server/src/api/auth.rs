@@ -89,9 +89,10 @@ impl AuthService {
     /// would accept logins of that user without a password.
     fn check_passwords_supported(&self) -> Result<(), Status> {
         let version = self.member.state().members.version_numbers();
-        match version.is_some_and(|version| version < CURRENT_ENTRY_FORMAT_SINCE) {
-            true => Err(BadRequest::PasswordBefore3_5.into()),
-            false => Ok(()),
+        if version.is_some_and(|version| version < CURRENT_ENTRY_FORMAT_SINCE) {
+            Err(BadRequest::PasswordBefore3_5.into())
+        } else {
+            Ok(())
         }
     }
 
@@ -368,9 +369,10 @@ impl auth_server::Auth for AuthService {
         }
         let role = state.auth.get_role(&name);
         let role = role.ok_or_else(|| from_request_error(RequestError::RoleNotFound))?;
-        let perm = match name == ROOT {
-            true => vec![root_permission()],
-            false => role.permissions().iter().map(Into::into).collect(),
+        let perm = if name == ROOT {
+            vec![root_permission()]
+        } else {
+            role.permissions().iter().map(Into::into).collect()
         };
         Ok(Response::new(AuthRoleGetResponse {
             header: self.header_of(&state),

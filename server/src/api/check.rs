@@ -142,9 +142,10 @@ impl WriteSet {
 
 /// The exclusive end of the range to delete; for a single key, the next possible key.
 fn delete_end(delete: &DeleteRangeRequest) -> Bytes {
-    match delete.range_end.is_empty() {
-        true => [&delete.key[..], b"\0"].concat().into(),
-        false => delete.range_end.clone(),
+    if delete.range_end.is_empty() {
+        [&delete.key[..], b"\0"].concat().into()
+    } else {
+        delete.range_end.clone()
     }
 }
 

@@ -120,9 +120,10 @@ impl QuorumHealth {
     }
 
     fn check_promote(&self) -> Result<(), BadRequest> {
-        match is_quorum(self.started + 1, self.voters + 1) {
-            true => Ok(()),
-            false => Err(BadRequest::NotEnoughStarted),
+        if is_quorum(self.started + 1, self.voters + 1) {
+            Ok(())
+        } else {
+            Err(BadRequest::NotEnoughStarted)
         }
     }
 
@@ -143,9 +144,10 @@ impl QuorumHealth {
 
 /// How long another member has been connected to this one; [`Duration::MAX`] for this member itself.
 fn active_for(member: &Served, id: MemberId) -> Option<Duration> {
-    match id == member.identity().member {
-        true => Some(Duration::MAX),
-        false => member.transport.active_for(NodeId(id.0)),
+    if id == member.identity().member {
+        Some(Duration::MAX)
+    } else {
+        member.transport.active_for(NodeId(id.0))
     }
 }
 
@@ -156,9 +158,10 @@ impl cluster_server::Cluster for ClusterService {
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
         let caller = self.member.caller(&request)?;
-        let state = match request.into_inner().linearizable {
-            true => self.member.linearizable_state().await?,
-            false => self.member.state(),
+        let state = if request.into_inner().linearizable {
+            self.member.linearizable_state().await?
+        } else {
+            self.member.state()
         };
         caller.require_user(&state)?;
         Ok(Response::new(MemberListResponse {
@@ -191,9 +194,10 @@ impl cluster_server::Cluster for ClusterService {
             .check(&change)
             .map_err(from_request_error)?;
         self.check_quorum_health(|health| health.check_add(added.learner))?;
-        let kind = match added.learner {
-            true => ConfigurationChangeKind::AddLearnerNode,
-            false => ConfigurationChangeKind::AddNode,
+        let kind = if added.learner {
+            ConfigurationChangeKind::AddLearnerNode
+        } else {
+            ConfigurationChangeKind::AddNode
         };
         let context = serde_json::to_string(&added).expect("a member is plain data");
         let members = self.change(kind, added.id, Some(context)).await?;
@@ -264,14 +268,13 @@ impl cluster_server::Cluster for ClusterService {
         let caller = self.member.caller(&request)?;
         let id = MemberId(request.get_ref().id);
         caller.require_root(&self.member.state())?;
-        let members = match self.member.is_leader() {
-            true => self.promote_as_leader(id).await?,
-            false => {
-                let token = request.metadata().get("token");
-                let token = token.and_then(|token| token.to_str().ok());
-                self.member.forward_promotion(id, token).await?;
-                messages(&self.member.state().members)
-            }
+        let members = if self.member.is_leader() {
+            self.promote_as_leader(id).await?
+        } else {
+            let token = request.metadata().get("token");
+            let token = token.and_then(|token| token.to_str().ok());
+            self.member.forward_promotion(id, token).await?;
+            messages(&self.member.state().members)
         };
         Ok(Response::new(MemberPromoteResponse {
             header: self.header(),
@@ -285,9 +288,10 @@ impl ClusterService {
         &self,
         check: impl FnOnce(&QuorumHealth) -> Result<(), BadRequest>,
     ) -> Result<(), Status> {
-        match self.member.limits().strict_reconfiguration {
-            true => Ok(check(&QuorumHealth::of(&self.member))?),
-            false => Ok(()),
+        if self.member.limits().strict_reconfiguration {
+            Ok(check(&QuorumHealth::of(&self.member))?)
+        } else {
+            Ok(())
         }
     }
 

@@ -150,9 +150,10 @@ async fn proclaim(
         failure: Vec::new(),
     });
     let response = txn.await?;
-    match response.succeeded {
-        true => Ok(response.header),
-        false => Err(Status::unknown("election: not leader")),
+    if response.succeeded {
+        Ok(response.header)
+    } else {
+        Err(Status::unknown("election: not leader"))
     }
 }
 

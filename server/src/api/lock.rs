@@ -44,12 +44,13 @@ impl lock_server::Lock for LockService {
         let is_ours = created == Some(queued.revision);
         // If the key is gone, there is nothing to release: a key found there now belongs to a later call.
         queued.keep();
-        match is_ours {
-            true => Ok(Response::new(LockResponse {
+        if is_ours {
+            Ok(Response::new(LockResponse {
                 header: now.header,
                 key,
-            })),
-            false => Err(Status::unknown("mutex: session is expired")),
+            }))
+        } else {
+            Err(Status::unknown("mutex: session is expired"))
         }
     }
 

@@ -255,9 +255,10 @@ fn admit(member: &LocalMember, metadata: &CallMetadata<'_>) -> Result<(), Status
 fn unknown_method(path: &str) -> Status {
     let path = path.trim_start_matches('/');
     let (service, method) = path.split_once('/').unwrap_or((path, ""));
-    Status::unimplemented(match methods::has_service(service) {
-        true => format!("unknown method {method} for service {service}"),
-        false => format!("unknown service {service}"),
+    Status::unimplemented(if methods::has_service(service) {
+        format!("unknown method {method} for service {service}")
+    } else {
+        format!("unknown service {service}")
     })
 }
 

@@ -225,9 +225,10 @@ impl OwnershipCall {
             };
             if response.canceled {
                 // The revision to watch has been compacted: the caller checks again.
-                return match response.cancel_reason.is_empty() {
-                    true => Ok(()),
-                    false => Err(Status::unknown(response.cancel_reason)),
+                return if response.cancel_reason.is_empty() {
+                    Ok(())
+                } else {
+                    Err(Status::unknown(response.cancel_reason))
                 };
             }
             let ended = |event: &proto::mvccpb::Event| event.r#type() == EventType::Delete;
@@ -318,9 +319,10 @@ pub(super) fn operation(operation: Operation) -> RequestOp {
 
 /// etcd's errors lose their code when they pass through these services.
 fn strip_etcd_code(status: Status) -> Status {
-    match status.message().starts_with("etcdserver: ") {
-        true => Status::new(Code::Unknown, status.message()),
-        false => status,
+    if status.message().starts_with("etcdserver: ") {
+        Status::new(Code::Unknown, status.message())
+    } else {
+        status
     }
 }
 

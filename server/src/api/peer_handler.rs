@@ -202,12 +202,13 @@ fn require_method(
     allow: Option<&'static str>,
 ) -> Result<(), HttpError> {
     let is_expected = request.method() == expected;
-    match is_expected || *expected == Method::GET && *request.method() == Method::HEAD {
-        true => Ok(()),
-        false => Err(HttpError {
+    if is_expected || *expected == Method::GET && *request.method() == Method::HEAD {
+        Ok(())
+    } else {
+        Err(HttpError {
             allow,
             ..HttpError::text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")
-        }),
+        })
     }
 }
 

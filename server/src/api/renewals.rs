@@ -99,9 +99,10 @@ impl StreamHandler for RenewalStream {
                 ResponseSlot::Pending(_) => unreachable!("only answers are taken"),
             }
         }
-        match self.is_input_closed && self.responses.is_empty() {
-            true => Poll::Ready(Status::ok("")),
-            false => Poll::Pending,
+        if self.is_input_closed && self.responses.is_empty() {
+            Poll::Ready(Status::ok(""))
+        } else {
+            Poll::Pending
         }
     }
 }

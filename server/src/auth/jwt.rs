@@ -86,9 +86,10 @@ impl JwtTokens {
                 return Err(format!(
                     "sign-method {} needs priv-key=FILE{}",
                     options.method,
-                    match is_symmetric(algorithm) {
-                        true => ", the shared secret",
-                        false => ", or pub-key=FILE to check tokens only",
+                    if is_symmetric(algorithm) {
+                        ", the shared secret"
+                    } else {
+                        ", or pub-key=FILE to check tokens only"
                     }
                 ));
             }

@@ -88,9 +88,12 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         variable.is_some_and(|value| value.is_empty())
     };
     command
-        .mut_args(|argument| match is_empty(&argument) {
-            true => argument.env(None),
-            false => argument,
+        .mut_args(|argument| {
+            if is_empty(&argument) {
+                argument.env(None)
+            } else {
+                argument
+            }
         })
         .mut_subcommands(without_empty_variables)
 }

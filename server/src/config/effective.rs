@@ -36,9 +36,10 @@ impl EffectiveSettings {
         let mut settings = Vec::new();
         for (name, setting) in raw.all() {
             let is_boolean = flags::find(name).is_some_and(|flag| flag.kind == ValueKind::Boolean);
-            let text = match is_boolean {
-                true => parse_bool(&Source::Flag, name, &setting.text)?.to_string(),
-                false => unsupported::display_value(name, &setting.text),
+            let text = if is_boolean {
+                parse_bool(&Source::Flag, name, &setting.text)?.to_string()
+            } else {
+                unsupported::display_value(name, &setting.text)
             };
             settings.push((name, text));
         }

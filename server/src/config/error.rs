@@ -63,9 +63,10 @@ impl ConfigError {
 fn escape_control(text: &str) -> String {
     let mut visible = String::with_capacity(text.len());
     for letter in text.chars() {
-        match letter.is_control() {
-            true => visible.extend(letter.escape_default()),
-            false => visible.push(letter),
+        if letter.is_control() {
+            visible.extend(letter.escape_default())
+        } else {
+            visible.push(letter)
         }
     }
     visible

@@ -155,9 +155,10 @@ impl SettingsCollector {
             positions.map(|(at, (key, _))| (key.clone(), at)).collect();
         let mut kept = Vec::with_capacity(last.len());
         for (at, (key, value)) in entries.into_iter().enumerate() {
-            match last[&key] == at {
-                true => kept.push((key, value)),
-                false => self.record_duplicate(&key, source(&value)),
+            if last[&key] == at {
+                kept.push((key, value))
+            } else {
+                self.record_duplicate(&key, source(&value))
             }
         }
         kept
@@ -217,9 +218,10 @@ impl SettingsCollector {
             .keys
             .get(flag.name)
             .is_none_or(|key| raw_key >= key.as_str());
-        let other = match takes_precedence {
-            true => std::mem::replace(before, setting),
-            false => setting,
+        let other = if takes_precedence {
+            std::mem::replace(before, setting)
+        } else {
+            setting
         };
         if takes_precedence {
             self.keys.insert(flag.name, raw_key.to_owned());

@@ -162,9 +162,10 @@ fn parse_arguments(arguments: &[OsString]) -> Result<Arguments, ConfigError> {
                     name: format!("--{name}"),
                 });
             }
-            let value = match takes_next {
-                true => rest.next().map(text_of).transpose()?,
-                false => Some(value.unwrap_or_default()),
+            let value = if takes_next {
+                rest.next().map(text_of).transpose()?
+            } else {
+                Some(value.unwrap_or_default())
             };
             let Some(value) = value else {
                 return Err(ConfigError::new(format!(
@@ -351,9 +352,10 @@ fn parse_environment(
             add_gate(&mut variables, gate, on, Source::Environment);
             continue;
         }
-        let name = match is_exact {
-            true => current_name(&name, &variable, &mut notes).to_owned(),
-            false => name,
+        let name = if is_exact {
+            current_name(&name, &variable, &mut notes).to_owned()
+        } else {
+            name
         };
         let known = flags::find(&name).filter(|flag| flag.kind != ValueKind::Switch && is_exact);
         match known {

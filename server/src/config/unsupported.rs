@@ -17,9 +17,10 @@ const SECRET: &[&str] = &["discovery-password", "discovery-user"];
 
 /// The value of a setting for the log, masked if it is secret.
 pub(super) fn display_value(name: &str, value: &str) -> String {
-    match SECRET.contains(&name) {
-        true => "***".to_owned(),
-        false => value.to_owned(),
+    if SECRET.contains(&name) {
+        "***".to_owned()
+    } else {
+        value.to_owned()
     }
 }
 

@@ -612,9 +612,10 @@ fn auto_compaction(settings: &RawSettings) -> Result<AutoCompaction, ConfigError
                 }
                 None => duration::parse(text).map_err(unparsed)?,
             };
-            Ok(match period.is_zero() {
-                true => AutoCompaction::Off,
-                false => AutoCompaction::Periodic(period),
+            Ok(if period.is_zero() {
+                AutoCompaction::Off
+            } else {
+                AutoCompaction::Periodic(period)
             })
         }
         "revision" => {

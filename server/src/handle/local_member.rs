@@ -364,9 +364,10 @@ impl LocalMember {
 
     /// Promotes or demotes the lessor to match leadership; returns whether this member is the primary lessor.
     pub(crate) fn refresh_lessor_role(&self) -> bool {
-        match self.is_leader() {
-            true => self.lessor.promote(Term(self.consensus.term())),
-            false => self.lessor.demote(),
+        if self.is_leader() {
+            self.lessor.promote(Term(self.consensus.term()))
+        } else {
+            self.lessor.demote()
         }
         self.lessor.is_primary()
     }

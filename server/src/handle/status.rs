@@ -117,9 +117,10 @@ impl From<BadRequest> for Status {
 
 /// The error for a call whose task has ended without a result.
 pub(crate) fn from_join_error(error: &JoinError) -> Status {
-    match error.is_panic() {
-        true => Status::internal("internal error; see the server log"),
-        false => SubmitError::Stopped.into(),
+    if error.is_panic() {
+        Status::internal("internal error; see the server log")
+    } else {
+        SubmitError::Stopped.into()
     }
 }
 

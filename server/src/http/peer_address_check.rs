@@ -29,16 +29,15 @@ pub(super) async fn check(leaf: &CertificateDer<'_>, address: IpAddr) -> Result<
         return Ok(());
     }
     // Go's wording, which runbooks search for.
-    Err(match sans.hosts.is_empty() {
-        true => {
-            let valid: Vec<String> = sans.addresses.iter().map(ToString::to_string).collect();
-            let valid = valid.join(", ");
-            format!("x509: certificate is valid for {valid}, not {address}")
-        }
-        false => format!(
+    Err(if sans.hosts.is_empty() {
+        let valid: Vec<String> = sans.addresses.iter().map(ToString::to_string).collect();
+        let valid = valid.join(", ");
+        format!("x509: certificate is valid for {valid}, not {address}")
+    } else {
+        format!(
             "tls: \"{address}\" does not match any of DNSNames {:?}",
             sans.hosts
-        ),
+        )
     })
 }
 
@@ -80,9 +79,10 @@ async fn matches_any_host(hosts: &[String], address: IpAddr) -> bool {
             return true;
         }
     }
-    let names = match hosts.is_empty() {
-        true => Vec::new(),
-        false => reverse_lookup(address).await.unwrap_or_default(),
+    let names = if hosts.is_empty() {
+        Vec::new()
+    } else {
+        reverse_lookup(address).await.unwrap_or_default()
     };
     names.iter().any(|name| {
         hosts.iter().any(|host| match host.strip_prefix('*') {

@@ -128,9 +128,10 @@ impl Tls {
     pub(super) fn log_rejection(&self, from: Option<SocketAddr>, error: &io::Error) {
         let from = from.map_or_else(String::new, |from| from.to_string());
         let cause = certificates::describe_handshake_error(error);
-        let text = match self.is_peer_listener {
-            true => "rejected connection on peer endpoint",
-            false => "rejected connection on client endpoint",
+        let text = if self.is_peer_listener {
+            "rejected connection on peer endpoint"
+        } else {
+            "rejected connection on client endpoint"
         };
         match error.kind() {
             ErrorKind::UnexpectedEof => {
@@ -215,12 +216,13 @@ impl TlsSettings {
             .map_err(|error| TlsError::Settings(error.to_string()))?;
 
         // 3. Client certificates.
-        let builder = match self.requires_client_cert() {
-            false => builder.with_no_client_auth(),
-            true => builder.with_client_cert_verifier(Arc::new(AllowedNameVerifier {
+        let builder = if self.requires_client_cert() {
+            builder.with_client_cert_verifier(Arc::new(AllowedNameVerifier {
                 verifier: self.verifier()?,
                 settings: self.clone(),
-            })),
+            }))
+        } else {
+            builder.with_no_client_auth()
         };
         let mut config = builder.with_cert_resolver(pair);
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();

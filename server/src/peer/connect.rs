@@ -197,9 +197,10 @@ where
 /// The `Host` header of requests to `url`; `localhost` for a Unix socket.
 pub(super) fn authority(url: &str) -> &str {
     let authority = url.split_once("://").map_or(url, |(_, host)| host);
-    match authority.contains('/') {
-        true => "localhost",
-        false => authority,
+    if authority.contains('/') {
+        "localhost"
+    } else {
+        authority
     }
 }
 
@@ -231,13 +232,12 @@ pub(crate) fn client_config(tls: &DiscoveryTls) -> Result<ClientConfig, String> 
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .dangerous();
-    let builder = match tls.skip_verify {
-        true => builder.with_custom_certificate_verifier(Arc::new(NoVerification(provider))),
-        false => {
-            let authorities = load_trusted_cas(tls.ca_file.as_deref());
-            let authorities = authorities.map_err(|error| error.to_string())?;
-            builder.with_custom_certificate_verifier(Arc::new(CertVerifier::new(authorities)))
-        }
+    let builder = if tls.skip_verify {
+        builder.with_custom_certificate_verifier(Arc::new(NoVerification(provider)))
+    } else {
+        let authorities = load_trusted_cas(tls.ca_file.as_deref());
+        let authorities = authorities.map_err(|error| error.to_string())?;
+        builder.with_custom_certificate_verifier(Arc::new(CertVerifier::new(authorities)))
     };
     let Some((certificate, key)) = &tls.key_pair else {
         return Ok(builder.with_no_client_auth());

@@ -142,9 +142,10 @@ fn check_compatibility(shared: &TransportState, headers: &HeaderMap) -> Result<(
         return Err("incompatible version");
     }
     let cluster = format!("{:x}", shared.settings.cluster);
-    match header_value(headers, CLUSTER_ID) == Some(&cluster) {
-        true => Ok(()),
-        false => Err("cluster ID mismatch"),
+    if header_value(headers, CLUSTER_ID) == Some(&cluster) {
+        Ok(())
+    } else {
+        Err("cluster ID mismatch")
     }
 }
 
@@ -225,15 +226,14 @@ async fn handle_message(
         // A snapshot must not be applied without its database.
         return bad("wrong raft message type");
     }
-    match is_acceptable(shared, &envelope) {
-        true => {
-            shared.handler.step(vec![envelope]);
-            no_content()
-        }
-        false => error_response(
+    if is_acceptable(shared, &envelope) {
+        shared.handler.step(vec![envelope]);
+        no_content()
+    } else {
+        error_response(
             StatusCode::INTERNAL_SERVER_ERROR,
             "error processing raft message",
-        ),
+        )
     }
 }
 

@@ -41,9 +41,10 @@ impl<M> Sender<M> {
         let offered = messages.len();
         let accepted = self.capacity.forget_permits(offered);
         messages.truncate(accepted);
-        match accepted > 0 && self.batches.send(messages).is_ok() {
-            true => offered - accepted,
-            false => offered,
+        if accepted > 0 && self.batches.send(messages).is_ok() {
+            offered - accepted
+        } else {
+            offered
         }
     }
 

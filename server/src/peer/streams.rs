@@ -138,9 +138,10 @@ impl StreamWriter {
                         StreamKind::Appends => self.appends.write(&envelope, &mut out),
                         StreamKind::Messages => write_length_prefixed(&envelope, &mut out),
                     }
-                    next = match out.len() < BATCH_BYTES_MAX {
-                        true => self.messages.try_recv(),
-                        false => None,
+                    next = if out.len() < BATCH_BYTES_MAX {
+                        self.messages.try_recv()
+                    } else {
+                        None
                     };
                 }
             }

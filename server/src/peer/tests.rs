@@ -546,9 +546,10 @@ async fn full_disk_leaves_no_partial_snapshot() {
     let source = tempfile::tempdir().unwrap();
     let store = database(&source.path().join("db"));
     for (has_space, expected) in [(false, &[][..]), (true, &["0000000000000009.snap.db"])] {
-        match has_space {
-            false => disk.no_space_from(disk.writes() + 3),
-            true => disk.resume(),
+        if has_space {
+            disk.resume()
+        } else {
+            disk.no_space_from(disk.writes() + 3)
         }
         one.transport
             .send_snapshot(snapshot_for(2), store.committed().clone());

@@ -159,9 +159,10 @@ impl<R: Record> RecordTable<R> {
         let (mut from, mut to) = (indexes.start, indexes.end);
         while from < to {
             let middle = from.midpoint(to);
-            match self.get(middle)?.is_some_and(|record| predicate(&record)) {
-                true => to = middle,
-                false => from = middle + 1,
+            if self.get(middle)?.is_some_and(|record| predicate(&record)) {
+                to = middle
+            } else {
+                from = middle + 1
             }
         }
         Ok(from)

@@ -57,13 +57,12 @@ impl DialTarget {
         };
         let address =
             Address::parse_remote(&normalize_url(&url)).map_err(|error| error.to_string())?;
-        let tls = match address.is_secure() {
-            false => None,
-            true => {
-                let mut config = client_config(tls.unwrap_or(&DiscoveryTls::default()))?;
-                config.alpn_protocols = vec![HTTP_2.to_vec()];
-                Some(Arc::new(config))
-            }
+        let tls = if address.is_secure() {
+            let mut config = client_config(tls.unwrap_or(&DiscoveryTls::default()))?;
+            config.alpn_protocols = vec![HTTP_2.to_vec()];
+            Some(Arc::new(config))
+        } else {
+            None
         };
         Ok(DialTarget { address, tls })
     }

@@ -173,9 +173,10 @@ fn reopen(
         cluster: ClusterId(recovered.metadata.cluster_id.0),
         member: MemberId(recovered.metadata.node_id.0),
     };
-    let forced = match config.force_new_cluster {
-        true => Some(plan_force_new_cluster(paths, &machine, identity, &found)?),
-        false => None,
+    let forced = if config.force_new_cluster {
+        Some(plan_force_new_cluster(paths, &machine, identity, &found)?)
+    } else {
+        None
     };
 
     // Prepare the log for appending, which removes the remains of a torn write.

@@ -74,9 +74,10 @@ fn string_array(urls: &[impl Display]) -> Value {
 }
 
 fn format_duration(duration: Duration) -> String {
-    match duration.is_zero() {
-        true => "0s".to_owned(),
-        false => format!("{duration:?}"),
+    if duration.is_zero() {
+        "0s".to_owned()
+    } else {
+        format!("{duration:?}")
     }
 }
 

@@ -21,12 +21,13 @@ fn address(interface: &str, is_ipv4: bool) -> Option<IpAddr> {
     let mut addresses = addresses
         .filter(|found| found.interface_name == interface)
         .filter_map(|found| found.address);
-    match is_ipv4 {
-        true => addresses.find_map(|found| Some(found.as_sockaddr_in()?.ip().into())),
-        false => addresses
+    if is_ipv4 {
+        addresses.find_map(|found| Some(found.as_sockaddr_in()?.ip().into()))
+    } else {
+        addresses
             .filter_map(|found| Some(found.as_sockaddr_in6()?.ip()))
             .find(|ip| !ip.is_unicast_link_local())
-            .map(IpAddr::from),
+            .map(IpAddr::from)
     }
 }
 

@@ -182,9 +182,10 @@ pub(crate) async fn set_level(member: &LocalMember, target: Version) -> Result<(
     if let Some(reason) = rejection_reason(&state.members, &versions, target) {
         return Err(Status::failed_precondition(reason));
     }
-    match state.members.version_numbers() == Some(target) && is_settled(&state.members) {
-        true => Ok(()),
-        false => set_version(member, target, Some(target)).await,
+    if state.members.version_numbers() == Some(target) && is_settled(&state.members) {
+        Ok(())
+    } else {
+        set_version(member, target, Some(target)).await
     }
 }
 
@@ -245,9 +246,10 @@ pub(crate) async fn server_versions(member: &LocalMember) -> Vec<ServerVersion> 
     let own = member.identity().member;
     let mut versions = Vec::new();
     for server in state.members.iter() {
-        let version = match server.id == own {
-            true => Some((ETCD_VERSION.to_owned(), true)),
-            false => server_version(member, server).await,
+        let version = if server.id == own {
+            Some((ETCD_VERSION.to_owned(), true))
+        } else {
+            server_version(member, server).await
         };
         let (etcd, is_holdfast) = version.unzip();
         versions.push(ServerVersion {

@@ -35,13 +35,12 @@ pub(crate) async fn publish_update(
     update: ClusterUpdate,
     oldest: Option<(u64, u64)>,
 ) -> Result<(), Status> {
-    match oldest.is_some_and(|oldest| oldest < CURRENT_ENTRY_FORMAT_SINCE) {
-        true => member.submit_v2(update.into_v2_request()).await,
-        false => {
-            let caller = Caller::member();
-            let submitted = member.submit(&caller, update.into_v3_request());
-            submitted.await.map(|_| ())
-        }
+    if oldest.is_some_and(|oldest| oldest < CURRENT_ENTRY_FORMAT_SINCE) {
+        member.submit_v2(update.into_v2_request()).await
+    } else {
+        let caller = Caller::member();
+        let submitted = member.submit(&caller, update.into_v3_request());
+        submitted.await.map(|_| ())
     }
 }
 

@@ -367,9 +367,10 @@ pub(crate) fn format_size(bytes: u64) -> String {
     let exponent = bytes.ilog(1000);
     let value = (bytes as f64 / 1000_f64.powi(exponent as i32) * 10.0).round() / 10.0;
     let unit = UNITS[exponent as usize];
-    match value < 10.0 {
-        true => format!("{value:.1} {unit}"),
-        false => format!("{value:.0} {unit}"),
+    if value < 10.0 {
+        format!("{value:.1} {unit}")
+    } else {
+        format!("{value:.0} {unit}")
     }
 }
 

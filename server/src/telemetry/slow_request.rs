@@ -158,10 +158,7 @@ impl CompletedCall<'_> {
                 )
             };
         }
-        match is_slow {
-            true => line!(warn),
-            false => line!(debug),
-        }
+        if is_slow { line!(warn) } else { line!(debug) }
     }
 }
 

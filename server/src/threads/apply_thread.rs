@@ -212,9 +212,10 @@ impl ApplyThread {
         let due = self.apply_loop.next_due(is_disk_busy);
         let wait = due.map(|due| due.saturating_sub(self.now()));
         let now = clock::monotonic();
-        let vacuum_due = match is_disk_busy {
-            true => None,
-            false => self.space_return.next_due(now),
+        let vacuum_due = if is_disk_busy {
+            None
+        } else {
+            self.space_return.next_due(now)
         };
         let vacuum_wait = vacuum_due.map(|due| due.saturating_duration_since(now));
         [wait, vacuum_wait]
@@ -542,9 +543,10 @@ impl ApplyThread {
 
     fn start_commit(&mut self, commit: PendingCommit<CommitWaiter>) {
         let PendingCommit { batch, after } = commit;
-        let job = match after.has_readers() {
-            true => CommitJob::CommitForCopy(batch),
-            false => CommitJob::Commit(batch),
+        let job = if after.has_readers() {
+            CommitJob::CommitForCopy(batch)
+        } else {
+            CommitJob::Commit(batch)
         };
         self.space_return.record_write(clock::monotonic());
         self.start(job, RunningJob::Commit(after));

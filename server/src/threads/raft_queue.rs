@@ -188,9 +188,10 @@ impl RaftReceiver {
         (state.proposals, state.has_others) = (0, false);
         let is_last = state.senders == 0;
         drop(state);
-        self.taken.pop_front().ok_or(match is_last {
-            true => RecvTimeoutError::Disconnected,
-            false => RecvTimeoutError::Timeout,
+        self.taken.pop_front().ok_or(if is_last {
+            RecvTimeoutError::Disconnected
+        } else {
+            RecvTimeoutError::Timeout
         })
     }
 }

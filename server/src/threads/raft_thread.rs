@@ -111,9 +111,10 @@ impl RaftThread {
                 self.raft.broadcast_commit();
             }
             self.process_ready()?;
-            commit_due = match self.raft.has_unsent_commit() {
-                true => commit_due.or(Some(now + COMMIT_BROADCAST_DELAY)),
-                false => None,
+            commit_due = if self.raft.has_unsent_commit() {
+                commit_due.or(Some(now + COMMIT_BROADCAST_DELAY))
+            } else {
+                None
             };
         }
     }
@@ -177,9 +178,10 @@ impl RaftThread {
             }
             taken += 1;
             let more = taken + proposed < INPUT_BATCH_MAX && bytes < INPUT_BATCH_BYTES_MAX;
-            next = match more {
-                true => self.inbox.try_recv().or_else(|| self.await_more(proposed)),
-                false => None,
+            next = if more {
+                self.inbox.try_recv().or_else(|| self.await_more(proposed))
+            } else {
+                None
             };
         }
         self.group_commit.start_batch(proposed);

@@ -151,9 +151,10 @@ impl RequestTracker {
             auth_revision: caller.map_or(0, |caller| caller.auth_revision),
         };
         let data = Bytes::from(request.with_header(&header));
-        match data.len() <= self.size_max {
-            true => Ok((id, data)),
-            false => Err(SubmitError::TooLarge),
+        if data.len() <= self.size_max {
+            Ok((id, data))
+        } else {
+            Err(SubmitError::TooLarge)
         }
     }
 

@@ -166,9 +166,12 @@ impl VacuumScheduler {
             // The first pass packs, for which it reads the whole file.
             return Some(Vacuum::new(committed, true));
         }
-        let threshold = |part: u64| match self.is_out_of_space {
-            true => FREE_BYTES_MIN,
-            false => FREE_BYTES_MIN.max(part),
+        let threshold = |part: u64| {
+            if self.is_out_of_space {
+                FREE_BYTES_MIN
+            } else {
+                FREE_BYTES_MIN.max(part)
+            }
         };
         let needs_packing =
             self.reclaimable_slack(committed) > threshold(committed.size_in_use() / SLACK_DIVISOR);

@@ -120,18 +120,20 @@ fn record_free(bytes: usize) {
 // there is no memory. Counting allocates nothing and does not unwind.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match record_alloc(layout.size()) {
+        if record_alloc(layout.size()) {
             // SAFETY: the caller upholds the contract of this very call.
-            true => unsafe { System.alloc(layout) },
-            false => std::ptr::null_mut(),
+            unsafe { System.alloc(layout) }
+        } else {
+            std::ptr::null_mut()
         }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        match record_alloc(layout.size()) {
+        if record_alloc(layout.size()) {
             // SAFETY: as above.
-            true => unsafe { System.alloc_zeroed(layout) },
-            false => std::ptr::null_mut(),
+            unsafe { System.alloc_zeroed(layout) }
+        } else {
+            std::ptr::null_mut()
         }
     }
 

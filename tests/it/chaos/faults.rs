@@ -114,13 +114,12 @@ impl<'n> FaultInjector<'n> {
     /// Like [`FaultInjector::inject_random`], with a given fault.
     pub(super) async fn inject(&mut self, fault: InjectedFault) -> usize {
         let victim = self.pick_victim().await;
-        let faults = match fault.is_operator_action() {
-            true => {
-                self.cluster.wait_until_ready().await;
-                self.run_operator_action(fault, victim).await;
-                1
-            }
-            false => self.run_failures(fault, victim).await,
+        let faults = if fault.is_operator_action() {
+            self.cluster.wait_until_ready().await;
+            self.run_operator_action(fault, victim).await;
+            1
+        } else {
+            self.run_failures(fault, victim).await
         };
         let quiet_period = Duration::from_millis(self.rng.below(1500));
         tokio::time::sleep(quiet_period).await;
@@ -134,9 +133,10 @@ impl<'n> FaultInjector<'n> {
     }
 
     async fn pick_victim(&mut self) -> usize {
-        match self.rng.one_in(2) {
-            true => self.cluster.leader_index().await,
-            false => self.rng.below(self.cluster.members.len() as u64) as usize,
+        if self.rng.one_in(2) {
+            self.cluster.leader_index().await
+        } else {
+            self.rng.below(self.cluster.members.len() as u64) as usize
         }
     }
 

@@ -194,14 +194,16 @@ impl WorkloadClient {
         let mut steps = Vec::new();
         for key in several {
             let is_put = steps.is_empty() || !self.rng.one_in(3);
-            steps.push(match is_put {
-                true => self.put(&key),
-                false => Step::Delete(Keys::one(&key)),
+            steps.push(if is_put {
+                self.put(&key)
+            } else {
+                Step::Delete(Keys::one(&key))
             });
         }
-        match self.rng.one_in(2) {
-            true => self.compare_and_swap(&format!("s{first}"), steps),
-            false => write(steps),
+        if self.rng.one_in(2) {
+            self.compare_and_swap(&format!("s{first}"), steps)
+        } else {
+            write(steps)
         }
     }
 

@@ -69,9 +69,10 @@ async fn main() -> ExitCode {
             failed |= !run(release, *members, &options).await;
         }
     }
-    match failed {
-        true => ExitCode::FAILURE,
-        false => ExitCode::SUCCESS,
+    if failed {
+        ExitCode::FAILURE
+    } else {
+        ExitCode::SUCCESS
     }
 }
 

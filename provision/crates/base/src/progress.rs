@@ -25,9 +25,10 @@ impl ProgressLine {
     pub fn new(phase: &'static str, is_shown: bool) -> ProgressLine {
         ProgressLine::with_target(
             phase,
-            match is_shown {
-                true => ProgressDrawTarget::stderr(),
-                false => ProgressDrawTarget::hidden(),
+            if is_shown {
+                ProgressDrawTarget::stderr()
+            } else {
+                ProgressDrawTarget::hidden()
             },
         )
     }

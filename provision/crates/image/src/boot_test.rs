@@ -293,9 +293,12 @@ impl<'a> BootTest<'a> {
 
     /// The firmware of the second boot, or the file that is missing.
     fn uefi(&self) -> Result<Firmware, PathBuf> {
-        let existing = |path: &Path| match path.is_file() {
-            true => Ok(path.to_owned()),
-            false => Err(path.to_owned()),
+        let existing = |path: &Path| {
+            if path.is_file() {
+                Ok(path.to_owned())
+            } else {
+                Err(path.to_owned())
+            }
         };
         match (&self.plan.firmware, Architecture::HOST.secure_firmware()) {
             (Some(given), _) => existing(given).map(Firmware::Uefi),
@@ -610,9 +613,10 @@ fn expect_value(client: &EtcdctlClient) -> Result<String, ImageError> {
 
 fn is_locked_down(guest: &Guest) -> Result<String, ImageError> {
     let state = guest.run(&["cat", "/sys/kernel/security/lockdown"])?.text();
-    match state.contains("[integrity]") {
-        true => Ok(state),
-        false => Err(failed("the kernel's lockdown", &format!("is {state:?}"))),
+    if state.contains("[integrity]") {
+        Ok(state)
+    } else {
+        Err(failed("the kernel's lockdown", &format!("is {state:?}")))
     }
 }
 

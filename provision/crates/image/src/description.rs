@@ -274,9 +274,10 @@ impl BaseSystem {
             .map(|root| root.join(target));
         let mut paths: Vec<PathBuf> = paths.collect();
         let own = paths.pop().unwrap_or_default();
-        match own.exists() {
-            true => own,
-            false => paths.pop().unwrap_or(own),
+        if own.exists() {
+            own
+        } else {
+            paths.pop().unwrap_or(own)
         }
     }
 

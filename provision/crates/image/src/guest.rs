@@ -80,9 +80,10 @@ impl Transcript {
             _ => format!("({} bytes)\n", bytes.len()),
         };
         let (given, printed) = (display(input), display(&outcome.stdout));
-        let failed = match outcome.status.success() {
-            true => String::new(),
-            false => format!("{}\n({})\n", outcome.tail(), outcome.status),
+        let failed = if outcome.status.success() {
+            String::new()
+        } else {
+            format!("{}\n({})\n", outcome.tail(), outcome.status)
         };
         let text = format!(
             "root@{}# {}\n{given}{printed}{failed}\n",

@@ -9,9 +9,10 @@ use super::error::{ImageError, file_error};
 /// Removes a file, or a directory recursively. A missing path is not an error.
 pub(super) fn remove(path: &Path) -> Result<(), ImageError> {
     let is_dir = path.is_dir() && !path.is_symlink();
-    let removed = match is_dir {
-        true => fs::remove_dir_all(path),
-        false => fs::remove_file(path),
+    let removed = if is_dir {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
     };
     match removed {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(file_error("remove", path)(error)),

@@ -116,9 +116,10 @@ fn expires_soon(spec: &Spec, row: &CertificateStatus, now: i64) -> Option<(Verdi
     if left >= enough {
         return None;
     }
-    let verdict = match left < REMAINING_MIN && !is_auto_renewed(spec, row) {
-        true => Verdict::Fail,
-        false => Verdict::Warn,
+    let verdict = if left < REMAINING_MIN && !is_auto_renewed(spec, row) {
+        Verdict::Fail
+    } else {
+        Verdict::Warn
     };
     let text = format!("{} expires in {} days", row.path.display(), left / DAY);
     Some((verdict, text))

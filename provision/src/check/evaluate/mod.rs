@@ -410,9 +410,10 @@ fn shared(measured: &Measurements) -> Finding {
     };
     let is_root = mount.dir.as_os_str() == "/";
     let verdict = if is_root { Verdict::Warn } else { Verdict::Ok };
-    let advice = match is_root {
-        true => "put the data on a dedicated disk, so that logs and updates do not delay writes",
-        false => "",
+    let advice = if is_root {
+        "put the data on a dedicated disk, so that logs and updates do not delay writes"
+    } else {
+        ""
     };
     Finding::new(
         id,

@@ -57,10 +57,11 @@ pub(crate) fn run(
     };
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let endpoint = MemberAddress::local(&spec);
-    let lower = match is_unfinished {
+    let lower = if is_unfinished {
         // The members may be unable to respond.
-        true => None,
-        false => level_to_lower(&rollback, &endpoint)?,
+        None
+    } else {
+        level_to_lower(&rollback, &endpoint)?
     };
     let steps = steps(&rollback, lower.as_deref());
     show_steps(&steps, output);

@@ -328,9 +328,10 @@ fn discover() -> Result<DiscoveredEtcd, CommandError> {
 pub(super) fn server_tool() -> ServerTool {
     let installed = PathBuf::from(paths::SERVER_BINARY);
     let beside = || Some(std::env::current_exe().ok()?.with_file_name("holdfast"));
-    let program = match installed.exists() {
-        true => None,
-        false => beside().filter(|program| program.exists()),
+    let program = if installed.exists() {
+        None
+    } else {
+        beside().filter(|program| program.exists())
     };
     ServerTool::new(&program.unwrap_or(installed))
 }

@@ -92,9 +92,12 @@ impl AdoptionRecord {
         self.keeper.restore()?;
         let endpoint = MemberAddress::local(&prepared.configuration.spec);
         let is_healthy = || health(&endpoint).is_ok_and(|health| health.is_healthy());
-        let came_up = clock::wait_for(ETCD_START_TIMEOUT, || match is_healthy() {
-            true => Some(true),
-            false => self.keeper.has_given_up().then_some(false),
+        let came_up = clock::wait_for(ETCD_START_TIMEOUT, || {
+            if is_healthy() {
+                Some(true)
+            } else {
+                self.keeper.has_given_up().then_some(false)
+            }
         });
         if came_up != Some(true) {
             let text = format!("etcd does not become healthy ({})", self.keeper);

@@ -552,9 +552,10 @@ fn prune(spec: &Spec, arguments: &PruneArguments, output: &Output) -> Result<Exi
         }
         _ => Vec::new(),
     };
-    let (status, word) = match arguments.plan {
-        true => (StepStatus::Pending, "would remove"),
-        false => (StepStatus::Changed, "removed"),
+    let (status, word) = if arguments.plan {
+        (StepStatus::Pending, "would remove")
+    } else {
+        (StepStatus::Changed, "removed")
     };
     let local_names = removed.iter().map(|name| (name, ""));
     let remote_names = removed_remotely

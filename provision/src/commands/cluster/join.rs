@@ -273,9 +273,10 @@ impl<'a> HostJoinEnvironment<'a> {
             return Ok(Exit::Done);
         }
         let mut planned = vec![("check", "check this host".to_owned())];
-        match left.iter().any(JoinStep::changes_membership) {
-            true => planned.extend(preparations(self.membership)),
-            false => planned.push(lock_step()),
+        if left.iter().any(JoinStep::changes_membership) {
+            planned.extend(preparations(self.membership))
+        } else {
+            planned.push(lock_step())
         }
         planned.extend(left.iter().map(|next| (next.phase(), next.to_string())));
         show_steps(&planned, self.output);

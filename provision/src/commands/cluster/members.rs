@@ -58,9 +58,10 @@ pub(crate) fn run(
     if is_out_of_space {
         output.line(&out_of_space(&spec, &via));
     }
-    Ok(match healthy == voters.len() {
-        true => Exit::Done,
-        false => Exit::Unhealthy,
+    Ok(if healthy == voters.len() {
+        Exit::Done
+    } else {
+        Exit::Unhealthy
     })
 }
 

@@ -53,9 +53,10 @@ pub(crate) fn run(
 ) -> Result<Exit, CommandError> {
     let spec = configuration(global, WhenMissing::Refuse)?.spec;
     let member = LocalMember::new(&spec, &arguments.service)?;
-    let _host = match arguments.look {
-        true => None,
-        false => member.lock(global)?,
+    let _host = if arguments.look {
+        None
+    } else {
+        member.lock(global)?
     };
     if let Some(description) = member.describe_if_has_leader() {
         return Err(MaintenanceError::Refused(format!(

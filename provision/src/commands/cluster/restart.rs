@@ -65,9 +65,10 @@ pub(crate) fn run(
         let steps = ["restart holdfast.service"];
         return Ok(show_plan(&view, PHASE, arguments.no_backup, &steps, output));
     }
-    let limit = match arguments.rolling {
-        true => arguments.wait.as_duration(),
-        false => Duration::ZERO,
+    let limit = if arguments.rolling {
+        arguments.wait.as_duration()
+    } else {
+        Duration::ZERO
     };
     let lock = wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
     if !arguments.no_backup {
@@ -189,8 +190,9 @@ pub(crate) fn show_plan(
         );
     }
     output.result(json!({ "steps": steps, "against": blockers }));
-    match blockers.is_empty() {
-        true => Exit::Done,
-        false => Exit::Deferred,
+    if blockers.is_empty() {
+        Exit::Done
+    } else {
+        Exit::Deferred
     }
 }

@@ -108,9 +108,10 @@ pub(crate) fn run(
     if arguments.plan {
         return Ok(pending);
     }
-    let limit = match arguments.rolling {
-        true => arguments.wait.as_duration(),
-        false => Duration::ZERO,
+    let limit = if arguments.rolling {
+        arguments.wait.as_duration()
+    } else {
+        Duration::ZERO
     };
     let lock = restart::wait_for_turn(&spec, &endpoint, limit, PHASE, output)?;
     let failed = format!("{FAILED_PREFIX}{}", new.hash.as_str());

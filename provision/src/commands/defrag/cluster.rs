@@ -59,9 +59,10 @@ pub(crate) fn run(
         // An earlier run may have reclaimed space and stopped before it cleared the alarm.
         job.disarm()?;
         let (why, is_deferred) = skip_reasons(view, &decisions);
-        return Ok(match is_deferred {
-            true => report_decision(output, "defer", &why, Exit::Deferred),
-            false => report_decision(output, "skip", &why, Exit::Done),
+        return Ok(if is_deferred {
+            report_decision(output, "defer", &why, Exit::Deferred)
+        } else {
+            report_decision(output, "skip", &why, Exit::Done)
         });
     }
     let blockers = find_blockers(view, GateStep::HealthCheck);
@@ -122,9 +123,10 @@ impl ClusterDefrag<'_> {
             Err(why) => return DefragDecision::Unhealthy { why: why.clone() },
         };
         // The free space on the disk is known only for this host's own member.
-        let room = match member == view.local_id {
-            true => free_disk_space(self.spec, self.arguments),
-            false => None,
+        let room = if member == view.local_id {
+            free_disk_space(self.spec, self.arguments)
+        } else {
+            None
         };
         decide_defrag(&DefragInputs {
             settings: &self.spec.defrag,
@@ -249,9 +251,10 @@ impl ClusterDefrag<'_> {
             // Leadership stands in for the lock here, so it must not move.
             leadership_may_move: !matches!(lock, ClusterLock::Leader),
             // Writes are blocked anyway, so clients gain nothing from a pause.
-            settle: match self.arguments.recover_space {
-                true => Duration::ZERO,
-                false => self.spec.defrag.settle.as_duration(),
+            settle: if self.arguments.recover_space {
+                Duration::ZERO
+            } else {
+                self.spec.defrag.settle.as_duration()
             },
             allow_quorum_loss: self.is_forced(),
         };

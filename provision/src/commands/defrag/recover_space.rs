@@ -213,9 +213,10 @@ fn show_plan(job: &ClusterDefrag<'_>, view: &ClusterView, compaction: Option<i64
     }
     job.output
         .result(json!({ "steps": steps, "against": blockers }));
-    match blockers.is_empty() {
-        true => Exit::Done,
-        false => Exit::Deferred,
+    if blockers.is_empty() {
+        Exit::Done
+    } else {
+        Exit::Deferred
     }
 }
 

@@ -42,9 +42,10 @@ pub(crate) fn run(
         let plan = plan::make(&prepared, Goal::Configured, arguments.overwrite_drift);
         Ok((prepared, plan))
     };
-    let when = match arguments.now {
-        true => RestartPolicy::Now,
-        false => RestartPolicy::InTurn(arguments.wait.as_duration()),
+    let when = if arguments.now {
+        RestartPolicy::Now
+    } else {
+        RestartPolicy::InTurn(arguments.wait.as_duration())
     };
     let mut ready = rolling_apply::prepare_plan(global, when, &make, output)?;
     if !ready.plan.conflicts.is_empty() {

@@ -177,9 +177,10 @@ fn findings_and_fixes(
         ));
     }
     if nix::unistd::geteuid().is_root() {
-        let keep_baseline = match options.new_baseline {
-            true => BaselineChoice::Replace,
-            false => BaselineChoice::Keep,
+        let keep_baseline = if options.new_baseline {
+            BaselineChoice::Replace
+        } else {
+            BaselineChoice::Keep
         };
         match check::save_report(&findings, spec.profile, keep_baseline) {
             Ok(path) => output.line(&format!("Report saved as {}", path.display())),
@@ -220,18 +221,20 @@ fn undo(global: &GlobalArguments, is_plan: bool, output: &Output) -> Result<Exit
             show(output, StepStatus::Pending, &format!("undo: {fix}"), fix);
         }
         output.result(json!({ "pending": recorded.len() }));
-        return Ok(match recorded.is_empty() {
-            true => Exit::Done,
-            false => Exit::ChangesPending,
+        return Ok(if recorded.is_empty() {
+            Exit::Done
+        } else {
+            Exit::ChangesPending
         });
     }
     let _lock = lock_host(global)?;
     let recorded = check::recorded_fixes(root)?;
     let left_alone = check::undo_fixes(root)?;
     for fix in &recorded {
-        let (status, word) = match left_alone.contains(fix) {
-            true => (StepStatus::Skipped, "changed since then, left as it is"),
-            false => (StepStatus::Changed, "undone"),
+        let (status, word) = if left_alone.contains(fix) {
+            (StepStatus::Skipped, "changed since then, left as it is")
+        } else {
+            (StepStatus::Changed, "undone")
         };
         show(output, status, &format!("{word}: {fix}"), fix);
     }

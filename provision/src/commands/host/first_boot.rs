@@ -105,13 +105,12 @@ pub(crate) fn run(global: &GlobalArguments, output: &Output) -> Result<Exit, Com
     output.progress(&format!("This host is configured by {}", identity.source));
     // This image contains the complete configuration of one host. Everything is installed; it only remains to start the
     // server.
-    let result = match identity.source == LOCAL_FILES
-        && is_baked_config
-        && spec.cluster == Cluster::Single
-    {
-        true => start_as_baked(),
-        false => become_member(global, &inputs, &spec, output),
-    };
+    let result =
+        if identity.source == LOCAL_FILES && is_baked_config && spec.cluster == Cluster::Single {
+            start_as_baked()
+        } else {
+            become_member(global, &inputs, &spec, output)
+        };
     match &result {
         Ok(Exit::Done) => mark_done(identity.source)?,
         // The command itself has reported what failed.

@@ -55,13 +55,12 @@ pub(crate) fn run(
 }
 
 fn check(path: &Path, output: &Output) -> Result<Exit, CommandError> {
-    let text = match path == Path::new("-") {
-        true => {
-            let mut text = String::new();
-            let read = std::io::stdin().lock().read_to_string(&mut text);
-            read.map(|_| text)
-        }
-        false => std::fs::read_to_string(path),
+    let text = if path == Path::new("-") {
+        let mut text = String::new();
+        let read = std::io::stdin().lock().read_to_string(&mut text);
+        read.map(|_| text)
+    } else {
+        std::fs::read_to_string(path)
     };
     let text = text.map_err(file_error("read", path.display()))?;
     let checks = Checks::parse(&text)

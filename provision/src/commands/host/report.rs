@@ -65,14 +65,13 @@ pub(crate) fn run(
     };
     let is_printed = out == Path::new("-");
     // Before the work, so that a folder that cannot be written to is reported at once.
-    let file = match is_printed {
-        true => None,
-        false => {
-            let mut options = OpenOptions::new();
-            let options = options.write(true).create_new(true).mode(0o600);
-            let file = options.open(&out);
-            Some(file.map_err(file_error("create", out.display()))?)
-        }
+    let file = if is_printed {
+        None
+    } else {
+        let mut options = OpenOptions::new();
+        let options = options.write(true).create_new(true).mode(0o600);
+        let file = options.open(&out);
+        Some(file.map_err(file_error("create", out.display()))?)
     };
 
     let own_binary = std::env::current_exe().map_err(file_error("find", "this program"))?;

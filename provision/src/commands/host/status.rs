@@ -149,9 +149,10 @@ fn watch(
         }
         // A closed pipe ends the loop too.
         if arguments.times.is_some_and(|times| refreshes >= times) || output.has_write_error() {
-            return Ok(match snapshot.is_healthy() {
-                true => Exit::Done,
-                false => Exit::Unhealthy,
+            return Ok(if snapshot.is_healthy() {
+                Exit::Done
+            } else {
+                Exit::Unhealthy
             });
         }
         std::thread::sleep(every.saturating_sub(start_time.elapsed()));
@@ -279,9 +280,10 @@ fn show_member(spec: &Spec, output: &Output) -> bool {
     let healthy = health.is_healthy();
     match status {
         Ok(status) => {
-            let text = match healthy {
-                true => format!("{url} healthy, {}", describe(&status)),
-                false => format!("{url} {}; {}", describe(&status), health.problem()),
+            let text = if healthy {
+                format!("{url} healthy, {}", describe(&status))
+            } else {
+                format!("{url} {}; {}", describe(&status), health.problem())
             };
             show(
                 output,
@@ -320,9 +322,10 @@ fn show_cluster(spec: &Spec, peers: &[HttpUrl], output: &Output) -> bool {
     let leader = leader_name(&members);
     let unreachable = members.iter().filter(|member| member.response.is_err());
     let unreachable: Vec<&str> = unreachable.map(|member| &*member.name).collect();
-    let unreachable_note = match unreachable.is_empty() {
-        true => String::new(),
-        false => format!("; no response from {}", unreachable.join(", ")),
+    let unreachable_note = if unreachable.is_empty() {
+        String::new()
+    } else {
+        format!("; no response from {}", unreachable.join(", "))
     };
     let leads = match leader {
         Some(leader) => format!("{leader} is the leader"),
@@ -349,9 +352,10 @@ fn describe(status: &MemberStatus) -> String {
         Some(_) => "follower",
         None => "without a leader",
     };
-    let errors = match status.errors.is_empty() {
-        true => String::new(),
-        false => format!(", reports: {}", status.errors.join("; ")),
+    let errors = if status.errors.is_empty() {
+        String::new()
+    } else {
+        format!(", reports: {}", status.errors.join("; "))
     };
     format!(
         "member {:x} of cluster {:x}, {role}, etcd {}, term {}, applied {}, revision {}{errors}",
@@ -395,9 +399,10 @@ fn show_backups(spec: &Spec, output: &Output) {
     let has_failed = runs
         .and_then(|runs| runs.result)
         .is_some_and(|code| code != 0);
-    let failed = match has_failed {
-        true => "; the last run failed, see: journalctl -u holdfast-backup",
-        false => "",
+    let failed = if has_failed {
+        "; the last run failed, see: journalctl -u holdfast-backup"
+    } else {
+        ""
     };
     match maintenance::list(spec.backup.dir.as_path()) {
         Ok(backups) => match backups.last() {

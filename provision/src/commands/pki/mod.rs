@@ -176,16 +176,18 @@ fn init(global: &GlobalArguments, spec: &Spec, output: &Output) -> Result<Exit, 
         "dir": cert_dir.path(),
     }));
     let key = cert_dir.authority_path("ca.key");
-    output.line(&match is_new_ca {
-        true => format!(
+    output.line(&if is_new_ca {
+format!(
             "The CA key is {}; anyone who can read it can join the cluster. Keep an encrypted copy with the backups.",
             key.display()
-        ),
-        false => format!("The CA already exists: {}", key.display()),
-    });
-    output.line(match is_first_boot_pending() {
-        true => "This host continues by itself. For other hosts: provision token create",
-        false => "Next: provision bootstrap, and for other hosts: provision token create",
+        )
+} else {
+format!("The CA already exists: {}", key.display())
+});
+    output.line(if is_first_boot_pending() {
+        "This host continues by itself. For other hosts: provision token create"
+    } else {
+        "Next: provision bootstrap, and for other hosts: provision token create"
     });
     Ok(Exit::Done)
 }
@@ -228,12 +230,13 @@ fn issue(spec: &Spec, arguments: &IssueArguments, output: &Output) -> Result<Exi
     }
     show_issued(&made, output);
     output.result(json!({ "made": made.len(), "dir": arguments.out }));
-    let destination = match roles == [LeafRole::Client] {
-        true => "to where the client reads it".to_owned(),
-        false => format!(
+    let destination = if roles == [LeafRole::Client] {
+        "to where the client reads it".to_owned()
+    } else {
+        format!(
             "to the other host's {} (root:holdfast, keys 0640)",
             spec.tls.dir
-        ),
+        )
     };
     output.line(&format!(
         "Next: copy {} {destination} over a secure channel, and remove it here",
@@ -412,9 +415,10 @@ fn join(
     let made = pki::join(&cert_dir, spec, &pki::host_name(), &invitation, now)?;
     show_issued(&made, output);
     output.result(json!({ "made": made.len(), "dir": cert_dir.path() }));
-    output.line(match is_first_boot_pending() {
-        true => "This host has its certificates and continues by itself.",
-        false => "This host has its certificates. Next: provision bootstrap",
+    output.line(if is_first_boot_pending() {
+        "This host has its certificates and continues by itself."
+    } else {
+        "This host has its certificates. Next: provision bootstrap"
     });
     Ok(Exit::Done)
 }

@@ -141,9 +141,10 @@ fn start_serving() -> Result<(), String> {
     let is_enabled = systemctl(&["is-enabled", "--quiet"])
         .run()
         .is_ok_and(|result| result.code == Some(0));
-    let start = match is_enabled {
-        true => systemctl(&["start"]),
-        false => systemctl(&["enable", "--now"]),
+    let start = if is_enabled {
+        systemctl(&["start"])
+    } else {
+        systemctl(&["enable", "--now"])
     };
     start
         .run_checked()
@@ -162,9 +163,10 @@ fn list(dir: &CertDir, output: &Output) -> Result<Exit, CommandError> {
             timespec::format_utc(token.ends),
             hosts.len(),
             token.hosts_max,
-            match hosts.is_empty() {
-                true => String::new(),
-                false => format!(" ({})", hosts.join(", ")),
+            if hosts.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", hosts.join(", "))
             },
             token.allowed.join(", ")
         );

@@ -157,9 +157,10 @@ fn probe_all(spec: &Spec, cluster_id: u64, members: &[PeerMember]) -> BTreeMap<u
 
 /// A member may have several client URLs, some of which this host cannot reach: the first that responds counts.
 fn probe_member(spec: &Spec, cluster_id: u64, member: &PeerMember) -> MemberHealth {
-    let mut why = match member.client_urls.is_empty() {
-        true => "it has not started yet".to_owned(),
-        false => "its client URLs are invalid".to_owned(),
+    let mut why = if member.client_urls.is_empty() {
+        "it has not started yet".to_owned()
+    } else {
+        "its client URLs are invalid".to_owned()
     };
     let urls = member.client_urls.iter();
     for url in urls.filter_map(|url| url.parse::<HttpUrl>().ok()) {

@@ -47,9 +47,10 @@ impl<'a> LocalMember<'a> {
         spec: &'a Spec,
         arguments: &'a ServiceArguments,
     ) -> Result<LocalMember<'a>, CommandError> {
-        let host = match arguments.no_service {
-            true => None,
-            false => Some(RealHost::open(None)?),
+        let host = if arguments.no_service {
+            None
+        } else {
+            Some(RealHost::open(None)?)
         };
         let active = match &host {
             Some(host) => host.unit(SERVER_UNIT)?.active,

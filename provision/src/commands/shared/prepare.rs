@@ -95,9 +95,10 @@ fn layered(
         layers.extend(above);
     }
     let path = |name: std::ffi::OsString| format!("{}/{}", paths::CONFIG_LAYERS, name.display());
-    let source = match name == ConfigSource::Defaults.to_string() {
-        true => ConfigSource::Defaults,
-        false => ConfigSource::File(name),
+    let source = if name == ConfigSource::Defaults.to_string() {
+        ConfigSource::Defaults
+    } else {
+        ConfigSource::File(name)
     };
     if layers.len() == 1 {
         // A single file is checked on its own, so that every error has its line.

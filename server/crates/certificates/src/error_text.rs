@@ -98,9 +98,10 @@ fn describe_certificate_error(error: &CertificateError) -> String {
             expected,
             presented,
         } => {
-            let presented = match presented.is_empty() {
-                true => "no names".to_owned(),
-                false => presented.join(", "),
+            let presented = if presented.is_empty() {
+                "no names".to_owned()
+            } else {
+                presented.join(", ")
             };
             format!(
                 "certificate is valid for {presented}, not {}",

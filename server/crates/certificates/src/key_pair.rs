@@ -78,8 +78,9 @@ pub fn certified_key(
     })?;
     // A key that does not expose its public part is accepted.
     let own = signing.public_key();
-    match own.is_none_or(|own| own == parsed.subject_public_key_info()) {
-        true => Ok(CertifiedKey::new(chain, signing)),
-        false => Err(KeyPairError::Mismatch),
+    if own.is_none_or(|own| own == parsed.subject_public_key_info()) {
+        Ok(CertifiedKey::new(chain, signing))
+    } else {
+        Err(KeyPairError::Mismatch)
     }
 }

@@ -68,9 +68,10 @@ impl LeafCertificate {
 
     /// The originally signed bytes if `message` is the rewritten part, otherwise `message`.
     pub(crate) fn as_signed<'a>(&'a self, message: &'a [u8]) -> &'a [u8] {
-        match message == self.rewritten {
-            true => &self.signed,
-            false => message,
+        if message == self.rewritten {
+            &self.signed
+        } else {
+            message
         }
     }
 }
@@ -123,9 +124,10 @@ fn split_element(der: &[u8]) -> Result<(&[u8], &[u8]), NotACertificate> {
 /// The content of the first element, which must have this `tag`, and the remaining bytes.
 fn split_content(der: &[u8], tag: u8) -> Result<(&[u8], &[u8]), NotACertificate> {
     let (rest, element) = Any::from_der(der).map_err(|_| NotACertificate)?;
-    match der.first() == Some(&tag) {
-        true => Ok((element.data, rest)),
-        false => Err(NotACertificate),
+    if der.first() == Some(&tag) {
+        Ok((element.data, rest))
+    } else {
+        Err(NotACertificate)
     }
 }
 

@@ -56,12 +56,13 @@ impl TrustStore {
             // The system's files may contain unusable certificates.
             let _ = store.add(&certificate);
         }
-        match store.anchors.is_empty() {
-            true => Err(format!(
+        if store.anchors.is_empty() {
+            Err(format!(
                 "the system CA store has no certificates {:?}",
                 system.errors
-            )),
-            false => Ok(store),
+            ))
+        } else {
+            Ok(store)
         }
     }
 
@@ -150,9 +151,10 @@ impl AnchorInfo {
             return Err(webpki::Error::UnknownIssuer);
         }
         let max = self.max_path_len.map_or(usize::MAX, |max| max as usize);
-        match intermediates <= max {
-            true => Ok(()),
-            false => Err(webpki::Error::PathLenConstraintViolated),
+        if intermediates <= max {
+            Ok(())
+        } else {
+            Err(webpki::Error::PathLenConstraintViolated)
         }
     }
 }

@@ -264,9 +264,10 @@ impl Log {
         let mut applied_bytes = self.bytes - self.unapplied_bytes;
         let mut upto = self.compacted;
         for entry in &self.entries {
-            let budget = match entry.index > needed {
-                true => budget_needed,
-                false => budget,
+            let budget = if entry.index > needed {
+                budget_needed
+            } else {
+                budget
             };
             if applied_bytes <= budget || entry.index > self.applied {
                 break;

@@ -413,9 +413,10 @@ impl Node {
 
     /// Reports whether `id` has accepted a snapshot.
     pub fn report_snapshot(&mut self, id: NodeId, success: bool) {
-        let status = match success {
-            true => SnapshotStatus::Finish,
-            false => SnapshotStatus::Failure,
+        let status = if success {
+            SnapshotStatus::Finish
+        } else {
+            SnapshotStatus::Failure
         };
         self.raw.report_snapshot(id.0, status);
     }
@@ -515,11 +516,10 @@ impl Node {
         }
         let log = self.raw.mut_store();
         log.advance_applied(index);
-        match alone {
-            true => log.compact_to_budget(0, INDEX_NEVER, 0),
-            false => {
-                log.compact_to_budget(LOG_BYTES_KEPT, needed, LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS);
-            }
+        if alone {
+            log.compact_to_budget(0, INDEX_NEVER, 0)
+        } else {
+            log.compact_to_budget(LOG_BYTES_KEPT, needed, LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS);
         }
     }
 
@@ -556,9 +556,10 @@ impl Node {
     pub fn compact_log(&mut self, upto: Index) -> Index {
         let needed = self.min_follower_index();
         let log = self.raw.mut_store();
-        let upto = match log.bytes() <= LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS {
-            true => upto.min(needed),
-            false => upto,
+        let upto = if log.bytes() <= LOG_BYTES_KEPT_FOR_SLOW_FOLLOWERS {
+            upto.min(needed)
+        } else {
+            upto
         };
         log.compact(upto)
     }

@@ -150,9 +150,10 @@ impl Envelope {
 }
 
 fn check_entries(count: u64) -> Result<(), MalformedMessage> {
-    match count <= ENTRIES_MAX {
-        true => Ok(()),
-        false => Err(MalformedMessage::TooManyEntries(count)),
+    if count <= ENTRIES_MAX {
+        Ok(())
+    } else {
+        Err(MalformedMessage::TooManyEntries(count))
     }
 }
 
@@ -535,9 +536,10 @@ pub fn read_length_prefixed(received: &mut BytesMut) -> Result<Option<Frame>, Ma
     let envelope = Envelope::decode(received.split_to(body).freeze())?;
     let message = envelope.message();
     let is_keepalive = message.msg_type == MessageType::MsgHeartbeat && message.from == 0;
-    Ok(Some(match is_keepalive {
-        true => Frame::Heartbeat,
-        false => Frame::Envelope(envelope),
+    Ok(Some(if is_keepalive {
+        Frame::Heartbeat
+    } else {
+        Frame::Envelope(envelope)
     }))
 }
 

@@ -189,9 +189,10 @@ impl<W> ApplyLoop<W> {
             has_v2_requests,
         } = start;
         // The member may have stopped before it made the raft snapshot that a lower version needs.
-        let truncation = match has_v2_requests || machine.downgrade().enabled {
-            true => LogTruncation::Now,
-            false => LogTruncation::Unneeded,
+        let truncation = if has_v2_requests || machine.downgrade().enabled {
+            LogTruncation::Now
+        } else {
+            LogTruncation::Unneeded
         };
         ApplyLoop {
             version: machine.members().version_numbers(),

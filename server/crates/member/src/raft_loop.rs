@@ -173,9 +173,10 @@ impl<R, T> RaftLoop<R, T> {
 
     /// Elections are short, and a request that waits too long times out by itself.
     fn hold(&mut self, proposal: Proposal<T>, reason: &ProposeError, effects: &mut Effects<R, T>) {
-        match self.held.len() < self.held_max {
-            true => self.held.push_back(proposal),
-            false => effects.push(reject(proposal.id, reason)),
+        if self.held.len() < self.held_max {
+            self.held.push_back(proposal)
+        } else {
+            effects.push(reject(proposal.id, reason))
         }
     }
 
@@ -357,9 +358,10 @@ fn reject<R, T>(id: RequestId, error: &ProposeError) -> Effect<R, T> {
 /// Snapshot messages go through the apply loop, which owns the state that they carry.
 fn send<R, T>(envelopes: Vec<Envelope>, effects: &mut Effects<R, T>) {
     let is_snapshot = |envelope: &Envelope| envelope.kind() == EnvelopeKind::Snapshot;
-    let (snapshots, others) = match envelopes.iter().any(is_snapshot) {
-        false => (Vec::new(), envelopes),
-        true => envelopes.into_iter().partition(is_snapshot),
+    let (snapshots, others) = if envelopes.iter().any(is_snapshot) {
+        envelopes.into_iter().partition(is_snapshot)
+    } else {
+        (Vec::new(), envelopes)
     };
     if !others.is_empty() {
         effects.push(Effect::Send(others));

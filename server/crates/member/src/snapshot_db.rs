@@ -143,9 +143,10 @@ pub(crate) fn adopt(
             ),
         });
     }
-    let _lock = match exists(&paths.db)? {
-        true => Some(lock(disk, &paths.db)?),
-        false => None,
+    let _lock = if exists(&paths.db)? {
+        Some(lock(disk, &paths.db)?)
+    } else {
+        None
     };
     disk.rename(&received, &paths.db)
         .map_err(StorageError::io("rename", &received))?;
@@ -168,14 +169,15 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn File>, StorageError> {
     let file = disk
         .open(path, OpenMode::Write)
         .map_err(StorageError::io("open", path))?;
-    match file
+    if file
         .lock(LockKind::Exclusive)
         .map_err(StorageError::io("lock", path))?
     {
-        true => Ok(file),
-        false => Err(StorageError::Locked {
+        Ok(file)
+    } else {
+        Err(StorageError::Locked {
             path: path.to_owned(),
-        }),
+        })
     }
 }
 

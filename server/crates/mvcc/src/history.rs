@@ -262,9 +262,10 @@ impl KeyHistory {
 /// tombstone.
 pub(crate) fn record_survives(change: KeyChange, last: Option<KeyChange>, at: Revision) -> bool {
     change.revision > at
-        || match change.tombstone() {
-            true => change.revision == at,
-            false => last == Some(change),
+        || if change.tombstone() {
+            change.revision == at
+        } else {
+            last == Some(change)
         }
 }
 

@@ -959,9 +959,10 @@ impl BulkLoader {
         };
         leaf.keys.shrink();
         leaf.histories.shrink_to_fit();
-        let bound = match self.leaves.is_empty() {
-            true => Vec::new(),
-            false => separator(&self.last_key, &leaf.keys.key(0).to_vec()).to_vec(),
+        let bound = if self.leaves.is_empty() {
+            Vec::new()
+        } else {
+            separator(&self.last_key, &leaf.keys.key(0).to_vec()).to_vec()
         };
         leaf.keys.key(last).copy_to(&mut self.last_key);
         let node = Node::Leaf(leaf);
@@ -1237,47 +1238,44 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn bulk_loaded_index_equals_incremental_index(
-            puts in prop::collection::vec((key(), any::<bool>()), 1..300),
-            run_length in 1..200_usize,
-            ranges in prop::collection::vec(range(), 3),
-        ) {
-            let mut grown = KeyIndex::default();
-            let mut model: Model = vec![BTreeMap::new(); 2];
-            let mut records = Vec::new();
-            for (key, delete) in puts {
-                let mut map = model.last().expect("never empty").clone();
-                let position = ChangePosition::first(Revision(model.len() as i64));
-                let (created, version) = match delete && map.remove(&key).is_some() {
-                    true => {
-                        grown.tombstone(&key, position);
-                        (Revision(0), 0)
-                    }
-                    false => {
-                        let outcome = grown.put(&key, position);
-                        map.insert(key.clone(), position);
-                        (outcome.created, outcome.version)
-                    }
-                };
-                let change = KeyChange::new(position, version == 0);
-                records.push((key, IndexRecord { change, created, version }));
-                model.push(map);
-            }
-            let mut merged = KeyIndex::default();
-            for run in records.chunks(run_length) {
-                let mut run = run.to_vec();
-                run.sort_by(|left, right| left.0.cmp(&right.0));
-                merged.merge(run.iter().map(|(key, record)| (&key[..], *record)));
-            }
-            prop_assert_eq!(merged.check(), grown.check());
-            prop_assert_eq!(merged.summary, grown.summary);
-            compare(&merged, &model, 0, &ranges);
-            for (key, _) in &records {
-                prop_assert_eq!(merged.metadata(key), grown.metadata(key));
+            #[test]
+            fn bulk_loaded_index_equals_incremental_index(
+                puts in prop::collection::vec((key(), any::<bool>()), 1..300),
+                run_length in 1..200_usize,
+                ranges in prop::collection::vec(range(), 3),
+            ) {
+                let mut grown = KeyIndex::default();
+                let mut model: Model = vec![BTreeMap::new(); 2];
+                let mut records = Vec::new();
+                for (key, delete) in puts {
+                    let mut map = model.last().expect("never empty").clone();
+                    let position = ChangePosition::first(Revision(model.len() as i64));
+                    let (created, version) = if delete && map.remove(&key).is_some() {
+    grown.tombstone(&key, position);
+                            (Revision(0), 0)
+    } else {
+    let outcome = grown.put(&key, position);
+                            map.insert(key.clone(), position);
+                            (outcome.created, outcome.version)
+    };
+                    let change = KeyChange::new(position, version == 0);
+                    records.push((key, IndexRecord { change, created, version }));
+                    model.push(map);
+                }
+                let mut merged = KeyIndex::default();
+                for run in records.chunks(run_length) {
+                    let mut run = run.to_vec();
+                    run.sort_by(|left, right| left.0.cmp(&right.0));
+                    merged.merge(run.iter().map(|(key, record)| (&key[..], *record)));
+                }
+                prop_assert_eq!(merged.check(), grown.check());
+                prop_assert_eq!(merged.summary, grown.summary);
+                compare(&merged, &model, 0, &ranges);
+                for (key, _) in &records {
+                    prop_assert_eq!(merged.metadata(key), grown.metadata(key));
+                }
             }
         }
-    }
 
     #[test]
     fn compacting_all_deleted_keys_leaves_an_empty_tree() {

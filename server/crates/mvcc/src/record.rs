@@ -353,12 +353,11 @@ impl Span {
 
     /// The position of `part`, a slice of `whole`.
     fn within(whole: &[u8], part: &[u8]) -> Span {
-        match part.is_empty() {
-            true => Span::EMPTY,
-            false => {
-                let start = part.as_ptr().addr() - whole.as_ptr().addr();
-                Span::new(start, start + part.len())
-            }
+        if part.is_empty() {
+            Span::EMPTY
+        } else {
+            let start = part.as_ptr().addr() - whole.as_ptr().addr();
+            Span::new(start, start + part.len())
         }
     }
 

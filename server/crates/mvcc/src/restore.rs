@@ -128,11 +128,12 @@ fn check_order(last: Option<ChangePosition>, position: ChangePosition) -> Result
 fn decode(position: ChangePosition, record: &[u8]) -> Result<RecordFields<'_>, MvccError> {
     let record_error = |source| MvccError::InvalidRecord { position, source };
     let fields = RecordFields::decode(record).map_err(record_error)?;
-    match fields.key.len() <= KEY_BYTES_MAX {
-        true => Ok(fields),
-        false => Err(record_error(MalformedRecord(
+    if fields.key.len() <= KEY_BYTES_MAX {
+        Ok(fields)
+    } else {
+        Err(record_error(MalformedRecord(
             "the key is longer than any request allows",
-        ))),
+        )))
     }
 }
 
@@ -217,13 +218,13 @@ impl Chunk {
         let first = self.key(first);
         self.records.iter().fold(first.len(), |shared, entry| {
             let key = self.key(entry);
-            match key.starts_with(&first[..shared]) {
-                true => shared,
-                false => key
-                    .iter()
+            if key.starts_with(&first[..shared]) {
+                shared
+            } else {
+                key.iter()
                     .zip(first)
                     .take_while(|(left, right)| left == right)
-                    .count(),
+                    .count()
             }
         })
     }

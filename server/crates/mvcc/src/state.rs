@@ -220,9 +220,10 @@ impl StoreState {
         let mut positions = Vec::with_capacity(limit_keys);
         self.index.walk(keys, at, direction, |_, position| {
             positions.push(position);
-            match positions.len() < limit_keys {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if positions.len() < limit_keys {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         });
         positions

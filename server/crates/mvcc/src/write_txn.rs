@@ -81,9 +81,10 @@ impl<'a> WriteTxn<'a> {
 
     /// The revision that reads in this transaction see: the new one after the first change, before that the store's.
     pub fn revision(&self) -> Revision {
-        match self.events.is_empty() {
-            true => self.store.revision(),
-            false => self.new_revision(),
+        if self.events.is_empty() {
+            self.store.revision()
+        } else {
+            self.new_revision()
         }
     }
 

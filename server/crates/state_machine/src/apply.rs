@@ -625,9 +625,10 @@ impl StateMachine {
                 vec![alarm]
             }
             AlarmRequest::Deactivate(alarm) => {
-                match Arc::make_mut(&mut self.alarms).deactivate(alarm, batch) {
-                    true => vec![alarm],
-                    false => Vec::new(),
+                if Arc::make_mut(&mut self.alarms).deactivate(alarm, batch) {
+                    vec![alarm]
+                } else {
+                    Vec::new()
                 }
             }
         })

@@ -569,9 +569,10 @@ fn auth_request_from(message: wire::InternalRaftRequest) -> Option<AuthRequest> 
     }
     if let Some(add) = message.auth_user_add {
         let no_password = add.options.is_some_and(|options| options.no_password);
-        let hash = match no_password {
-            true => NewPassword::Hash(Bytes::new()),
-            false => decode_password(&add.hashed_password, add.password),
+        let hash = if no_password {
+            NewPassword::Hash(Bytes::new())
+        } else {
+            decode_password(&add.hashed_password, add.password)
         };
         return Some(AuthRequest::UserAdd {
             name: add.name,

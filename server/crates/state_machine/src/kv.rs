@@ -33,9 +33,10 @@ impl KvWriter<'_> {
 /// Puts a key. A rejection is returned before anything is changed.
 pub(crate) fn put(writer: &mut KvWriter<'_>, put: &Put) -> Result<PutResult, ApplyError> {
     check_lease(put, |id| writer.leases.get(id).is_some())?;
-    let previous = match put.prev_kv || needs_previous(put) {
-        true => writer.change.get(&put.key)?,
-        false => None,
+    let previous = if put.prev_kv || needs_previous(put) {
+        writer.change.get(&put.key)?
+    } else {
+        None
     };
     if needs_previous(put) && previous.is_none() {
         return Err(RequestError::KeyNotFound.into());
@@ -63,12 +64,13 @@ pub(crate) fn delete_range(
 ) -> Result<DeleteRangeResult, ApplyError> {
     let removed = writer.delete(&delete.keys);
     let deleted = removed.len() as u64;
-    let previous = match delete.prev_kv {
-        true => removed
+    let previous = if delete.prev_kv {
+        removed
             .iter()
             .map(|key| writer.change.pair(key.previous))
-            .collect::<Result<_, _>>()?,
-        false => Vec::new(),
+            .collect::<Result<_, _>>()?
+    } else {
+        Vec::new()
     };
     Ok(DeleteRangeResult { deleted, previous })
 }

@@ -118,9 +118,10 @@ impl Members {
     fn learners_max(&self) -> usize {
         let LearnersMax(max) = self.learners_max;
         let is_old = self.version_numbers().is_some_and(|it| it < (3, 6));
-        match is_old && max != usize::MAX {
-            true => max.min(1),
-            false => max,
+        if is_old && max != usize::MAX {
+            max.min(1)
+        } else {
+            max
         }
     }
 
@@ -209,11 +210,12 @@ impl Members {
             (MemberChange::Add(_), Some(_)) => Err(RequestError::MemberExists),
             (MemberChange::Add(member), None) => {
                 self.check_urls(member)?;
-                match member.learner
+                if member.learner
                     && self.iter().filter(|member| member.learner).count() >= self.learners_max()
                 {
-                    true => Err(RequestError::TooManyLearners),
-                    false => Ok(()),
+                    Err(RequestError::TooManyLearners)
+                } else {
+                    Ok(())
                 }
             }
             (_, None) => Err(RequestError::MemberNotFound),
@@ -342,9 +344,10 @@ impl Members {
                 .iter()
                 .any(|url| new.peer_urls.contains(url))
         });
-        match taken {
-            true => Err(RequestError::PeerUrlExists),
-            false => Ok(()),
+        if taken {
+            Err(RequestError::PeerUrlExists)
+        } else {
+            Ok(())
         }
     }
 
@@ -413,9 +416,10 @@ impl Members {
             let key = Bytes::from_static(key);
             batch.put(schema::CLUSTER, key, version.clone().into());
         };
-        let settled = match downgrade.enabled {
-            true => self.settled_version.take().or(self.version.take()),
-            false => None,
+        let settled = if downgrade.enabled {
+            self.settled_version.take().or(self.version.take())
+        } else {
+            None
         };
         let settled = settled.unwrap_or_else(|| version.clone());
         put(schema::CLUSTER_VERSION, &version);
@@ -423,9 +427,10 @@ impl Members {
         self.settled_version = Some(settled);
         self.version = Some(version.clone());
         let storage_version_key = Bytes::from_static(schema::STORAGE_VERSION);
-        match self.is_version_at_least(3, 6) {
-            true => batch.put(schema::META, storage_version_key, version.into()),
-            false => batch.delete(schema::META, storage_version_key),
+        if self.is_version_at_least(3, 6) {
+            batch.put(schema::META, storage_version_key, version.into())
+        } else {
+            batch.delete(schema::META, storage_version_key)
         }
     }
 
@@ -504,9 +509,10 @@ impl Members {
 
 fn member_node(index: u64, member: &Member) -> serde_json::Value {
     let path = format!("/0/members/{}", member.id);
-    let raft = match member.learner {
-        true => json!({ "peerURLs": member.peer_urls, "isLearner": true }),
-        false => json!({ "peerURLs": member.peer_urls }),
+    let raft = if member.learner {
+        json!({ "peerURLs": member.peer_urls, "isLearner": true })
+    } else {
+        json!({ "peerURLs": member.peer_urls })
     };
     let raft = leaf(index, &format!("{path}/raftAttributes"), &go_json(&raft));
     let mut children = vec![("raftAttributes".to_owned(), raft)];

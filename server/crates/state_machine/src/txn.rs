@@ -261,9 +261,10 @@ fn check_put(
         KeyEffect::Delete(keys) => keys.contains(&put.key),
     });
     let removed = matches!(last, Some(KeyEffect::Delete(_)));
-    match removed || !state.exists(&put.key)? {
-        true => Err(RequestError::KeyNotFound.into()),
-        false => Ok(()),
+    if removed || !state.exists(&put.key)? {
+        Err(RequestError::KeyNotFound.into())
+    } else {
+        Ok(())
     }
 }
 

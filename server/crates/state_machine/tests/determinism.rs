@@ -651,12 +651,13 @@ fn lagging_members_make_same_permission_decisions() {
         replicas.commit(Entry::command(&entry!(auth_enable: AuthEnableRequest {})));
         for _ in 0..600 {
             let changes_auth = rng.one_in(3);
-            let (request, user) = match changes_auth {
-                true => (
+            let (request, user) = if changes_auth {
+                (
                     any_auth_change(&mut rng),
                     rng.pick(&["root", "root", "root", "u"]),
-                ),
-                false => (any_guarded_request(&mut rng), rng.pick(&USERS)),
+                )
+            } else {
+                (any_guarded_request(&mut rng), rng.pick(&USERS))
             };
             // The identity is from now, or from before the last change.
             let auth = replicas.lazy.machine.auth();

@@ -239,9 +239,10 @@ impl<'b> Branch<'b> {
     fn range_below(&self, child: usize) -> Option<PrefixRange> {
         Some(PrefixRange {
             first: self.node.prefix_at(child)?,
-            end: match child + 1 < self.node.count() {
-                true => Some(self.node.prefix_at(child + 1)?),
-                false => self.range.end,
+            end: if child + 1 < self.node.count() {
+                Some(self.node.prefix_at(child + 1)?)
+            } else {
+                self.range.end
             },
         })
     }
@@ -255,9 +256,10 @@ impl<'b> LeafCandidate<'b> {
         let width = end.map_or(0, |end| end.saturating_sub(first));
         let header = PageHeader::decode(self.leaf.bytes);
         let count = u64::from(header.map_or(0, |header| header.count));
-        let element = match width > count {
-            true => self.prefix_offset.saturating_mul(count) / width,
-            false => self.prefix_offset,
+        let element = if width > count {
+            self.prefix_offset.saturating_mul(count) / width
+        } else {
+            self.prefix_offset
         };
         self.element = element.min(count) as usize;
         prefetch_element(self.leaf.bytes, self.element)

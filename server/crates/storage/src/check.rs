@@ -176,9 +176,10 @@ fn check_node(
             check_node(state, root.extent, KeyBounds::default(), depth + 1, summary)?;
             continue;
         }
-        let next = match index + 1 < node.count() {
-            true => Some(node.key(index + 1).map_err(damaged)?),
-            false => bounds.below,
+        let next = if index + 1 < node.count() {
+            Some(node.key(index + 1).map_err(damaged)?)
+        } else {
+            bounds.below
         };
         // The leftmost child may hold keys below its parent's first key.
         let at_least = if index == 0 {

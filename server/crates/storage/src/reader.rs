@@ -464,9 +464,10 @@ impl Cursor {
     }
 
     fn check_depth(&self) -> Result<(), StorageError> {
-        match self.stack.len() <= DEPTH_MAX {
-            true => Ok(()),
-            false => Err(self.state.too_deep_error()),
+        if self.stack.len() <= DEPTH_MAX {
+            Ok(())
+        } else {
+            Err(self.state.too_deep_error())
         }
     }
 }

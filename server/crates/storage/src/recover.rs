@@ -113,12 +113,11 @@ fn walk_node(
                 let (_, _, value) = node.leaf(index).map_err(damaged)?;
                 let value = state.extent_of(value);
                 let root = state.bucket_root(value)?;
-                match root.inline {
-                    true => walk_node(state, root.extent, reachable, depth + 1)?,
-                    false => {
-                        let page = root.extent.offset / u64::from(state.meta.page_size);
-                        walk_page(state, PageNumber(page), reachable, depth + 1)?;
-                    }
+                if root.inline {
+                    walk_node(state, root.extent, reachable, depth + 1)?
+                } else {
+                    let page = root.extent.offset / u64::from(state.meta.page_size);
+                    walk_page(state, PageNumber(page), reachable, depth + 1)?;
                 }
             }
             NodeKind::Leaf => {}

@@ -139,9 +139,10 @@ impl<'a, P: PageAllocator> Rewriter<'a, '_, P> {
         if depth > DEPTH_MAX {
             return Err(self.state.too_deep_error());
         }
-        let dirty = match own_pages {
-            true => self.make_dirty(extent)?,
-            false => self.read(extent)?,
+        let dirty = if own_pages {
+            self.make_dirty(extent)?
+        } else {
+            self.read(extent)?
         };
         match dirty {
             DirtyNode::Leaf(items) => Ok(DirtyNode::Leaf(merge_leaf(&items, changes))),

@@ -467,17 +467,19 @@ impl Store {
             }
             run.extend_from_slice(&bytes);
         }
-        match run.is_empty() {
-            true => Ok(()),
-            false => write(&run, run_first),
+        if run.is_empty() {
+            Ok(())
+        } else {
+            write(&run, run_first)
         }
     }
 
     fn publish(&mut self, meta: Meta, slack: u64) -> Result<(), StorageError> {
         let old = &self.committed.state;
-        let map = match self.file_size <= old.map.size() {
-            true => old.map.clone(),
-            false => map(&*self.file, self.file_size, &self.path)?,
+        let map = if self.file_size <= old.map.size() {
+            old.map.clone()
+        } else {
+            map(&*self.file, self.file_size, &self.path)?
         };
         let free_pages = self.free.pages();
         let state = FileState {
@@ -505,14 +507,15 @@ pub fn open_read_only(
     let file = disk
         .open(path, OpenMode::Read)
         .map_err(StorageError::io("open", path))?;
-    match file
+    if file
         .lock(LockKind::Shared)
         .map_err(StorageError::io("lock", path))?
     {
-        true => Ok((read_newest(&*file, path)?, file)),
-        false => Err(StorageError::Locked {
+        Ok((read_newest(&*file, path)?, file))
+    } else {
+        Err(StorageError::Locked {
             path: path.to_owned(),
-        }),
+        })
     }
 }
 
@@ -524,14 +527,15 @@ fn temp_path_for(path: &Path) -> PathBuf {
 }
 
 fn lock(file: &dyn File, path: &Path) -> Result<(), StorageError> {
-    match file
+    if file
         .lock(LockKind::Exclusive)
         .map_err(StorageError::io("lock", path))?
     {
-        true => Ok(()),
-        false => Err(StorageError::Locked {
+        Ok(())
+    } else {
+        Err(StorageError::Locked {
             path: path.to_owned(),
-        }),
+        })
     }
 }
 
@@ -730,9 +734,10 @@ fn rewrite_bucket<'a>(
     changes: &[LeafChange<'a>],
     pages: &mut NewPages<'_>,
 ) -> Result<Vec<u8>, StorageError> {
-    let fill: FillPercent = match APPENDED_BUCKETS.contains(&name) {
-        true => FILL_APPENDED,
-        false => FILL_RANDOM,
+    let fill: FillPercent = if APPENDED_BUCKETS.contains(&name) {
+        FILL_APPENDED
+    } else {
+        FILL_RANDOM
     };
     let state: &'a FileState = &previous.state;
     let old = root.find_bucket(name.as_bytes())?;

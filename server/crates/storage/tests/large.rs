@@ -94,9 +94,10 @@ fn shift_pages(path: &Path) {
         let start = (number * PAGE_BYTES) as usize;
         let header = PageHeader::decode(&bytes[start..]).expect("a header");
         // A page that was never written, or was released in the middle of a run, does not have its own number.
-        let length = match header.number == PageNumber(number) {
-            true => u64::from(header.overflow) + 1,
-            false => 1,
+        let length = if header.number == PageNumber(number) {
+            u64::from(header.overflow) + 1
+        } else {
+            1
         };
         let mut page = bytes[start..start + (length * PAGE_BYTES) as usize].to_vec();
         shift_page(&mut page);

@@ -353,9 +353,10 @@ impl Connection {
         payload: &[u8],
         events: &mut Vec<Event>,
     ) -> Result<(), ConnectionError> {
-        let mut content = match head.has(PADDED) {
-            true => unpadded(payload)?,
-            false => payload,
+        let mut content = if head.has(PADDED) {
+            unpadded(payload)?
+        } else {
+            payload
         };
         let mut depends_on_itself = false;
         if head.has(HAS_PRIORITY) {
@@ -533,9 +534,10 @@ impl Connection {
         mut payload: &[u8],
     ) -> Result<(), ConnectionError> {
         if head.has(ACK) {
-            return match payload.is_empty() && self.has_settings {
-                true => Ok(()),
-                false => fail(ErrorCode::FrameSize, "an acknowledgement has a content"),
+            return if payload.is_empty() && self.has_settings {
+                Ok(())
+            } else {
+                fail(ErrorCode::FrameSize, "an acknowledgement has a content")
             };
         }
         if !payload.len().is_multiple_of(6) {
@@ -622,12 +624,13 @@ impl Connection {
 
     /// Fails if the client has never opened this stream.
     fn check_not_idle(&self, id: StreamId) -> Result<(), ConnectionError> {
-        match id <= self.highest_stream {
-            true => Ok(()),
-            false => fail(
+        if id <= self.highest_stream {
+            Ok(())
+        } else {
+            fail(
                 ErrorCode::Protocol,
                 "a frame for a stream that does not exist",
-            ),
+            )
         }
     }
 
@@ -661,9 +664,10 @@ impl Connection {
             return fail(ErrorCode::FrameSize, "a priority is cut off");
         };
         if dependency(&priority) == id {
-            match self.streams.contains_key(&id) {
-                true => self.stream_error(id, ErrorCode::Protocol, events),
-                false => put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32),
+            if self.streams.contains_key(&id) {
+                self.stream_error(id, ErrorCode::Protocol, events)
+            } else {
+                put_u32_frame(self.out.tail(), RST_STREAM, id, ErrorCode::Protocol as u32)
             }
         }
         Ok(())
@@ -823,9 +827,10 @@ impl Connection {
         self.send_data(id, Bytes::copy_from_slice(first), false);
         for part in rest {
             // Copy small parts, so that queued data does not keep larger buffers alive.
-            let part = match part.len() < ZERO_COPY_BYTES_MIN {
-                true => Bytes::copy_from_slice(part),
-                false => part.clone(),
+            let part = if part.len() < ZERO_COPY_BYTES_MIN {
+                Bytes::copy_from_slice(part)
+            } else {
+                part.clone()
             };
             self.send_data(id, part, false);
         }
@@ -963,10 +968,11 @@ impl Connection {
         let Some(stream) = self.streams.remove(&id) else {
             return;
         };
-        match stream.is_remote_closed {
-            true => self.closed.add(id, CloseReason::Finished),
+        if stream.is_remote_closed {
+            self.closed.add(id, CloseReason::Finished)
+        } else {
             // The rest of the request is not needed.
-            false => self.send_reset(id, ErrorCode::NoError),
+            self.send_reset(id, ErrorCode::NoError)
         }
     }
 

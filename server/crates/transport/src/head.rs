@@ -111,9 +111,10 @@ impl HeadBuilder {
             ..
         } = &self.head;
         let is_complete = [method, scheme, path].iter().all(|part| !part.is_empty());
-        match is_complete && !self.is_malformed {
-            true => Ok((self.head, self.length)),
-            false => Err(HeadError::Malformed),
+        if is_complete && !self.is_malformed {
+            Ok((self.head, self.length))
+        } else {
+            Err(HeadError::Malformed)
         }
     }
 

@@ -246,9 +246,10 @@ impl WatchSession {
             let status = from_request_error(state_machine::RequestError::Compacted);
             return Err(status.message().to_owned());
         }
-        let key = match request.key.is_empty() {
-            true => bytes::Bytes::from_static(b"\0"),
-            false => request.key.clone(),
+        let key = if request.key.is_empty() {
+            bytes::Bytes::from_static(b"\0")
+        } else {
+            request.key.clone()
         };
         let allowed = self
             .member

@@ -385,11 +385,12 @@ fn check_record(
             expected.1, expected.0
         ));
     }
-    match created.0 >= 1 && created <= revision && version >= 1 {
-        true => Ok(()),
-        false => Err(format!(
+    if created.0 >= 1 && created <= revision && version >= 1 {
+        Ok(())
+    } else {
+        Err(format!(
             "version {version} with create revision {created} is impossible"
-        )),
+        ))
     }
 }
 

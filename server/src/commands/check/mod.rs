@@ -50,15 +50,14 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<String, Com
     };
     if !exists(&paths.db)? {
         let wal = &paths.wal;
-        return Err(
-            match exists(wal)? && storage::wal::Log::exists(disk, wal)? {
-                true => CommandError::data(format!("{} is missing; {ADVICE}", paths.db.display())),
-                false => CommandError::environment(format!(
-                    "{} contains no member data; set --data-dir to a member's data directory",
-                    paths.data.display()
-                )),
-            },
-        );
+        return Err(if exists(wal)? && storage::wal::Log::exists(disk, wal)? {
+            CommandError::data(format!("{} is missing; {ADVICE}", paths.db.display()))
+        } else {
+            CommandError::environment(format!(
+                "{} contains no member data; set --data-dir to a member's data directory",
+                paths.data.display()
+            ))
+        });
     }
     // Hold the lock to the end, so that no server can start meanwhile.
     let (committed, _lock) = open_read_only(disk, &paths.db)?;
@@ -76,8 +75,9 @@ pub(super) fn check(disk: &dyn Disk, paths: &DataDirPaths) -> Result<String, Com
 fn advise_if_damaged(fault: StorageError) -> CommandError {
     let damaged = matches!(fault, StorageError::Damaged { .. });
     let failure = CommandError::from(fault);
-    match damaged {
-        true => failure.with_advice(ADVICE),
-        false => failure,
+    if damaged {
+        failure.with_advice(ADVICE)
+    } else {
+        failure
     }
 }

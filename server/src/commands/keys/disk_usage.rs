@@ -174,12 +174,13 @@ fn format_text(usage: &UsageReport, database: &DatabaseSize) -> String {
     let mut line = |cells: [&str; 5], what: &str| {
         let [size, past, keys, writes, minute] = cells;
         // Writing to a String cannot fail.
-        let _ = match usage.has_history {
-            true => writeln!(
+        let _ = if usage.has_history {
+            writeln!(
                 text,
                 "{size:>10}  {past:>10}  {keys:>10}  {writes:>12}  {minute:>11}  {what}"
-            ),
-            false => writeln!(text, "{size:>10}  {keys:>10}  {writes:>12}  {what}"),
+            )
+        } else {
+            writeln!(text, "{size:>10}  {keys:>10}  {writes:>12}  {what}")
         };
     };
     line(["size", "past", "keys", "writes", "last minute"], "prefix");
@@ -190,9 +191,10 @@ fn format_text(usage: &UsageReport, database: &DatabaseSize) -> String {
         line([&size, &past, &keys, &writes, &minute], what);
     };
     for (prefix, sum) in &usage.rows {
-        match prefix.is_empty() {
-            true => row(*sum, "(no prefix)"),
-            false => row(*sum, &display::key(prefix)),
+        if prefix.is_empty() {
+            row(*sum, "(no prefix)")
+        } else {
+            row(*sum, &display::key(prefix))
         }
     }
     if usage.more > 0 {

@@ -129,13 +129,15 @@ pub(in crate::commands) fn format_lines(changes: &[PastChange], show_keys: bool)
         let Some(pair) = changes::pair(change) else {
             continue;
         };
-        let key = match show_keys {
-            true => format!("  {}", display::key(&pair.key)),
-            false => String::new(),
+        let key = if show_keys {
+            format!("  {}", display::key(&pair.key))
+        } else {
+            String::new()
         };
-        let what = match is_deletion(change) {
-            true => "deleted".to_owned(),
-            false => format!("version {}  {}", pair.version, display::value(&pair.value)),
+        let what = if is_deletion(change) {
+            "deleted".to_owned()
+        } else {
+            format!("version {}  {}", pair.version, display::value(&pair.value))
         };
         let (revision, about) = (
             pair.mod_revision,

@@ -40,9 +40,10 @@ pub(super) struct KeySelector {
 
 impl KeySelector {
     pub(super) fn new(key: &str, is_prefix: bool) -> KeySelector {
-        let (key, end) = match is_prefix {
-            true => prefix_range(key.as_bytes()),
-            false => (key.as_bytes().to_vec(), Vec::new()),
+        let (key, end) = if is_prefix {
+            prefix_range(key.as_bytes())
+        } else {
+            (key.as_bytes().to_vec(), Vec::new())
         };
         KeySelector { key, end }
     }

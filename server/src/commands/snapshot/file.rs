@@ -61,9 +61,10 @@ impl SnapshotFile {
 
     /// The size without the hash.
     pub(super) fn database_bytes(&self) -> u64 {
-        match self.has_hash() {
-            true => self.size - HASH_BYTES as u64,
-            false => self.size,
+        if self.has_hash() {
+            self.size - HASH_BYTES as u64
+        } else {
+            self.size
         }
     }
 
@@ -87,14 +88,15 @@ impl SnapshotFile {
             .read_at(&mut expected, offset)
             .map_err(StorageError::io("read", &self.path))?;
         let found = hash.finalize();
-        match found[..] == expected {
-            true => Ok(()),
-            false => Err(CommandError::data(format!(
+        if found[..] == expected {
+            Ok(())
+        } else {
+            Err(CommandError::data(format!(
                 "{path} is damaged or truncated: its SHA-256 is {}, but the hash at offset \
                  {offset} is {}; {ADVICE}",
                 hex(&found),
                 hex(&expected)
-            ))),
+            )))
         }
     }
 
@@ -245,12 +247,11 @@ fn open_stream(path: &Path) -> Result<Option<fs::File>, CommandError> {
         return Err(CommandError::usage(text));
     }
     let is_open_file = ["/dev", "/proc"].iter().any(|dir| path.starts_with(dir));
-    match found.is_file() && !is_open_file {
-        true => Ok(None),
-        false => {
-            let file = OpenOptions::new().write(true).open(path);
-            Ok(Some(file.map_err(StorageError::io("open", path))?))
-        }
+    if found.is_file() && !is_open_file {
+        Ok(None)
+    } else {
+        let file = OpenOptions::new().write(true).open(path);
+        Ok(Some(file.map_err(StorageError::io("open", path))?))
     }
 }
 

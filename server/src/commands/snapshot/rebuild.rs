@@ -128,9 +128,10 @@ impl TargetDir {
             .exists(&dir)
             .map_err(StorageError::io("look for", &dir))?;
         Ok(TargetDir {
-            staging: match exists {
-                true => dir.join(INNER_STAGING_NAME),
-                false => with_suffix(&dir, SUFFIX),
+            staging: if exists {
+                dir.join(INNER_STAGING_NAME)
+            } else {
+                with_suffix(&dir, SUFFIX)
             },
             dir,
             exists,

@@ -111,9 +111,10 @@ fn plan(arguments: &Arguments) -> Result<RestorePlan, CommandError> {
     let default_dir = || PathBuf::from(format!("{}.etcd", arguments.name));
     Ok(RestorePlan {
         snapshot: arguments.file.clone(),
-        hash_check: match arguments.skip_hash_check {
-            true => HashCheck::Skipped,
-            false => HashCheck::Required,
+        hash_check: if arguments.skip_hash_check {
+            HashCheck::Skipped
+        } else {
+            HashCheck::Required
         },
         data_dir: arguments.data_dir.clone().unwrap_or_else(default_dir),
         wal_dir: arguments.wal_dir.clone(),

@@ -490,12 +490,13 @@ async fn translate_all(
 
 /// The next bytes of a body. Times out within a value, but not between values.
 async fn next_chunk(body: &mut RequestBody, is_between: bool) -> Result<Option<Bytes>, Status> {
-    let next = match is_between {
-        true => body.frame().await,
-        false => match tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, body.frame()).await {
+    let next = if is_between {
+        body.frame().await
+    } else {
+        match tokio::time::timeout(call_metrics::MESSAGE_TIMEOUT, body.frame()).await {
             Ok(next) => next,
             Err(_) => return Err(Status::deadline_exceeded(TIMEOUT_MESSAGE)),
-        },
+        }
     };
     match next {
         Some(Ok(frame)) => Ok(Some(frame.into_data().unwrap_or_default())),

@@ -116,35 +116,36 @@ async fn relay_messages<S>(
     let mut requests = Some(requests);
     loop {
         let line: Option<Bytes> = tokio::select! {
-            line = lines.recv() => line,
-            message = socket.next() => match message {
-                Some(Ok(Message::Text(text))) => {
-                    match messages::to_frame(text.as_bytes(), true, &input) {
-                        Ok(frame) => {
-                            let (frame, _) = frame.expect("the JSON is complete");
-                            // For a method with a single request, drop the sender: the service waits for the end of the
-                            // stream.
-                            let sender = match method.is_client_streaming() {
-                                true => requests.clone(),
-                                false => requests.take(),
-                            };
-                            if let Some(sender) = sender
-                                && sender.send(frame).await.is_err()
-                            {
-                                return;
-                            }
-                            continue;
-                        }
-                        Err(text) => {
-                            let status = tonic::Status::invalid_argument(text);
-                            Some(super::error_line(&status).into())
-                        }
-                    }
-                }
-                Some(Ok(Message::Close(_)) | Err(_)) | None => return,
-                Some(Ok(_)) => continue,
-            },
+                    line = lines.recv() => line,
+                    message = socket.next() => match message {
+                        Some(Ok(Message::Text(text))) => {
+                            match messages::to_frame(text.as_bytes(), true, &input) {
+                                Ok(frame) => {
+                                    let (frame, _) = frame.expect("the JSON is complete");
+                                    // For a method with a single request, drop the sender: the service waits for the end of the
+                                    // stream.
+                                    let sender = if method.is_client_streaming() {
+        requests.clone()
+        } else {
+        requests.take()
         };
+                                    if let Some(sender) = sender
+                                        && sender.send(frame).await.is_err()
+                                    {
+                                        return;
+                                    }
+                                    continue;
+                                }
+                                Err(text) => {
+                                    let status = tonic::Status::invalid_argument(text);
+                                    Some(super::error_line(&status).into())
+                                }
+                            }
+                        }
+                        Some(Ok(Message::Close(_)) | Err(_)) | None => return,
+                        Some(Ok(_)) => continue,
+                    },
+                };
         let Some(line) = line else {
             // The client may have disconnected already.
             let _ = socket.close(None).await;

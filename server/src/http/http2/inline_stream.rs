@@ -151,9 +151,10 @@ impl InlineStream {
 
     /// Buffers request bytes, which [`InlineStream::drive`] delivers.
     pub(super) fn receive(&mut self, bytes: Bytes, end_stream: bool) {
-        match self.has_input() {
-            false => self.new_input = bytes,
-            true => self.input.extend_from_slice(&bytes),
+        if self.has_input() {
+            self.input.extend_from_slice(&bytes)
+        } else {
+            self.new_input = bytes
         }
         self.is_input_closed |= end_stream;
     }
@@ -248,14 +249,16 @@ impl InlineStream {
     }
 
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
-        let input = match self.input.is_empty() {
-            true => &self.new_input[..],
-            false => &self.input,
+        let input = if self.input.is_empty() {
+            &self.new_input[..]
+        } else {
+            &self.input
         };
         let Some([is_compressed, length @ ..]) = input.first_chunk::<PREFIX_BYTES>() else {
-            return match self.is_input_closed && !input.is_empty() {
-                true => Err(Status::internal("the stream ends within a message")),
-                false => Ok(None),
+            return if self.is_input_closed && !input.is_empty() {
+                Err(Status::internal("the stream ends within a message"))
+            } else {
+                Ok(None)
             };
         };
         let length = u32::from_be_bytes(*length) as usize;
@@ -269,9 +272,10 @@ impl InlineStream {
             return Err(Status::resource_exhausted(text));
         }
         if input.len() < PREFIX_BYTES + length {
-            return match self.is_input_closed {
-                true => Err(Status::internal("the stream ends within a message")),
-                false => Ok(None),
+            return if self.is_input_closed {
+                Err(Status::internal("the stream ends within a message"))
+            } else {
+                Ok(None)
             };
         }
         if self.input.is_empty() {
@@ -393,9 +397,10 @@ mod tests {
                 self.has_waited = false;
                 sink.send(&[0, 0, 0, 0, message.len() as u8], &[message]);
             }
-            match self.is_input_closed {
-                true => Poll::Ready(Status::ok("")),
-                false => Poll::Pending,
+            if self.is_input_closed {
+                Poll::Ready(Status::ok(""))
+            } else {
+                Poll::Pending
             }
         }
     }

@@ -108,9 +108,10 @@ fn members_after<'a>(
 }
 
 fn make_voter(id: NodeId, is_learner: bool) -> ConfigurationChange {
-    let context = match is_learner {
-        true => format!(r#"{{"id":{},"peerURLs":null,"isPromote":true}}"#, id.0),
-        false => format!(r#"{{"id":{},"peerURLs":["{PEER_URL_UNKNOWN}"]}}"#, id.0),
+    let context = if is_learner {
+        format!(r#"{{"id":{},"peerURLs":null,"isPromote":true}}"#, id.0)
+    } else {
+        format!(r#"{{"id":{},"peerURLs":["{PEER_URL_UNKNOWN}"]}}"#, id.0)
     };
     ConfigurationChange {
         id: 0,

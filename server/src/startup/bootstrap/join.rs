@@ -113,12 +113,13 @@ pub(super) fn same_urls<'a>(
 /// Checks that this member's limit allows the cluster's learners.
 pub(super) fn check_learners(remote: &[Member], max: usize) -> Result<(), String> {
     let learners = remote.iter().filter(|member| member.learner).count();
-    match learners <= max {
-        true => Ok(()),
-        false => Err(format!(
+    if learners <= max {
+        Ok(())
+    } else {
+        Err(format!(
             "membership: too many learner members in cluster: {learners}; set --max-learners to \
              the value of the other members"
-        )),
+        ))
     }
 }
 
@@ -145,14 +146,15 @@ pub(super) fn check_versions(
     let mut urls = remotes.iter().flat_map(|member| &member.peer_urls);
     let is_compatible = are_compatible(&versions, Downgrade::Enabled)
         && urls.any(|url| querier.downgrade_enabled(url).unwrap_or(false));
-    match is_compatible {
-        true => Ok(()),
-        false => Err(format!(
+    if is_compatible {
+        Ok(())
+    } else {
+        Err(format!(
             "incompatible with current running cluster: its members report cluster versions \
              {versions:?}, and this member supports 3.0.0 to {}; if the list is empty, check that \
              a member is reachable",
             ETCD_VERSION
-        )),
+        ))
     }
 }
 
@@ -181,9 +183,10 @@ pub(super) fn are_compatible(versions: &[String], downgrade: Downgrade) -> bool 
 
 /// The error if no other member responds.
 pub(super) fn unreachable_message(failures: &[String]) -> String {
-    let failures = match failures.is_empty() {
-        true => "--initial-cluster lists no other member".to_owned(),
-        false => failures.join("; "),
+    let failures = if failures.is_empty() {
+        "--initial-cluster lists no other member".to_owned()
+    } else {
+        failures.join("; ")
     };
     format!(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \

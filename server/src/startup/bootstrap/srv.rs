@@ -66,13 +66,14 @@ pub(super) fn members(
             Err(failure) => failures.push(format!("{service}: {failure}")),
         }
     }
-    match found.is_empty() {
-        false => Ok(found),
-        true => Err(StartError::Cluster(format!(
+    if found.is_empty() {
+        Err(StartError::Cluster(format!(
             "error setting up initial cluster: error querying DNS SRV records: {}; add them to the \
              domain, or list the members in --initial-cluster",
             failures.join("; ")
-        ))),
+        )))
+    } else {
+        Ok(found)
     }
 }
 

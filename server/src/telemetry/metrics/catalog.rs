@@ -343,13 +343,10 @@ impl ServerMetrics {
             ("server_id", member.to_owned()),
             ("alarm_type", kind.to_owned()),
         ];
-        match is_active {
-            true => {
-                self.alarms.get_or_create(&labels).set(1);
-            }
-            false => {
-                self.alarms.remove(&labels);
-            }
+        if is_active {
+            self.alarms.get_or_create(&labels).set(1);
+        } else {
+            self.alarms.remove(&labels);
         }
     }
 

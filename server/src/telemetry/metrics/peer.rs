@@ -193,9 +193,10 @@ impl PeerMetrics {
     }
 
     pub(crate) fn record_snapshot_sent(&self, to: NodeId, success: bool, took: Duration) {
-        let counters = match success {
-            true => &self.snapshots_sent,
-            false => &self.snapshot_send_failures,
+        let counters = if success {
+            &self.snapshots_sent
+        } else {
+            &self.snapshot_send_failures
         };
         counters.get_or_create(&peer_label("To", to)).inc();
         let histogram = self
@@ -210,9 +211,10 @@ impl PeerMetrics {
     }
 
     pub(crate) fn record_snapshot_received(&self, from: NodeId, success: bool, took: Duration) {
-        let counters = match success {
-            true => &self.snapshots_received,
-            false => &self.snapshot_receive_failures,
+        let counters = if success {
+            &self.snapshots_received
+        } else {
+            &self.snapshot_receive_failures
         };
         counters.get_or_create(&peer_label("From", from)).inc();
         let histogram = self

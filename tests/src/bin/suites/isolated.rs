@@ -97,9 +97,10 @@ impl TestEnvironment {
         let name = format!("{}.{}", test.package, test.name.replace('/', "."));
         let log = self.work.join("failed").join(format!("{name}.log"));
         let began = now();
-        let outcome = match began < until {
-            true => self.run_in(&self.work.join("running").join(&name), &test, &log),
-            false => Err("there was no time left to run it".to_owned()),
+        let outcome = if began < until {
+            self.run_in(&self.work.join("running").join(&name), &test, &log)
+        } else {
+            Err("there was no time left to run it".to_owned())
         };
         let outcome = outcome.unwrap_or_else(|error| {
             // The log is only for diagnosis; the outcome counts without it, too.

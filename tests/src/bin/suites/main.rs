@@ -97,12 +97,11 @@ fn run(options: &Options) -> Result<bool, String> {
     let (mut again, mut tally) = (Vec::new(), Tally::default());
     run_parallel(&environment, tests, options.jobs, until, |finished| {
         // On a busy machine, tests that depend on timing may fail, so failed tests are retried alone.
-        match finished.outcome == Outcome::Failed && expected.find(&finished.test).is_none() {
-            true => {
-                println!("{finished}; retried alone");
-                again.push(finished.test);
-            }
-            false => tally.add(&finished, &expected),
+        if finished.outcome == Outcome::Failed && expected.find(&finished.test).is_none() {
+            println!("{finished}; retried alone");
+            again.push(finished.test);
+        } else {
+            tally.add(&finished, &expected)
         }
     });
     run_parallel(&environment, again, 1, until, |finished| {

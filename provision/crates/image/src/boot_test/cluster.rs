@@ -528,11 +528,12 @@ fn wait_for_response(member: &mut RunningGuest, limit: Duration) -> Result<(), I
 
 fn expect_value(member: &RunningGuest, value: &str) -> Result<(), ImageError> {
     let found = member.client.get(KEY)?;
-    match found == value {
-        true => Ok(()),
-        false => Err(failed(
+    if found == value {
+        Ok(())
+    } else {
+        Err(failed(
             member.part,
             &format!("has {found:?} instead of {value:?}"),
-        )),
+        ))
     }
 }

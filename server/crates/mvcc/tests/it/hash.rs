@@ -154,9 +154,10 @@ fn replica_hashes_match_across_many_compactions() {
             let key = format!("key-{}", rng.below(8));
             let is_delete = rng.below(4) == 0;
             for member in &mut members {
-                match is_delete {
-                    true => drop(member.delete(&key)),
-                    false => drop(member.put(&key, &round.to_string())),
+                if is_delete {
+                    drop(member.delete(&key))
+                } else {
+                    drop(member.put(&key, &round.to_string()))
                 }
             }
             revision = members[0].store.revision().0;

@@ -226,9 +226,10 @@ impl Auth {
             .filter(|identity| !identity.user.is_empty())
             .ok_or(RequestError::UserEmpty)?;
         let user = self.users.get(&identity.user);
-        match user.ok_or(RequestError::UserNotFound)?.is_root {
-            true => Ok(()),
-            false => Err(RequestError::PermissionDenied),
+        if user.ok_or(RequestError::UserNotFound)?.is_root {
+            Ok(())
+        } else {
+            Err(RequestError::PermissionDenied)
         }
     }
 
@@ -322,9 +323,10 @@ impl Auth {
         if let PutLease::Lease(id) = put.lease {
             self.check_lease(identity, leases, id)?;
         }
-        match put.prev_kv {
-            true => self.check_read(identity, &key),
-            false => Ok(()),
+        if put.prev_kv {
+            self.check_read(identity, &key)
+        } else {
+            Ok(())
         }
     }
 
@@ -362,9 +364,10 @@ impl Auth {
         previous: bool,
     ) -> Result<(), RequestError> {
         self.check_write(identity, keys)?;
-        match previous {
-            true => self.check_read(identity, keys),
-            false => Ok(()),
+        if previous {
+            self.check_read(identity, keys)
+        } else {
+            Ok(())
         }
     }
 
@@ -381,9 +384,10 @@ impl Auth {
         if !self.users.contains_key(&user) {
             return Err(RequestError::AuthFailed);
         }
-        let token = match token.is_empty() {
-            true => token,
-            false => format!("{token}.{index}"),
+        let token = if token.is_empty() {
+            token
+        } else {
+            format!("{token}.{index}")
         };
         Ok(AuthChange::TokenIssued { user, token })
     }
@@ -439,9 +443,10 @@ impl Auth {
             AuthRequest::UserChangePassword { name, hash } => {
                 let user = self.users.get(&name).ok_or(RequestError::UserNotFound)?;
                 let (roles, no_password) = (user.roles.clone(), user.no_password);
-                let hash = match no_password {
-                    true => Bytes::new(),
-                    false => hash.into_hash(index)?,
+                let hash = if no_password {
+                    Bytes::new()
+                } else {
+                    hash.into_hash(index)?
                 };
                 let user = self.build_user(hash, no_password, roles);
                 self.store_user(name.clone(), user, batch);
@@ -600,9 +605,10 @@ impl Auth {
 
     /// Protects the root user and role, without which authorization could not be disabled again.
     fn protect_root(&self, is_about_root: bool) -> Result<(), RequestError> {
-        match self.enabled && is_about_root {
-            true => Err(RequestError::InvalidAuthMgmt),
-            false => Ok(()),
+        if self.enabled && is_about_root {
+            Err(RequestError::InvalidAuthMgmt)
+        } else {
+            Ok(())
         }
     }
 

@@ -179,9 +179,10 @@ impl<'a> Node<'a> {
         let at = self.partition_point(guess, |at| {
             self.compare_at(at, search_key).map(Ordering::is_lt)
         })?;
-        match at < self.count && self.compare_at(at, search_key)?.is_eq() {
-            true => self.leaf(at).map(Some),
-            false => Ok(None),
+        if at < self.count && self.compare_at(at, search_key)?.is_eq() {
+            self.leaf(at).map(Some)
+        } else {
+            Ok(None)
         }
     }
 
@@ -302,9 +303,10 @@ impl<'a> Node<'a> {
         }
         while low < high {
             let middle = low + (high - low) / 2;
-            match is_before(middle)? {
-                true => low = middle + 1,
-                false => high = middle,
+            if is_before(middle)? {
+                low = middle + 1
+            } else {
+                high = middle
             }
         }
         Ok(low)

@@ -541,11 +541,11 @@ impl CreatedLog {
         let exists = disk
             .exists(dir)
             .map_err(StorageError::io("check for", dir))?;
-        match exists {
-            true => require_empty_dir(disk, dir)?,
-            false => disk
-                .create_dir(dir)
-                .map_err(StorageError::io("create", dir))?,
+        if exists {
+            require_empty_dir(disk, dir)?
+        } else {
+            disk.create_dir(dir)
+                .map_err(StorageError::io("create", dir))?
         }
         sync_parent_dir(disk, dir, exists)?;
 
